@@ -51,7 +51,7 @@ const DIRECT_BYTES: u64 = 256 * 1024;
 
 const RUN_COUNT_BYTES: usize = 4;
 
-/// Places of a full segment that readers could begin at; the newest two are kept.
+/// Places of a full segment that readers could begin at; the newest few are kept.
 const WAYPOINTS: u64 = 64;
 
 /// How the blocks of a new segment come to be.

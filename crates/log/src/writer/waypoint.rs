@@ -23,26 +23,35 @@ pub(crate) struct Waypoint {
     pub(crate) place: Place,
 }
 
-/// The two newest waypoints of a stream, the older one first: that one stays at least as far behind the end as
+/// At each of three distances, the two newest waypoints of a stream, the older one first: that one stays at least as far behind the end as
 /// they are apart. Those that are not set yet are before the first frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Waypoints([Waypoint; 2]);
+pub(crate) struct Waypoints([[Waypoint; 2]; 3]);
 
 impl Waypoints {
-    /// All up to `lsn` is written, which ends at `place`.
+    /// All up to `lsn` is written, which ends at `place`. `apart_bytes` is the middle one of the distances.
     pub(super) fn pass(&mut self, lsn: Lsn, place: Place, apart_bytes: u64) {
-        let [_, newest] = self.0;
-        let is_near = newest.place.segment == place.segment
-            && place.bytes < newest.place.bytes.saturating_add(apart_bytes);
-        if !is_near {
-            self.0 = [newest, Waypoint { lsn, place }];
+        for (pair, apart_bytes) in
+            self.0.iter_mut().zip([apart_bytes / 8, apart_bytes, 8 * apart_bytes])
+        {
+            let [_, newest] = *pair;
+            let is_near = newest.place.segment == place.segment
+                && place.bytes < newest.place.bytes.saturating_add(apart_bytes);
+            if !is_near {
+                *pair = [newest, Waypoint { lsn, place }];
+            }
         }
     }
 
     /// The place that is nearest to the record behind `after`, and behind frame `cut_by`.
     pub(crate) fn before(&self, after: Lsn, cut_by: FrameSeq) -> Option<Place> {
         let serves = |point: &&Waypoint| point.lsn <= after && point.place.next > cut_by;
-        self.0.iter().rev().find(serves).map(|point| point.place)
+        self.0
+            .iter()
+            .flatten()
+            .filter(serves)
+            .map(|point| point.place)
+            .max_by_key(|place| place.next)
     }
 }
 
@@ -58,9 +67,11 @@ mod tests {
             waypoints.pass(Lsn(10 * bytes), place(bytes), 100);
         }
         let before = |after| waypoints.before(Lsn(after), FrameSeq(0));
-        assert_eq!(before(2_499), Some(place(201)));
+        assert_eq!(before(2_499), Some(place(241)));
+        assert_eq!(before(2_199), Some(place(201)));
         assert_eq!(before(2_009), Some(place(101)));
-        assert_eq!(before(1_009), None, "too far back");
-        assert_eq!(waypoints.before(Lsn(2_499), FrameSeq(201)), None, "history was cut since");
+        assert_eq!(before(1_009), Some(place(1)));
+        assert_eq!(before(9), None, "too far back");
+        assert_eq!(waypoints.before(Lsn(2_499), FrameSeq(241)), None, "history was cut since");
     }
 }
