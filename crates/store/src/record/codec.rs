@@ -8,6 +8,7 @@ use thiserror::Error;
 use trefoil_clock::Origin;
 
 use super::edits::Edits;
+use super::note::MERGED;
 use super::note::Note;
 use super::varint;
 use crate::collection::Content;
@@ -304,6 +305,7 @@ impl<'a> Effect<'a> {
     }
 
     /// Takes one effect off the front of `input`.
+    #[inline(always)]
     pub fn decode(input: &mut &'a [u8]) -> Result<Effect<'a>, DecodeError> {
         let opcode = take_byte(input)?;
         let table = take_table(input)?;
@@ -313,6 +315,18 @@ impl<'a> Effect<'a> {
                 let creates = opcode == PUT_STRING_NEW;
                 Effect::PutString { table, key, value, deadline: None, raw: false, creates }
             }
+            MERGED => Effect::Note(Note::decode_merged(input)?),
+            _ => Effect::decode_rare(opcode, table, input)?,
+        })
+    }
+
+    /// The rest of an effect that is not worth being decoded in place.
+    fn decode_rare(
+        opcode: u8,
+        table: Table,
+        input: &mut &'a [u8],
+    ) -> Result<Effect<'a>, DecodeError> {
+        Ok(match opcode {
             PUT_STRING_FLAGGED => {
                 let flags = take_byte(input)?;
                 let deadline =
@@ -390,12 +404,14 @@ pub(crate) fn take_origin(input: &mut &[u8]) -> Result<Origin, DecodeError> {
     u32::try_from(varint::take(input)?).map(Origin).map_err(|_| DecodeError::Overlong)
 }
 
+#[inline]
 pub(super) fn take_byte(input: &mut &[u8]) -> Result<u8, DecodeError> {
     let (&byte, rest) = input.split_first().ok_or(DecodeError::Truncated)?;
     *input = rest;
     Ok(byte)
 }
 
+#[inline]
 fn take_table(input: &mut &[u8]) -> Result<Table, DecodeError> {
     let table = take_byte(input)?;
     if table < TABLES { Ok(table) } else { Err(DecodeError::UnknownTable(u64::from(table))) }
@@ -410,6 +426,7 @@ fn take_content<'a>(kind: Kind, input: &mut &'a [u8]) -> Result<Content<'a>, Dec
     Content::new(kind, elements).filter(|_| !elements.is_empty()).ok_or(DecodeError::NotAValue)
 }
 
+#[inline(always)]
 pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
     let len = varint::take(input)?;
     let len = usize::try_from(len).map_err(|_| DecodeError::Truncated)?;

@@ -150,7 +150,7 @@ pub enum Note<'a> {
 }
 
 const DETAIL: u8 = 17;
-const MERGED: u8 = 18;
+pub(super) const MERGED: u8 = 18;
 const STANDING: u8 = 19;
 const REMEMBERED: u8 = 20;
 const SEEN: u8 = 21;
@@ -254,6 +254,14 @@ impl<'a> Note<'a> {
         }
     }
 
+    /// The rest of a [`Note::Merged`], which most are.
+    #[inline(always)]
+    pub(super) fn decode_merged(input: &mut &'a [u8]) -> Result<Note<'a>, DecodeError> {
+        let dot = take_dot(input)?;
+        Ok(Note::Merged { dot, clock: take_bytes(input)?, effects: take_bytes(input)? })
+    }
+
+    /// The rest of any other one.
     pub(super) fn decode(
         opcode: u8,
         table: Table,
@@ -268,10 +276,6 @@ impl<'a> Note<'a> {
                 Note::Detail { table, key, place, scope, sums: take_bytes(input)? }
             }
             SEEN => Note::Seen { table, key: next()?, clock: next()? },
-            MERGED => {
-                let dot = take_dot(input)?;
-                Note::Merged { dot, clock: take_bytes(input)?, effects: take_bytes(input)? }
-            }
             STATE => {
                 let (is_new, stripe) = (take_byte(input)? != 0, take_stripe(input)?);
                 let (clock, settled) = (take_bytes(input)?, take_bytes(input)?);
@@ -329,6 +333,7 @@ fn put_dot(out: &mut Vec<u8>, dot: Dot) {
     varint::put(out, dot.origin.0.into());
 }
 
+#[inline]
 fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
     Ok(Dot { stamp: Hlc(varint::take(input)?), origin: take_origin(input)? })
 }

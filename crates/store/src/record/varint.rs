@@ -2,15 +2,36 @@
 
 use super::codec::DecodeError;
 
-pub(super) fn put(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
+#[inline]
+pub(super) fn put(out: &mut Vec<u8>, value: u64) {
+    if value < 0x80 { out.push(value as u8) } else { put_long(out, value) }
 }
 
+fn put_long(out: &mut Vec<u8>, mut value: u64) {
+    let (mut bytes, mut last) = (0u128, 0);
+    while value >= 0x80 {
+        bytes |= u128::from(value as u8 | 0x80) << (8 * last);
+        (value, last) = (value >> 7, last + 1);
+    }
+    bytes |= u128::from(value) << (8 * last);
+    // A copy of a length that is known beforehand takes no call.
+    let len = out.len() + last + 1;
+    out.extend_from_slice(&bytes.to_le_bytes());
+    out.truncate(len);
+}
+
+#[inline(always)]
 pub(super) fn take(input: &mut &[u8]) -> Result<u64, DecodeError> {
+    match **input {
+        [byte @ ..0x80, ref rest @ ..] => {
+            *input = rest;
+            Ok(byte.into())
+        }
+        _ => take_long(input),
+    }
+}
+
+fn take_long(input: &mut &[u8]) -> Result<u64, DecodeError> {
     let mut value = 0u64;
     for (i, &byte) in input.iter().enumerate().take(10) {
         let bits = u64::from(byte & 0x7f);
