@@ -10,7 +10,7 @@ use crate::workspace;
 /// Options of `cargo xtask sim`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// What is simulated: `cluster` (replication), `regions` (that write the same keys) or `durability` (one node and its disk)
+    /// What is simulated: `cluster` (replication), `regions` (that write the same keys), `leaderless` (five to nine of these, with quorums) or `durability` (one node and its disk)
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// Who sets the leader of a cluster: `by-hand`, `healing` (nodes agree), or `both`: each seed is run both ways

@@ -12,6 +12,9 @@ use clap::{Parser, ValueEnum};
 use trefoil_sim::cluster::{self, Defect, Family, Keep};
 use trefoil_sim::{Failure, Sabotage, regions, run};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Simulates nodes that fail, and checks what was promised.
 #[derive(Parser)]
 struct Options {
@@ -50,6 +53,8 @@ enum Mode {
     Durability,
     /// Several regions that write the same keys.
     Regions,
+    /// Of these only five to nine replicas, whose clients need quorums.
+    Leaderless,
 }
 
 /// See [`Options::family`].
@@ -100,6 +105,9 @@ fn main() -> ExitCode {
         Mode::Regions => run_each(&options, "--mode regions", |seed| {
             regions::run(seed, regions::Defect::None).map(drop)
         }),
+        Mode::Leaderless => {
+            run_each(&options, "--mode leaderless", |seed| regions::run_leaderless(seed).map(drop))
+        }
     }
 }
 

@@ -84,6 +84,7 @@ impl Met {
 }
 
 struct World {
+    mode: &'static str,
     seed: u64,
     defect: Defect,
     dice: Dice,
@@ -124,8 +125,37 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
             true => Place { count: 4, copies: Some(3), ..Place::default() },
             false => Place { count: 3, ..Place::default() },
         },
-        _ => draw_place(has_quorums, &mut dice),
+        _ if has_quorums && dice.one_in(4) => draw_place(5 + dice.below(5), &mut dice),
+        _ => draw_place(2 + dice.below(3), &mut dice),
     };
+    run_in(("regions", seed), defect, Plan { place, fsync, has_quorums }, dice)
+}
+
+/// Runs a seed with five to nine replicas, whose clients need quorums.
+///
+/// # Errors
+/// A promise was broken.
+pub fn run_leaderless(seed: u64) -> Result<Met, Failure> {
+    let mut dice = Dice::new(seed);
+    let place = draw_place(5 + dice.below(5), &mut dice);
+    let plan = Plan { place, fsync: Fsync::Always, has_quorums: true };
+    run_in(("leaderless", seed), Defect::None, plan, dice)
+}
+
+/// What a run begins with.
+#[derive(Clone, Copy)]
+struct Plan {
+    place: Place,
+    fsync: Fsync,
+    has_quorums: bool,
+}
+
+fn run_in(
+    (mode, seed): (&'static str, u64),
+    defect: Defect,
+    Plan { place, fsync, has_quorums }: Plan,
+    mut dice: Dice,
+) -> Result<Met, Failure> {
     let Place { count, sloppy, .. } = place;
     let regions = (0..count).map(|own| Region::new(Place { own, ..place }, fsync, &mut dice));
     let mut regions: Vec<Region> = regions.collect();
@@ -141,6 +171,7 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
     let quorums = has_quorums.then(|| Quorums::new(sloppy, writer, defect));
     let (is_quick, now_ms) = (dice.one_in(2), START_MS);
     let mut world = World {
+        mode,
         seed,
         defect,
         dice,
@@ -161,12 +192,8 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
     Ok(world.met)
 }
 
-/// How many regions there are, and what lies where.
-fn draw_place(has_quorums: bool, dice: &mut Dice) -> Place {
-    let count = match has_quorums && dice.one_in(4) {
-        true => 5 + dice.below(5),
-        false => 2 + dice.below(3),
-    };
+/// What lies where, among so many regions.
+fn draw_place(count: u64, dice: &mut Dice) -> Place {
     // In some runs not everything lies everywhere.
     let copies = (count > 2 && dice.one_in(2)).then(|| 2 + dice.below(count - 2) as usize);
     let sloppy = copies.is_some() && dice.one_in(3);
@@ -176,7 +203,7 @@ fn draw_place(has_quorums: bool, dice: &mut Dice) -> Place {
 impl World {
     fn fail<T>(&self, what: impl Into<String>) -> Result<T, Failure> {
         let what = format!("{} ({:?})", what.into(), self.met);
-        Err(Failure { seed: self.seed, mode: "regions", what })
+        Err(Failure { seed: self.seed, mode: self.mode, what })
     }
 
     fn go(&mut self) -> Result<(), Failure> {
@@ -326,7 +353,7 @@ impl World {
         let only_moves = self.only_moves();
         let is_often = only_moves || self.has_writer;
         if self.is_quick && self.dice.one_in(if is_often { 2 } else { 8 }) {
-            return self.go_round();
+            return self.go_round(100);
         }
         let at = self.dice.below(self.regions.len() as u64) as usize;
         if self.regions[at].life.is_none() {
@@ -433,10 +460,10 @@ impl World {
         }
     }
 
-    /// All do what is next.
-    fn go_round(&mut self) -> Result<(), Failure> {
+    /// All do what is next, and look so far for what has expired.
+    fn go_round(&mut self, expiry_steps: u64) -> Result<(), Failure> {
         for region in self.regions.iter_mut().filter(|region| region.life.is_some()) {
-            region.expire(3_000);
+            region.expire(expiry_steps);
             region.work_all();
             region.tick();
             region.work_all();
@@ -465,7 +492,7 @@ impl World {
         self.links.iter_mut().for_each(|link| link.sever(0));
         for _ in 0..ROUNDS_MAX {
             self.pass(ROUND_MS);
-            self.go_round()?;
+            self.go_round(3_000)?;
             self.serve()?;
             let is_served = self.quorums.as_ref().is_none_or(Quorums::is_done);
             if is_served && self.agree() {
