@@ -7,7 +7,7 @@
 mod etcd;
 mod systems;
 
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 
 use anyhow::{Context, Result};
 
@@ -59,7 +59,7 @@ const KEYS: u64 = 10_000;
 pub(crate) fn run(options: &Options) -> Result<()> {
     let (valkey, etcd) = (peers::valkey_server()?, peers::etcd()?);
     let (server, generator) = match (&options.binary, &options.generator) {
-        (Some(server), Some(generator)) => (server.clone(), generator.clone()),
+        (Some(server), Some(generator)) => (absolute(server)?, absolute(generator)?),
         _ => build()?,
     };
     let programs = Programs { server, generator, valkey, etcd };
@@ -78,17 +78,26 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     std::fs::remove_dir_all(&folder)?;
     let clients = options.load.clients;
     heading(&format!("three nodes, {clients} clients, values of 64 bytes; medians"));
-    let mut shown = table(["what", "system", "requests/s", "p99 ms"]);
+    let mut shown = table(["what", "system", "requests/s", "p99 ms", "ours to it"]);
+    let mut ours = 0.0;
     for (shape, figures) in shapes.iter().zip(&rows) {
         let of = |figure: fn(&Figures) -> f64| {
             median(&figures.iter().map(figure).collect::<Vec<_>>()).context("no rounds")
         };
         let (rate, p99_ms) = (of(|it| it.requests_per_second)?, of(|it| it.p99_ms)?);
+        let ratio = match shape.system {
+            System::Trefoil => {
+                ours = rate;
+                String::new()
+            }
+            _ => format!("{:.2}x", ours / rate),
+        };
         shown.add_row([
             shape.what(),
             shape.system.to_string(),
             format!("{rate:.0}"),
             format!("{p99_ms:.1}"),
+            ratio,
         ]);
     }
     println!("{shown}");
@@ -119,7 +128,7 @@ fn measure(shape: &Shape, programs: &Programs, folder: &Path, load: Load) -> Res
     let nodes = systems::start(shape, programs, folder)?;
     match shape.system {
         System::Etcd => etcd::load(&nodes.ports, shape.reads, load),
-        System::Trefoil | System::Valkey => systems::load(shape, programs, nodes.port(), load),
+        _ => systems::load(shape, programs, nodes.port(), load),
     }
 }
 

@@ -20,8 +20,19 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum System {
     Trefoil,
+    /// One node that tells nobody: what the machine and the load generator allow.
+    Alone,
     Etcd,
-    Valkey,
+    Valkey(Wait),
+}
+
+/// When a client of Valkey says WAIT.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Wait {
+    /// Once its writes are answered, as one does that calls one command after the other.
+    Afterwards,
+    /// In a pipeline with them.
+    AtOnce,
 }
 
 impl fmt::Display for System {
@@ -29,7 +40,9 @@ impl fmt::Display for System {
         f.write_str(match self {
             System::Trefoil => "Trefoil, r 2, w 2",
             System::Etcd => "etcd",
-            System::Valkey => "Valkey, WAIT 2: all three",
+            System::Alone => "Trefoil, one node, no replicas",
+            System::Valkey(Wait::Afterwards) => "Valkey, then WAIT 2",
+            System::Valkey(Wait::AtOnce) => "Valkey, WAIT 2 in the same packet",
         })
     }
 }
@@ -51,10 +64,10 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// In the order of the table. etcd syncs every write; what Valkey reads it reads from one node.
+    /// In the order of the table, each behind the one of ours that it is compared with. etcd syncs every write; what Valkey reads it reads from one node.
     pub(super) fn all() -> Vec<Shape> {
         use Fsync::{Always, EverySecond};
-        use System::{Etcd, Trefoil, Valkey};
+        use System::{Alone, Etcd, Trefoil, Valkey};
         let shape = |(system, fsync, reads, pipeline)| Shape { system, fsync, reads, pipeline };
         let all = [
             (Trefoil, Always, false, 1),
@@ -62,9 +75,11 @@ impl Shape {
             (Trefoil, Always, true, 1),
             (Etcd, Always, true, 1),
             (Trefoil, EverySecond, false, 1),
-            (Valkey, EverySecond, false, 1),
+            (Valkey(Wait::Afterwards), EverySecond, false, 1),
+            (Valkey(Wait::AtOnce), EverySecond, false, 1),
+            (Alone, EverySecond, false, 1),
             (Trefoil, EverySecond, false, 16),
-            (Valkey, EverySecond, false, 16),
+            (Valkey(Wait::AtOnce), EverySecond, false, 16),
         ];
         all.map(shape).to_vec()
     }
@@ -98,14 +113,15 @@ pub(super) fn start(shape: &Shape, programs: &Programs, folder: &Path) -> Result
     let ports = free_ports(6)?;
     let (ports, peers) = ports.split_at(3);
     let mut nodes = Nodes { children: Vec::new(), ports: ports.to_vec() };
-    for at in 0..3 {
+    let count = if shape.system == System::Alone { 1 } else { 3 };
+    for at in 0..count {
         let dir = folder.join(at.to_string());
         std::fs::create_dir_all(&dir)?;
         let words = words(shape, at, (ports, peers), &dir);
         let program = match shape.system {
-            System::Trefoil => &programs.server,
+            System::Trefoil | System::Alone => &programs.server,
             System::Etcd => &programs.etcd,
-            System::Valkey => &programs.valkey,
+            System::Valkey(_) => &programs.valkey,
         };
         let log = File::create(dir.join("output.log"))?;
         let mut command = Command::new(program);
@@ -126,19 +142,19 @@ fn words(shape: &Shape, at: usize, (ports, peers): (&[u16], &[u16]), dir: &Path)
             peers.iter().enumerate().map(|(at, peer)| format!("n{at}={scheme}127.0.0.1:{peer}"));
         named.collect::<Vec<_>>().join(",")
     };
+    let alone = format!(
+        "server --port {port} --peer 127.0.0.1:{peer} --http off --threads 1 --data-dir {dir} --fsync {fsync} --snapshot off"
+    );
     let line = match shape.system {
-        System::Trefoil => format!(
-            "server --port {port} --peer 127.0.0.1:{peer} --http off --threads 1 --data-dir {dir} --fsync {fsync} \
-             --snapshot off --region n{at} --regions {} --r 2 --w 2",
-            all("")
-        ),
+        System::Alone => alone,
+        System::Trefoil => format!("{alone} --region n{at} --regions {} --r 2 --w 2", all("")),
         System::Etcd => format!(
             "--name n{at} --data-dir {dir}/data --listen-client-urls http://127.0.0.1:{port} \
              --advertise-client-urls http://127.0.0.1:{port} --listen-peer-urls http://127.0.0.1:{peer} \
              --initial-advertise-peer-urls http://127.0.0.1:{peer} --initial-cluster {} --logger zap --log-level error",
             all("http://")
         ),
-        System::Valkey => {
+        System::Valkey(_) => {
             let follows =
                 if at == 0 { String::new() } else { format!("--replicaof 127.0.0.1 {}", ports[0]) };
             format!(
@@ -148,7 +164,7 @@ fn words(shape: &Shape, at: usize, (ports, peers): (&[u16], &[u16]), dir: &Path)
         }
     };
     let mut words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    if shape.system == System::Valkey {
+    if matches!(shape.system, System::Valkey(_)) {
         // `--save ""`: no snapshots by themselves.
         words.push(String::new());
     }
@@ -167,7 +183,8 @@ fn await_all(shape: &Shape, nodes: &Nodes) -> Result<()> {
             return Ok(info.text().is_some_and(|text| text.contains("replicas_reachable:3")));
         }
         connection.call(&["SET", "ready", "1"])?;
-        Ok(connection.call(&["WAIT", "2", "100"])?.number() == Some(2))
+        Ok(shape.system == System::Alone
+            || connection.call(&["WAIT", "2", "100"])?.number() == Some(2))
     };
     while !is_ready().unwrap_or(false) {
         if begun.elapsed() > START_LIMIT {
@@ -187,8 +204,8 @@ pub(super) fn load(shape: &Shape, programs: &Programs, port: u16, load: Load) ->
     command.args([format!("--value-size={VALUE_LEN}"), format!("--seconds={seconds}")]);
     command.args([format!("--pipeline={}", shape.pipeline)]);
     command.args(["--command", if shape.reads { "get" } else { "set" }]);
-    if shape.system == System::Valkey && !shape.reads {
-        command.arg("--then=WAIT 2 0");
+    if let System::Valkey(wait) = shape.system {
+        command.arg("--then=WAIT 2 0").args((wait == Wait::Afterwards).then_some("--then-apart"));
     }
     let report: Value = serde_json::from_str(&workspace::output_of(&mut command)?)?;
     let number = |pointer: &str| {
