@@ -136,7 +136,7 @@ impl TestClient {
             bytes.extend_from_slice(word);
         }
         let args = Args::new(&bytes, &spans);
-        let prepared = worker.prepare(&self.session, args, &crossbeam_epoch::pin());
+        let prepared = worker.prepare(&self.session, args);
         worker.begin_commands();
         self.flow = worker.run(&mut self.session, args, &prepared, &mut self.out).flow;
     }

@@ -260,7 +260,8 @@ fn shuttle_the_log_thread_gets_every_batch() {
             .collect();
         let mut lsns = Vec::new();
         while lsns.len() < 4 {
-            let taken = queue.take(None);
+            queue.wait(None);
+            let taken = queue.take();
             lsns.extend(taken.batches.iter().map(|batch| batch.runs[0].base.lsn.0));
             queue.give_back(taken.batches.into_iter());
         }

@@ -1,6 +1,7 @@
 //! The binary `trefoil`: a node, and the tools around it.
 
 mod background;
+mod baton;
 mod clock;
 mod cluster;
 mod configuration;

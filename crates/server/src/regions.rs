@@ -9,16 +9,17 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use trefoil_clock::{Identity, RegionId};
+use trefoil_clock::{Epoch, Identity, RegionId};
 use trefoil_node::log::SHARD;
 use trefoil_node::node::Node;
 use trefoil_node::regions::{Address, Heard, Hearing, Home, Regions, Wanted, unpack};
 use trefoil_store::merge::clock_to_bytes;
 use trefoil_wire::peer::{
     ClusterSecret, Fence, FrameReader, Greeting, Hello, Listen, Message, PEER_VERSIONS, Peer,
-    SecretState, encode,
+    SecretState, Tell, encode,
 };
 
+use crate::baton::Baton;
 use crate::clock::wall_ms;
 use crate::node_link;
 use crate::peers::{PeerTls, connect, is_late, start};
@@ -40,6 +41,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(1);
 /// How often it is looked at everything else while messages come.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
+/// More of what was merged does not wait for the end of its message to be written, bytes.
+const CARRIED_BYTES_MAX: usize = 512 << 10;
+
 /// All of them.
 pub(crate) struct Ears {
     stop: Arc<AtomicBool>,
@@ -48,13 +52,19 @@ pub(crate) struct Ears {
 
 impl Ears {
     /// Begins to hear all other regions, if there are any.
-    pub(crate) fn start(node: &Arc<Node>, tls: Option<PeerTls>, client_port: u16) -> Result<Ears> {
+    pub(crate) fn start(
+        node: &Arc<Node>,
+        baton: &Baton,
+        tls: Option<PeerTls>,
+        client_port: u16,
+    ) -> Result<Ears> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
         let map = node.regions.as_ref().map(Regions::map);
         for (map, region) in map.iter().flat_map(|map| map.others().map(move |it| (map, it))) {
             let ear = Ear {
                 node: Arc::clone(node),
+                baton: baton.clone(),
                 region,
                 tls: tls.clone(),
                 secret: start::secret(&node.settings),
@@ -80,6 +90,7 @@ impl<T: Read + Write> Stream for T {}
 
 struct Ear {
     node: Arc<Node>,
+    baton: Baton,
     region: RegionId,
     tls: Option<PeerTls>,
     secret: Option<ClusterSecret>,
@@ -162,13 +173,9 @@ impl Ear {
             {
                 match message {
                     Message::Tell(tell) => {
-                        let regions = self.regions();
-                        regions.on_message(&self.node, self.region, &tell, wall_ms());
-                        let effects = unpack(&tell).ok_or("what it tells is damaged")?;
-                        if !self.take(&mut hearing, &effects, asked)? {
+                        if !self.on_tell(&mut hearing, (fence.epoch, &tell), asked)? {
                             return Ok(());
                         }
-                        self.regions().on_told(&self.node, &hearing, fence.epoch, &tell);
                     }
                     Message::Refuse(refuse) => return Err(refuse.text.to_owned()),
                     _ => return Err("it answers as if this was no region".to_owned()),
@@ -205,6 +212,22 @@ impl Ear {
             }
         }
         Ok(())
+    }
+
+    /// Takes in a message that was sent in some epoch, and acknowledges it. False: see [`Ear::take`].
+    fn on_tell(
+        &mut self,
+        hearing: &mut Hearing,
+        (epoch, tell): (Epoch, &Tell<'_>),
+        asked: Wanted,
+    ) -> Result<bool, String> {
+        self.regions().on_message(&self.node, self.region, tell, wall_ms());
+        let effects = unpack(tell).ok_or("what it tells is damaged")?;
+        let is_taken = self.take(hearing, &effects, asked)?;
+        if is_taken {
+            self.baton.carry(|| self.regions().on_told(&self.node, hearing, epoch, tell));
+        }
+        Ok(is_taken)
     }
 
     fn greet(&self, stream: &mut dyn Stream, reader: &mut FrameReader) -> Result<Peer, String> {
@@ -312,6 +335,10 @@ impl Ear {
         loop {
             let before = effects.len();
             let heard = self.regions().hear(&self.node, hearing, &mut effects, wall_ms());
+            let goes_on = matches!(heard, Ok(Heard::All | Heard::More));
+            if !goes_on || self.node.log.bytes() > CARRIED_BYTES_MAX {
+                self.node.log.pass_on();
+            }
             if effects.len() < before {
                 since = Instant::now();
             }
@@ -336,7 +363,7 @@ impl Ear {
                 }
                 Heard::NotYet => {
                     self.regions().tick(&self.node, wall_ms());
-                    if since.elapsed() > LOOK_EVERY && self.wanted_of(asked).is_none() {
+                    if self.wanted_of(asked).is_none() {
                         // What this waits for is to come this way now, or does not lie here any more.
                         return Ok(false);
                     }

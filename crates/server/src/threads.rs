@@ -2,8 +2,9 @@
 //!
 //! They end in the order of who gives work to whom, so that nothing that was begun is left undone.
 
-use std::sync::Arc;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ use trefoil_node::recovery::{Loaded, Report, StartOptions};
 use trefoil_node::worker::Worker;
 
 use crate::background::make_room_for_others;
+use crate::baton::{Baton, SharedDriver};
 use crate::control::{ControlMailbox, ControlPlace, ControlThread};
 use crate::event_loop::{EventLoop, Mailbox, Mailboxes};
 use crate::peers::{PeerDoor, PeersMailbox, PeersParts, PeersThread};
@@ -99,6 +101,8 @@ impl Threads {
         let (control, control_log) =
             ControlThread::new(node, parts.control, peers_address, parts.client_port, control)?;
         let (driver, sync) = log_driver(node, writer, &report, &mailboxes)?;
+        let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
+        let baton = Baton { queue: Arc::clone(&node.log), driver, links: thread.shared() };
         let snapshots = {
             let (node, disk) = (Arc::clone(node), disk.clone());
             let thread = Snapshots { node, disk, workers: polls.len() };
@@ -111,7 +115,7 @@ impl Threads {
         let log = {
             let (node, disk) = (Arc::clone(node), disk.clone());
             let mailboxes = Arc::clone(&mailboxes);
-            let keeper = LogKeeper { driver, node, disk, options, mailboxes };
+            let keeper = LogKeeper { baton: baton.clone(), node, disk, options, mailboxes };
             spawn("log".into(), move || keeper.run())?
         };
         let applier = {
@@ -130,11 +134,11 @@ impl Threads {
                 ready_after: report.ready_after,
                 client_port: parts.client_port,
             };
-            let thread = peers.thread(peers_poll, parts.peer_door, Arc::clone(&peers_mailbox))?;
-            spawn("peers".into(), move || or_exit(thread.run()))?
+            let links = thread.open(peers, parts.peer_door)?;
+            spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
         let control = [spawn("control".into(), move || or_exit(control.run()))?, control_log];
-        let ears = Ears::start(node, tls, parts.client_port)?;
+        let ears = Ears::start(node, &baton, tls, parts.client_port)?;
         let mut workers = Vec::new();
         for (index, poll) in polls.into_iter().enumerate() {
             let worker = Worker::new(Arc::clone(node), index, rand::random());
@@ -205,7 +209,7 @@ fn log_driver(
     writer: Writer<FsDisk>,
     report: &Report,
     mailboxes: &Arc<Mailboxes>,
-) -> Result<(LogDriver<FsDisk>, JoinHandle<()>)> {
+) -> Result<(SharedDriver, JoinHandle<()>)> {
     let wake = Arc::clone(mailboxes);
     let log = &node.log;
     let watched = Arc::clone(node);
@@ -217,12 +221,12 @@ fn log_driver(
     let driver = LogDriver::new(Arc::clone(log), writer, report.epoch, Box::new(tell));
     let (syncer, sync) = Syncer::pair(log);
     let sync = spawn("sync".into(), move || sync.run())?;
-    Ok((driver.with_syncer(syncer), sync))
+    Ok((Arc::new(Mutex::new(driver.with_syncer(syncer))), sync))
 }
 
 /// The log thread.
 struct LogKeeper {
-    driver: LogDriver<FsDisk>,
+    baton: Baton,
     node: Arc<Node>,
     disk: FsDisk,
     options: StartOptions,
@@ -230,30 +234,36 @@ struct LogKeeper {
 }
 
 impl LogKeeper {
-    /// A log that can't be written any more ends the process.
     fn run(mut self) {
-        loop {
-            let crowded = self.node.log.bytes() > CROWDED_BYTES;
-            match self.driver.turn() {
-                // Writes may have waited until less is queued.
-                Ok(Turn::Continue) if crowded => self.mailboxes.on_log(Progress::Room, false),
-                Ok(Turn::Continue) => {}
-                Ok(Turn::Asked(task, ticket)) => {
-                    let place = (&*self.node, &self.disk);
-                    match carry_out(task, &mut self.driver, place, &mut self.options) {
-                        Ok(outcome) => ticket.tell(outcome),
-                        Err(error) => give_up(&error),
-                    }
-                    self.node.post.wake_peers();
-                }
-                Ok(Turn::Stopped) => return,
-                Err(error) => give_up(&error),
-            }
+        while let Continue(patience) = self.turn() {
+            self.node.log.wait(patience);
+            // Before a turn, which may wait for the disk.
+            self.baton.carry(|| ());
         }
+    }
+
+    /// How long the next one may wait, if there is one.
+    fn turn(&mut self) -> ControlFlow<(), Option<Duration>> {
+        let mut driver = self.baton.driver.lock().unwrap_or_else(PoisonError::into_inner);
+        let crowded = self.node.log.bytes() > CROWDED_BYTES;
+        match driver.turn().unwrap_or_else(|error| give_up(&error)) {
+            // Writes may have waited until less is queued.
+            Turn::Continue if crowded => self.mailboxes.on_log(Progress::Room, false),
+            Turn::Continue => {}
+            Turn::Asked(task, ticket) => {
+                let place = (&*self.node, &self.disk);
+                let outcome = carry_out(task, &mut driver, place, &mut self.options);
+                ticket.tell(outcome.unwrap_or_else(|error| give_up(&error)));
+                self.node.post.wake_peers();
+            }
+            Turn::Stopped => return Break(()),
+        }
+        Continue(driver.patience())
     }
 }
 
-fn give_up(error: &LogLost) -> ! {
+/// A log that can't be written any more ends the process.
+pub(crate) fn give_up(error: &LogLost) -> ! {
     eprintln!("trefoil: {error}");
     std::process::exit(1);
 }

@@ -278,7 +278,7 @@ impl Life {
 
     /// A turn of the log thread.
     fn drive(&mut self) -> Result<Turn, LogLost> {
-        self.driver.turn_without_waiting()
+        self.driver.turn()
     }
 
     /// The same while serving.

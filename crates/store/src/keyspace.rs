@@ -327,6 +327,31 @@ impl Keyspace {
         Some(bucket)
     }
 
+    /// Starts to bring a key's stripe into the cache, which leads to its bucket.
+    #[inline]
+    pub fn prefetch_stripe(&self, db: u8, key: KeyHash) {
+        self.prefetch_stripe_in_table(self.table_of(db), key);
+    }
+
+    /// The same for a key of a table, whatever database it is.
+    #[inline(always)]
+    pub(crate) fn prefetch_stripe_in_table(&self, table: u8, key: KeyHash) {
+        if let Some(stripes) = self.tables[usize::from(table)].get() {
+            prefetch((&raw const stripes[key.stripe()]).cast());
+        }
+        if let Some(lately) = self.lately() {
+            lately.prefetch(table, key.stripe());
+        }
+    }
+
+    /// Starts to bring into the cache what a write to a key touches besides its entry, once its stripe is there.
+    #[inline]
+    pub fn prefetch_write(&self, db: u8, key: KeyHash) {
+        if let Some(lately) = self.lately() {
+            lately.prefetch_later(self.table_of(db), key.stripe());
+        }
+    }
+
     /// Starts to bring the entries that these keys probably have into the cache, all buckets first: by the time the last one is asked for, the first
     /// has come and leads to its entry.
     pub(crate) fn prefetch_keys<const N: usize>(

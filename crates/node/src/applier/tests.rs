@@ -32,7 +32,7 @@ impl Leader {
             let reply = self.node.run(&mut self.client, line);
             assert!(!reply.starts_with('-'), "{line}: {reply}");
         }
-        received(self.node.node.log.take(None).batches)
+        received(self.node.node.log.take().batches)
     }
 }
 

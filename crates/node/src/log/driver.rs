@@ -146,26 +146,33 @@ impl<D: Disk> LogDriver<D> {
         self
     }
 
-    /// One round: waits for records, writes them, syncs if it is time.
+    /// Writes the batches that are there, for a thread that would else wake the log thread for them. All else is left to that one, and
+    /// these as well where they are synced in groups, or the disk fails.
+    pub fn write_in_passing(&mut self) -> Result<(), LogLost> {
+        if self.queue.fsync() == Fsync::Always || self.failing || !self.tasks.is_empty() {
+            self.queue.pass_on();
+            return Ok(());
+        }
+        let chores = |it: &Self| (it.is_dirty(), it.writer.segments().count());
+        let before = chores(self);
+        self.queue.batches().into_iter().for_each(|batch| self.merge.add(batch));
+        match self.write() {
+            Ok(()) => self.tell(),
+            Err(error) => _ = self.failed(error, false)?,
+        }
+        // With nothing to sync, and the next segment ready, it sleeps for ever.
+        if chores(self) != before || self.failing || self.owes_sync() {
+            self.queue.ring();
+        }
+        Ok(())
+    }
+
+    /// One round: takes the records that are there, writes them, syncs if it is time.
     pub fn turn(&mut self) -> Result<Turn, LogLost> {
-        self.round(self.patience())
-    }
-
-    /// A round with what is there, for simulations.
-    pub fn turn_without_waiting(&mut self) -> Result<Turn, LogLost> {
-        self.round(Some(Duration::ZERO))
-    }
-
-    fn round(&mut self, patience: Option<Duration>) -> Result<Turn, LogLost> {
-        let (records, stop) = self.take(patience)?;
+        let (records, stop) = self.take()?;
         // First of all, because it makes room on a full disk.
         self.retain()?;
-        let mut used = Vec::new();
-        let written = self.write(&mut used);
-        if self.queue.give_back(used.into_iter()) {
-            (self.on_progress)(Progress::Room);
-        }
-        match written {
+        match self.write() {
             Ok(()) => self.recovered(),
             Err(error) => return self.failed(error, stop.is_some()),
         }
@@ -173,16 +180,14 @@ impl<D: Disk> LogDriver<D> {
             // Before the sync: followers can have it meanwhile.
             self.tell();
         }
-        let dirty = self.writer.durable_seq() < self.writer.written_seq();
         let due = match self.queue.fsync() {
             Fsync::Always => true,
             Fsync::Everysec => self.since_sync() >= SYNC_EVERY,
             Fsync::No => false,
         };
-        let owed = self.sync_owed > self.writer.durable(stream());
         let synced = if !self.tasks.is_empty() || stop.is_some() {
             self.sync_here()
-        } else if dirty && (due || owed) {
+        } else if self.is_dirty() && (due || self.owes_sync()) {
             self.sync(records)
         } else {
             Ok(())
@@ -204,8 +209,8 @@ impl<D: Disk> LogDriver<D> {
     }
 
     /// Takes what was handed over. How many records of workers that are, and whether the node stops.
-    fn take(&mut self, patience: Option<Duration>) -> Result<(usize, Option<Stop>), LogLost> {
-        let taken = self.queue.take(patience);
+    fn take(&mut self) -> Result<(usize, Option<Stop>), LogLost> {
+        let taken = self.queue.take();
         if let Some(done) = self.syncer.as_mut().and_then(Syncer::ended)
             && let Err(error) = self.writer.finish_sync(done)
         {
@@ -266,13 +271,21 @@ impl<D: Disk> LogDriver<D> {
         self.writer.sync()
     }
 
+    fn is_dirty(&self) -> bool {
+        self.writer.durable_seq() < self.writer.written_seq()
+    }
+
+    fn owes_sync(&self) -> bool {
+        self.sync_owed > self.writer.durable(stream())
+    }
+
     fn since_sync(&self) -> Duration {
         (self.clock)().saturating_sub(self.last_sync)
     }
 
-    /// How long to wait for records. Longer than [`POLL`] only in a sleep that a push ends.
-    fn patience(&self) -> Option<Duration> {
-        let dirty = self.writer.durable_seq() < self.writer.written_seq();
+    /// How long to [wait](LogQueue::wait) before the next turn. Longer than a poll only in a sleep that a push ends.
+    #[must_use]
+    pub fn patience(&self) -> Option<Duration> {
         if self.failing {
             return Some(RETRY_AFTER);
         }
@@ -280,7 +293,7 @@ impl<D: Disk> LogDriver<D> {
         let sleeps = self.queue.is_urgent() || self.quiet_polls > POLLS_BEFORE_SLEEP;
         match self.queue.fsync() {
             Fsync::Always if self.spare_ready => None,
-            Fsync::Everysec if dirty && sleeps => {
+            Fsync::Everysec if self.is_dirty() && sleeps => {
                 Some(SYNC_EVERY.saturating_sub(self.since_sync()).max(POLL))
             }
             _ if sleeps && self.spare_ready => None,
@@ -288,9 +301,18 @@ impl<D: Disk> LogDriver<D> {
         }
     }
 
-    /// Writes every run whose turn it is. Puts the batches that are used up into `used`, also of
-    /// what the writer took before it failed.
-    fn write(&mut self, used: &mut Vec<LogBatch>) -> Result<(), WriteError> {
+    /// Writes every run whose turn it is, and gives the batches back that are used up.
+    fn write(&mut self) -> Result<(), WriteError> {
+        let mut used = Vec::new();
+        let written = self.write_runs(&mut used);
+        if self.queue.give_back(used.into_iter()) {
+            (self.on_progress)(Progress::Room);
+        }
+        written
+    }
+
+    /// Batches that are used up go to `used`, also of what the writer took before it failed.
+    fn write_runs(&mut self, used: &mut Vec<LogBatch>) -> Result<(), WriteError> {
         while let Some((run, payload)) = self.merge.peek() {
             let header = RunHeader {
                 shard: SHARD,

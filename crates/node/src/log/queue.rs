@@ -324,11 +324,34 @@ impl LogQueue {
 
     /// Hands over a batch, and returns an emptied one.
     pub fn push(&self, batch: LogBatch) -> LogBatch {
-        self.bytes.fetch_add(counted(&batch), Ordering::Relaxed);
         let mut state = self.lock();
+        let spare = self.add(&mut state, batch);
+        self.wake(state);
+        spare
+    }
+
+    /// The same without waking anybody: the caller writes it himself, or calls [`LogQueue::pass_on`].
+    pub fn put(&self, batch: LogBatch) -> LogBatch {
+        self.add(&mut self.lock(), batch)
+    }
+
+    /// Leaves what was put to the log thread.
+    pub fn pass_on(&self) {
+        let state = self.lock();
+        if !state.batches.is_empty() {
+            self.wake(state);
+        }
+    }
+
+    fn add(&self, state: &mut State, batch: LogBatch) -> LogBatch {
+        self.bytes.fetch_add(counted(&batch), Ordering::Relaxed);
         state.records += batch.records();
         state.batches.push(batch);
-        let spare = state.spares.pop();
+        state.spares.pop().unwrap_or_default()
+    }
+
+    /// Wakes the log thread for the batches that there are, unless it looks soon enough by itself.
+    fn wake(&self, mut state: MutexGuard<'_, State>) {
         let is_enough = state.records >= state.records_wanted;
         let wakes = (self.is_urgent() && is_enough) || self.asleep.load(Ordering::SeqCst);
         // Once is enough until it waits again.
@@ -336,7 +359,6 @@ impl LogQueue {
             drop(state);
             self.filled.notify_one();
         }
-        spare.unwrap_or_default()
     }
 
     /// Hands over what a leader has sent: it follows everything that was handed over before.
@@ -395,7 +417,7 @@ impl LogQueue {
     }
 
     /// For the log thread: waits for something to do, at most `patience` (None: until it comes).
-    pub fn take(&self, patience: Option<Duration>) -> Taken {
+    pub fn wait(&self, patience: Option<Duration>) {
         let mut state = self.lock();
         // Who waits longer than a poll takes is to be woken: a record must not lie here for a second.
         let asleep = patience.is_none_or(|patience| patience > POLL);
@@ -418,6 +440,12 @@ impl LogQueue {
             }
         };
         self.asleep.store(false, Ordering::SeqCst);
+        state.waits = false;
+    }
+
+    /// For the log thread: all that there is to do.
+    pub fn take(&self) -> Taken {
+        let mut state = self.lock();
         state.rung = false;
         let batches = self.take_batches(&mut state);
         let received = std::mem::take(&mut state.received);
@@ -447,6 +475,11 @@ impl LogQueue {
         state = waited.unwrap_or_else(PoisonError::into_inner).0;
         state.records_wanted = 0;
         self.take_batches(&mut state)
+    }
+
+    /// For who writes in the log thread's place: the batches, and nothing else.
+    pub(super) fn batches(&self) -> Vec<LogBatch> {
+        self.take_batches(&mut self.lock())
     }
 
     fn take_batches(&self, state: &mut State) -> Vec<LogBatch> {
@@ -499,7 +532,7 @@ mod tests {
         // One that is larger than all that may wait does not keep others waiting by itself.
         push(BYTES_MAX + 1);
         push(1);
-        let mut batches = queue.take(None).batches;
+        let mut batches = queue.take().batches;
         assert!(queue.is_behind(), "it waits for its turn in the merge");
         assert!(queue.give_back(batches.drain(..1)) && !queue.is_behind());
         assert!(!queue.give_back(batches.drain(..)) && queue.bytes() == 0);

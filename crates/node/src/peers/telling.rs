@@ -1,7 +1,7 @@
 //! Telling leaders of other regions what is written here: the log, from where they stand.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use trefoil_clock::{Lsn, NodeId, RegionId};
 use trefoil_log::Disk;
@@ -9,12 +9,14 @@ use trefoil_replication::{Acks, Leader, LinkId, RowState};
 use trefoil_wire::peer::{Listen, Message, RefuseReason, Tell};
 
 use super::{Part, Peers};
-use crate::regions::{Asked, Ends, Needed, Round, Says, Speaker, pack};
+use crate::regions::{Asked, Due, Ends, Needed, Round, Says, Speaker, pack};
 
 /// Bytes that wait for a link, from which on nothing more is read for it.
 const UNSENT_MAX: usize = 4 << 20;
 /// Something is said this often, so that who listens notices when nobody speaks any more, milliseconds.
 const SILENT_MS_MAX: u64 = 1_000;
+/// What nobody waits for is told at most this often, milliseconds: a message costs as much as dozens of records in it.
+const LINGER_MS: u64 = 5;
 
 /// A leader without its lease for so long is listened to no more, milliseconds.
 const LAPSED_MS_MAX: u64 = 1_000;
@@ -40,22 +42,81 @@ struct Telling<D: Disk> {
     region: RegionId,
     speaker: Speaker<D>,
     spoke_ms: u64,
-    /// It has been told as much as it may be until then.
-    rests_until_ms: u64,
+    /// It has been told as much as it may be until then, microseconds.
+    rests_until_us: u64,
+    /// Where the log ended when it began to listen.
+    began_at: Lsn,
+    /// When the log was last read for it.
+    read_ms: u64,
+    /// There is more in the log, which can wait.
+    lingers: bool,
     said: Says,
     /// Up to here it was last asked to hold the log.
     asked: Lsn,
 }
 
 impl<D: Disk> Telling<D> {
+    fn new(region: RegionId, speaker: Speaker<D>, began_at: Lsn, spoke_ms: u64) -> Telling<D> {
+        let (rests_until_us, read_ms, lingers, said, asked) = Default::default();
+        Telling {
+            region,
+            speaker,
+            spoke_ms,
+            rests_until_us,
+            began_at,
+            read_ms,
+            lingers,
+            said,
+            asked,
+        }
+    }
+
+    /// Whether the log, which may be told up to here, is read on now.
+    fn reads(&mut self, round: &Round<'_>, due: Due, up_to: Lsn, now_ms: u64) -> bool {
+        let told = self.speaker.told();
+        self.lingers = told < up_to
+            && now_ms < self.lingers_until_ms()
+            && self.speaker.is_up_to_date()
+            && round.can_wait(due, self.speaker.shards(), told);
+        let reads = !self.lingers && now_ms >= self.rests_until_us / 1_000;
+        if reads && told < up_to {
+            self.read_ms = now_ms;
+        }
+        reads
+    }
+
+    /// The same moment for all links, so that one turn serves them.
+    fn lingers_until_ms(&self) -> u64 {
+        (self.read_ms + 1).next_multiple_of(LINGER_MS)
+    }
+
+    /// So many bytes were told, of which there are to be no more than so many a second; 0: any number.
+    fn rest(&mut self, bytes: usize, bandwidth: &AtomicU64, now_ms: u64) {
+        if let Some(rest_us) = (1_000_000 * bytes as u64).checked_div(bandwidth.load(Relaxed)) {
+            self.rests_until_us = self.rests_until_us.max(1_000 * now_ms) + rest_us;
+        }
+    }
+
+    /// When there is more to be told.
+    fn reads_at_ms(&self) -> Option<u64> {
+        let lingers_ms = self.lingers.then(|| self.lingers_until_ms());
+        let at_ms = self.speaker.has_more().then_some(0).or(lingers_ms)?;
+        Some(at_ms.max(self.rests_until_us / 1_000))
+    }
+
     /// What is to be said now besides the effects that there are, and up to where they tell the log. None: nothing is new.
-    fn says(&mut self, round: &Round<'_>, has_effects: bool, now_ms: u64) -> Option<(Lsn, Says)> {
+    fn says(
+        &mut self,
+        round: &Round<'_>,
+        due: Due,
+        has_effects: bool,
+        now_ms: u64,
+    ) -> Option<(Lsn, Says)> {
         let end = self.speaker.told();
-        let said = round.says(self.region, end, self.said);
+        let said = round.says(due, end, self.said);
         let is_news = std::mem::replace(&mut self.said, said) != said;
         let is_silent = now_ms >= self.spoke_ms + SILENT_MS_MAX;
-        if !(has_effects || is_news || is_silent || round.asks_again(self.region, self.asked, end))
-        {
+        if !(has_effects || is_news || is_silent || round.asks_again(due, self.asked, end)) {
             return None;
         }
         self.spoke_ms = now_ms;
@@ -100,12 +161,16 @@ impl<D: Disk> Peers<D> {
         }
         match Speaker::new(&self.node, self.disk.clone(), listen) {
             Ok(speaker) => {
-                let (region, now_ms) = (listen.region, self.now_ms);
-                let (spoke_ms, rests_until_ms, said) = (now_ms, 0, Says::default());
-                let asked = Lsn::ZERO;
-                let telling = Telling { region, speaker, spoke_ms, rests_until_ms, said, asked };
-                self.tellings.links.insert(link, telling);
-                regions.on_call(region);
+                self.tellings.links.insert(
+                    link,
+                    Telling::new(
+                        listen.region,
+                        speaker,
+                        self.node.keyspace.sequencer().last_lsn(),
+                        self.now_ms,
+                    ),
+                );
+                regions.on_call(listen.region);
             }
             Err(trouble) => self.refuse(link, RefuseReason::OtherCluster, trouble),
         }
@@ -125,6 +190,27 @@ impl<D: Disk> Peers<D> {
         }
     }
 
+    /// Whether progress of the log matters to nobody but other regions, is waited for, and these have been told all but the latest.
+    #[must_use]
+    pub fn only_tells_news(&self) -> bool {
+        let links = &self.tellings.links;
+        self.change.is_none()
+            && !self.is_handing_over()
+            && self.node.regions.as_ref().is_some_and(|regions| regions.quorum.is_awaited())
+            && !links.is_empty()
+            && self.outbound.values().all(|out| out.unsent().is_empty())
+            && links.len() == self.inbound.len()
+            && links.values().all(|telling| telling.speaker.is_up_to_date())
+    }
+
+    /// The part of a [step](Peers::step) that is needed then.
+    pub fn tell_news(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.tell_progress();
+        self.tell_regions();
+        self.wake_waiting();
+    }
+
     /// Tells all who listen what is new.
     pub(super) fn tell_regions(&mut self) {
         let Some(regions) = self.node.regions.as_ref().filter(|_| !self.tellings.links.is_empty())
@@ -136,8 +222,8 @@ impl<D: Disk> Peers<D> {
         let leading = match &self.part {
             Part::Leading(leading) if lapsed_ms < LAPSED_MS_MAX => leading,
             _ => {
-                let links: Vec<LinkId> = self.tellings.links.keys().copied().collect();
-                return links.into_iter().for_each(|link| self.turn_away(link));
+                let links = std::mem::take(&mut self.tellings.links);
+                return links.into_keys().for_each(|link| self.turn_away(link));
             }
         };
         let Some(written) = self.node.log.written_end() else { return };
@@ -150,22 +236,24 @@ impl<D: Disk> Peers<D> {
         }
         let asked = (&mut self.tellings.asked, commit);
         let round = Round::begin(&self.node, &regions.quorum, asked, self.now_ms);
-        let bandwidth = self.node.settings.replication.region_bandwidth.load(Relaxed);
+        let settings = &self.node.settings.replication;
         let (mut effects, mut packed, mut troubles) = (Vec::new(), Vec::new(), Vec::new());
         for (&link, telling) in &mut self.tellings.links {
             let Some(out) = self.outbound.get_mut(&link) else { continue };
             if out.unsent().len() >= UNSENT_MAX {
                 telling.speaker.rest();
+                telling.lingers = false;
                 continue;
             }
             effects.clear();
             let ends = Ends { written: &written, up_to, kept };
-            let rests = self.now_ms < telling.rests_until_ms;
-            if !rests && let Err(trouble) = telling.speaker.tell(&self.node, ends, &mut effects) {
+            let due = round.due(telling.region);
+            let reads = telling.reads(&round, due, up_to, self.now_ms);
+            if reads && let Err(trouble) = telling.speaker.tell(&self.node, ends, &mut effects) {
                 troubles.push((link, trouble));
                 continue;
             }
-            let says = telling.says(&round, !effects.is_empty(), self.now_ms);
+            let says = telling.says(&round, due, !effects.is_empty(), self.now_ms);
             let Some((end, said)) = says else { continue };
             telling.speaker.name(&mut effects);
             let ahead_ms = regions.their_ahead_ms(telling.region);
@@ -176,8 +264,10 @@ impl<D: Disk> Peers<D> {
                 true => tell,
                 false => pack(tell, &mut packed),
             };
-            if let Some(rest_ms) = (1_000 * tell.bytes.len() as u64).checked_div(bandwidth) {
-                telling.rests_until_ms = telling.rests_until_ms.max(self.now_ms) + rest_ms;
+            telling.rest(tell.bytes.len(), &settings.region_bandwidth, self.now_ms);
+            // Who is told a copy hears nothing else from here until it is over.
+            if telling.speaker.is_copying() && !round.needs(telling.region, telling.began_at) {
+                telling.rest(effects.len(), &settings.move_bandwidth, self.now_ms);
             }
             out.put_large(&fence, &Message::Tell(tell));
         }
@@ -213,8 +303,7 @@ impl<D: Disk> Peers<D> {
 
     /// When there is more to be told.
     pub(super) fn tells_at_ms(&self) -> Option<u64> {
-        let more = self.tellings.links.values().filter(|telling| telling.speaker.has_more());
-        let more = more.map(|telling| telling.rests_until_ms.max(self.now_ms));
+        let more = self.tellings.links.values().filter_map(Telling::reads_at_ms);
         let asked = self.tellings.asked.look_at_ms().filter(|_| !self.tellings.links.is_empty());
         more.chain(asked).min()
     }

@@ -70,7 +70,7 @@ impl Life {
     }
 
     fn turn(&mut self) -> Turn {
-        self.driver.turn_without_waiting().expect("a healthy disk")
+        self.driver.turn().expect("a healthy disk")
     }
 
     /// Takes a snapshot and returns its name.

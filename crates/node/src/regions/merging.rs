@@ -7,9 +7,9 @@ use std::time::Duration;
 use trefoil_clock::{Dot, Hlc, Horizon, Lsn, RegionId, ShardId, Shards, VersionVector};
 use trefoil_store::Keyspace;
 use trefoil_store::merge::{Holdings, Standing, clock_of_bytes};
-use trefoil_store::record::{DecodeError, Effect, Note};
+use trefoil_store::record::{DecodeError, Effect, LogBatch, Note};
 use trefoil_store::txn::{
-    Foreign, Merged, Writer, begin_reign, clear_strays, hold, merge, merge_state, prefetch_told,
+    Fit, Foreign, Merged, Writer, begin_reign, hold, merge, merge_state, prefetch_told,
     set_handler, stand, tell_holdings,
 };
 
@@ -19,6 +19,8 @@ use crate::settings::majority;
 
 use super::clocks::APART_MS_MAX;
 use super::moves::{Change, Moves, View};
+use super::strays::Strays;
+use super::stretch::Stretch;
 use super::{Heard, Hearing, Needed, RegionMap, Regions};
 
 /// Records that are merged before others have their turn.
@@ -27,14 +29,10 @@ const SLICE_RECORDS: usize = 128;
 const SLICE_BYTES: usize = 32 << 10;
 /// Within that time all others know what a region says of itself, milliseconds.
 const GIVE_UP_MS: u64 = 2_000;
-/// Keys that do not lie here any more and are deleted at once.
-const STRAYS_MAX: usize = 250;
 /// How often it is said how the region stands, milliseconds.
 const STAND_EVERY_MS: u64 = 200;
 /// The same while a shard is on its way.
 const MOVE_EVERY_MS: u64 = 40;
-/// The same while keys are left that do not lie here any more.
-const CLEAR_EVERY_MS: u64 = 5;
 /// How often it is tried to be alone with the data for what can be done later, and the time in between.
 const ALONE_TRIES: u32 = 20;
 const ALONE_AGAIN: Duration = Duration::from_micros(50);
@@ -44,6 +42,8 @@ const RECENT: usize = 50;
 /// See the module.
 pub(super) struct Merging {
     pub(super) writer: Writer,
+    /// An emptied batch for the next records.
+    pub(super) spare: LogBatch,
     pub(super) pass: Pass,
     horizon: Horizon,
     /// The first record of this reign.
@@ -59,6 +59,7 @@ pub(super) struct Merging {
     counts: Counts,
     /// The last record that came of what others have told.
     pub(super) last: Lsn,
+    pub(super) stretch: Stretch,
     /// What was told to be compared since this was asked, encoded.
     digests: Vec<Vec<u8>>,
     pub(super) moves: Moves,
@@ -66,8 +67,7 @@ pub(super) struct Merging {
     pub(super) has_lies: bool,
     /// Of what is kept for others: records, and their bytes.
     kept: BTreeMap<ShardId, (u64, u64)>,
-    /// Keys may be left that do not lie here any more.
-    has_strays: bool,
+    pub(super) strays: Strays,
     /// What had come in part when this reign began: who told it may be gone.
     half_told: VersionVector,
     /// Since when no other region has it, Unix milliseconds.
@@ -89,9 +89,10 @@ impl Merging {
         let (begun, silent) = (None, BTreeSet::new());
         let (writer, pass) = (Writer::new(tally, 1), Pass::new(seat));
         let (needs_alone, counts, digests) = (None, Counts::default(), Vec::new());
-        let (last, moves, has_strays) = (Lsn::ZERO, Moves::default(), true);
+        let (last, moves) = (Lsn::ZERO, Moves::default());
         Merging {
             writer,
+            spare: LogBatch::default(),
             pass,
             horizon,
             begun,
@@ -101,11 +102,12 @@ impl Merging {
             needs_alone,
             counts,
             last,
+            stretch: Stretch::default(),
             digests,
             moves,
             has_lies: false,
             kept: BTreeMap::new(),
-            has_strays,
+            strays: Strays::ANYWHERE,
             half_told: VersionVector::default(),
             nowhere_since_ms: None,
         }
@@ -130,6 +132,7 @@ impl Merging {
         let begun = begin_reign(&node.keyspace, &mut self.writer);
         self.begun = Some(begun);
         self.moves.begin_reign(begun);
+        (self.strays, self.stretch) = (Strays::ANYWHERE, Stretch::default());
         self.half_told = node.keyspace.ahead();
     }
 
@@ -358,15 +361,14 @@ impl Merging {
         effects: &[u8],
     ) -> Result<Heard, DecodeError> {
         let theirs = hearing.clock.as_mut().ok_or(DecodeError::Truncated)?;
-        let with = match clock.is_empty() {
-            true => {
-                let mut with = theirs.within(about(dot.origin.shard()));
-                with.advance(dot);
-                with
-            }
-            false => clock_of_bytes(clock)?,
-        };
-        let foreign = Foreign { dot, clock: &with, effects };
+        let with = &mut hearing.with;
+        if clock.is_empty() {
+            with.set_within(theirs, about(dot.origin.shard()));
+            with.advance(dot);
+        } else {
+            *with = clock_of_bytes(clock)?;
+        }
+        let foreign = Foreign { dot, clock: with, effects };
         let heard = match effects.is_empty() {
             true => Heard::More,
             false => self.merge(node, hearing.region, &foreign)?,
@@ -425,9 +427,6 @@ impl Merging {
     /// Goes on with what is to lie elsewhere, or here.
     pub(super) fn arrange(&mut self, node: &Node, regions: &Regions, wall_ms: u64) {
         let Some(holdings) = node.keyspace.holdings() else { return };
-        if self.has_strays {
-            self.has_strays = clear_strays(&node.keyspace, &mut self.writer, STRAYS_MAX);
-        }
         let (clock, held) = (node.keyspace.clock(), node.keyspace.held_by_all(Shards::ALL));
         let up = regions.map.others().filter(|region| regions.link(*region).is_up).collect();
         let is_sloppy = node.settings.replication.sloppy.load(Relaxed);
@@ -436,7 +435,7 @@ impl Merging {
         let view = View {
             map: &regions.map,
             holdings,
-            is_clear: !self.has_strays,
+            is_clear: self.strays.are_gone(),
             up: &up,
             away: is_sloppy.then_some(&away),
             holds: &|region, shard| {
@@ -462,9 +461,8 @@ impl Merging {
         }
         regions.quorum.set_here(self.serves(node));
         node.keyspace.set_leaving(self.moves.leaving());
-        let soon_ms = if self.has_strays { CLEAR_EVERY_MS } else { MOVE_EVERY_MS };
-        if self.has_strays || self.moves.is_busy() {
-            self.stand_at_ms = self.stand_at_ms.min(wall_ms + soon_ms);
+        if self.moves.is_busy() {
+            self.stand_at_ms = self.stand_at_ms.min(wall_ms + MOVE_EVERY_MS);
         }
     }
 
@@ -486,7 +484,9 @@ impl Merging {
         let told = tell_holdings(&node.keyspace, &mut self.writer, holdings);
         self.moves.on_told(told);
         self.kept.retain(|shard, _| holdings.keeps.has(*shard));
-        self.has_strays |= !holdings.merges().includes(standing.holdings.merges());
+        if !holdings.merges().includes(standing.holdings.merges()) {
+            self.strays = Strays::ANYWHERE;
+        }
         if !holdings.all().includes(standing.holdings.all()) {
             self.moves.on_departure();
         }
@@ -523,7 +523,7 @@ impl Merging {
             self.moves.on_left(shard);
             regions.quorum.on_left(shard);
             node.post.wake_waiting();
-            self.has_strays = true;
+            self.strays = Strays::ANYWHERE;
         }
     }
 
@@ -552,9 +552,8 @@ impl Merging {
         foreign: &Foreign<'_>,
     ) -> Result<Heard, DecodeError> {
         let &Foreign { dot, clock, effects } = foreign;
-        let about = about(dot.origin.shard());
-        let own = node.keyspace.clock_within(about);
-        if own.covers(dot) {
+        let Fit { held_to, knows_held, is_ready, is_only_kept } = foreign.fit(&node.keyspace);
+        if dot.stamp <= held_to {
             return Ok(Heard::More);
         }
         let effect = Effect::decode(&mut &effects[..])?;
@@ -562,14 +561,14 @@ impl Merging {
             Effect::Note(Note::Begins { after }) => Some(after),
             _ => None,
         };
-        if begins_after.is_some_and(|after| own.end(dot.origin) > after) {
+        if begins_after.is_some_and(|after| held_to > after) {
             // Its disk was lost, or set back, and it numbers other records like those that it had told.
             return Ok(Heard::Lost);
         }
         let shard = dot.origin.shard();
         // It goes by what all know to be held by all, though records may come that were written beside that.
-        let is_only_kept = node.keyspace.holdings().is_some_and(|it| it.keeps.has(shard));
-        if !is_only_kept && !clock.includes(&node.keyspace.held_by_all(shard.into())) {
+        if !is_only_kept && !knows_held {
+            let own = node.keyspace.clock_within(about(shard));
             let region = dot.origin.region();
             let has_nothing = self.moves.of(region).is_some_and(|it| it.serves.is_empty());
             let is_first = begins_after.is_some()
@@ -594,7 +593,7 @@ impl Merging {
         if self.is_early(dot.stamp) {
             return Ok(Heard::Paused);
         }
-        if !clock.ends().all(|end| end == dot || own.covers(end)) {
+        if !is_ready {
             return Ok(Heard::NotYet);
         }
         let heard = self.merge_now(node, from, foreign)?;
@@ -626,7 +625,10 @@ impl Merging {
         };
         if self.needs_alone.is_none() {
             match merge(&mut self.writer, false)? {
-                Merged::Yes(_) => return Ok(Heard::More),
+                Merged::Yes(outcome) => {
+                    outcome.written.into_iter().for_each(|lsn| self.stretch.add(lsn, foreign.dot));
+                    return Ok(Heard::More);
+                }
                 Merged::TooEarly => return Ok(Heard::NotYet),
                 Merged::NeedsAlone => {}
             }

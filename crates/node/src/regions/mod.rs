@@ -9,6 +9,7 @@
 
 mod calls;
 mod clocks;
+mod hearing;
 mod homes;
 mod lua;
 mod map;
@@ -23,6 +24,8 @@ mod spares;
 mod speaker;
 mod staleness;
 mod state;
+mod strays;
+mod stretch;
 mod teller;
 mod verify;
 
@@ -30,12 +33,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use trefoil_clock::{
-    Dot, Epoch, Hlc, Lsn, Origin, Position, RegionId, ShardId, Shards, VersionVector,
-};
+use trefoil_clock::{Epoch, Lsn, Origin, Position, RegionId, ShardId, Shards};
 use trefoil_commands::Flags;
 use trefoil_store::merge::{Conflict, Holdings, Standing};
-use trefoil_store::record::{DecodeError, LogBatch, Run};
+use trefoil_store::record::{DecodeError, Run};
 use trefoil_wire::peer::{Listen, Tell};
 
 use crate::mail::Mail;
@@ -47,6 +48,8 @@ use crate::table::Entry;
 
 use calls::Calls;
 use clocks::Clocks;
+use hearing::Lacks;
+pub use hearing::{Heard, Hearing, Wanted};
 pub use homes::Home;
 use homes::Homes;
 pub(crate) use homes::Nobody;
@@ -59,9 +62,10 @@ pub(crate) use packed::pack;
 pub use packed::unpack;
 pub use quorum::{Lack, Need, Quorum, Says};
 use quorum::{Now, Told};
-pub(crate) use round::{Asked, Round};
+pub(crate) use round::{Asked, Due, Round};
 use spares::Spares;
 pub use speaker::{Ends, Speaker};
+use stretch::Stretch;
 pub use teller::Teller;
 pub use verify::Verified;
 use verify::Verify;
@@ -86,6 +90,8 @@ pub struct Regions {
     homes: Homes,
     calls: Calls,
     needed: Mutex<Needed>,
+    /// As it was at the end of the last message: the log is written up to there.
+    stretch: Mutex<Stretch>,
     clocks: Mutex<Clocks>,
     verify: Mutex<Option<Verify>>,
     /// How many of them hold and tell what.
@@ -131,93 +137,27 @@ pub(crate) struct Hint {
     pub(crate) bytes: u64,
 }
 
-/// What is asked of the leader of another region.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Wanted {
-    /// Who leads here.
-    pub origin: Origin,
-    /// Regions whose records are to be told as well, a bit for each.
-    pub relays: u64,
-    /// What is to be told of.
-    pub shards: Shards,
-    /// What of that lies here.
-    pub serves: Shards,
-    /// What of that is yet on its way here.
-    pub takes: Shards,
-    /// So often something had gone that lay here.
-    departures: u64,
-}
-
-impl Wanted {
-    /// Whether this is all that is wanted now, and perhaps records of more regions than are.
-    #[must_use]
-    pub fn includes(self, now: Wanted) -> bool {
-        now.relays & !self.relays == 0 && self == Wanted { relays: self.relays, ..now }
-    }
-}
-
-/// What another region's leader has told so far over a link.
-pub struct Hearing {
-    region: RegionId,
-    /// What is told of.
-    shards: Shards,
-    /// What of that is yet on its way here.
-    takes: Shards,
-    /// Nothing counts that is told once more has gone from here.
-    departures: u64,
-    /// What he held with his last record. None: he has not said yet how he stands.
-    clock: Option<VersionVector>,
-    /// A record that it had and that is not here.
-    lacks: Option<Lacks>,
-}
-
-/// What another region had and is not here.
-#[derive(Clone, Copy)]
-struct Lacks {
-    record: Dot,
-    /// The last record of the same writer that is.
-    held: Hlc,
-    /// Since when that is so, Unix milliseconds.
-    since_ms: u64,
-}
-
-impl Hearing {
-    /// Of this region, nothing yet.
-    #[must_use]
-    pub fn new(region: RegionId, asked: Wanted) -> Hearing {
-        let Wanted { shards, takes, departures, .. } = asked;
-        Hearing { region, shards, takes, departures, clock: None, lacks: None }
-    }
-}
-
-/// What became of what was heard.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Heard {
-    /// All is merged.
-    All,
-    /// A part is: go on at once.
-    More,
-    /// The next record has to wait: for another region's, for a gate, or for the log.
-    NotYet,
-    /// The time of the next record is yet to come, or writes are held up: by CLIENT PAUSE, or because another node is about to
-    /// lead, or may already.
-    Paused,
-    /// This node does not lead its region.
-    NotLeading,
-    /// The region has lost records that it had told others it holds. Who wrote them is forgotten, so what it writes can't be
-    /// merged any more.
-    Lost,
-}
-
 impl Regions {
     /// Of a node whose other threads have these counters.
     #[must_use]
     pub(crate) fn new(map: RegionMap, tally: usize, seat: usize) -> Regions {
         let links = map.all().map(|_| Link::default()).collect();
         let merging = Mutex::new(Merging::new(tally, seat));
-        let (needed, clocks, verify, is_fenced, homes, calls) = Default::default();
+        let (needed, stretch, clocks, verify, is_fenced, homes, calls) = Default::default();
         let (links, quorum) = (Mutex::new(links), Quorum::new(&map));
-        Regions { merging, links, homes, calls, needed, clocks, verify, quorum, is_fenced, map }
+        Regions {
+            merging,
+            links,
+            homes,
+            calls,
+            needed,
+            stretch,
+            clocks,
+            verify,
+            quorum,
+            is_fenced,
+            map,
+        }
     }
 
     /// What clients read and write here.
@@ -419,7 +359,7 @@ impl Regions {
         hearing.lacks.is_some_and(|it| wall_ms > it.since_ms + STUCK_AFTER_MS)
     }
 
-    /// What to ask of a region's leader. Of the own region what a crash may have taken; of regions that can't be heard all
+    /// What to ask of a region's leader. Of the own region what a crash may have taken; of regions that can't be heard, or copy shards here, all
     /// that he has.
     #[must_use]
     pub fn wanted(&self, node: &Node, from: RegionId, wall_ms: u64) -> Option<Wanted> {
@@ -428,15 +368,15 @@ impl Regions {
             |region: &RegionId| self.map.is_gone(*region) || self.is_away(*region, wall_ms);
         // What he has lost himself, and heard of again, is not in his own records.
         let always = [self.map.own(), from];
-        let wanted = self.map.all().filter(is_silent).chain(always);
-        let relays = wanted.fold(0, |relays, region| relays | 1 << region.0);
-        let ((shards, takes), departures) = match self.map.copies() {
-            None => ((Shards::ALL, Shards::NONE), 0),
+        let ((shards, takes), departures, donor) = match self.map.copies() {
+            None => ((Shards::ALL, Shards::NONE), 0, None),
             Some(_) => {
                 let moves = &self.merging().moves;
-                (moves.wanted(from, standing.holdings), moves.departures())
+                (moves.wanted(from, standing.holdings), moves.departures(), moves.donor())
             }
         };
+        let wanted = self.map.all().filter(is_silent).chain(always).chain(donor);
+        let relays = wanted.fold(0, |relays, region| relays | 1 << region.0);
         let serves = shards.without(takes).without(standing.holdings.keeps);
         Some(Wanted { origin: standing.origin, relays, shards, serves, takes, departures })
     }
@@ -472,6 +412,7 @@ impl Regions {
         self.quorum.begin(&known.filter(|region| *region != self.map.own()).collect());
         let origin = Origin::of_region(self.map.own(), node.replication.epoch());
         *lock(&self.needed) = Needed::default();
+        *lock(&self.stretch) = Stretch::default();
         // What was on its way here begins anew.
         let holdings = Holdings { takes: Shards::NONE, ..standing.holdings };
         let standing = match self.map.copies() {
@@ -480,10 +421,12 @@ impl Regions {
         };
         merging.begin_reign(node, standing, &self.map, wall_ms);
         publish(node, &mut merging);
+        node.log.pass_on();
         self.quorum.set_here(merging.serves(node));
     }
 
-    /// Merges what came over a link, as much as may be merged now; `told` begins behind it then.
+    /// Merges what came over a link, as much as may be merged now; `told` begins behind it then. Its records are only
+    /// [put](crate::log::LogQueue::put) into the log's queue.
     ///
     /// # Errors
     /// It makes no sense: the link is to be dropped.
@@ -504,6 +447,9 @@ impl Regions {
         publish(node, &mut merging);
         node.wake(merging.pass.end(&node.exclusive));
         let counts = merging.take_counts();
+        if counts.records > 0 && told.is_empty() {
+            lock(&self.stretch).clone_from(&merging.stretch);
+        }
         let digests = merging.take_digests();
         if std::mem::take(&mut merging.has_lies) {
             // Before others can learn that this is known here: one may have told it of another.
@@ -557,17 +503,24 @@ impl Regions {
             node.post.wake_waiting();
         }
         let mut merging = self.merging();
-        if !merging.is_due(wall_ms) || merging.is_reserved(Some(self.map.own())) {
+        let is_due = merging.is_due(wall_ms);
+        if !(is_due || merging.strays.is_due(wall_ms)) || merging.is_reserved(Some(self.map.own()))
+        {
             return;
         }
         merging.pass.begin(&node.exclusive);
         let may_write = merging.pass.is_inside() && !is_held_up(node, wall_ms);
         if may_write && node.replication.is_leading() && !node.log.is_behind() {
-            merging.stand_anew(node, wall_ms);
-            merging.give_up(node, &self.map, wall_ms);
-            merging.arrange(node, self, wall_ms);
+            let Merging { strays, writer, .. } = &mut *merging;
+            strays.clear(&node.keyspace, writer, wall_ms);
+            if is_due {
+                merging.stand_anew(node, wall_ms);
+                merging.give_up(node, &self.map, wall_ms);
+                merging.arrange(node, self, wall_ms);
+                *lock(&self.needed) = merging.needed(&node.keyspace);
+            }
             publish(node, &mut merging);
-            *lock(&self.needed) = merging.needed(&node.keyspace);
+            node.log.pass_on();
         }
         node.wake(merging.pass.end(&node.exclusive));
         drop(merging);
@@ -639,7 +592,7 @@ impl Regions {
     }
 }
 
-/// Hands what was merged to the log, tells who listens to changes, and hands what it brought to a worker who serves those that
+/// Puts what was merged into the log's queue, tells who listens to changes, and hands what it brought to a worker who serves those that
 /// wait for it.
 fn publish(node: &Node, merging: &mut Merging) {
     if !merging.writer.log.is_empty() {
@@ -648,9 +601,9 @@ fn publish(node: &Node, merging: &mut Merging) {
             true => notify::of_others(classes, &merging.writer.log, &node.keyspace),
             false => Vec::new(),
         };
-        let batch = merging.writer.log.take(LogBatch::default());
+        let batch = merging.writer.log.take(std::mem::take(&mut merging.spare));
         merging.last = batch.runs.last().map_or(merging.last, Run::last_lsn);
-        node.log.push(batch);
+        merging.spare = node.log.put(batch);
         for (channel, payload) in &told {
             node.tell(Kind::Plain, channel, payload);
         }

@@ -286,14 +286,16 @@ impl Moves {
     /// What a region is asked to tell of, and what of that is yet on its way here: of that it tells all first if nothing is here.
     pub(super) fn wanted(&self, from: RegionId, holdings: Holdings) -> (Shards, Shards) {
         let usual = holdings.serves.with(holdings.keeps).with(Shards::COMMON);
-        match self.taking {
-            Some(Taking { step: Step::Wanted(region) | Step::Told(region), .. })
-                if region != from =>
-            {
-                (usual, Shards::NONE)
-            }
-            Some(Taking { shards, .. }) => (usual.with(shards), shards),
-            None => (usual, Shards::NONE),
+        let taking = self.taking.filter(|_| self.donor().is_none_or(|donor| donor == from));
+        let takes = taking.map_or(Shards::NONE, |taking| taking.shards);
+        (usual.with(takes), takes)
+    }
+
+    /// The region that copies shards here. It tells nothing of its log meanwhile.
+    pub(super) fn donor(&self) -> Option<RegionId> {
+        match self.taking?.step {
+            Step::Wanted(donor) | Step::Told(donor) => Some(donor),
+            Step::Heard | Step::Asked(_) => None,
         }
     }
 

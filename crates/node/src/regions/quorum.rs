@@ -73,7 +73,9 @@ struct Mark {
     serves: AtomicU64,
     /// These, and those whose records it keeps for others: of anything else it has no say.
     has: AtomicU64,
-    /// It takes over others, and hears late what is written meanwhile.
+    /// What is to lie there.
+    share: Shards,
+    /// It takes over others, or is yet to, and hears late what is written meanwhile.
     takes: AtomicBool,
     /// Of these it may show something to clients, see [`Moves::shows`].
     ///
@@ -180,6 +182,7 @@ impl Quorum {
     pub(super) fn new(map: &RegionMap) -> Quorum {
         // What is divided lies nowhere before somebody says so.
         let shards = if map.copies().is_some() { Shards::COMMON } else { Shards::ALL };
+        let divided = Shards::ALL.without(shards);
         let mark = |of| {
             let (is_heard, is_new, takes, holds, answered, promises) = Default::default();
             let [serves, has, hears] = [(); 3].map(|()| AtomicU64::new(shards.bits()));
@@ -192,6 +195,7 @@ impl Quorum {
                 is_new,
                 serves,
                 has,
+                share: map.shards_of(of).among(divided),
                 takes,
                 shows,
                 hears,
@@ -263,7 +267,7 @@ impl Quorum {
             let serves = holdings.serves.with(Shards::COMMON);
             mark.serves.store(serves.bits(), Ordering::Release);
             mark.has.store(serves.with(holdings.keeps).bits(), Ordering::Release);
-            mark.takes.store(!holdings.takes.is_empty(), Ordering::Relaxed);
+            mark.takes.store(!serves.includes(mark.share), Ordering::Relaxed);
             mark.shows.store(shows.with(Shards::COMMON).bits(), Ordering::SeqCst);
         }
         // What it has told of a shard that it has let go counts no more, and it may have been the only one that held that.
@@ -309,6 +313,9 @@ impl Quorum {
                 return u64::MAX;
             }
             let each = || self.with(replicas, shard).filter_map(|mark| of(mark, shard));
+            if others == 1 {
+                return each().max().unwrap_or(0);
+            }
             let are_enough = |far: &u64| each().filter(|other| other >= far).count() >= others;
             each().filter(are_enough).max().unwrap_or(0)
         };
@@ -617,6 +624,12 @@ impl Quorum {
         (question, self.on_asks(question, steady_ms))
     }
 
+    /// Whether a replica waits for an answer that takes more of this log than it was `told`.
+    pub(super) fn is_asked_by(&self, region: RegionId, told: Lsn) -> bool {
+        let others = lock(&self.others);
+        others.get(&region).is_some_and(|other| other.asked.iter().any(|it| it.needs > told))
+    }
+
     /// What a replica is to be told that has been told this log up to `told`.
     pub fn says(&self, region: RegionId, told: Lsn, acknowledged: Lsn, waits: bool) -> Says {
         let mut others = lock(&self.others);
@@ -665,7 +678,7 @@ pub(super) fn bit(replicas: usize) -> u64 {
 
 /// The numbers that some bits stand for, ascending.
 pub(super) fn numbers(bits: u64) -> impl Iterator<Item = usize> {
-    (0..64).filter(move |number| bits & bit(*number) != 0)
+    (0..(u64::BITS - bits.leading_zeros()) as usize).filter(move |number| bits & bit(*number) != 0)
 }
 
 #[cfg(test)]

@@ -58,9 +58,29 @@ pub(crate) struct Round<'q> {
     waits: bool,
     /// Too few are known to hold all of these.
     awaited: Shards,
-    awaits_all: bool,
+    /// So many replicas have to answer, and to hold what is written, at most.
+    reads: usize,
+    writes: usize,
+    /// All others have promised that they do not write.
+    writes_alone: bool,
+    /// Writes are held later than usual.
+    is_late: bool,
+    /// That, or answers that are late, is more than a hiccup.
+    one_hangs: bool,
+    /// It is measured how long all take to hold a write.
+    watches: bool,
     /// Nobody has said in time that he holds the log up to here.
     late: Option<Lsn>,
+}
+
+/// What replies wait for of one replica, in a round.
+#[derive(Clone, Copy)]
+pub(crate) struct Due {
+    region: RegionId,
+    /// It was promised that nothing is shown before it holds the log up to here.
+    owed: Option<Lsn>,
+    /// They wait until it holds more.
+    is_awaited: bool,
 }
 
 impl<'q> Round<'q> {
@@ -91,7 +111,7 @@ impl<'q> Round<'q> {
         let ends = lacking.iter().map(|shard| (shard, last(shard)));
         let is_late = asked.is_late(ends, held, now_ms);
         let late = lacking.iter().map(last).max().filter(|_| is_late);
-        let awaits_all = is_late || watches;
+        let writes_alone = quorum.writes_alone(steady_ms);
         let waits = !awaited.is_empty() || watches;
         let may_answer = node.agreement.lease.holds();
         Round {
@@ -105,28 +125,58 @@ impl<'q> Round<'q> {
             written,
             waits,
             awaited,
-            awaits_all,
+            reads,
+            writes,
+            writes_alone,
+            is_late,
+            one_hangs: asked.writes.stand_in() || asked.questions.stand_in(),
+            watches,
             late,
         }
     }
 
     /// Whether a replica is to be asked once more that was last asked to hold the log up to `asked`, and is `told` more by now.
-    pub(crate) fn asks_again(&self, region: RegionId, asked: Lsn, told: Lsn) -> bool {
+    pub(crate) fn asks_again(&self, due: Due, asked: Lsn, told: Lsn) -> bool {
         let late = self.late.filter(|_| self.waits);
-        let owed = self.quorum.owes(region, &self.written).map(|owed| owed.min(told));
+        let owed = due.owed.map(|owed| owed.min(told));
         late.into_iter().chain(owed).any(|needed| asked < needed && needed <= told)
     }
 
+    /// Whether nobody waits until a replica is told more that has heard of these shards up to `told`.
+    pub(crate) fn can_wait(&self, due: Due, hears: Shards, told: Lsn) -> bool {
+        // Who writes as well has seen what is written here, and his records can't be merged before these.
+        let has_all = || hears.iter().all(|shard| self.written.of(shard) <= told);
+        self.quorum.gates()
+            && (self.writes_alone || has_all())
+            && !due.is_awaited
+            && !self.quorum.is_asked_by(due.region, told)
+    }
+
+    /// Whether commands suffer while a replica is told nothing behind this record: it is one of a quorum, nobody else has the same, another one
+    /// hangs, or it has asked itself.
+    pub(crate) fn needs(&self, region: RegionId, told: Lsn) -> bool {
+        let replicas = self.reads.max(self.writes).max(2);
+        self.one_hangs
+            || self.quorum.is_needed(region, replicas, self.quorum.here())
+            || self.quorum.is_asked_by(region, told)
+    }
+
+    /// What replies wait for of a replica.
+    pub(crate) fn due(&self, region: RegionId) -> Due {
+        let owed = self.quorum.owes(region, &self.written);
+        let is_awaited = owed.is_some()
+            || (self.waits && self.is_late)
+            || self.quorum.is_needed(region, self.writes, self.awaited);
+        Due { region, owed, is_awaited }
+    }
+
     /// What a replica is told that has heard the log up to `told`, and was last told this.
-    pub(crate) fn says(&self, region: RegionId, told: Lsn, before: Says) -> Says {
-        let (reads, writes) = self.quorum.most();
-        let is_needed = self.quorum.is_needed(region, writes, self.awaited);
-        let waits = self.waits && (is_needed || self.awaits_all)
-            || self.quorum.owes(region, &self.written).is_some();
+    pub(crate) fn says(&self, due: Due, told: Lsn, before: Says) -> Says {
+        let (region, waits) = (due.region, self.watches || due.is_awaited);
         let says = self.quorum.says(region, told, self.commit, waits);
         let is_asked = self.asks_all
             || self.quorum.shows(region, self.wants_leases)
-            || self.quorum.is_needed(region, reads, self.about);
+            || self.quorum.is_needed(region, self.reads, self.about);
         let asks = if is_asked { self.question } else { before.asks };
         let (answers, leases) = match self.may_answer {
             true => (says.answers, says.leases),

@@ -13,6 +13,7 @@ use trefoil_wire::peer::Listen;
 
 use crate::log::stream;
 use crate::node::Node;
+use crate::sync::lock;
 
 use super::Teller;
 use super::merging::begins;
@@ -22,7 +23,9 @@ use super::verify::ASKED_MAX;
 /// Bytes of log that are looked at before others have their turn.
 const READ_MAX: u64 = 1 << 20;
 /// Bytes of a state that are sampled at once, about.
-const BATCH_LEN: usize = 64 << 10;
+const BATCH_LEN: usize = 32 << 10;
+/// Fewer records are sooner read than skipped.
+const SKIPPED_MIN: u64 = 64;
 /// Before this time the last segment of the log begins.
 const LAST_SEGMENT: Hlc = Hlc(u64::MAX);
 /// So much more log, at least, is worth telling all that there is instead.
@@ -43,6 +46,7 @@ pub struct Speaker<D: Disk> {
     /// All that there is is told first.
     state: Option<StateTeller>,
     batch_len: usize,
+    skipped_min: u64,
     /// The log is needed behind this record until the listener has caught up.
     needed: Option<Lsn>,
     /// Stripes that the listener wants to compare.
@@ -116,6 +120,7 @@ impl<D: Disk> Speaker<D> {
             has_more: true,
             state: None,
             batch_len: BATCH_LEN,
+            skipped_min: SKIPPED_MIN,
             needed: None,
             compared: VecDeque::new(),
         };
@@ -127,10 +132,10 @@ impl<D: Disk> Speaker<D> {
         Ok(speaker)
     }
 
-    /// A state is sampled in smaller steps, and more can be written in between.
+    /// A state is sampled in smaller steps, and more can be written in between; the fewest records are skipped. For simulations.
     #[must_use]
     pub fn in_steps_of(mut self, bytes: usize) -> Speaker<D> {
-        self.batch_len = bytes;
+        (self.batch_len, self.skipped_min) = (bytes, 1);
         self.state.iter_mut().for_each(|state| state.batch_len = bytes);
         self
     }
@@ -227,6 +232,7 @@ impl<D: Disk> Speaker<D> {
         if self.began.is_none() && !self.resume(node, written) {
             self.seek(written, LAST_SEGMENT)?;
         }
+        self.skip(node, ends)?;
         let (mut damage, teller) = (None, &mut self.teller);
         let read = self.reader.read(written, up_to, READ_MAX, |run| {
             for record in run.records() {
@@ -249,6 +255,22 @@ impl<D: Disk> Speaker<D> {
         Ok(())
     }
 
+    /// Goes to the end of the log, if all up to there was merged and has only to be named.
+    fn skip(
+        &mut self,
+        node: &Node,
+        Ends { written, up_to, .. }: Ends<'_>,
+    ) -> Result<(), TailError> {
+        let after = self.reader.after();
+        if up_to < written.lsn || written.lsn.0 < after.0 + self.skipped_min {
+            return Ok(());
+        }
+        let stretch = lock(&node.regions.as_ref().expect("a node of several regions").stretch);
+        let skips = stretch.names(after, written.lsn).is_some_and(|names| self.teller.pass(names));
+        drop(stretch);
+        if skips { self.reader.seek(written, written.lsn) } else { Ok(()) }
+    }
+
     /// Goes to where the listener stands, if that is known. Should he lack something from before all the same, reading begins again.
     fn resume(&mut self, node: &Node, written: &WrittenEnd) -> bool {
         let reached = node.keyspace.reached_by(self.teller.holds(), self.shards);
@@ -267,6 +289,26 @@ impl<D: Disk> Speaker<D> {
     #[must_use]
     pub fn has_more(&self) -> bool {
         self.has_more
+    }
+
+    /// Whether the listener was told all that the log had when it was last read.
+    #[must_use]
+    pub fn is_up_to_date(&self) -> bool {
+        !self.has_more && self.compared.is_empty() && self.told() > Lsn::ZERO
+    }
+
+    /// Whether the listener is told all that there is of shards that he takes over.
+    #[must_use]
+    pub fn is_copying(&self) -> bool {
+        let data =
+            self.state.as_ref().map_or(Shards::NONE, |state| state.shards().among(Shards::DATA));
+        !data.is_empty() && self.takes.includes(data)
+    }
+
+    /// What the listener hears of.
+    #[must_use]
+    pub fn shards(&self) -> Shards {
+        self.shards
     }
 
     /// Whoever listens has enough to do.

@@ -46,6 +46,11 @@ impl StateTeller {
         StateTeller { shards, new, clock, next_stripe: 0, sampled: None, batch_len }
     }
 
+    /// What is told of.
+    pub(super) fn shards(&self) -> Shards {
+        self.shards
+    }
+
     /// What whoever has heard all of it holds.
     pub(super) fn clock(&self) -> &VersionVector {
         &self.clock

@@ -164,14 +164,10 @@ impl Teller {
                     Note::Merged { dot, clock, effects } | Note::Kept { dot, clock, effects },
                 ),
                 _,
-            ) => {
-                let is_told =
-                    self.wants(dot.origin) && !self.is_its(dot.origin) && !self.holds.covers(dot);
-                match is_told {
-                    true => self.tell(dot, clock, effects, out),
-                    false => self.unnamed.advance(dot),
-                }
-            }
+            ) => match self.relays(dot) {
+                true => self.tell(dot, clock, effects, out),
+                false => self.unnamed.advance(dot),
+            },
             (Effect::Note(Note::Spans { shards }), Some(origin)) => {
                 let marker = &effects[..effects.len() - behind.len()];
                 let parts = parts(behind)?;
@@ -192,6 +188,24 @@ impl Teller {
             }
         }
         Ok(())
+    }
+
+    /// The next records of the log are all of other regions, and these are the last ones. Whether it has done with them, since none is to be told.
+    #[must_use]
+    pub fn pass(&mut self, names: &VersionVector) -> bool {
+        let names = names.within(self.shards.map_or(Shards::ALL, |shards| shards.among(self.here)));
+        let passes = self.has_begun()
+            && self.needs_state.is_empty()
+            && !names.ends().any(|end| self.relays(end));
+        if passes {
+            self.unnamed.join(&names);
+        }
+        passes
+    }
+
+    /// Whether a record of another region is told, not only named.
+    fn relays(&self, dot: Dot) -> bool {
+        self.wants(dot.origin) && !self.is_its(dot.origin) && !self.holds.covers(dot)
     }
 
     /// This lies here from here on, where data is divided.
@@ -403,6 +417,18 @@ mod tests {
             let mut teller = Teller::new(dot(1, 1, 0).origin, wanted, VersionVector::default());
             assert_eq!(told(&mut teller, &log), text);
             assert_eq!(teller.needs_state(), needs_state, "{wanted}");
+        }
+    }
+
+    #[test]
+    fn records_of_others_are_passed_unless_they_are_wanted() {
+        let names = clock(&[dot(1, 1, 6), dot(2, 1, 7)]);
+        for (wanted, passes, text) in [(0b011, true, "n6 n7 r9 "), (0b111, false, "r9 ")] {
+            let mut teller = Teller::new(dot(1, 1, 0).origin, wanted, VersionVector::default());
+            assert!(!teller.pass(&names), "it has not begun");
+            told(&mut teller, &[(4, standing(dot(0, 1, 0).origin, &[]))]);
+            assert_eq!(teller.pass(&names), passes);
+            assert_eq!(told(&mut teller, &[(9, own())]), text);
         }
     }
 

@@ -64,6 +64,8 @@ pub struct ReplicationSettings {
     pub region_joins: AtomicBool,
     /// Bytes per second that each other region is told at most; 0: as many as the link takes.
     pub region_bandwidth: AtomicU64,
+    /// Bytes per second that are told of shards on their way to a node; 0: as many as it takes.
+    pub move_bandwidth: AtomicU64,
     /// So many regions have each shard: one of [`COPIES`].
     pub copies: AtomicU8,
     /// Regions keep records for others that are away.
@@ -240,6 +242,7 @@ impl Default for ReplicationSettings {
             regions: RwLock::default(),
             region_joins: AtomicBool::new(false),
             region_bandwidth: AtomicU64::new(0),
+            move_bandwidth: AtomicU64::new(4 << 20),
             copies: AtomicU8::new(0),
             sloppy: AtomicBool::new(false),
             read_quorum: AtomicU8::new(0),

@@ -32,7 +32,6 @@ use crossbeam_epoch::Guard;
 use trefoil_clock::Lsn;
 use trefoil_commands::{Call, CommandError, DataHandler, Events, Flags, Hold};
 use trefoil_store::eviction::{Policy, Pool};
-use trefoil_store::index::BucketHint;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{Outcome, StripeId, Txn, Writer};
 use trefoil_store::{Key, KeyHash};
@@ -130,7 +129,7 @@ enum Locks {
 pub struct Prepared {
     entry: Option<&'static Entry>,
     hash: Option<KeyHash>,
-    bucket: Option<BucketHint>,
+    db: u8,
 }
 
 /// What running a command came to.
@@ -257,28 +256,36 @@ impl Worker {
         }
     }
 
-    /// Looks a command up and starts to bring its key's bucket into the cache.
+    /// Looks a command up and starts to bring its key's stripe into the cache.
     #[inline]
-    pub fn prepare(&self, session: &Session, args: Args<'_>, pinned: &Guard) -> Prepared {
+    pub fn prepare(&self, session: &Session, args: Args<'_>) -> Prepared {
         let Some(entry) = TABLE.find(args.name()) else { return Prepared::default() };
-        let mut prepared = Prepared { entry: Some(entry), hash: None, bucket: None };
+        let mut prepared = Prepared { entry: Some(entry), hash: None, db: session.db };
         if let Run::Data(_, Locking::Single) = entry.run
             && args.len() > 1
         {
             let hash = self.node.keyspace.key(args.get(1)).hash();
             prepared.hash = Some(hash);
-            prepared.bucket = self.node.keyspace.prefetch_bucket(session.db, hash, pinned);
+            self.node.keyspace.prefetch_stripe(session.db, hash);
         } else if entry.is_several() {
             prepared.entry = entry.within(args);
         }
         prepared
     }
 
-    /// Starts to bring the key's entry into the cache, once the bucket is there.
+    /// Starts to bring the entries of their keys into the cache, all buckets first: by the time the last one is asked for, the first has come.
     #[inline]
-    pub fn prefetch(&self, prepared: &Prepared, pinned: &Guard) {
-        if let (Some(bucket), Some(hash)) = (prepared.bucket, prepared.hash) {
-            self.node.keyspace.prefetch_entry(bucket, hash, pinned);
+    pub fn prefetch<const N: usize>(&self, prepared: &[Prepared], pinned: &Guard) {
+        let (keyspace, mut buckets) = (&self.node.keyspace, [None; N]);
+        for (Prepared { hash, db, .. }, bucket) in prepared.iter().zip(&mut buckets) {
+            *bucket = hash.and_then(|hash| keyspace.prefetch_bucket(*db, hash, pinned));
+        }
+        for (&Prepared { entry, hash, db }, bucket) in prepared.iter().zip(buckets) {
+            let (Some(entry), Some(hash), Some(bucket)) = (entry, hash, bucket) else { continue };
+            if entry.spec.flags.has(Flags::WRITE) {
+                keyspace.prefetch_write(db, hash);
+            }
+            keyspace.prefetch_entry(bucket, hash, pinned);
         }
     }
 

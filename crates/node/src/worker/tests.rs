@@ -14,7 +14,7 @@ fn run(worker: &mut Worker, client: &mut TestClient, words: &[&[u8]]) -> Ran {
         bytes.extend_from_slice(word);
     }
     let args = Args::new(&bytes, &spans);
-    let prepared = worker.prepare(&client.session, args, &crossbeam_epoch::pin());
+    let prepared = worker.prepare(&client.session, args);
     worker.run(&mut client.session, args, &prepared, &mut ReplyBuf::new())
 }
 

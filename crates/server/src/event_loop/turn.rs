@@ -330,17 +330,14 @@ impl Turn {
         range: std::ops::Range<usize>,
         prepared: &mut [Prepared; PREFETCH],
     ) {
-        let pinned = epoch::pin();
         for (command, prepared) in self.commands[range.clone()].iter().zip(&mut *prepared) {
             let source = &self.sources[command.source as usize];
             let Some(connection) = connections.get(source.connection) else { continue };
             let bytes = bytes_of(command, source, &self.scratch, &self.lines, &connection.input);
             let args = args_of(command, bytes, &self.spans);
-            *prepared = worker.prepare(&connection.session, args, &pinned);
+            *prepared = worker.prepare(&connection.session, args);
         }
-        for prepared in &prepared[..range.len()] {
-            worker.prefetch(prepared, &pinned);
-        }
+        worker.prefetch::<PREFETCH>(&prepared[..range.len()], &epoch::pin());
         worker.begin_commands();
     }
 

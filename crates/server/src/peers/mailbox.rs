@@ -1,11 +1,24 @@
 //! How other threads reach the peers thread.
 
+use std::cell::Cell;
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use mio::Waker;
 use trefoil_node::peers::LeaderAddress;
+
+thread_local! {
+    /// Some: this thread holds its rings back; whether there were any.
+    static HELD_BACK: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
+/// Does some work during which this thread does not wake the peers thread. Whether it would have.
+pub(super) fn without_ringing(work: impl FnOnce()) -> bool {
+    let outer = HELD_BACK.replace(Some(false));
+    work();
+    HELD_BACK.replace(outer) == Some(true)
+}
 
 /// What came of dialling a leader.
 pub(super) struct Dialled {
@@ -39,7 +52,9 @@ impl PeersMailbox {
 
     /// Makes the thread look at everything. Whoever rang before has woken it already.
     pub(crate) fn wake(&self) {
-        if !self.rung.swap(true, Ordering::SeqCst)
+        if HELD_BACK.get().is_some() {
+            HELD_BACK.set(Some(true));
+        } else if !self.rung.swap(true, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
             panic!("the peers thread can't be woken: {error}");

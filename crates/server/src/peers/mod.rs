@@ -3,7 +3,7 @@
 //! It moves bytes and dials; what they mean is `trefoil_node::peers`. One thread for all links: there
 //! are few, and what they carry is in large pieces.
 //!
-//! Invariants: the thread waits for nothing but its poll; what came over a link is looked at before its
+//! Invariants: the thread waits for nothing but its poll, and for who takes a turn in its place; what came over a link is looked at before its
 //! end is; one link reads and writes a bounded number of bytes before the others have their turn.
 
 mod dial;
@@ -12,17 +12,18 @@ mod farewell;
 mod mailbox;
 mod socket;
 pub(crate) mod start;
+mod thread;
 mod tls;
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
-use mio::{Events, Interest, Poll, Token};
+use mio::{Events, Interest, Registry, Token};
 use trefoil_clock::Lsn;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
@@ -39,6 +40,7 @@ pub(crate) use door::PeerDoor;
 use farewell::Farewells;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
+pub(crate) use thread::{PeersThread, SharedLinks};
 pub(crate) use tls::PeerTls;
 
 const LISTENER: Token = Token(0);
@@ -46,7 +48,6 @@ const MAILBOX: Token = Token(1);
 /// Links have their number, and this.
 const LINKS_FROM: usize = 2;
 
-const EVENTS_MAX: usize = 64;
 /// Sockets, with those that the core is done with.
 const SOCKETS_MAX: usize = 512;
 /// While a link has more to be read than there is room for.
@@ -72,20 +73,19 @@ pub(crate) struct PeersParts {
 }
 
 impl PeersParts {
-    /// The thread, ready to run; the node has its role from now on.
-    pub(crate) fn thread(
+    fn links(
         self,
-        poll: Poll,
+        registry: Registry,
         door: PeerDoor,
         mailbox: Arc<PeersMailbox>,
-    ) -> io::Result<PeersThread> {
+    ) -> io::Result<Links> {
         let PeersParts { node, disk, place, clean, stopped_cleanly, ready_after, client_port } =
             self;
         let secret = start::secret(&node.settings);
         if let Some(listener) = &door.listener {
             node.replication.peer_port.store(listener.local_addr()?.port(), Relaxed);
         }
-        let door = Door::open(door, secret.is_some(), (poll.registry(), LISTENER))?;
+        let door = Door::open(door, secret.is_some(), (&registry, LISTENER))?;
         let options = PeersOptions {
             secret,
             random: Box::new(rand::random),
@@ -98,9 +98,9 @@ impl PeersParts {
         };
         let (began, epoch_ms) = (Instant::now(), wall_ms());
         let dialler = Dialler::new(Arc::clone(&node), Arc::clone(&mailbox));
-        Ok(PeersThread {
+        Ok(Links {
             peers: Peers::new(node, disk, options, place, epoch_ms),
-            poll,
+            registry,
             door,
             mailbox,
             dialler,
@@ -119,10 +119,10 @@ fn boot_name() -> Option<String> {
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-/// See the module.
-pub(crate) struct PeersThread {
+/// The sockets, and the core behind them.
+pub(crate) struct Links {
     peers: Peers<FsDisk>,
-    poll: Poll,
+    registry: Registry,
     door: Door,
     mailbox: Arc<PeersMailbox>,
     dialler: Dialler,
@@ -135,40 +135,27 @@ pub(crate) struct PeersThread {
     began: Instant,
 }
 
-impl PeersThread {
-    /// A poll with a mailbox's waker.
-    pub(crate) fn poll() -> io::Result<(Poll, PeersMailbox)> {
-        let poll = Poll::new()?;
-        let waker = mio::Waker::new(poll.registry(), MAILBOX)?;
-        Ok((poll, PeersMailbox::new(waker)))
+impl Links {
+    /// Tells other regions what is new, and looks at nothing else.
+    fn tell_news(&mut self) {
+        self.peers.tell_news(self.now_ms());
+        self.write();
     }
 
-    /// Runs until it is told to stop.
-    pub(crate) fn run(mut self) -> io::Result<()> {
-        let mut events = Events::with_capacity(EVENTS_MAX);
-        loop {
-            let wait = self.patience();
-            match self.poll.poll(&mut events, wait) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                other => other?,
-            }
-            self.take_events(&events);
-            if self.mailbox.listen() {
-                return Ok(());
-            }
-            self.take_dialled();
-            self.accept();
-            self.read();
-            self.peers.step(self.now_ms());
-            if let Some(dial) = self.peers.dial() {
-                self.attempt += 1;
-                self.dialler.dial(self.attempt, dial.leader);
-            }
-            self.write();
-            self.take_ends();
-            self.farewells.look(Instant::now());
-            self.mailbox.set_interested(self.peers.is_interested());
+    /// Looks at everything.
+    fn turn(&mut self) {
+        self.take_dialled();
+        self.accept();
+        self.read();
+        self.peers.step(self.now_ms());
+        if let Some(dial) = self.peers.dial() {
+            self.attempt += 1;
+            self.dialler.dial(self.attempt, dial.leader);
         }
+        self.write();
+        self.take_ends();
+        self.farewells.look(Instant::now());
+        self.mailbox.set_interested(self.peers.is_interested());
     }
 
     fn now_ms(&self) -> u64 {
@@ -176,7 +163,7 @@ impl PeersThread {
     }
 
     /// How long the poll may wait.
-    fn patience(&mut self) -> Option<Duration> {
+    fn patience(&mut self, now_ms: u64) -> Option<Duration> {
         let mut crowded = false;
         for (&link, socket) in &self.sockets {
             if socket.is_readable() {
@@ -186,7 +173,6 @@ impl PeersThread {
                 }
             }
         }
-        let now_ms = self.now_ms();
         let closing = self.sockets.values().filter_map(|socket| socket.closes_by);
         let closing = closing.chain(self.farewells.deadline()).min();
         [
@@ -270,7 +256,7 @@ impl PeersThread {
         let interest = Interest::READABLE | Interest::WRITABLE;
         let stream = transport.stream_mut();
         node_link::tune(stream);
-        let registered = self.poll.registry().register(stream, token, interest);
+        let registered = self.registry.register(stream, token, interest);
         registered.map_err(|error| error.to_string())?;
         self.sockets.insert(link, Socket::new(transport, from));
         Ok(())

@@ -27,9 +27,14 @@ const DEADLINE: u8 = u8::MAX;
 /// [`Note::Merged`]: crate::record::Note::Merged
 #[must_use]
 pub fn clock_to_bytes(clock: &VersionVector) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(clock.ends().len() * 10);
-    clock.ends().for_each(|end| put_dot(&mut bytes, end));
+    let mut bytes = Vec::with_capacity(clock.ends().len() * 14);
+    put_clock(&mut bytes, clock);
     bytes
+}
+
+/// The same behind other bytes.
+pub(crate) fn put_clock(out: &mut Vec<u8>, clock: &VersionVector) {
+    clock.ends().for_each(|end| put_dot(out, end));
 }
 
 /// The other way round.

@@ -19,7 +19,7 @@ use crate::key::{STRIPES, shard_of_stripe};
 use crate::prefetch::prefetch_all;
 use crate::record::codec::{TABLES, Table};
 use crate::record::{Effect, Note, Stamp};
-use crate::sync::{Mutex, MutexGuard, OnceLock, lock};
+use crate::sync::{Mutex, MutexGuard, OnceLock, lock, try_lock};
 
 /// What has come as another region's state, as long as the rest is yet to come.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -263,6 +263,13 @@ impl Known {
         clock
     }
 
+    /// The last record that is held of an origin.
+    pub(crate) fn end(&self, origin: Origin) -> Hlc {
+        let is_own = origin.in_shard(ShardId(0)) == self.origin;
+        let own = self.last.get(origin.shard().0 as usize).filter(|_| is_own);
+        self.merged.end(origin).max(own.copied().unwrap_or_default())
+    }
+
     /// What is held of some shards.
     pub(crate) fn clock_within(&self, shards: Shards) -> VersionVector {
         let mut clock = self.merged.within(shards);
@@ -362,6 +369,12 @@ impl Lately {
     pub(crate) fn prefetch(&self, table: Table, stripe: usize) {
         let keys = self.tables[usize::from(table)].get().and_then(|table| table.get(stripe));
         keys.iter().for_each(|keys| prefetch_all(std::slice::from_ref(*keys)));
+    }
+
+    /// The same for where the next write to it is put off, once these are there.
+    pub(crate) fn prefetch_later(&self, table: Table, stripe: usize) {
+        let keys = self.tables[usize::from(table)].get().and_then(|table| table.get(stripe));
+        keys.and_then(try_lock).iter().for_each(|keys| keys.later.prefetch());
     }
 
     pub(crate) fn keys(&self, table: Table, stripe: usize) -> MutexGuard<'_, Keys> {

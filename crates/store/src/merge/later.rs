@@ -2,12 +2,13 @@
 
 use trefoil_clock::{Dot, VersionVector};
 
+use crate::prefetch::prefetch;
 use crate::record::Effect;
 
 /// More writes are not kept: each key that is asked for looks through the tags of all of them.
 const WRITES_MAX: usize = 1_024;
 /// With fewer nobody looks for those that later ones have replaced.
-const WRITES_FEW: usize = if cfg!(test) { 2 } else { 32 };
+const WRITES_FEW: usize = if cfg!(test) { 2 } else { 64 };
 
 /// See the module. Each was made by who had seen all of its key.
 #[derive(Default)]
@@ -43,6 +44,18 @@ impl Later {
 
     pub(super) fn is_full(&self) -> bool {
         self.writes.len() >= WRITES_MAX
+    }
+
+    /// Starts to bring into the cache what the next short write will touch.
+    pub(super) fn prefetch(&self) {
+        let bytes = self.bytes.as_ptr_range().end;
+        let write = self.writes.as_ptr_range().end;
+        let ends =
+            [write.cast(), write.wrapping_add(1).cast(), self.tags.as_ptr_range().end.cast()];
+        ends.into_iter().for_each(prefetch);
+        [self.by.address(), bytes, bytes.wrapping_add(64), bytes.wrapping_add(128)]
+            .into_iter()
+            .for_each(prefetch);
     }
 
     pub(super) fn push(&mut self, dot: Dot, key: &[u8], effect: &Effect<'_>, is_narrow: bool) {
@@ -100,13 +113,18 @@ impl Later {
 
     /// Drops what was replaced: a key that is written again and again takes no more room than others.
     fn thin_out(&mut self) {
-        let mut order: Vec<(u32, usize)> = self.tags.iter().copied().zip(0..).collect();
-        order.sort_unstable();
-        let mut is_replaced = vec![false; order.len()];
-        for pair in order.windows(2) {
-            let [(tag, at), (next_tag, next)] = [pair[0], pair[1]];
-            is_replaced[at] =
-                tag == next_tag && self.writes[next].replaces && self.key(at) == self.key(next);
+        // Of each tag the last write so far: open addressing, never more than half full.
+        let mut last = [u16::MAX; 2 * WRITES_MAX];
+        let mut is_replaced = [false; WRITES_MAX];
+        for (at, &tag) in self.tags.iter().enumerate() {
+            let mut place = tag as usize % last.len();
+            while self.tags.get(usize::from(last[place])).is_some_and(|other| *other != tag) {
+                place = (place + 1) % last.len();
+            }
+            let before = usize::from(std::mem::replace(&mut last[place], at as u16));
+            if before < at && self.writes[at].replaces {
+                is_replaced[before] = self.key(before) == self.key(at);
+            }
         }
         self.retain(|at, _, _| !is_replaced[at]);
         // If it was worth little it is done rarely.

@@ -39,6 +39,7 @@ use trefoil_clock::{Dot, Hlc, VersionVector};
 use crate::Kind;
 use crate::record::DecodeError;
 pub use amount::Amount;
+pub(crate) use bytes::put_clock;
 pub(crate) use bytes::sums_to_bytes;
 pub use bytes::{clock_of_bytes, clock_to_bytes};
 use cell::Cell;

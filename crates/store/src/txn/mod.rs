@@ -44,7 +44,7 @@ pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
 pub(crate) use flush::drop_entries;
 pub(crate) use merged::keep;
 pub use merged::{
-    Comparison, Foreign, Merged, begin_reign, clear_strays, compare, hold, merge, merge_state,
+    Comparison, Fit, Foreign, Merged, begin_reign, clear_strays, compare, hold, merge, merge_state,
     prefetch_told, set_handler, stand, tell_digest, tell_holdings, tell_stripe,
 };
 pub use mutate::{Deadline, NewString};
@@ -76,6 +76,8 @@ pub struct Writer {
     pub arrivals: Vec<Arrival>,
     /// Where the edits of a collection are put together.
     edits: Vec<u8>,
+    /// The same for the clock of a record that is merged.
+    clock: Vec<u8>,
     random: u32,
 }
 
@@ -94,6 +96,7 @@ impl Writer {
             log: LogBuffer::default(),
             arrivals: Vec::new(),
             edits: Vec::new(),
+            clock: Vec::new(),
             random: seed | 1,
         }
     }

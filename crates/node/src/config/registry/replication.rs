@@ -263,6 +263,13 @@ pub(super) const REPLICATION: &[Parameter] = &[
     )
     .at_start(),
     parameter(
+        "move-bandwidth",
+        Shape::Memory(0, ANY),
+        Place::Number(|s| &s.replication.move_bandwidth),
+        "4194304",
+        "Bytes per second in which shards are copied to a node that takes them over; 0: as fast as it goes.",
+    ),
+    parameter(
         "n",
         Shape::Word(COPIES),
         Place::Word(|s| &s.replication.copies),

@@ -37,14 +37,47 @@ fn a_sync_is_owed_to_records_that_wait_for_their_predecessors() {
     let mut driver = driver(&queue);
     queue.push(batch(2));
     queue.want_sync();
-    driver.turn_without_waiting().expect("a healthy disk");
+    driver.turn().expect("a healthy disk");
     assert_eq!(queue.durable(), Lsn::ZERO);
     queue.push(batch(1));
-    driver.turn_without_waiting().expect("a healthy disk");
+    driver.turn().expect("a healthy disk");
     assert_eq!(queue.durable(), Lsn(2));
     queue.push(batch(3));
-    driver.turn_without_waiting().expect("a healthy disk");
+    driver.turn().expect("a healthy disk");
     assert_eq!((queue.appended(), queue.durable()), (Lsn(3), Lsn(2)), "nobody asked");
+}
+
+#[test]
+fn who_writes_in_passing_leaves_syncs_and_a_full_disk_to_the_log_thread() {
+    let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::Everysec, Lsn::ZERO)));
+    let mut driver = driver_on(&disk, &queue).with_clock(Box::new(|| Duration::ZERO));
+    queue.put(batch(1));
+    queue.want_sync();
+    driver.write_in_passing().expect("a healthy disk");
+    assert_eq!((queue.appended(), queue.durable()), (Lsn(1), Lsn::ZERO));
+    driver.turn().expect("a healthy disk");
+    assert_eq!(queue.durable(), Lsn(1), "the wish for a sync was left");
+
+    disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
+    let refused = (2..10_000).find(|lsn| {
+        queue.put(batch(*lsn));
+        driver.write_in_passing().expect("a full disk ends nothing");
+        queue.health() == LogHealth::Refusing
+    });
+    disk.plan(FaultPlan::default());
+    driver.turn().expect("there is room again");
+    assert_eq!((Some(queue.appended().0), queue.health()), (refused, LogHealth::Writing));
+}
+
+#[test]
+fn nothing_is_written_in_passing_that_is_synced_in_groups() {
+    let queue = Arc::new(LogQueue::new(Fsync::Always, Lsn::ZERO));
+    let mut driver = driver(&queue);
+    queue.put(batch(1));
+    driver.write_in_passing().expect("a healthy disk");
+    assert_eq!(queue.appended(), Lsn::ZERO);
+    driver.turn().expect("a healthy disk");
+    assert_eq!(queue.durable(), Lsn(1));
 }
 
 #[test]
@@ -68,7 +101,7 @@ fn a_full_disk_is_asked_for_a_spare_ten_times_a_second() {
     let mut tries = 0;
     for _ in 0..100 {
         let before = disk.changes_done();
-        driver.turn_without_waiting().expect("a full disk ends nothing");
+        driver.turn().expect("a full disk ends nothing");
         tries += u64::from(disk.changes_done() > before);
         now_ms.fetch_add(10, Ordering::Relaxed);
     }

@@ -150,8 +150,9 @@ impl Mark {
 
     /// Those of some shards where replies here wait for it.
     fn promised(&self, shards: Shards) -> Shards {
+        let given_until = &self.promises.given_until.0;
         let is_promised =
-            |shard: &ShardId| self.promises.given_until.least((*shard).into()) > Some(0);
+            |shard: &ShardId| given_until[shard.0 as usize].load(Ordering::SeqCst) > 0;
         self.shown(shards).iter().filter(is_promised).collect()
     }
 
@@ -167,6 +168,11 @@ impl Quorum {
     #[must_use]
     pub fn is_leased(&self, replicas: usize, shards: Shards, steady_ms: u64) -> bool {
         steady_ms < self.leased_until(shards) && self.may_use_lease(replicas)
+    }
+
+    /// Whether all others have promised, of all that there is: then none of them writes.
+    pub(crate) fn writes_alone(&self, steady_ms: u64) -> bool {
+        self.copies.is_none() && steady_ms < self.leased_until(Shards::COMMON)
     }
 
     /// Who asks all replicas may miss nothing that one alone has shown, and who asks none needs no answers.
@@ -305,10 +311,9 @@ impl Quorum {
     ) -> T {
         // What this one has lost and gets back from others may be nowhere else.
         let by = by.filter(|by| self.mark(*by).is_some());
-        let shards = Shards::ALL.among(shard.into());
         let set = |made: u64| {
             let marks = self.marks.iter().filter(|mark| by.is_none_or(|by| mark.of == by));
-            let of_shard = marks.flat_map(|mark| mark.promises.made.of(shards));
+            let of_shard = marks.filter_map(|mark| mark.promises.made.0.get(shard.0 as usize));
             of_shard.for_each(|it| it.store(made, Ordering::SeqCst));
         };
         set(u64::MAX);

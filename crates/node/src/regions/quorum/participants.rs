@@ -120,9 +120,11 @@ impl Quorum {
     }
 
     /// Whether a replica is one of the first that have one of these shards, can be heard and count, as many as are needed: these are asked
-    /// first, those nearby before others, each one by others.
+    /// first, those nearby before others, each one by others; last who takes over shards.
     pub(crate) fn is_needed(&self, region: RegionId, replicas: usize, shards: Shards) -> bool {
-        let place = |mark: &Mark| (!mark.is_near, mark.of.0.wrapping_sub(self.own.0));
+        let place = |mark: &Mark| {
+            (!mark.is_near, mark.takes.load(Ordering::Relaxed), mark.of.0.wrapping_sub(self.own.0))
+        };
         let Some(own) = self.mark(region).map(place) else { return false };
         let is_before = |mark: &&Mark| mark.is_heard.load(Ordering::Relaxed) && place(mark) < own;
         shards.iter().any(|shard| {

@@ -230,7 +230,7 @@ fn write_log(disk: &FaultDisk, commands: &[&[&str]]) {
             bytes.extend_from_slice(word.as_bytes());
         }
         let args = Args::new(&bytes, &spans);
-        let prepared = worker.prepare(&session, args, &crossbeam_epoch::pin());
+        let prepared = worker.prepare(&session, args);
         worker.run(&mut session, args, &prepared, &mut out);
     }
     let _wake = worker.end_turn();

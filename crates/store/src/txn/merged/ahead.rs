@@ -14,11 +14,14 @@ pub fn prefetch_told(keyspace: &Keyspace, told: &[u8]) -> usize {
     for key in &mut keys {
         let Ok(Effect::Note(note)) = Effect::decode(&mut rest) else { break };
         *key = key_of(keyspace, &note);
-    }
-    if let Some(lately) = keyspace.lately() {
-        keys.iter().flatten().for_each(|(table, hash)| lately.prefetch(*table, hash.stripe()));
+        key.iter().for_each(|&(table, hash)| keyspace.prefetch_stripe_in_table(table, hash));
     }
     keyspace.prefetch_keys(keys, &crossbeam_epoch::pin());
+    if let Some(lately) = keyspace.lately() {
+        keys.iter()
+            .flatten()
+            .for_each(|(table, hash)| lately.prefetch_later(*table, hash.stripe()));
+    }
     told.len() - rest.len()
 }
 

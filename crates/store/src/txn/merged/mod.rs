@@ -18,7 +18,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use trefoil_clock::{Dot, Lsn, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, ShardId, Shards, VersionVector};
 
 use crate::collection::{Field, Placed, Score};
 use crate::entry::Entry;
@@ -27,7 +27,7 @@ use crate::keyspace::Keyspace;
 use crate::merge::said::{Detail, Held, Said, Saying, Told, exact_score, field_to_bytes};
 use crate::merge::{
     Amount, Changes, Clocks, Delta, Keys, Lately, Place, Recent, Shown, Standing, Write,
-    clock_of_bytes, clock_to_bytes, sums_to_bytes,
+    clock_of_bytes, clock_to_bytes, put_clock, sums_to_bytes,
 };
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, DecodeError, Effect, Note};
@@ -52,6 +52,38 @@ pub struct Foreign<'r> {
     pub clock: &'r VersionVector,
     /// Its effects, as they lie in its origin's log.
     pub effects: &'r [u8],
+}
+
+/// How such a record stands to what is here.
+#[derive(Clone, Copy, Debug)]
+pub struct Fit {
+    /// The last record of its origin that is held here.
+    pub held_to: Hlc,
+    /// Its writer had seen what everybody is known to hold of its shard.
+    pub knows_held: bool,
+    /// All else that he had seen is here.
+    pub is_ready: bool,
+    /// Its shard is only kept here for others.
+    pub is_only_kept: bool,
+}
+
+impl Foreign<'_> {
+    /// How it stands to what a keyspace holds.
+    ///
+    /// # Panics
+    /// The keyspace is written by one region only.
+    #[must_use]
+    pub fn fit(&self, keyspace: &Keyspace) -> Fit {
+        let lately = keyspace.lately().expect("a keyspace of several regions");
+        let (known, shard) = (lately.known(), self.dot.origin.shard());
+        let is_here = |end: Dot| end == self.dot || end.stamp <= known.end(end.origin);
+        Fit {
+            held_to: known.end(self.dot.origin),
+            knows_held: self.clock.includes_within(&known.held, shard.into()),
+            is_ready: self.clock.ends().all(is_here),
+            is_only_kept: lately.is_divided() && known.holdings.keeps.has(shard),
+        }
+    }
 }
 
 /// Something that is added to a place, and does not replace what it holds.
@@ -304,14 +336,7 @@ pub fn merge(
             Txn::several(keyspace, writer, 0, &mut stripes)
         }
     };
-    txn.mode = Mode::Merging;
-    // What is written here from now on was written later.
-    keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
-    // Before it is numbered: a snapshot that begins behind it has to hold it.
-    lately.known().merged.advance(dot);
-    txn.begin(effects.len() + 64);
-    let head = Effect::Note(Note::Merged { dot, clock: &clock_to_bytes(clock), effects });
-    head.encode(txn.writer.log.effects());
+    txn.begin_merged(lately, foreign);
     txn.join_all(lately, &told, shard, Clocks { own: &own, theirs: clock });
     Ok(Merged::Yes(txn.commit()))
 }
@@ -333,6 +358,20 @@ fn keep_for_others(
 }
 
 impl Txn<'_> {
+    /// Begins the record that a foreign one becomes here, with that one as it came.
+    fn begin_merged(&mut self, lately: &Lately, &Foreign { dot, clock, effects }: &Foreign<'_>) {
+        self.mode = Mode::Merging;
+        // What is written here from now on was written later.
+        self.keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
+        // Before it is numbered: a snapshot that begins behind it has to hold it.
+        lately.known().merged.advance(dot);
+        self.begin(2 * effects.len() + 64);
+        let Writer { clock: bytes, log, .. } = &mut *self.writer;
+        bytes.clear();
+        put_clock(bytes, clock);
+        Note::Merged { dot, clock: bytes, effects }.encode(log.effects());
+    }
+
     /// Remembers what a record says that is about to be replayed, as who leads this region did.
     ///
     /// # Errors

@@ -3,12 +3,9 @@
 //! What is not recent everybody has seen. So the value is taken over as it is, and who wrote it is put off, as for what this
 //! region writes itself.
 
-use trefoil_clock::Lsn;
-
 use crate::keyspace::Keyspace;
-use crate::merge::clock_to_bytes;
-use crate::record::{DecodeError, Effect, Note};
-use crate::txn::{Deadline, Mode, Outcome, Txn, Writer};
+use crate::record::{DecodeError, Effect};
+use crate::txn::{Deadline, Outcome, Txn, Writer};
 
 use super::Foreign;
 
@@ -16,7 +13,7 @@ use super::Foreign;
 pub(super) fn take_over(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    &Foreign { dot, clock, effects }: &Foreign<'_>,
+    foreign @ &Foreign { dot, clock, effects }: &Foreign<'_>,
 ) -> Result<Option<Outcome>, DecodeError> {
     let mut behind = effects;
     let effect = Effect::decode(&mut behind)?;
@@ -28,14 +25,7 @@ pub(super) fn take_over(
     if !behind.is_empty() || !keys.may_put_off(key.bytes(), clock) {
         return Ok(None);
     }
-    txn.mode = Mode::Merging;
-    // What is written here from now on was written later.
-    keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
-    // Before it is numbered: a snapshot that begins behind it has to hold it.
-    lately.known().merged.advance(dot);
-    txn.begin(2 * effects.len() + 64);
-    let head = Note::Merged { dot, clock: &clock_to_bytes(clock), effects };
-    head.encode(txn.writer.log.effects());
+    txn.begin_merged(lately, foreign);
     txn.put(&key, value.into(), deadline.map_or(Deadline::None, Deadline::At));
     keys.put_off(dot, &effect, false);
     drop(keys);

@@ -208,19 +208,25 @@ fn tell_all(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) -> Dot {
     dot
 }
 
-/// Deletes some keys that do not lie here any more, as far as nobody is alone with the data. Whether there are more.
+/// Deletes so many keys that do not lie here any more, from a stripe on, as far as nobody is alone with the data. The stripe to go on
+/// from, if there may be more.
 ///
 /// # Panics
 /// The keyspace is written by one region only.
-pub fn clear_strays(keyspace: &Keyspace, writer: &mut Writer, count: usize) -> bool {
+pub fn clear_strays(
+    keyspace: &Keyspace,
+    writer: &mut Writer,
+    from: u16,
+    count: usize,
+) -> Option<u16> {
     let lately = keyspace.lately().expect("a keyspace of several regions");
-    let Some(holdings) = lately.holdings() else { return false };
+    let holdings = lately.holdings()?;
     let mut left = count;
-    for table in keyspace.tables() {
-        let is_stray = |stripe: &usize| !holdings.merges().has(shard_of_stripe(*stripe));
-        for stripe in (0..STRIPES).filter(is_stray) {
+    let is_stray = |stripe: &u16| !holdings.merges().has(shard_of_stripe((*stripe).into()));
+    for stripe in (from..STRIPES as u16).filter(is_stray) {
+        for table in keyspace.tables() {
             let mut names: Vec<Box<[u8]>> = Vec::new();
-            keyspace.hold(table, stripe as u16).state().index.for_each(|pointer| {
+            keyspace.hold(table, stripe).state().index.for_each(|pointer| {
                 if names.len() < left {
                     names.push(Entry::from_pointer(pointer).key().into());
                 }
@@ -230,7 +236,7 @@ pub fn clear_strays(keyspace: &Keyspace, writer: &mut Writer, count: usize) -> b
             }
             left -= names.len();
             let mut txn =
-                Txn::several(keyspace, writer, 0, &mut vec![StripeId::new(table, stripe as u16)]);
+                Txn::several(keyspace, writer, 0, &mut vec![StripeId::new(table, stripe)]);
             txn.mode = Mode::Merging;
             txn.select_table(table);
             txn.begin(names.len() * 32);
@@ -239,11 +245,11 @@ pub fn clear_strays(keyspace: &Keyspace, writer: &mut Writer, count: usize) -> b
             names.iter().for_each(|name| _ = txn.delete(&keyspace.key(name)));
             txn.commit();
             if left == 0 {
-                return true;
+                return Some(stripe);
             }
         }
     }
-    false
+    None
 }
 
 /// Adds what is remembered of keys of a stripe to a piece of a snapshot. The stripe is held, and this is the last record. Of keys

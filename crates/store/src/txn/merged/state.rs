@@ -14,11 +14,11 @@ use trefoil_clock::{Hlc, Lsn, VersionVector};
 use crate::entry::Entry;
 use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
-use crate::merge::said::Said;
-use crate::merge::{Clocks, Delta, Lately, Recent, Shown, clock_of_bytes, clock_to_bytes};
+use crate::merge::said::{Held, Said};
+use crate::merge::{Clocks, Delta, Lately, Place, Recent, Shown, clock_of_bytes, clock_to_bytes};
 use crate::record::codec::{TABLES, Table, put_bytes, take_bytes};
 use crate::record::{DecodeError, Effect, Note};
-use crate::txn::{Carried, Mode, Outcome, StripeId, Txn, Writer};
+use crate::txn::{Carried, Deadline, Mode, Outcome, StripeId, Txn, Writer};
 
 use super::catch_up;
 
@@ -70,7 +70,7 @@ pub fn tell_stripe(
     let settled = keys.settled(&known_settled);
     let lsn = keyspace.sequencer().last_lsn();
     // What went from a key leaves no trace but its version.
-    let settled_to = keyspace.reached_by(&known_settled, about).filter(|_| !is_new);
+    let settled_to = (!is_new).then(|| keyspace.reached_by(&known_settled, about)).flatten();
     let settled_to = settled_to.unwrap_or(Lsn::ZERO);
     held.state().index.for_each(|pointer| {
         let entry = Entry::from_pointer(pointer);
@@ -107,7 +107,8 @@ pub fn merge_state(
     let state = State::decode(note)?;
     let last = state.clock.ends().map(|end| end.stamp).max().unwrap_or(Hlc(0));
     let is_here = |key: &&[u8]| keyspace.key(key).stripe() == usize::from(state.stripe);
-    if usize::from(state.stripe) >= STRIPES || !state.keys.keys().all(is_here) {
+    let strings = state.strings.iter().map(|(key, _)| key);
+    if usize::from(state.stripe) >= STRIPES || !state.keys.keys().chain(strings).all(is_here) {
         return Err(DecodeError::NotAValue);
     }
     state.keys.values().try_for_each(|told| told.delta.check(last))?;
@@ -145,6 +146,8 @@ pub(super) struct State<'r> {
     settled: VersionVector,
     unchanged: BTreeSet<&'r [u8]>,
     keys: BTreeMap<&'r [u8], Told>,
+    /// Further keys, and most: strings of which it is forgotten who wrote them.
+    strings: Vec<(&'r [u8], Effect<'r>)>,
     is_new: bool,
 }
 
@@ -153,6 +156,12 @@ pub(super) struct State<'r> {
 struct Told {
     delta: Delta,
     kept_until: VersionVector,
+}
+
+impl Told {
+    fn new(recent: Recent, value: Vec<(Place, Held)>) -> Told {
+        Told { delta: recent.whole(value), kept_until: recent.kept_until }
+    }
 }
 
 impl<'r> State<'r> {
@@ -167,6 +176,7 @@ impl<'r> State<'r> {
             names.insert(take_bytes(&mut unchanged)?);
         }
         let (mut recents, mut values) = (BTreeMap::<_, Recent>::new(), BTreeMap::new());
+        let mut strings = Vec::new();
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
             let (_, key) =
@@ -175,21 +185,36 @@ impl<'r> State<'r> {
                 Effect::Note(Note::Remembered { recent, .. }) => {
                     recents.insert(key, Recent::of_bytes(recent)?);
                 }
+                // What is remembered comes first.
+                Effect::PutString { .. } if !recents.contains_key(key) => {
+                    strings.push((key, effect));
+                }
                 _ => drop(values.insert(key, Said::of(&effect).places)),
             }
         }
         let mut keys = BTreeMap::new();
         for key in values.keys().chain(recents.keys()).copied().collect::<BTreeSet<_>>() {
             let recent = recents.remove(key).unwrap_or_default();
-            let delta = recent.whole(values.remove(key).unwrap_or_default());
-            keys.insert(key, Told { delta, kept_until: recent.kept_until });
+            keys.insert(key, Told::new(recent, values.remove(key).unwrap_or_default()));
         }
         let (clock, settled) = (clock_of_bytes(clock)?, clock_of_bytes(settled)?);
-        Ok(State { table, stripe, clock, settled, unchanged: names, keys, is_new })
+        Ok(State { table, stripe, clock, settled, unchanged: names, keys, strings, is_new })
     }
 }
 
 impl Txn<'_> {
+    /// Settled strings that come to an empty stripe meet nothing, and nothing has to be remembered of them.
+    fn take_strings(&mut self, state: &State<'_>) {
+        for (_, effect) in &state.strings {
+            if let (Mode::Merging, &Effect::PutString { key, value, deadline, .. }) =
+                (&self.mode, effect)
+            {
+                let deadline = deadline.map_or(Deadline::None, Deadline::At);
+                self.put(&self.keyspace.key(key), value.into(), deadline);
+            }
+        }
+    }
+
     /// Merges the state of another region, or remembers what came of it.
     pub(super) fn join_state(&mut self, state: &State<'_>) {
         let lately = self.keyspace.lately().expect("a keyspace of several regions");
@@ -208,15 +233,22 @@ impl Txn<'_> {
         self.held(state.stripe).state().index.for_each(|pointer| {
             names.insert(Entry::from_pointer(pointer).key().into());
         });
-        names.extend(state.keys.keys().map(|key| Box::from(*key)));
-        names.retain(|name| !state.unchanged.contains(&**name));
         let is_divided = lately.is_divided();
         // What everybody else knows may not have been seen here.
         let shard = lately.shard_of(state.stripe.into()).into();
         let is_new = state.is_new && !here.includes_within(&state.settled, shard);
+        let mut strings = BTreeMap::new();
+        if is_new && names.is_empty() {
+            self.take_strings(state);
+        } else {
+            let told = |effect| Told::new(Recent::default(), Said::of(effect).places);
+            strings.extend(state.strings.iter().map(|(key, effect)| (*key, told(effect))));
+        }
+        names.extend(state.keys.keys().chain(strings.keys()).map(|key| Box::from(*key)));
+        names.retain(|name| !state.unchanged.contains(&**name));
         let gone = Told { delta: Delta { is_whole: true, ..Delta::default() }, ..Told::default() };
         for name in &names {
-            let told = state.keys.get(&**name).unwrap_or(&gone);
+            let told = state.keys.get(&**name).or_else(|| strings.get(&**name)).unwrap_or(&gone);
             let clocks = Clocks { own: &own, theirs: &state.clock };
             self.join_key(lately, name, &told.delta, clocks, |recent, clocks, shown| {
                 if is_new && recent.is_empty() && (shown.kind().is_none() || is_divided) {

@@ -1,0 +1,107 @@
+//! The peers thread's loop, and the turns that other threads take for it while it sleeps ([`crate::baton`]).
+//!
+//! Invariant: the thread sleeps no longer than the links can wait, whoever took the last turn.
+
+use std::io::{self, ErrorKind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mio::{Events, Poll};
+
+use super::mailbox::without_ringing;
+use super::{Links, MAILBOX, PeerDoor, PeersMailbox, PeersParts};
+
+const EVENTS_MAX: usize = 64;
+
+/// See the module.
+pub(crate) struct PeersThread {
+    poll: Poll,
+    shared: SharedLinks,
+}
+
+/// How other threads reach the links.
+#[derive(Clone)]
+pub(crate) struct SharedLinks {
+    /// None: the thread is awake and has them itself, or it has ended.
+    asleep: Arc<Mutex<Option<Asleep>>>,
+    mailbox: Arc<PeersMailbox>,
+}
+
+struct Asleep {
+    links: Box<Links>,
+    /// When the thread wakes by itself, on the clock of the links.
+    until_ms: u64,
+}
+
+impl PeersThread {
+    /// A poll with a mailbox's waker.
+    pub(crate) fn poll() -> io::Result<(Poll, PeersMailbox)> {
+        let poll = Poll::new()?;
+        let waker = mio::Waker::new(poll.registry(), MAILBOX)?;
+        Ok((poll, PeersMailbox::new(waker)))
+    }
+
+    pub(crate) fn new(poll: Poll, mailbox: Arc<PeersMailbox>) -> PeersThread {
+        PeersThread { poll, shared: SharedLinks { asleep: Arc::default(), mailbox } }
+    }
+
+    pub(crate) fn shared(&self) -> SharedLinks {
+        self.shared.clone()
+    }
+
+    /// Links that this thread is to serve; the node has its role from now on.
+    pub(crate) fn open(&self, parts: PeersParts, door: PeerDoor) -> io::Result<Box<Links>> {
+        let (registry, mailbox) = (self.poll.registry().try_clone()?, &self.shared.mailbox);
+        parts.links(registry, door, Arc::clone(mailbox)).map(Box::new)
+    }
+
+    /// Runs until it is told to stop.
+    pub(crate) fn run(mut self, mut links: Box<Links>) -> io::Result<()> {
+        let mut events = Events::with_capacity(EVENTS_MAX);
+        loop {
+            let now_ms = links.now_ms();
+            let patience = links.patience(now_ms);
+            *self.shared.lock() = Some(Asleep { links, until_ms: after(now_ms, patience) });
+            let polled = self.poll.poll(&mut events, patience);
+            links = self.shared.lock().take().expect("nobody else takes the links away").links;
+            match polled {
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                other => other?,
+            }
+            links.take_events(&events);
+            if self.shared.mailbox.listen() {
+                return Ok(());
+            }
+            links.turn();
+        }
+    }
+}
+
+impl SharedLinks {
+    /// Does some work that is soon over, and then the turn that it would have woken the peers thread for.
+    pub(crate) fn tell_after(&self, work: impl FnOnce()) {
+        if without_ringing(work) && !self.stand_in() {
+            self.mailbox.wake();
+        }
+    }
+
+    /// Takes a turn, if the thread sleeps and the turn is a short one. Whether the thread may sleep on.
+    fn stand_in(&self) -> bool {
+        let Ok(mut asleep) = self.asleep.try_lock() else { return false };
+        let Some(Asleep { links, until_ms }) = &mut *asleep else { return false };
+        if !links.peers.only_tells_news() {
+            return false;
+        }
+        links.tell_news();
+        let now_ms = links.now_ms();
+        *until_ms <= after(now_ms, links.patience(now_ms))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Asleep>> {
+        self.asleep.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn after(now_ms: u64, patience: Option<Duration>) -> u64 {
+    patience.map_or(u64::MAX, |patience| now_ms + patience.as_millis() as u64)
+}
