@@ -209,7 +209,7 @@ def test_a_replica_is_added_and_one_removed_while_all_others_go_on(replicas):
 
 
 class Register(threading.Thread):
-    """Writes one key, always a greater number, or reads it: by any node, and by others if that is dead."""
+    """Writes one key, always a greater number, or reads it: by any node that it can connect to, and by others if that fails."""
 
     def __init__(self, world, key, shared, is_on, tries):
         super().__init__(daemon=True)
@@ -220,19 +220,27 @@ class Register(threading.Thread):
 
     def call(self, run):
         begun = time.monotonic()
-        nodes = self.random.sample(self.world.nodes, self.tries)
+        nodes = sorted(self.world.nodes, key=lambda _: self.random.random())
         # Now and then another one is written to: the first one is promised to hear of that before others show it.
         if self.writes and self.shared["first"] and time.monotonic() % 2 > 0.02:
             nodes = list(dict.fromkeys([self.shared["first"], *nodes]))
+        errors = []
         for node in nodes:  # noqa: F811
             try:
-                with contextlib.closing(node.one(socket_timeout=3, retry=Retry(NoBackoff(), 0))) as client:
+                client = node.one(socket_timeout=3, retry=Retry(NoBackoff(), 0))
+            except (redis.ConnectionError, redis.TimeoutError):
+                # The request was not sent.
+                continue
+            try:
+                with contextlib.closing(client):
                     answer = run(client)
                 self.slowest = max(self.slowest, time.monotonic() - begun)
                 return answer
             except Exception as error:  # noqa: BLE001
-                if node is nodes[-1]:
-                    self.failed.append(f"{time.monotonic():.3f} {self.key}: {type(error).__name__} {error}")
+                errors.append(f"{type(error).__name__} {error}")
+            if len(errors) == self.tries:
+                break
+        self.failed.append(f"{time.monotonic():.3f} {self.key}: {errors or 'no node is there'}")
         return None
 
     def run(self):

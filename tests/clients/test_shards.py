@@ -122,26 +122,54 @@ def test_who_asks_for_all_waits_for_nobody_who_has_no_part_in_it(nodes):
     assert time.monotonic() - began < 3
 
 
-@pytest.mark.parametrize(("end", "away", "sloppy"), [("kill", 1, "no"), ("kill", 2, "yes"), ("terminate", 1, "no")])
-def test_nodes_are_killed_and_every_key_can_be_read_and_written(nodes, end, away, sloppy):
-    """Any one, and whoever reads sees what was acknowledged; with sloppy quorums any two at once."""
+@pytest.mark.parametrize(
+    ("end", "away", "sloppy", "at_once"), [("kill", 1, "no", False), ("kill", 2, "yes", False), ("kill", 2, "yes", True), ("terminate", 1, "no", False)]
+)
+def test_nodes_are_killed_and_every_key_can_be_read_and_written(nodes, end, away, sloppy, at_once):
+    """Any one, and whoever reads sees what was acknowledged; with sloppy quorums any two. One retry is enough, unless they die at once."""
     world = nodes(sloppy=sloppy)
 
     def strike():
         gone = random.sample(world.nodes, away)
         for node in gone:  # noqa: F811
             getattr(node, end)()
-        time.sleep(0.5)
+            time.sleep(0 if at_once and node is not gone[-1] else 0.5)
         for node in gone:  # noqa: F811
             node.start()
         heard(world.nodes)
 
-    # Those that are dead, one that lives and had asked a dead one, and one more.
-    broken, failed, done, slowest = plague(world, SECONDS, strike, away + 2)
+    broken, failed, done, slowest = plague(world, SECONDS, strike, 3 if at_once else 2)
     print(f"{done} requests, {len(failed)} failed, the slowest took {slowest:.2f} s")
     assert not failed, failed[:5]
     assert sloppy == "yes" or not broken, broken[:5]
+    healed = time.monotonic()
     until(lambda: are_same(world.nodes), "replicas that hold the same")
+    print(f"all replicas were seen to hold the same after {time.monotonic() - healed:.1f} s")
+
+
+def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
+    """Who is told a copy acknowledges nothing to its donor, of shards that it has already neither."""
+    world, port = nodes(3, move_bandwidth="100kb"), free_port()
+    keys = [f"key-{at}" for at in range(10_000)]
+    assert world.clients()[0].mset(dict.fromkeys(keys, "v" * 100))
+    names = f"{world.nodes[0].options['regions']},n3=127.0.0.1:{port}"
+    for node in world.nodes:  # noqa: F811
+        assert node.terminate() == 0
+        node.options["regions"] = names
+        node.start()
+        heard(world.nodes, ["n3"])
+    new = world.start(**{**world.nodes[0].options, "region": "n3", "peer": f"127.0.0.1:{port}", "region_joins": "yes"})
+    until(lambda: new.info()["shards"], "a first share")
+    for client in world.clients():
+        client.config_set("move-bandwidth", "20kb")
+    until(lambda: new.info()["shards_coming"]["step"] == "copying", "the next copy")
+    # The last one is the donor. A copy at this pace takes longer than a write waits.
+    donor = world.clients()[2]
+    donor.config_set("ack-timeout", 4_000)
+    world.nodes[0].kill()
+    until(lambda: all(any(row["state"] != "streaming" for row in it.lag()) for it in world.nodes[1:]), "it is known who is gone")
+    for key in keys[:200]:
+        assert donor.set(key, "new")
 
 
 def test_a_sixth_node_takes_its_share_while_all_go_on(nodes):
