@@ -96,10 +96,12 @@ def traffic(nodes):
     return {tuple(row.split()[2:4]): sum(map(int, re.findall(r"bytes_(?:sent|received):(\d+)", row))) for row in rows}
 
 
-def carried(nodes, meanwhile):
-    before = traffic(nodes)
-    meanwhile()
-    return sum(count - before.get(link, 0) for link, count in traffic(nodes).items())
+def carried(nodes, is_done, begin=lambda: None):
+    """Bytes over all links until something is done. It looks often, for links may end."""
+    before, last = traffic(nodes), {}
+    begin()
+    until(lambda: last.update(traffic(nodes)) or is_done(), seconds=PATIENCE_SECONDS)
+    return sum(count - before.get(link, 0) for link, count in (last | traffic(nodes)).items())
 
 
 def repair(start, asked):
@@ -107,11 +109,14 @@ def repair(start, asked):
     each_key(nodes[0], asked.keys, "set")
     until(lambda: all(keys_on(node) == asked.keys for node in nodes), "all keys everywhere", PATIENCE_SECONDS)
     time.sleep(SETTLE_SECONDS)
-    print(f"at rest with {asked.keys} keys: {carried(nodes, lambda: time.sleep(5)) / 5:.0f} bytes/s over all links")
+    end = time.monotonic() + 5
+    print(f"at rest with {asked.keys} keys: {carried(nodes, lambda: time.monotonic() > end) / 5:.0f} bytes/s over all links")
     nodes[2].kill()
     missed = asked.keys // 100
     each_key(nodes[0], missed, "set")
-    sent = carried(nodes, lambda: (nodes[2].start(), heard(nodes), time.sleep(SETTLE_SECONDS)))
+    # Records come in their order.
+    assert watcher(nodes[0]).set("last", "")
+    sent = carried(nodes, lambda: keys_on(nodes[2]) > asked.keys, nodes[2].start)
     print(f"{missed} keys were missed: {sent} bytes, {sent / (missed * (KEY_LEN + VALUE_LEN)):.2f}x their keys and values")
     until(lambda: are_same(nodes), "replicas that hold the same", PATIENCE_SECONDS)
 

@@ -209,7 +209,7 @@ def test_a_replica_is_added_and_one_removed_while_all_others_go_on(replicas):
 
 
 class Register(threading.Thread):
-    """Writes one key, always a greater number, or reads it: by any node that it can connect to, and by others if that fails."""
+    """Writes one key, always a greater number, or reads it: by any node, and by others if that is dead."""
 
     def __init__(self, world, key, shared, is_on, tries):
         super().__init__(daemon=True)
@@ -227,17 +227,13 @@ class Register(threading.Thread):
         errors = []
         for node in nodes:  # noqa: F811
             try:
-                client = node.one(socket_timeout=3, retry=Retry(NoBackoff(), 0))
-            except (redis.ConnectionError, redis.TimeoutError):
-                # The request was not sent.
-                continue
-            try:
-                with contextlib.closing(client):
+                with contextlib.closing(node.one(socket_timeout=3, retry=Retry(NoBackoff(), 0))) as client:
                     answer = run(client)
                 self.slowest = max(self.slowest, time.monotonic() - begun)
                 return answer
             except Exception as error:  # noqa: BLE001
-                errors.append(f"{type(error).__name__} {error}")
+                if not (self.shared["seeks"] and isinstance(error.__context__, ConnectionRefusedError)):
+                    errors.append(f"{type(error).__name__} {error}")
             if len(errors) == self.tries:
                 break
         self.failed.append(f"{time.monotonic():.3f} {self.key}: {errors or 'no node is there'}")
@@ -261,12 +257,15 @@ class Register(threading.Thread):
             self.done += 1
 
 
-def plague(world, seconds, strike, tries, first=None):
-    """Clients at work while nodes are struck, once at least. What was broken, what failed, how much was done."""
+def plague(world, seconds, strike, tries, first=None, seeks=False):
+    """Clients at work while nodes are struck, once at least. What was broken, what failed, how much was done.
+
+    For who `seeks` a node that listens, a connection that is refused is no try.
+    """
     deadline, is_on = time.monotonic() + seconds, [True]
     clients = []
     for key in range(4):
-        shared = {"writer": False, "next": 0, "acknowledged": 0, "first": first}
+        shared = {"writer": False, "next": 0, "acknowledged": 0, "first": first, "seeks": seeks}
         clients += [Register(world, f"key-{key}", shared, is_on, tries) for _ in range(3)]
     for client in clients:
         client.start()

@@ -138,7 +138,7 @@ def test_nodes_are_killed_and_every_key_can_be_read_and_written(nodes, end, away
             node.start()
         heard(world.nodes)
 
-    broken, failed, done, slowest = plague(world, SECONDS, strike, 3 if at_once else 2)
+    broken, failed, done, slowest = plague(world, SECONDS, strike, 4 if at_once else 2, seeks=not at_once)
     print(f"{done} requests, {len(failed)} failed, the slowest took {slowest:.2f} s")
     assert not failed, failed[:5]
     assert sloppy == "yes" or not broken, broken[:5]
@@ -161,9 +161,9 @@ def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
     new = world.start(**{**world.nodes[0].options, "region": "n3", "peer": f"127.0.0.1:{port}", "region_joins": "yes"})
     until(lambda: new.info()["shards"], "a first share")
     for client in world.clients():
-        client.config_set("move-bandwidth", "20kb")
+        client.config_set("move-bandwidth", "2kb")
     until(lambda: new.info()["shards_coming"]["step"] == "copying", "the next copy")
-    # The last one is the donor. A copy at this pace takes longer than a write waits.
+    # The last one is the donor. A single piece at this pace takes longer than a write waits.
     donor = world.clients()[2]
     donor.config_set("ack-timeout", 4_000)
     world.nodes[0].kill()

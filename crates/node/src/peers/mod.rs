@@ -14,6 +14,7 @@ mod following;
 mod intact;
 mod leading;
 mod link;
+mod pace;
 mod recovering;
 mod report;
 mod saved;

@@ -1,13 +1,14 @@
 //! Telling leaders of other regions what is written here: the log, from where they stand.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Lsn, NodeId, RegionId};
 use trefoil_log::Disk;
 use trefoil_replication::{Acks, Leader, LinkId, RowState};
 use trefoil_wire::peer::{Listen, Message, RefuseReason, Tell};
 
+use super::pace::Pace;
 use super::{Part, Peers};
 use crate::regions::{Asked, Due, Ends, Needed, Round, Says, Speaker, pack};
 
@@ -42,10 +43,9 @@ struct Telling<D: Disk> {
     region: RegionId,
     speaker: Speaker<D>,
     spoke_ms: u64,
-    /// It has been told as much as it may be until then, microseconds.
-    rests_until_us: u64,
-    /// Where the log ended when it began to listen.
-    began_at: Lsn,
+    /// Of all that it is told, and of shards that it takes over.
+    pace: Pace,
+    copy_pace: Pace,
     /// When the log was last read for it.
     read_ms: u64,
     /// There is more in the log, which can wait.
@@ -56,19 +56,9 @@ struct Telling<D: Disk> {
 }
 
 impl<D: Disk> Telling<D> {
-    fn new(region: RegionId, speaker: Speaker<D>, began_at: Lsn, spoke_ms: u64) -> Telling<D> {
-        let (rests_until_us, read_ms, lingers, said, asked) = Default::default();
-        Telling {
-            region,
-            speaker,
-            spoke_ms,
-            rests_until_us,
-            began_at,
-            read_ms,
-            lingers,
-            said,
-            asked,
-        }
+    fn new(region: RegionId, speaker: Speaker<D>, spoke_ms: u64) -> Telling<D> {
+        let (pace, copy_pace, read_ms, lingers, said, asked) = Default::default();
+        Telling { region, speaker, spoke_ms, pace, copy_pace, read_ms, lingers, said, asked }
     }
 
     /// Whether the log, which may be told up to here, is read on now.
@@ -78,7 +68,7 @@ impl<D: Disk> Telling<D> {
             && now_ms < self.lingers_until_ms()
             && self.speaker.is_up_to_date()
             && round.can_wait(due, self.speaker.shards(), told);
-        let reads = !self.lingers && now_ms >= self.rests_until_us / 1_000;
+        let reads = !self.lingers && now_ms >= self.rests_until_ms();
         if reads && told < up_to {
             self.read_ms = now_ms;
         }
@@ -90,18 +80,22 @@ impl<D: Disk> Telling<D> {
         (self.read_ms + 1).next_multiple_of(LINGER_MS)
     }
 
-    /// So many bytes were told, of which there are to be no more than so many a second; 0: any number.
-    fn rest(&mut self, bytes: usize, bandwidth: &AtomicU64, now_ms: u64) {
-        if let Some(rest_us) = (1_000_000 * bytes as u64).checked_div(bandwidth.load(Relaxed)) {
-            self.rests_until_us = self.rests_until_us.max(1_000 * now_ms) + rest_us;
-        }
+    fn rests_until_ms(&self) -> u64 {
+        self.pace.next_ms().max(self.copy_pace.next_ms())
+    }
+
+    /// So many bytes were read for it. Who is told a copy hears nothing else from here until that is over: so it is slow only while nobody suffers.
+    fn pace_copy(&mut self, round: &Round<'_>, bytes: usize, per_second: u64, now_ms: u64) {
+        let is_slow =
+            self.speaker.copies().is_some_and(|shards| !round.hurries(self.region, shards));
+        self.copy_pace.on_told(bytes, if is_slow { per_second } else { 0 }, now_ms);
     }
 
     /// When there is more to be told.
     fn reads_at_ms(&self) -> Option<u64> {
         let lingers_ms = self.lingers.then(|| self.lingers_until_ms());
         let at_ms = self.speaker.has_more().then_some(0).or(lingers_ms)?;
-        Some(at_ms.max(self.rests_until_us / 1_000))
+        Some(at_ms.max(self.rests_until_ms()))
     }
 
     /// What is to be said now besides the effects that there are, and up to where they tell the log. None: nothing is new.
@@ -161,15 +155,7 @@ impl<D: Disk> Peers<D> {
         }
         match Speaker::new(&self.node, self.disk.clone(), listen) {
             Ok(speaker) => {
-                self.tellings.links.insert(
-                    link,
-                    Telling::new(
-                        listen.region,
-                        speaker,
-                        self.node.keyspace.sequencer().last_lsn(),
-                        self.now_ms,
-                    ),
-                );
+                self.tellings.links.insert(link, Telling::new(listen.region, speaker, self.now_ms));
                 regions.on_call(listen.region);
             }
             Err(trouble) => self.refuse(link, RefuseReason::OtherCluster, trouble),
@@ -234,9 +220,9 @@ impl<D: Disk> Peers<D> {
         if regions.quorum.is_awaited() {
             self.node.log.set_urgent(true);
         }
+        let (bandwidth, copy_bandwidth) = self.bandwidths();
         let asked = (&mut self.tellings.asked, commit);
         let round = Round::begin(&self.node, &regions.quorum, asked, self.now_ms);
-        let settings = &self.node.settings.replication;
         let (mut effects, mut packed, mut troubles) = (Vec::new(), Vec::new(), Vec::new());
         for (&link, telling) in &mut self.tellings.links {
             let Some(out) = self.outbound.get_mut(&link) else { continue };
@@ -253,6 +239,7 @@ impl<D: Disk> Peers<D> {
                 troubles.push((link, trouble));
                 continue;
             }
+            telling.pace_copy(&round, effects.len(), copy_bandwidth, self.now_ms);
             let says = telling.says(&round, due, !effects.is_empty(), self.now_ms);
             let Some((end, said)) = says else { continue };
             telling.speaker.name(&mut effects);
@@ -264,11 +251,7 @@ impl<D: Disk> Peers<D> {
                 true => tell,
                 false => pack(tell, &mut packed),
             };
-            telling.rest(tell.bytes.len(), &settings.region_bandwidth, self.now_ms);
-            // Who is told a copy hears nothing else from here until it is over.
-            if telling.speaker.is_copying() && !round.needs(telling.region, telling.began_at) {
-                telling.rest(effects.len(), &settings.move_bandwidth, self.now_ms);
-            }
+            telling.pace.on_told(tell.bytes.len(), bandwidth, self.now_ms);
             out.put_large(&fence, &Message::Tell(tell));
         }
         self.sync_for_claims();
@@ -277,6 +260,20 @@ impl<D: Disk> Peers<D> {
             self.refuse(link, RefuseReason::Busy, &trouble);
             self.tellings.links.remove(&link);
         }
+    }
+
+    /// Bytes per second that a region is told at most: in all, and of shards that it takes over, for which the log is kept meanwhile.
+    fn bandwidths(&self) -> (u64, u64) {
+        let settings = &self.node.settings.replication;
+        let of_copies =
+            if self.retains_too_much() { 0 } else { settings.move_bandwidth.load(Relaxed) };
+        (settings.region_bandwidth.load(Relaxed), of_copies)
+    }
+
+    fn retains_too_much(&self) -> bool {
+        let log = self.log_state();
+        let retained = log.end_bytes.saturating_sub(log.floor_bytes);
+        retained > self.node.settings.replication.max_retained_log.load(Relaxed)
     }
 
     /// With `fsync no` nobody else would ask for a sync that others are to hear of.
@@ -313,10 +310,7 @@ impl<D: Disk> Peers<D> {
         let regions = self.node.regions.as_ref()?;
         let leads = matches!(self.part, Part::Leading(_));
         let needed = if leads { regions.needed() } else { Needed::default() };
-        let log = self.log_state();
-        let retained = log.end_bytes.saturating_sub(log.floor_bytes);
-        let is_much = retained > self.node.settings.replication.max_retained_log.load(Relaxed);
-        let needed = if is_much { needed.by_best } else { Some(needed.by_all) };
+        let needed = if self.retains_too_much() { needed.by_best } else { Some(needed.by_all) };
         let after_state =
             self.tellings.links.values().filter_map(|telling| telling.speaker.needed());
         after_state.chain(needed).min()

@@ -100,6 +100,8 @@ struct Other {
     is_new: bool,
     /// Its questions, from the last one on that was answered.
     asked: VecDeque<Asked>,
+    /// That one.
+    answered: u64,
     /// What it has told, and waits for records of others that it had seen.
     told: VecDeque<Told>,
     /// Places of its log that are held here, once this log has the record that stands behind.
@@ -630,6 +632,13 @@ impl Quorum {
         others.get(&region).is_some_and(|other| other.asked.iter().any(|it| it.needs > told))
     }
 
+    /// Whether the last question of a replica was not answered, over whatever link.
+    pub(super) fn owes_answer(&self, region: RegionId) -> bool {
+        let is_open =
+            |other: &Other| other.asked.back().is_some_and(|it| it.question > other.answered);
+        lock(&self.others).get(&region).is_some_and(is_open)
+    }
+
     /// What a replica is to be told that has been told this log up to `told`.
     pub fn says(&self, region: RegionId, told: Lsn, acknowledged: Lsn, waits: bool) -> Says {
         let mut others = lock(&self.others);
@@ -643,6 +652,7 @@ impl Quorum {
         }
         let answered = other.asked.front().filter(|it| is_answered(it)).copied();
         let answered = answered.unwrap_or_default();
+        other.answered = other.answered.max(answered.question);
         Says {
             shards: other.hears,
             holds: other.said,

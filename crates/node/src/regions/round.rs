@@ -129,7 +129,7 @@ impl<'q> Round<'q> {
             writes,
             writes_alone,
             is_late,
-            one_hangs: asked.writes.stand_in() || asked.questions.stand_in(),
+            one_hangs: asked.writes.stand_in(now_ms) || asked.questions.stand_in(now_ms),
             watches,
             late,
         }
@@ -152,13 +152,14 @@ impl<'q> Round<'q> {
             && !self.quorum.is_asked_by(due.region, told)
     }
 
-    /// Whether commands suffer while a replica is told nothing behind this record: it is one of a quorum, nobody else has the same, another one
-    /// hangs, or it has asked itself.
-    pub(crate) fn needs(&self, region: RegionId, told: Lsn) -> bool {
+    /// Whether it does harm if some shards are copied slowly to a replica, which is told nothing else meanwhile: another one hangs, it is one of a
+    /// quorum or the only other one, it waits for an answer, or too few have these.
+    pub(crate) fn hurries(&self, region: RegionId, shards: Shards) -> bool {
         let replicas = self.reads.max(self.writes).max(2);
         self.one_hangs
             || self.quorum.is_needed(region, replicas, self.quorum.here())
-            || self.quorum.is_asked_by(region, told)
+            || self.quorum.owes_answer(region)
+            || self.quorum.reachable(shards) < self.quorum.replicas()
     }
 
     /// What replies wait for of a replica.

@@ -43,8 +43,9 @@ impl Spares {
     }
 
     /// Whether the others were needed so often in a row that somebody seems to hang.
-    pub(crate) fn stand_in(&self) -> bool {
+    pub(crate) fn stand_in(&self, now_ms: u64) -> bool {
         self.needed_for_ms > 2 * *PATIENCE_MS.end()
+            && now_ms < self.needed_until_ms + self.needed_for_ms
     }
 
     /// When this is to be looked at again, if nothing comes.
@@ -84,9 +85,9 @@ mod tests {
         };
         let whiles: Vec<usize> = (1..=9).map(|what| late(&mut spares, what)).collect();
         assert_eq!(whiles, [8, 16, 32, 64, 128, 256, 512, 1_000, 1_000]);
-        assert!(spares.stand_in());
+        assert!(spares.stand_in(91_100) && !spares.stand_in(99_000));
         assert!(!spares.are_needed(10, 9, 100_000) && !spares.are_needed(10, 10, 100_001));
         assert_eq!(late(&mut spares, 11), 8);
-        assert!(!spares.stand_in());
+        assert!(!spares.stand_in(110_050));
     }
 }

@@ -297,12 +297,11 @@ impl<D: Disk> Speaker<D> {
         !self.has_more && self.compared.is_empty() && self.told() > Lsn::ZERO
     }
 
-    /// Whether the listener is told all that there is of shards that he takes over.
+    /// Shards that the listener takes over, if he is told all that there is of these now, and of no others.
     #[must_use]
-    pub fn is_copying(&self) -> bool {
-        let data =
-            self.state.as_ref().map_or(Shards::NONE, |state| state.shards().among(Shards::DATA));
-        !data.is_empty() && self.takes.includes(data)
+    pub fn copies(&self) -> Option<Shards> {
+        let data = self.state.as_ref()?.shards().among(Shards::DATA);
+        (!data.is_empty() && self.takes.includes(data)).then_some(data)
     }
 
     /// What the listener hears of.
