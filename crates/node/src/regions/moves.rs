@@ -339,7 +339,11 @@ impl Moves {
         }
         // Who is yet to tell all that he has would have to begin that anew.
         let tells = |region| self.others.get(region).is_some_and(|other| !other.tells.is_empty());
-        if !view.up.iter().all(tells) || !self.tell_all.is_empty() {
+        if missing.is_empty()
+            || !view.up.iter().all(tells)
+            || !self.tell_all.is_empty()
+            || self.hands_over(view)
+        {
             return None;
         }
         // The one that has the most of it.
@@ -354,6 +358,18 @@ impl Moves {
         }
         self.taking = Some(Taking { shards, since: None, step: Step::Wanted(donor) });
         Some(Change::Lies(Holdings { takes: shards, ..view.holdings }))
+    }
+
+    /// Whether a shard here is with all that are to have it, and somebody else has yet to let it go. He can't while the next ones are copied here,
+    /// and until he does commands need one replica more.
+    fn hands_over(&self, view: &View<'_>) -> bool {
+        let (map, own) = (view.map, view.map.own());
+        view.holdings.serves.among(map.shards_of(own)).iter().any(|shard| {
+            let serve = || self.serve(shard.into(), map);
+            let is_home =
+                map.homes_of(shard).all(|home| home == own || serve().any(|it| it == home));
+            is_home && serve().any(|region| !map.shards_of(region).has(shard))
+        })
     }
 
     /// Shards that went with all who had them: they begin anew. Nobody lets go of one before all know who else serves it, so what is known
