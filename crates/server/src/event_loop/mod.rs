@@ -10,6 +10,7 @@
 
 mod backlog;
 mod connection;
+mod heap;
 mod mailbox;
 mod outgoing;
 mod sleepers;
@@ -35,6 +36,7 @@ use trefoil_node::worker::{Wake, Worker};
 use crate::clock::wall_ms;
 
 use connection::Connection;
+use heap::Heap;
 pub(crate) use mailbox::{Mailbox, Mailboxes, Message};
 use sleepers::Sleepers;
 use timers::Timers;
@@ -75,6 +77,7 @@ pub(crate) struct EventLoop {
     /// Connections whose peers are slow to read.
     slow: Vec<usize>,
     timers: Timers,
+    heap: Heap,
     /// The reign in which what waits was done.
     reign: u64,
     /// Connections to the leader.
@@ -103,6 +106,7 @@ impl EventLoop {
             waiting: Vec::new(),
             slow: Vec::new(),
             timers: Timers::default(),
+            heap: Heap::default(),
             reign: 0,
             upstreams: Upstreams::default(),
             impatient: false,

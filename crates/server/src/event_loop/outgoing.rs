@@ -80,6 +80,9 @@ impl EventLoop {
     /// Tells INFO what this turn received and sent.
     fn count_traffic(&mut self, sent_bytes: u64) {
         let received_bytes = std::mem::take(&mut self.turn.received);
+        if received_bytes > 0 {
+            self.heap.used_s = self.timers.now_s;
+        }
         let traffic = self.worker.node.counters.traffic(self.worker.index);
         traffic.turns.add(1);
         traffic.input_bytes.add(received_bytes as i64);
