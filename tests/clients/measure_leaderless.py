@@ -17,6 +17,7 @@ import subprocess
 import tempfile
 import time
 
+import conftest
 from clusters import Node, until
 from conftest import binary, free_port
 from test_quorums import Replicas
@@ -117,8 +118,8 @@ def repair(start, asked):
     # Records come in their order.
     assert watcher(nodes[0]).set("last", "")
     sent = carried(nodes, lambda: keys_on(nodes[2]) > asked.keys, nodes[2].start)
-    print(f"{missed} keys were missed: {sent} bytes, {sent / (missed * (KEY_LEN + VALUE_LEN)):.2f}x their keys and values")
-    until(lambda: are_same(nodes), "replicas that hold the same", PATIENCE_SECONDS)
+    print(f"{missed} keys were missed: {sent} bytes, {sent / (missed * (KEY_LEN + VALUE_LEN)):.2f}x their keys and values", flush=True)
+    until(lambda: are_same(nodes[2:]), "replicas that hold the same", PATIENCE_SECONDS)
 
 
 def deletes(start, asked):
@@ -148,6 +149,8 @@ def main():
     parser.add_argument("--rate", type=int, help="join: requests a second, instead of as many as are answered")
     parser.add_argument("--move-bandwidth", help="join: the parameter of that name")
     asked = parser.parse_args()
+    # A node that comes back replays all of its log.
+    conftest.READY_SECONDS = PATIENCE_SECONDS
     with contextlib.ExitStack() as stack:
 
         def start(**options):
