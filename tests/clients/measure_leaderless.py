@@ -19,9 +19,9 @@ import time
 
 import conftest
 from clusters import Node, until
-from conftest import binary, free_port
+from conftest import binary
 from test_quorums import Replicas
-from test_shards import are_same, heard
+from test_shards import announce, are_same
 
 KEY_LEN, VALUE_LEN = 16, 64
 PATIENCE_SECONDS = 600
@@ -56,7 +56,7 @@ def keys_on(node):
 
 def join(start, asked):
     pace = {"move_bandwidth": asked.move_bandwidth} if asked.move_bandwidth else {}
-    world, port = Replicas(start, 5, {"n": 3, "r": 2, "w": 2, **pace}), free_port()
+    world = Replicas(start, 5, {"n": 3, "r": 2, "w": 2, **pace})
     first = world.nodes[0]
     with contextlib.closing(first.one()) as client:
         for at in range(0, asked.keys, 2_000):
@@ -64,17 +64,12 @@ def join(start, asked):
     shape = ["--ratio=1:1", "--expect-hits", f"--connections={asked.clients}", *([f"--rate={asked.rate}"] if asked.rate else [])]
     steady = lambda: report(load(first, asked.keys, *shape, f"--warmup={SETTLE_SECONDS}", "--seconds=6"))
     before = steady()
-    names = f"{first.options['regions']},n5=127.0.0.1:{port}"
-    for node in world.nodes:
-        assert node.terminate() == 0
-        node.options["regions"] = names
-        node.start()
-        heard(world.nodes, ["n5"])
+    sixth = announce(world, "n5")
     assert sum(map(keys_on, world.nodes)) == 3 * asked.keys
     named = steady()
     running, began = load(first, asked.keys, *shape, f"--seconds={PATIENCE_SECONDS}"), time.monotonic()
     try:
-        world.nodes.append(start(**{**first.options, "region": "n5", "peer": f"127.0.0.1:{port}", "region_joins": "yes"}))
+        world.nodes.append(start(**sixth))
         # Asking is load, too: seldom, and only the one that comes until it has its share.
         while watcher(world.nodes[5]).info("replication")["shards"] < 16 or sum(map(keys_on, world.nodes)) > 3 * asked.keys:
             assert running.poll() is None, "the load has ended before the move"

@@ -64,6 +64,18 @@ def heard(nodes, but=()):  # noqa: F811
     until(lambda: all(row["state"] == "streaming" for row in rows()), "links")
 
 
+def announce(world, name):
+    """Names one more node to all, which are restarted in turn. The options to start it with."""
+    peer = f"127.0.0.1:{free_port()}"
+    names = f"{world.nodes[0].options['regions']},{name}={peer}"
+    for node in world.nodes:  # noqa: F811
+        assert node.terminate() == 0
+        node.options["regions"] = names
+        node.start()
+        heard(world.nodes, [name])
+    return {**world.nodes[0].options, "region": name, "peer": peer, "region_joins": "yes"}
+
+
 def test_a_zone_fails_and_every_key_can_be_read_and_written(node):  # noqa: F811
     """Each shard has one replica in each of three zones, so two of any three are left."""
     names = [f"{zone}/{at}" for zone in ("east", "west", "south") for at in (1, 2)]
@@ -149,16 +161,10 @@ def test_nodes_are_killed_and_every_key_can_be_read_and_written(nodes, end, away
 
 def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
     """Who is told a copy acknowledges nothing to its donor, of shards that it has already neither."""
-    world, port = nodes(3, move_bandwidth="100kb"), free_port()
+    world = nodes(3, move_bandwidth="100kb")
     keys = [f"key-{at}" for at in range(10_000)]
     assert world.clients()[0].mset(dict.fromkeys(keys, "v" * 100))
-    names = f"{world.nodes[0].options['regions']},n3=127.0.0.1:{port}"
-    for node in world.nodes:  # noqa: F811
-        assert node.terminate() == 0
-        node.options["regions"] = names
-        node.start()
-        heard(world.nodes, ["n3"])
-    new = world.start(**{**world.nodes[0].options, "region": "n3", "peer": f"127.0.0.1:{port}", "region_joins": "yes"})
+    new = world.start(**announce(world, "n3"))
     until(lambda: new.info()["shards"], "a first share")
     for client in world.clients():
         client.config_set("move-bandwidth", "2kb")
@@ -173,19 +179,12 @@ def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
 
 
 def test_a_sixth_node_takes_its_share_while_all_go_on(nodes):
-    world, port = nodes(), free_port()
+    world = nodes()
     world.clients()[0].mset({f"{{old}}-{at}": at for at in range(3_000)})
-    names = f"{world.nodes[0].options['regions']},n5=127.0.0.1:{port}"
     shares = lambda: [node.info()["shards"] for node in world.nodes]
 
     def change():
-        for node in list(world.nodes):  # noqa: F811
-            assert node.terminate() == 0
-            node.options["regions"] = names
-            node.start()
-            heard(world.nodes, ["n5"])
-        options = {**world.nodes[0].options, "region": "n5", "peer": f"127.0.0.1:{port}", "region_joins": "yes"}
-        world.nodes.append(world.start(**options))
+        world.nodes.append(world.start(**announce(world, "n5")))
         until(lambda: shares() == [16] * 6, "a share for each", 60)
         # Nobody has to stop writing for that.
         until(lambda: not any(node.info()["shards_to_go"] for node in world.nodes), "shards that were let go", 10)
@@ -202,7 +201,7 @@ def test_a_sixth_node_takes_its_share_while_all_go_on(nodes):
     gone = world.nodes.pop(0)
     for node in list(world.nodes):  # noqa: F811
         assert node.terminate() == 0
-        node.options["regions"] = re.sub("n0=[^,]*", "n0=", names)
+        node.options["regions"] = re.sub("n0=[^,]*", "n0=", gone.options["regions"])
         node.start()
         heard(world.nodes, ["n0"])
     gone.kill()
