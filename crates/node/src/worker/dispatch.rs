@@ -1,0 +1,255 @@
+//! Command dispatch: looks a command up, checks that it may run, and calls its handler.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering::Relaxed;
+
+use crossbeam_epoch::Guard;
+use trefoil_clock::Lsn;
+use trefoil_commands::{Call, CommandError, DataHandler, Events, Flags, Hold};
+use trefoil_store::txn::{Outcome, Txn};
+use trefoil_store::{Key, KeyHash};
+use trefoil_wire::Args;
+use trefoil_wire::resp::{Reply, ReplyBuf};
+
+use crate::handler::{Flow, NodeCall, NodeHandler};
+use crate::log::LogHealth;
+use crate::node::Node;
+use crate::notify;
+use crate::session::Session;
+use crate::table::{Entry, Locking, Run, TABLE};
+use crate::waiters::Request;
+
+use super::errors::{MISCONF, OUT_OF_MEMORY, PANICKED, unknown_command, wrong_arity};
+use super::locks::Locks;
+use super::memory::Room;
+use super::serve::{Served, serve};
+use super::waits::begin_to_wait;
+use super::{Prepared, Ran, UNDER_LEASE, Worker};
+
+impl Worker {
+    /// Looks a command up and starts to bring its key's stripe into the cache.
+    #[inline]
+    pub fn prepare(&self, session: &Session, args: Args<'_>) -> Prepared {
+        let Some(entry) = TABLE.find(args.name()) else { return Prepared::default() };
+        let mut prepared = Prepared { entry: Some(entry), hash: None, db: session.db };
+        if let Run::Data(_, Locking::Single) = entry.run
+            && args.len() > 1
+        {
+            let hash = self.node.keyspace.key(args.get(1)).hash();
+            prepared.hash = Some(hash);
+            self.node.keyspace.prefetch_stripe(session.db, hash);
+        } else if entry.is_several() {
+            prepared.entry = entry.within(args);
+        }
+        prepared
+    }
+
+    /// Starts to bring the entries of their keys into the cache, all buckets first: by the time the last one is asked for, the first has come.
+    #[inline]
+    pub fn prefetch<const N: usize>(&self, prepared: &[Prepared], pinned: &Guard) {
+        let (keyspace, mut buckets) = (&self.node.keyspace, [None; N]);
+        for (Prepared { hash, db, .. }, bucket) in prepared.iter().zip(&mut buckets) {
+            *bucket = hash.and_then(|hash| keyspace.prefetch_bucket(*db, hash, pinned));
+        }
+        for (&Prepared { entry, hash, db }, bucket) in prepared.iter().zip(buckets) {
+            let (Some(entry), Some(hash), Some(bucket)) = (entry, hash, bucket) else { continue };
+            if entry.spec.flags.has(Flags::WRITE) {
+                keyspace.prefetch_write(db, hash);
+            }
+            keyspace.prefetch_entry(bucket, hash, pinned);
+        }
+    }
+
+    /// Commands are run from now on: what was done until now is no part of them.
+    #[inline]
+    pub fn begin_commands(&mut self) {
+        self.stopwatch.start();
+    }
+
+    /// Runs a command.
+    #[inline]
+    pub fn run(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        prepared: &Prepared,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        let Some(entry) = prepared.entry else {
+            return self.refuse_mistake(session, &unknown_command(args), out);
+        };
+        session.command = entry.id;
+        out.allow(self.reply_len_max(session));
+        if !entry.spec.takes(args.len()) {
+            return self.refuse_mistake(session, &wrong_arity(&entry.full_name), out);
+        }
+        if (!session.restrictions.is_none() || self.node.is_special())
+            && let Some(ran) = self.admit(session, entry, prepared, args, out)
+        {
+            return ran;
+        }
+        match entry.run {
+            Run::Data(handler, locking) => {
+                let may_be_alone = matches!(locking, Locking::Exclusive | Locking::Several);
+                if !self.pass.is_inside() && !may_be_alone {
+                    return Ran::independent(Flow::Retry);
+                }
+                if entry.spec.flags.has(Flags::WRITE) {
+                    self.publish_much();
+                    if self.node.log.is_behind() {
+                        return Ran::independent(Flow::Retry);
+                    }
+                    if self.node.log.health() != LogHealth::Writing {
+                        return self.deny(entry, session, MISCONF, out);
+                    }
+                }
+                let limit = self.node.settings.maxmemory.load(Relaxed);
+                if limit != 0
+                    && self.pass.is_inside()
+                    && self.make_room(limit) == Room::None
+                    && entry.spec.flags.has(Flags::DENYOOM)
+                {
+                    return self.deny(entry, session, OUT_OF_MEMORY, out);
+                }
+                self.run_data(session, args, (entry, handler, locking), prepared.hash, out)
+            }
+            Run::Node(handler) => self.run_node(session, args, (entry, handler), out),
+        }
+    }
+
+    pub(super) fn run_node(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        (entry, handler): (&Entry, NodeHandler),
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        let (start, begun) = (out.position(), self.stopwatch.last());
+        let depends_on = Lsn::ZERO;
+        let mut call = NodeCall { worker: self, session, args, out, depends_on };
+        match handler(&mut call) {
+            Ok(flow) => {
+                let mut depends_on = call.depends_on;
+                if self.leased && entry.spec.name == "exec" {
+                    depends_on = depends_on.max(UNDER_LEASE);
+                }
+                // It may have changed the policy, for the replies behind it as well.
+                self.gated |= self.node.is_gated();
+                if flow != Flow::Retry {
+                    self.on_ran(entry, session, args, begun);
+                }
+                Ran { flow, depends_on }
+            }
+            Err(error) => {
+                out.truncate_to(start);
+                self.calls[usize::from(entry.id)].failed.add(1);
+                self.on_ran(entry, session, args, begun);
+                let flow = self.flow_after(session, &error);
+                Ran { flow, ..self.refuse(session, &error.text(), out) }
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn run_data(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        (entry, handler, locking): (&'static Entry, DataHandler, Locking),
+        hash: Option<KeyHash>,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        let first_key = hash.map(|hash| Key::hashed(args.get(1), hash));
+        let locks = match (locking, first_key) {
+            (Locking::Single, Some(_)) => Locks::First,
+            _ => match self.lock_more(session, args, entry, locking) {
+                Some(locks) => locks,
+                None => return Ran::independent(Flow::Retry),
+            },
+        };
+        // What is done apart is not known to be anybody's, so it could not be merged.
+        let insists = self.insists || self.node.regions.is_some();
+        let hold = match locks == Locks::Everything || insists {
+            true => Hold::Long,
+            false => Hold::Brief,
+        };
+        let node = &*self.node;
+        let (keyspace, writer, db) = (&node.keyspace, &mut self.writer, session.db);
+        let writer_ms = writer.now_ms;
+        let mut txn = match (locks, first_key) {
+            (Locks::First, Some(key)) => Txn::single(keyspace, writer, db, &key),
+            (Locks::Everything, _) => Txn::exclusive(keyspace, writer, db),
+            (Locks::First | Locks::Several, _) => {
+                Txn::several(keyspace, writer, db, &mut self.stripes)
+            }
+        };
+        let start = out.position();
+        let string_len_max = node.settings.proto_max_bulk_len.load(Relaxed) as usize;
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            if locks == Locks::First {
+                check_words(hold, entry, args)?;
+            }
+            let reply = Reply::new(out, session.protocol);
+            let (db, txn) = (session.db, &mut txn);
+            let mut call =
+                Call { args, txn, out: reply, db, string_len_max, hold, first_key, wait: None };
+            handler(&mut call).map(|()| call.wait)
+        }));
+        let mut flow = Flow::Continue;
+        if let Ok(Ok(Some(wait))) = result {
+            // While the keys are held: whoever brings something to them knows that it is waited for.
+            begin_to_wait(node, session, Request::new(entry, args), wait, writer_ms);
+            out.truncate_to(start);
+            flow = Flow::Wait;
+        }
+        let own_len = serve_arrived(node, &mut txn, &mut self.served);
+        let Outcome { depends_on, written } = txn.commit();
+        self.settle(entry.spec.events(args), written, own_len);
+        if locks == Locks::Everything {
+            self.leave_alone();
+        }
+        match result {
+            Ok(Ok(_)) => {}
+            Ok(Err(CommandError::TakesLong(elements))) => {
+                return self.run_long(session, (entry, args), elements, out);
+            }
+            Ok(Err(error)) => flow = self.fail(entry, session, &error, start, out),
+            Err(_) => flow = self.fail(entry, session, &PANICKED, start, out),
+        }
+        self.on_ran(entry, session, args, self.stopwatch.last());
+        let depends_on = if self.leased { depends_on.max(UNDER_LEASE) } else { depends_on };
+        Ran { flow, depends_on }
+    }
+
+    /// What a command has brought or written is known to those who wait for it or listen.
+    #[inline]
+    pub(super) fn settle(&mut self, events: Events, written: Option<Lsn>, own_len: usize) {
+        let classes = self.node.settings.notify.load(Relaxed);
+        if notify::is_on(classes) {
+            self.tell_of_records(classes, written.map(|_| (events, own_len)));
+            self.tell_taken(classes);
+        }
+        if !self.writer.arrivals.is_empty() {
+            self.serve_left();
+        }
+    }
+}
+
+/// Whether a command may hold its key while it does what so many words ask for: each may name an element to be shown,
+/// every second one bring one.
+#[inline]
+fn check_words(hold: Hold, entry: &Entry, args: Args<'_>) -> Result<(), CommandError> {
+    let words = args.len() as u64;
+    if entry.spec.flags.has(Flags::WRITE) { hold.writes(words / 2) } else { hold.reads(words) }
+}
+
+/// Serves who waits for what a transaction has brought. How many bytes of its effects are its own.
+#[inline]
+pub(super) fn serve_arrived(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) -> usize {
+    if txn.arrivals().is_empty() {
+        return usize::MAX;
+    }
+    let own_len = txn.effects_since(0).len();
+    serve(node, txn, served);
+    own_len
+}

@@ -1,0 +1,83 @@
+//! Error replies for rejected and failed commands, and the counters that track them.
+
+use trefoil_commands::CommandError;
+use trefoil_wire::Args;
+use trefoil_wire::resp::{Reply, ReplyBuf};
+
+use crate::handler::Flow;
+use crate::session::Session;
+use crate::table::{Entry, TABLE};
+
+use super::{Ran, Worker};
+
+pub(crate) const PANICKED: CommandError = CommandError::Other(
+    "ERR the command failed inside the server; what it had done by then is logged",
+);
+
+pub(super) const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or fails. Writes are \
+                       refused until it can be written again, reads are served";
+
+pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+impl Worker {
+    pub(super) fn refuse(&mut self, session: &Session, text: &str, out: &mut ReplyBuf) -> Ran {
+        self.node.counters.on_error(text);
+        Reply::new(out, session.protocol).error(text);
+        Ran::independent(Flow::Continue)
+    }
+
+    /// The command is not run.
+    #[cold]
+    pub(super) fn deny(
+        &mut self,
+        entry: &Entry,
+        session: &Session,
+        text: &str,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        self.calls[usize::from(entry.id)].rejected.add(1);
+        self.refuse(session, text, out)
+    }
+
+    /// The command ran and found a mistake. What the connection does next.
+    #[cold]
+    pub(super) fn fail(
+        &mut self,
+        entry: &Entry,
+        session: &Session,
+        error: &CommandError,
+        start: u64,
+        out: &mut ReplyBuf,
+    ) -> Flow {
+        self.calls[usize::from(entry.id)].failed.add(1);
+        out.truncate_to(start);
+        self.refuse(session, &error.text(), out);
+        self.flow_after(session, error)
+    }
+}
+
+#[cold]
+pub(super) fn wrong_arity(name: &str) -> String {
+    format!("ERR wrong number of arguments for '{name}' command")
+}
+
+/// Redis's words, with at most 128 bytes of name and of arguments.
+#[cold]
+pub(super) fn unknown_command(args: Args<'_>) -> String {
+    let shown = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(128)]).into_owned();
+    if TABLE.find(args.name()).is_some() && args.len() > 1 {
+        let (container, name) = (shown(args.name()).to_ascii_uppercase(), shown(args.get(1)));
+        return format!("ERR unknown subcommand '{name}'. Try {container} HELP.");
+    }
+    let mut text =
+        format!("ERR unknown command '{}', with args beginning with: ", shown(args.name()));
+    let names = text.len();
+    for arg in args.skip(1).iter() {
+        if text.len() - names >= 128 {
+            break;
+        }
+        let left = 128 - (text.len() - names);
+        text.push_str(&format!("'{}' ", String::from_utf8_lossy(&arg[..arg.len().min(left)])));
+    }
+    text
+}

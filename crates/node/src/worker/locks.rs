@@ -1,0 +1,120 @@
+//! Chooses the locks for a command: one stripe, several stripes, or the exclusive gate.
+
+use trefoil_commands::Flags;
+use trefoil_store::txn::StripeId;
+use trefoil_wire::Args;
+
+use crate::session::Session;
+use crate::table::{Entry, Locking};
+use crate::timing::Event;
+
+use super::{Worker, exec};
+
+/// A command with more keys runs alone, though they may lie in few stripes.
+const KEYS_MAX: usize = 1_000;
+
+/// Keys of one command that are brought into the cache before it runs.
+const PREFETCHED_MAX: usize = 16;
+
+/// What a command holds while it runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Locks {
+    /// The stripe of its first key.
+    First,
+    /// Those in [`Worker::stripes`].
+    Several,
+    /// The exclusive gate.
+    Everything,
+}
+
+impl Worker {
+    /// Puts the stripes of a command's keys into `self.stripes`, or makes this worker alone if that is
+    /// what it needs. None: not now.
+    pub(super) fn lock_more(
+        &mut self,
+        session: &Session,
+        args: Args<'_>,
+        entry: &Entry,
+        locking: Locking,
+    ) -> Option<Locks> {
+        if locking != Locking::Exclusive {
+            self.find_stripes(session, args, entry);
+            let keys = self.stripes.len();
+            self.stripes.sort_unstable();
+            self.stripes.dedup();
+            if self.stripes.len() <= exec::STRIPES_MAX && keys <= KEYS_MAX {
+                return self.pass.is_inside().then_some(Locks::Several);
+            }
+        }
+        if !self.try_alone() {
+            return None;
+        }
+        self.notice_role();
+        if self.may_not_write(entry) {
+            self.leave_alone();
+            return None;
+        }
+        Some(Locks::Everything)
+    }
+
+    /// Puts the stripes of a command's keys into `self.stripes`, and starts to bring what lies there into
+    /// the cache: all buckets first, then the entries.
+    pub(super) fn find_stripes(&mut self, session: &Session, args: Args<'_>, entry: &Entry) {
+        self.stripes.clear();
+        let keyspace = &self.node.keyspace;
+        let pinned = crossbeam_epoch::pin();
+        let mut buckets = [None; PREFETCHED_MAX];
+        for (nth, at) in entry.key_indexes(args).enumerate() {
+            let key = keyspace.key(args.get(at));
+            self.stripes.push(StripeId::of(keyspace, session.db, &key));
+            if let Some(bucket) = buckets.get_mut(nth) {
+                *bucket = keyspace
+                    .prefetch_bucket(session.db, key.hash(), &pinned)
+                    .map(|bucket| (bucket, key.hash()));
+            }
+        }
+        for (bucket, hash) in buckets.into_iter().map_while(|bucket| bucket) {
+            keyspace.prefetch_entry(bucket, hash, &pinned);
+        }
+    }
+
+    /// Whether stripes may be locked now. If not: [`Flow::Retry`].
+    #[must_use]
+    pub(crate) fn may_touch_data(&self) -> bool {
+        self.pass.is_inside()
+    }
+
+    /// The same for a command that only looks: within a transaction this worker is alone.
+    #[must_use]
+    pub(crate) fn may_look_at_data(&self) -> bool {
+        self.may_touch_data() || self.is_in_exec()
+    }
+
+    /// Whether the node has stopped to lead since the command was admitted.
+    pub(super) fn may_not_write(&self, entry: &Entry) -> bool {
+        self.writer.following_ms.is_some() && entry.spec.flags.has(Flags::WRITE)
+    }
+
+    /// Whether no other worker runs commands from now on. If not: [`Flow::Retry`].
+    pub(super) fn try_alone(&mut self) -> bool {
+        let alone = self.pass.try_alone(&self.node.exclusive);
+        if alone {
+            self.alone_since = self.stopwatch.now();
+        }
+        alone
+    }
+
+    /// Gives the gate back and goes on as one of many.
+    pub(super) fn leave_alone(&mut self) {
+        self.publish();
+        self.node.timing.on_event(Event::Exclusive, self.stopwatch.since(self.alone_since));
+        self.pass.leave_alone(&self.node.exclusive);
+        self.notice_role();
+    }
+
+    /// The gate was left for a moment, in which the role may have changed.
+    pub(super) fn notice_role(&mut self) {
+        self.writer.following_ms = self.node.following_ms();
+        self.gated |= self.node.is_gated();
+    }
+}
