@@ -127,7 +127,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 fn build() -> Result<PathBuf> {
-    workspace::run(&mut workspace::cargo(&["build", "--release", "-p", "trefoil-server"]))?;
+    workspace::run(&mut workspace::cargo(&["build", "--release", "-p", "trefoil"]))?;
     Ok(workspace::root().join("target/release/trefoil"))
 }
 
