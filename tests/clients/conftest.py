@@ -25,7 +25,9 @@ READY_SECONDS = 30
 ATTEMPTS = 5
 
 # The kernel takes none of these for connections, of which tests make thousands.
-PORTS = iter(random.sample(range(10_000, 32_000), k=22_000))
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+SHARE = 22_000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
+PORTS = iter(random.sample(range(10_000 + WORKER * SHARE, 10_000 + (WORKER + 1) * SHARE), k=SHARE))
 
 # Trefoil's options, as Valkey spells them.
 VALKEY_NAMES = {"fsync": "appendfsync", "threads": "io-threads", "password": "requirepass"}
