@@ -37,6 +37,8 @@ struct Cli {
 enum Chore {
     /// Run all checks and tests, as CI does
     Test(test::Options),
+    /// Run the simulations and property tests with many more seeds
+    Soak,
     /// Check lengths, crate arrows, words and dead files
     Tidy,
     /// Set up the servers and clients that tests and benchmarks compare with (target/peers)
@@ -62,6 +64,7 @@ enum Chore {
 fn main() -> ExitCode {
     let result = match Cli::parse().chore {
         Chore::Test(options) => test::run(&options),
+        Chore::Soak => test::soak(),
         Chore::Tidy => tidy::run(),
         Chore::Peers(options) => peers::run(&options),
         Chore::Sim(options) => sim::run(&options),

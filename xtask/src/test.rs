@@ -1,14 +1,17 @@
-//! `cargo xtask test`: all checks in a fixed order, the quick ones first.
+//! `cargo xtask test` runs all checks in a fixed order, the quick ones first; `cargo xtask soak` runs
+//! the seeded tests with many more seeds.
 //!
-//! The first step that fails ends the run. One cargo runs at a time. A step that is left out is
-//! left out loudly. A step that ran no test at all has failed.
+//! The first step that fails ends the run. Skipped steps are reported, and a test step that ran no
+//! test has failed.
 
+mod prerequisites;
 mod steps;
 mod tally;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use clap::ValueEnum as _;
 
 use crate::terminal::{heading, table, warn};
 use crate::workspace;
@@ -18,13 +21,16 @@ use tally::Tally;
 /// Options of `cargo xtask test`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
+    /// Run only the linters, the fast unit tests and a selection of client tests
+    #[arg(long)]
+    quick: bool,
     /// Run only these steps
     #[arg(long, value_enum, value_name = "STEP", value_delimiter = ',')]
     only: Vec<Step>,
     /// Leave these steps out
     #[arg(long, value_enum, value_name = "STEP", value_delimiter = ',', conflicts_with = "only")]
     skip: Vec<Step>,
-    /// Whom the client tests talk to: valkey shows whether a test itself is right
+    /// Server for the client tests; valkey checks the tests themselves
     #[arg(long, value_enum, default_value = "trefoil")]
     against: steps::Against,
 }
@@ -32,30 +38,53 @@ pub(crate) struct Options {
 /// Runs the steps.
 pub(crate) fn run(options: &Options) -> Result<()> {
     let chosen = |step: &Step| {
-        !options.skip.contains(step) && (options.only.is_empty() || options.only.contains(step))
+        let by_default = options.only.is_empty() && (step.is_quick() || !options.quick);
+        !options.skip.contains(step) && (by_default || options.only.contains(step))
     };
-    let (steps, left_out): (Vec<Step>, Vec<Step>) = Step::ALL.into_iter().partition(chosen);
+    let (steps, left_out): (Vec<Step>, Vec<Step>) =
+        Step::value_variants().iter().copied().partition(chosen);
     warn_about(&left_out);
     let mut timings = Vec::new();
     let mut tallies = Vec::new();
     for step in steps {
         heading(&format!("{step}: {}", step.summary()));
         let start = Instant::now();
-        let result = step.run(options.against);
+        let result = step.run(options);
         timings.push((step, start.elapsed()));
         match result {
             Ok(tally) => tallies.extend(tally.map(|tally| (step, tally))),
             Err(error) => {
                 print_timings(&timings);
                 return Err(error).with_context(|| {
-                    format!("step `{step}` failed; once mended: `cargo xtask test --only {step}`")
+                    format!("step `{step}` failed; rerun it with `cargo xtask test --only {step}`")
                 });
             }
         }
     }
     print_timings(&timings);
     warn_about(&left_out);
+    if options.quick {
+        warn("--quick also left out the simulations, integration tests and most client tests");
+    }
     print_closing_lines(&tallies);
+    Ok(())
+}
+
+/// The environment variables that size the seed sweeps, with their values in a soak run.
+const SOAK_SIZES: [(&str, &str); 5] = [
+    ("TREFOIL_SIM_SEEDS", "2000"),
+    ("TREFOIL_CONTROL_SEEDS", "1000"),
+    ("TREFOIL_RAFT_SEEDS", "10000"),
+    ("TREFOIL_CASES", "50000"),
+    ("TREFOIL_INTERLEAVINGS", "50000"),
+];
+
+/// `cargo xtask soak`. A size that is set in the environment takes precedence.
+pub(crate) fn soak() -> Result<()> {
+    let sizes = || SOAK_SIZES.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
+    let tests = steps::run_rust_tests(steps::cargo_test().envs(sizes()))?;
+    let shuttle = steps::run_rust_tests(steps::shuttle()?.envs(sizes()))?;
+    print_closing_lines(&[(Step::Test, tests), (Step::Shuttle, shuttle)]);
     Ok(())
 }
 

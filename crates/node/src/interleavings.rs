@@ -25,7 +25,10 @@ use crate::session::{Restrictions, Session};
 use crate::table::TABLE;
 use crate::waiters::{Answer, Next, Request, State, Waiter, Waiters};
 
-const INTERLEAVINGS: usize = 20_000;
+/// Schedules to explore per test and strategy. `cargo xtask soak` raises it.
+pub(crate) fn interleavings() -> usize {
+    std::env::var("TREFOIL_INTERLEAVINGS").map_or(4_000, |text| text.parse().expect("a number"))
+}
 
 /// How a worker sleeps and is woken, as the shell's mailboxes do it.
 #[derive(Default)]
@@ -149,8 +152,8 @@ fn shuttle_alone_is_alone_and_nobody_waits_for_ever() {
             thread.join().expect("no assertion failed");
         }
     };
-    shuttle::check_random(check, INTERLEAVINGS);
-    shuttle::check_pct(check, INTERLEAVINGS, 3);
+    shuttle::check_random(check, interleavings());
+    shuttle::check_pct(check, interleavings(), 3);
 }
 
 /// One worker claims the gate, `then` its connection is closed; the other must not be kept out.
@@ -171,7 +174,7 @@ fn claim_and_close(then: fn(&Workers, &mut Pass)) {
             then(&workers, &mut pass);
             other.join().expect("it was not kept out");
         },
-        INTERLEAVINGS,
+        interleavings(),
     );
 }
 
@@ -233,7 +236,7 @@ fn shuttle_all_subscribers_see_one_order() {
         assert_eq!(one, other);
         assert_eq!(one.len(), 4);
     };
-    shuttle::check_random(check, INTERLEAVINGS);
+    shuttle::check_random(check, interleavings());
 }
 
 fn batch(lsn: u64) -> LogBatch {
@@ -274,7 +277,7 @@ fn shuttle_the_log_thread_gets_every_batch() {
         };
         assert_eq!((of(1..=2), of(3..=4)), (vec![1, 2], vec![3, 4]));
     };
-    shuttle::check_random(check, INTERLEAVINGS);
+    shuttle::check_random(check, interleavings());
 }
 
 /// Two keys with their stripes' locks, and clients that wait for either.
@@ -365,6 +368,6 @@ fn shuttle_who_waits_is_served_once_and_nothing_is_lost() {
         values.sort_unstable();
         assert_eq!(values, [0, 1]);
     };
-    shuttle::check_random(check, INTERLEAVINGS);
-    shuttle::check_pct(check, INTERLEAVINGS, 3);
+    shuttle::check_random(check, interleavings());
+    shuttle::check_pct(check, interleavings(), 3);
 }

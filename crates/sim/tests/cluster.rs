@@ -1,6 +1,8 @@
 //! The promises of replication over many seeds, where a person sets the leader and where nodes agree on it,
 //! and that the checkers can fail.
 
+mod sweep;
+
 use trefoil_sim::cluster::{Defect, Family, Keep, Met, run};
 
 const FAMILIES: [Family; 2] = [Family::ByHand, Family::Healing];
@@ -27,7 +29,7 @@ fn runs(family: Family, seeds: std::ops::Range<u64>) -> Met {
 fn runs_that_meet(family: Family, end: u64, kinds: &[&str]) -> Met {
     let mut met = runs(family, 1..end);
     let missing = |met: &Met| kinds.iter().find(|kind| met.count(kind) == 0).copied();
-    for more in (end..5 * end).step_by(100) {
+    for more in (end..end + 1_500).step_by(100) {
         if missing(&met).is_none() {
             break;
         }
@@ -77,7 +79,7 @@ fn every_seed_keeps_the_promises_and_the_runs_meet_what_they_are_for() {
         "clock jumps",
         "acknowledged writes lost where that is allowed",
     ];
-    let met = runs_that_meet(Family::ByHand, 401, &rare);
+    let met = runs_that_meet(Family::ByHand, sweep::seeds(100) + 1, &rare);
     assert!(met.states.len() > 5_000, "hardly any states were seen:\n{met}");
 }
 
@@ -236,7 +238,7 @@ fn every_seed_heals_itself_and_the_runs_meet_what_they_are_for() {
         "tails that diverged",
         "acknowledged writes lost where that is allowed",
     ];
-    let met = runs_that_meet(Family::Healing, 301, &rare);
+    let met = runs_that_meet(Family::Healing, sweep::seeds(100) + 1, &rare);
     assert!(met.states.len() > 5_000, "hardly any states were seen:\n{met}");
 }
 

@@ -1,11 +1,13 @@
 //! The promises P1, P2 and P16 over many seeds, and that the checkers can fail.
 
+mod sweep;
+
 use trefoil_sim::{Coverage, Sabotage, run};
 
 #[test]
 fn every_seed_keeps_what_each_fsync_policy_promises() {
     let mut met = Coverage::default();
-    for seed in 0..500 {
+    for seed in 0..sweep::seeds(500) {
         match run(seed, Sabotage::Nothing) {
             Ok(coverage) => met.add(&coverage),
             Err(failure) => panic!("{failure}"),

@@ -1,5 +1,7 @@
 //! Several regions over many seeds, and that the checkers can fail.
 
+mod sweep;
+
 use std::thread;
 
 use trefoil_sim::regions::{Defect, Met, run};
@@ -7,7 +9,7 @@ use trefoil_sim::regions::{Defect, Met, run};
 #[test]
 fn regions_end_with_the_same_and_nothing_is_lost() {
     let mut met = Met::default();
-    for seed in 0..150 {
+    for seed in 0..sweep::seeds(150) {
         match run(seed, Defect::None) {
             Ok(one) => met.add(&one),
             Err(failure) => panic!("{failure}"),

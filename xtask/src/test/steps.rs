@@ -1,30 +1,55 @@
-//! The steps of `cargo xtask test`, in their order.
+//! The steps of `cargo xtask test`.
+//!
+//! Unit, client and chaos tests share one build of the workspace, in the dev profile. Every cargo
+//! call passes `--workspace` where it can: selecting fewer packages changes the features of their
+//! dependencies, and so rebuilds them.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 
 use super::tally::{self, Tally};
+use super::{Options, prerequisites};
 use crate::workspace::{self, cargo};
 use crate::{chaos, peers, tidy};
 
-/// Where `cargo build --profile ci` puts the server.
-const SERVER: &str = "target/ci/trefoil";
+/// Client tests mostly wait for servers, so even two cores keep this many busy.
+const CLIENT_WORKERS: &str = "3";
 
-/// One step.
+/// Name filters for the slow property tests and simulations that `--quick` leaves out.
+const SLOW_UNIT_TESTS: &[&str] = &["rehearsal", "merge::tests::network", "merged::tests"];
+
+/// The client tests of `--quick`.
+const QUICK_CLIENT_TESTS: &[&str] =
+    &["smoke", "strings", "keys", "collections", "transactions", "blocking", "pubsub", "documents"];
+
+/// One step. They run in the order of declaration.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Step {
-    Tidy,
-    Fmt,
-    Clippy,
-    Docs,
-    Test,
-    Shuttle,
-    Build,
+    /// Check prerequisites; install third-party clients, servers and linters
     Peers,
+    /// File and function lengths, crate layering, banned words, dead files
+    Tidy,
+    /// cargo fmt --check
+    Fmt,
+    /// ruff and eslint
+    Lint,
+    /// cargo clippy, warnings denied
+    Clippy,
+    /// cargo doc, warnings denied
+    Docs,
+    /// Build the server and the Rust tests
+    Build,
+    /// Rust unit tests, integration tests and simulations
+    Test,
+    /// Concurrency protocols under many thread interleavings
+    Shuttle,
+    /// Real clients against real server processes
     Clients,
+    /// A real cluster under faults, with its history checked
     Chaos,
 }
 
@@ -43,46 +68,28 @@ impl fmt::Display for Step {
 }
 
 impl Step {
-    /// In the order of running.
-    pub(super) const ALL: [Step; 10] = [
-        Step::Tidy,
-        Step::Fmt,
-        Step::Clippy,
-        Step::Docs,
-        Step::Test,
-        Step::Shuttle,
-        Step::Build,
-        Step::Peers,
-        Step::Clients,
-        Step::Chaos,
-    ];
-
     /// What the step does, for its heading.
-    pub(super) fn summary(self) -> &'static str {
-        match self {
-            Step::Tidy => "lengths, crate arrows, words, dead files",
-            Step::Fmt => "cargo fmt --check",
-            Step::Clippy => "cargo clippy, warnings denied",
-            Step::Docs => "cargo doc, warnings denied",
-            Step::Test => "cargo test of the whole workspace",
-            Step::Shuttle => "protocols between workers under many interleavings",
-            Step::Build => "the server, profile ci",
-            Step::Peers => "the clients and servers that others wrote",
-            Step::Clients => "redis-py in RESP2 and RESP3 against the built server",
-            Step::Chaos => "a real cluster under faults for half a minute, judged",
-        }
+    pub(super) fn summary(self) -> String {
+        let help = self.to_possible_value().and_then(|value| value.get_help().cloned());
+        help.unwrap_or_default().to_string()
     }
 
-    /// Runs the step; steps that run tests say how many.
-    pub(super) fn run(self, against: Against) -> Result<Option<Tally>> {
+    /// Whether `--quick` runs this step.
+    pub(super) fn is_quick(self) -> bool {
+        !matches!(self, Step::Docs | Step::Shuttle | Step::Chaos)
+    }
+
+    /// Runs the step. Steps that run tests return their counts.
+    pub(super) fn run(self, options: &Options) -> Result<Option<Tally>> {
         match self {
-            Step::Tidy => tidy::run()?,
-            Step::Fmt => {
-                require_component("fmt", "rustfmt")?;
-                workspace::run(&mut cargo(&["fmt", "--all", "--check"]))?;
+            Step::Peers => {
+                prerequisites::check()?;
+                peers::run(&peers::Options::default())?;
             }
+            Step::Tidy => tidy::run()?,
+            Step::Fmt => workspace::run(&mut cargo(&["fmt", "--all", "--check"]))?,
+            Step::Lint => lint()?,
             Step::Clippy => {
-                require_component("clippy", "clippy")?;
                 let arguments = ["clippy", "--locked", "--workspace", "--all-targets", "--"];
                 workspace::run(cargo(&arguments).args(["-D", "warnings"]))?;
             }
@@ -91,18 +98,13 @@ impl Step {
                 docs.args(["--document-private-items", "--quiet"]);
                 workspace::run(docs.env("RUSTDOCFLAGS", "-D warnings"))?;
             }
-            Step::Test => return cargo_test().map(Some),
-            Step::Shuttle => return shuttle().map(Some),
-            Step::Build => {
-                let build = ["build", "--locked", "--profile", "ci", "--bin", "trefoil"];
-                workspace::run(&mut cargo(&build))?;
-            }
-            Step::Peers => peers::run(&peers::Options::default())?,
-            Step::Clients => return clients(against).map(Some),
+            Step::Build => workspace::run(cargo_test().arg("--no-run"))?,
+            Step::Test => return rust_tests(options).map(Some),
+            Step::Shuttle => return run_rust_tests(&mut shuttle()?).map(Some),
+            Step::Clients => return clients(options).map(Some),
             Step::Chaos => {
                 for by_hand in [false, true] {
-                    let server = workspace::root().join(SERVER);
-                    chaos::run(&chaos::Options::brief(server, by_hand))?;
+                    chaos::run(&chaos::Options::brief(server()?, by_hand))?;
                 }
             }
         }
@@ -110,60 +112,81 @@ impl Step {
     }
 }
 
-fn require_component(subcommand: &str, component: &str) -> Result<()> {
-    workspace::output_of(&mut cargo(&[subcommand, "--version"]))
-        .map(drop)
-        .with_context(|| format!("missing tool: `rustup component add {component}`"))
+fn server() -> Result<PathBuf> {
+    let server = workspace::root().join("target/debug/trefoil");
+    if !server.is_file() {
+        bail!("{} is missing: run `cargo xtask test --only build`", server.display());
+    }
+    Ok(server)
 }
 
-fn cargo_test() -> Result<Tally> {
-    let mut command = cargo(&["test", "--locked", "--workspace", "--no-fail-fast"]);
-    let (succeeded, text) = tally::run_and_read(&mut command)?;
-    let tally = Tally::of_cargo_test(&text);
-    accept(&command, succeeded, tally)
+fn lint() -> Result<()> {
+    let tests = workspace::root().join("tests");
+    let ruff = ["-m", "ruff", "check", "--config", "ruff.toml", ".."];
+    workspace::run(Command::new(peers::python()?).args(ruff).current_dir(&tests))?;
+    let modules = peers::node_modules()?;
+    let mut eslint = Command::new(modules.join(".bin/eslint"));
+    workspace::run(eslint.arg("--max-warnings=0").env("NODE_PATH", modules).current_dir(tests))
 }
 
-/// Another configuration of the whole crate, so it has a target directory of its own.
-fn shuttle() -> Result<Tally> {
-    let arguments = ["test", "--locked", "-p", "trefoil-node", "--lib"];
-    let mut command = cargo(&arguments);
-    command.args(["--target-dir", "target/shuttle", "--", "shuttle"]);
-    command.env("RUSTFLAGS", "--cfg shuttle");
-    let (succeeded, text) = tally::run_and_read(&mut command)?;
-    let tally = Tally::of_cargo_test(&text);
-    accept(&command, succeeded, tally)
+pub(super) fn cargo_test() -> Command {
+    cargo(&["test", "--locked", "--workspace", "--no-fail-fast"])
 }
 
-fn clients(against: Against) -> Result<Tally> {
+fn rust_tests(options: &Options) -> Result<Tally> {
+    let mut command = cargo_test();
+    if options.quick {
+        command.args(["--lib", "--bins", "--"]);
+        command.args(SLOW_UNIT_TESTS.iter().flat_map(|name| ["--skip", name]));
+    }
+    run_rust_tests(&mut command)
+}
+
+/// Builds the node's tests with shuttle's locks and returns the command that runs them. `cargo rustc`
+/// sets the cfg for that crate alone, where RUSTFLAGS would rebuild every dependency.
+pub(super) fn shuttle() -> Result<Command> {
+    let mut build = cargo(&["rustc", "--locked", "-p", "trefoil-node", "--lib", "--profile=test"]);
+    build.args(["--message-format=json-render-diagnostics", "--", "--cfg", "shuttle"]);
+    let executable = workspace::output_of(&mut build)?.lines().find_map(|line| {
+        let message: serde_json::Value = serde_json::from_str(line).ok()?;
+        message["executable"].as_str().map(PathBuf::from)
+    });
+    let mut command = Command::new(executable.context("cargo built no shuttle test")?);
+    command.arg("shuttle");
+    Ok(command)
+}
+
+pub(super) fn run_rust_tests(command: &mut Command) -> Result<Tally> {
+    run_tests(command, Tally::of_cargo_test)
+}
+
+fn clients(options: &Options) -> Result<Tally> {
     let mut command = Command::new(peers::python()?);
     command
-        .args(["-m", "pytest", "-p", "no:cacheprovider", "--tb=short", "-ra", "tests/clients"])
-        // Nodes reserve space for their logs: what passed leaves nothing behind.
-        .args(["-o", "tmp_path_retention_policy=failed", "-o", "tmp_path_retention_count=1"])
+        .args(["-m", "pytest", "-p", "no:cacheprovider", "--tb=short", "-ra", "--durations=10"])
+        .args(["-n", CLIENT_WORKERS, "--dist", "loadfile"])
         .current_dir(workspace::root())
         .env("PYTHONUNBUFFERED", "1")
         .env("PYTHONDONTWRITEBYTECODE", "1");
-    match against {
-        Against::Trefoil => {
-            let server = workspace::root().join(SERVER);
-            if !server.is_file() {
-                bail!("{SERVER} is missing: `cargo xtask test --only build`");
-            }
-            command.env("SERVER_UNDER_TEST", server).env("SERVER_KIND", "trefoil");
-        }
-        Against::Valkey => {
-            println!("NOT Trefoil: these are the client tests against Valkey, as asked");
-            let server = peers::valkey_server()?;
-            command.env("SERVER_UNDER_TEST", server).env("SERVER_KIND", "valkey");
-        }
+    if options.quick {
+        command.args(QUICK_CLIENT_TESTS.iter().map(|name| format!("tests/clients/test_{name}.py")));
+    } else {
+        command.arg("tests/clients");
     }
-    let (succeeded, text) = tally::run_and_read(&mut command)?;
-    let tally = Tally::of_pytest(&text);
-    accept(&command, succeeded, tally)
+    let (kind, server) = match options.against {
+        Against::Trefoil => ("trefoil", server()?),
+        Against::Valkey => {
+            println!("Running the client tests against Valkey, NOT against Trefoil");
+            ("valkey", peers::valkey_server()?)
+        }
+    };
+    run_tests(command.env("SERVER_UNDER_TEST", server).env("SERVER_KIND", kind), Tally::of_pytest)
 }
 
-fn accept(command: &Command, succeeded: bool, tally: Tally) -> Result<Tally> {
-    let shown = workspace::show(command);
+/// Runs a test runner. It is an error if the runner fails or runs no test.
+fn run_tests(command: &mut Command, count: fn(&str) -> Tally) -> Result<Tally> {
+    let (succeeded, output) = tally::run_and_read(command)?;
+    let (shown, tally) = (workspace::show(command), count(&output));
     if !succeeded {
         bail!("`{shown}` failed: {tally}");
     }

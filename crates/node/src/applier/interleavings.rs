@@ -9,11 +9,10 @@ use trefoil_store::record::{Effect, Stamp};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 use super::*;
+use crate::interleavings::interleavings;
 use crate::log::{Fsync, LogQueue};
 use crate::mail::{Mail, Post};
 use crate::settings::Settings;
-
-const INTERLEAVINGS: usize = 10_000;
 
 /// How the worker sleeps.
 #[derive(Default)]
@@ -141,8 +140,8 @@ fn shuttle_what_is_committed_is_applied_and_a_parked_reader_hears_of_it() {
         applier.join().expect("no panic");
         assert_eq!((node.keyspace.len(0), node.applier.bytes()), (1, 0));
     };
-    shuttle::check_random(check, INTERLEAVINGS);
-    shuttle::check_pct(check, INTERLEAVINGS, 3);
+    shuttle::check_random(check, interleavings() / 2);
+    shuttle::check_pct(check, interleavings() / 2, 3);
 }
 
 /// Fails if `pause` does not ring, if `wait` sleeps on with a claim while it is paused, if `end` keeps
@@ -163,8 +162,8 @@ fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
         applier.join().expect("no panic");
         assert_eq!(node.keyspace.len(0), 1);
     };
-    shuttle::check_random(check, INTERLEAVINGS);
-    shuttle::check_pct(check, INTERLEAVINGS, 3);
+    shuttle::check_random(check, interleavings() / 2);
+    shuttle::check_pct(check, interleavings() / 2, 3);
 }
 
 /// A worker that pauses the applier from inside the gate, so that its record can't be applied.

@@ -189,7 +189,7 @@ fn run(steps: Vec<Step>, mut network: Network) -> Result<(), TestCaseError> {
 #[expect(clippy::disallowed_methods, reason = "a test has no other way to be told")]
 fn cases() -> u32 {
     let more = std::env::var("TREFOIL_CASES").ok().and_then(|text| text.parse().ok());
-    more.unwrap_or(20_000)
+    more.unwrap_or(4_000)
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {

@@ -1,0 +1,44 @@
+//! Checks for the tools that a test run needs but does not install, and names all missing ones at once.
+
+use std::process::Command;
+
+use anyhow::{Result, bail};
+
+use crate::workspace::output_of;
+
+/// A command that succeeds if a tool is usable, and how to get the tool.
+type Prerequisite = (&'static [&'static str], &'static str);
+
+const PREREQUISITES: &[Prerequisite] = &[
+    (&["cc", "--version"], "a C compiler: apt-get install build-essential"),
+    (&["make", "--version"], "make: apt-get install make"),
+    (&["cargo", "fmt", "--version"], "rustfmt: rustup component add rustfmt"),
+    (&["cargo", "clippy", "--version"], "clippy: rustup component add clippy"),
+    (
+        &["python3", "-c", "import ensurepip, lzma, sys; assert sys.version_info >= (3, 11)"],
+        "Python 3.11 or newer with venv: apt-get install python3 python3-venv",
+    ),
+];
+
+pub(super) fn check() -> Result<()> {
+    let missing = missing(PREREQUISITES);
+    if !missing.is_empty() {
+        bail!("missing prerequisites:\n  {}", missing.join("\n  "));
+    }
+    Ok(())
+}
+
+fn missing(prerequisites: &[Prerequisite]) -> Vec<&'static str> {
+    let fails = |words: &[&str]| output_of(Command::new(words[0]).args(&words[1..])).is_err();
+    prerequisites.iter().filter(|(probe, _)| fails(probe)).map(|(_, remedy)| *remedy).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn absent_and_failing_tools_are_all_reported() {
+        let tools: &[super::Prerequisite] =
+            &[(&["no-such-tool"], "absent"), (&["true"], "fine"), (&["false"], "failing")];
+        assert_eq!(super::missing(tools), ["absent", "failing"]);
+    }
+}
