@@ -159,7 +159,7 @@ def test_leadership_goes_to_whom_a_person_names(joined):
     until(lambda: second.ask("ROLE")[0] == b"master")
     until(lambda: is_healthy(first), "health")
     again = trefoil("failover", "--to", second.port, at=first)
-    assert again.code == 1 and "leads already" in again.err
+    assert again.code == 1 and "is already the leader" in again.err
     nobody = trefoil("failover", "--to", "zzz", at=first)
     assert nobody.code == 1 and str(third.port) in nobody.err, "the members are listed"
     assert len(json.loads(good("failover", "--plan", "--json", at=first))["candidates"]) == 3
@@ -267,7 +267,7 @@ def test_what_was_cut_off_is_compared_written_again_and_dropped(node):
     assert '  - "10"\n  + (deleted)' in blocks['"counted"']
     assert '[0] SET "both" "old leader"' in good("diverged", "show", name, "--commands", at=two)
     written = good("diverged", "apply", name, at=two)
-    assert "were written again" in written
+    assert "were reapplied" in written
     with one.one() as client:
         assert client.mget("only-old", "both", "created") == [b"old leader", b"new leader", b"old leader"]
         assert client.get("counted") is None

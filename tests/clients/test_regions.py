@@ -393,7 +393,7 @@ def resumed(client, token):
 
 def test_what_regions_cannot_merge_is_refused(regions):
     world = regions()
-    with pytest.raises(redis.ResponseError, match="several regions"):
+    with pytest.raises(redis.ResponseError, match="cannot be swapped in multi-leader"):
         world.nodes[0].one().swapdb(0, 1)
     assert world.nodes[0].promise()["mode"] == "multi-leader"
 

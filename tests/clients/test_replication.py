@@ -313,11 +313,11 @@ def test_nodes_without_the_secret_are_turned_away(node):
         stranger = node(replicaof=f"127.0.0.1 {leader.port}", **secret)
         until(lambda: "secret" in stranger.trouble(), "a complaint")
         assert stranger.info()["master_link_status"] == "down"
-    until(lambda: leader.says("a node that wanted to connect was turned away"))
+    until(lambda: leader.says("rejected a peer connection"))
     for secret in ({"peer_secret": "close sesame"}, {}):
         stranger = node(join=f"127.0.0.1:{leader.peer_port}", **secret)
-        until(lambda: stranger.says("nobody has taken this node in yet"), "a complaint")
-    until(lambda: leader.says("it is not sealed with this node's `peer-secret`"))
+        until(lambda: stranger.says("still trying to join the cluster"), "a complaint")
+    until(lambda: leader.says("it is not authenticated with this node's `peer-secret`"))
     leader.one().set("k", 1)
     until(lambda: right.local().get("k") == b"1")
     assert len(leader.lag()) == 1

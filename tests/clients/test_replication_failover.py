@@ -242,6 +242,6 @@ def test_an_old_leader_that_is_only_asleep_cannot_mislead_its_followers(cluster)
 def test_a_chain_is_refused_in_words(cluster, node):
     leader, one = cluster(2)
     second = node(replicaof=f"127.0.0.1 {one.port}")
-    until(lambda: "does not lead" in second.trouble(), "a complaint")
+    until(lambda: "is not the leader" in second.trouble(), "a complaint")
     second.follow(leader)
     until(lambda: follows(second, leader))

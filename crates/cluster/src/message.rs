@@ -192,23 +192,22 @@ pub(crate) enum Admission {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
 pub enum JoinRefused {
     /// It votes: if it forgets what it voted for, two may lead.
-    #[error("the cluster counts this node as a voter: remove it there before it begins anew")]
+    #[error("this node is still a voter: remove it from the cluster before it rejoins")]
     Voter,
     /// A person removed it.
     #[error("this node was removed from the cluster")]
     Removed,
     /// A newer start of it is known.
-    #[error("a newer start of this node is known to the cluster")]
+    #[error("the cluster knows a newer generation of this node")]
     OldGeneration,
     /// It had the control log up to this entry, and has less now.
     #[error(
-        "the cluster knows that this node's disk held more than it does: it is an old copy. What it \
-         promised since is forgotten, so it can't come back as the same node; remove it there, and start \
-         it with an empty directory"
+        "this node's data directory is an old copy and lacks its later votes; remove the node \
+         from the cluster and start it with an empty directory"
     )]
     OldCopy(raft::Index),
     /// There are as many as there can be.
-    #[error("the cluster has as many members as it can have")]
+    #[error("the cluster has reached its member limit")]
     Full,
 }
 
@@ -216,13 +215,13 @@ pub enum JoinRefused {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub(crate) enum DecodeError {
     /// Longer than any that is sent.
-    #[error("a datagram of {0} bytes is longer than any that is sent")]
+    #[error("a datagram of {0} bytes exceeds the size limit")]
     TooLong(usize),
     /// Of another release.
-    #[error("the datagram is of version {0}")]
+    #[error("unsupported datagram version {0}")]
     Version(u8),
     /// Nothing that this release sends.
-    #[error("the datagram makes no sense")]
+    #[error("malformed datagram")]
     Malformed,
 }
 

@@ -83,7 +83,7 @@ impl Monitors {
         self.lock().retain(|monitor| {
             let address = monitor.address;
             if monitor.under_way.fetch_add(lines.len(), Relaxed) + lines.len() > BYTES_MAX {
-                eprintln!("trefoil: client {} is closed: it is too slow for MONITOR", address.id);
+                tracing::warn!("closing client {}: it is too slow for MONITOR", address.id);
                 post.post(address.worker, Mail::Kill(vec![address]));
                 return false;
             }

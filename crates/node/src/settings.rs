@@ -4,6 +4,7 @@
 //! only where the values are.
 
 mod freshness;
+mod logging;
 mod replication;
 mod timing;
 
@@ -17,6 +18,7 @@ use crate::log::Fsync;
 use crate::replication::AckPolicy;
 
 pub use freshness::{FollowerWrites, FreshnessSettings};
+pub use logging::LoggingSettings;
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
 };
@@ -98,6 +100,8 @@ pub struct Settings {
     pub encodings: EncodingSettings,
     /// What is kept of what takes long.
     pub timing: TimingSettings,
+    /// Level, destination and format of the server log.
+    pub logging: LoggingSettings,
     save_points: RwLock<Vec<SavePoint>>,
     /// Parameters that somebody has set, be it to their default.
     given: RwLock<BTreeSet<&'static str>>,
@@ -223,6 +227,7 @@ impl Default for Settings {
             notify: AtomicU64::new(0),
             encodings: EncodingSettings::default(),
             timing: TimingSettings::default(),
+            logging: LoggingSettings::default(),
             save_points: RwLock::default(),
             given: RwLock::default(),
             remembered: RwLock::default(),

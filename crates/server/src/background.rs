@@ -31,6 +31,6 @@ pub(crate) fn make_room_for_others() {
     if refused {
         let name = std::thread::current().name().unwrap_or_default().to_owned();
         let error = std::io::Error::last_os_error();
-        eprintln!("trefoil: the thread {name} runs at normal priority: {error}");
+        tracing::warn!("cannot lower the priority of thread {name}: {error}");
     }
 }

@@ -11,6 +11,7 @@ mod front;
 mod http;
 mod identity;
 mod log_tool;
+mod logging;
 mod node_link;
 mod ops;
 mod options;
@@ -21,6 +22,7 @@ mod regions;
 mod serve;
 mod snapshots;
 mod startup;
+mod terminal;
 mod threads;
 mod witness;
 
@@ -37,7 +39,7 @@ fn main() -> ExitCode {
     match run(CommandLine::parse().command) {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("trefoil: {error:#}");
+            logging::report_fatal(&error);
             ExitCode::FAILURE
         }
     }

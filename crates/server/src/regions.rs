@@ -32,7 +32,7 @@ const GREET_WITHIN: Duration = Duration::from_secs(5);
 /// What waits for another region's records for so long asks for them here.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// Why he is asked for them.
-const NOT_COME: &str = "it has seen records of other regions that did not come";
+const NOT_COME: &str = "its records depend on records from other peers that have not arrived";
 /// So long he tells all that he has, then only his own region's records again.
 const ASK_ALL_FOR: Duration = Duration::from_secs(30);
 /// So often it is said why a region is not heard.
@@ -72,6 +72,7 @@ impl Ears {
                 stop: Arc::clone(&stop),
                 stuck: 0,
                 told: Vec::new(),
+                logged_up: false,
             };
             threads.push(spawn(format!("from-{}", map.name(region)), move || ear.run())?);
         }
@@ -100,6 +101,8 @@ struct Ear {
     stuck: u32,
     /// What was said lately of why nothing is heard, and when.
     told: Vec<(String, Instant)>,
+    /// Whether the latest log line about this link said that it is up.
+    logged_up: bool,
 }
 
 impl Ear {
@@ -120,12 +123,12 @@ impl Ear {
                 match heard {
                     // It is to be asked for something else.
                     Ok(()) => continue,
-                    Err(trouble) => self.tell(trouble),
+                    Err(trouble) => self.on_link_down(address, trouble),
                 }
             } else {
                 self.regions().set_link(
                     self.region,
-                    Some("this node does not lead".to_owned()),
+                    Some("this node is not the leader".to_owned()),
                     wall_ms(),
                 );
             }
@@ -135,12 +138,13 @@ impl Ear {
         }
     }
 
-    /// Says why nothing is heard; the same thing again only after a while.
-    fn tell(&mut self, trouble: String) {
+    /// Records why the link is down. Repeats of the same reason are logged only occasionally.
+    fn on_link_down(&mut self, (host, port): &Address, trouble: String) {
         self.told.retain(|(_, at)| at.elapsed() < SAY_AGAIN_AFTER);
         if !self.told.iter().any(|(text, _)| *text == trouble) {
             let name = self.regions().map().name(self.region);
-            eprintln!("trefoil: region {name} is not heard: {trouble}");
+            tracing::warn!("replication link to \"{name}\" ({host}:{port}) is down: {trouble}");
+            self.logged_up = false;
             self.told.push((trouble.clone(), Instant::now()));
         }
         self.regions().set_link(self.region, Some(trouble), wall_ms());
@@ -178,7 +182,11 @@ impl Ear {
                         }
                     }
                     Message::Refuse(refuse) => return Err(refuse.text.to_owned()),
-                    _ => return Err("it answers as if this was no region".to_owned()),
+                    _ => {
+                        return Err(
+                            "it sent a message that is only valid in single-leader mode".to_owned()
+                        );
+                    }
                 }
             }
             if looked.elapsed() < LOOK_EVERY {
@@ -208,7 +216,7 @@ impl Ear {
                 asked = wanted;
             }
             if heard.elapsed() > Duration::from_secs(silent) {
-                return Err("it is silent".to_owned());
+                return Err("it timed out".to_owned());
             }
         }
         Ok(())
@@ -222,9 +230,13 @@ impl Ear {
         asked: Wanted,
     ) -> Result<bool, String> {
         self.regions().on_message(&self.node, self.region, tell, wall_ms());
-        let effects = unpack(tell).ok_or("what it tells is damaged")?;
+        let effects = unpack(tell).ok_or("it sent corrupt data")?;
         let is_taken = self.take(hearing, &effects, asked)?;
         if is_taken {
+            if !std::mem::replace(&mut self.logged_up, true) {
+                let name = self.regions().map().name(self.region);
+                tracing::info!("replication link to \"{name}\" is up");
+            }
             self.baton.carry(|| self.regions().on_told(&self.node, hearing, epoch, tell));
         }
         Ok(is_taken)
@@ -254,7 +266,7 @@ impl Ear {
                 receive(stream, reader)?;
             }
         }
-        Err("it does not answer in time".to_owned())
+        Err("it did not respond in time".to_owned())
     }
 
     /// Who asks, and whose records are to be told. None: this node does not lead.
@@ -275,7 +287,7 @@ impl Ear {
 
     /// Asks for all that is not here. Returns what [`Ear::wanted`] says.
     fn ask(&mut self, stream: &mut dyn Stream) -> Result<Wanted, String> {
-        let asked = self.wanted().ok_or("this node does not lead")?;
+        let asked = self.wanted().ok_or("this node is not the leader")?;
         // If nobody has the records any more, somebody has what came of them.
         let regions = self.regions();
         let wants_state = self.stuck > 1 || regions.is_joining(&self.node);
@@ -346,11 +358,13 @@ impl Ear {
                 Heard::All => return Ok(true),
                 Heard::More => {}
                 Heard::Lost => {
-                    return Err("it has lost data that it had told others it holds; if that is gone for good it has to be added \
-                        anew, see docs/regions.md"
-                        .to_owned());
+                    return Err(
+                        "it has lost data that it had acknowledged; if the data cannot be \
+                         restored, it must be added again (see docs/regions.md)"
+                            .to_owned(),
+                    );
                 }
-                Heard::NotLeading => return Err("this node does not lead any more".to_owned()),
+                Heard::NotLeading => return Err("this node is no longer the leader".to_owned()),
                 Heard::NotYet | Heard::Paused if self.stop.load(Relaxed) => return Ok(false),
                 Heard::Paused => {
                     since = Instant::now();

@@ -42,6 +42,7 @@ const HAND_OVER_POLL: Duration = Duration::from_millis(5);
 /// Runs a node until it is told to stop.
 pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let Some(settings) = crate::configuration::settings(options)? else { return Ok(()) };
+    crate::logging::start(&settings.logging)?;
     startup::make_room_for_clients(&settings);
     let listeners = front::bind(&settings)?;
     let http = Http::start(&settings)?;
@@ -52,7 +53,7 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let _pid_file = PidFile::write(&dir)?;
     let resumed = resume_if_interrupted(&disk, |identity| save_identity(&disk, identity))?;
     if resumed.is_some() {
-        eprintln!("trefoil: the replacement of the data that a stop had interrupted is completed");
+        tracing::info!("completed a full sync that was interrupted by the last shutdown");
     }
     let identity = crate::identity::load_or_create(&dir)?;
     let threads = match settings.threads.load(Ordering::Relaxed) as usize {
@@ -128,6 +129,7 @@ fn run(
     let post = Arc::clone(&wiring.mailboxes);
     let identity = (options.identity, loaded.report.epochs.clone());
     let node = Arc::new(Node::new(keyspace, Arc::clone(&log), identity, threads, settings, post));
+    crate::logging::identify(&node);
     take_effect(&node);
     node.agreement.lease.set_clock(uptime_ms);
     node.agreement.set_managed(control.is_managed());
@@ -158,7 +160,7 @@ fn run(
     stop_accepting.wake()?;
     join(acceptor)?;
     threads.stop(&node)?;
-    eprintln!("trefoil: stopped");
+    tracing::info!("stopped");
     Ok(())
 }
 
@@ -169,11 +171,11 @@ fn check_region(map: &RegionMap, keyspace: &Keyspace) -> Result<()> {
     let is_empty = (0..TABLES).all(|db| keyspace.is_empty(db));
     if is_new && !is_empty {
         bail!(
-            "this data was written by one region alone; several regions begin with empty data directories"
+            "this data was written in single-leader mode; --regions needs an empty data directory"
         );
     }
     if region != map.own() {
-        bail!("this is the data of region {}, not of {}", map.name(region), map.name(map.own()));
+        bail!("this data belongs to region {}, not {}", map.name(region), map.name(map.own()));
     }
     Ok(())
 }
@@ -216,6 +218,7 @@ fn open(
     if let Some(address) = http.address() {
         ready.push_str(&format!(" http://{address}"));
     }
+    tracing::info!("accepting connections on{}", ready.trim_start_matches("ready"));
     let mut stdout = std::io::stdout();
     // Nobody may be there to read it.
     let _ = writeln!(stdout, "{ready}").and_then(|()| stdout.flush());
@@ -243,7 +246,7 @@ fn hand_over(node: &Node) {
         if let Some(Err(error)) = asked.and_then(|id| node.agreement.requests.fetch(id)) {
             // Whoever decides may have just begun to, and not have heard of those who follow yet.
             if !node.replication.followers().iter().any(|row| row.state.is_online()) {
-                eprintln!("trefoil: nobody takes over before this node stops: {error}");
+                tracing::warn!("shutting down without handing over leadership: {error}");
                 return;
             }
             asked = ask();
@@ -259,6 +262,6 @@ fn wait_for_stop(mut signals: Signals) -> Result<()> {
     }
     signals.forever().next();
     stopping.store(true, Ordering::SeqCst);
-    eprintln!("trefoil: stopping; a second signal stops at once and leaves the end to recovery");
+    tracing::info!("stopping; a second signal forces an immediate exit");
     Ok(())
 }

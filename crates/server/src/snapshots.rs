@@ -58,10 +58,13 @@ impl Snapshots {
             return;
         }
         let covered = match self.try_take() {
-            Ok(Some(finished)) => Some((finished.start_lsn, log_bytes)),
+            Ok(Some(finished)) => {
+                tracing::info!("saved a snapshot at record {}", finished.start_lsn);
+                Some((finished.start_lsn, log_bytes))
+            }
             Ok(None) => None,
             Err(error) => {
-                eprintln!("trefoil: the snapshot failed, nothing is lost by that: {error}");
+                tracing::error!("snapshot failed; the write-ahead log still has all data: {error}");
                 None
             }
         };

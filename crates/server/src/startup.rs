@@ -1,10 +1,9 @@
-//! What a start tells people: what recovery found, in plain words, on standard error.
+//! Start-up steps: logging what recovery found, and raising the open file limit.
 
-use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::Duration;
 
-use owo_colors::{OwoColorize as _, Style};
+use tracing::{info, warn};
 use trefoil_log::EpochCause;
 use trefoil_node::log::stream;
 use trefoil_node::node::Node;
@@ -12,64 +11,31 @@ use trefoil_node::recovery::Report;
 use trefoil_node::settings::Settings;
 use trefoil_store::record::codec::TABLES;
 
-/// Colours, if somebody looks at them.
-struct Paint {
-    on: bool,
-}
-
-impl Paint {
-    fn new() -> Paint {
-        Paint { on: std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none() }
-    }
-
-    fn with(&self, style: Style, text: &str) -> String {
-        if self.on { text.style(style).to_string() } else { text.to_string() }
-    }
-
-    fn strong(&self, text: &str) -> String {
-        self.with(Style::new().green().bold(), text)
-    }
-
-    fn warning(&self, text: &str) -> String {
-        self.with(Style::new().yellow(), text)
-    }
-}
-
-/// Tells what was found in the data directory.
+/// Logs what recovery found in the data directory.
 pub(crate) fn report(node: &Node, report: &Report, dir: &Path, took: Duration) {
-    let paint = Paint::new();
     let keys = (0..TABLES).map(|table| node.keyspace.sum(|tally| tally.keys(table))).sum();
-    eprintln!(
-        "{} {} keeps its data in {}",
-        paint.strong("trefoil"),
-        env!("CARGO_PKG_VERSION"),
-        dir.display()
-    );
+    info!("trefoil {} is using data directory {}", env!("CARGO_PKG_VERSION"), dir.display());
     if report.cause == EpochCause::FirstStart {
-        eprintln!("  first start: nothing to load");
+        info!("first start: nothing to load");
     } else {
-        eprintln!("  {}", found(report, keys, took));
+        info!("{}", found(report, keys, took));
     }
     for rejected in &report.rejected {
-        let line = format!("snapshot {} was passed over: {}", rejected.name, rejected.reason);
-        eprintln!("  {}", paint.warning(&line));
+        warn!("skipped snapshot {}: {}", rejected.name, rejected.reason);
     }
     if let Some(torn) = &report.log.torn {
-        let line = format!(
-            "the log's end was torn: {} bytes in {} from byte {} on were never synced and are cut off ({})",
+        warn!(
+            "truncated a torn write at the end of the log: {} unsynced bytes in {} at byte {} ({})",
             torn.bytes_cut, torn.file, torn.offset, torn.fault
         );
-        eprintln!("  {}", paint.warning(&line));
     }
     let (epoch, end) = (report.epoch, report.log.end.positions.get(stream()));
     let begins = report.epochs.last().is_some_and(|last| last.first_lsn > end);
     match report.cause {
-        EpochCause::CleanRestart => eprintln!("  the last stop was clean: epoch {epoch} goes on"),
+        EpochCause::CleanRestart => info!("the last shutdown was clean: resuming epoch {epoch}"),
         EpochCause::FirstStart => {}
-        _ if begins => {
-            eprintln!("  the last stop was not clean: epoch {epoch} begins");
-        }
-        _ => eprintln!("  the last stop was not clean; the last record is {end}, of epoch {epoch}"),
+        _ if begins => warn!("the last shutdown was not clean: starting epoch {epoch}"),
+        _ => warn!("the last shutdown was not clean: the log ends at record {end}, epoch {epoch}"),
     }
 }
 
@@ -99,8 +65,8 @@ pub(crate) fn make_room_for_clients(settings: &Settings) {
     if now < wanted {
         let fits = now.saturating_sub(OWN_FILES).max(1);
         setting.store(fits, Relaxed);
-        eprintln!(
-            "trefoil: only {now} files may be open (`ulimit -n`), so maxclients is {fits} instead of {}",
+        tracing::warn!(
+            "the open file limit is {now} (`ulimit -n`), so maxclients is {fits} instead of {}",
             wanted - OWN_FILES
         );
     }

@@ -264,7 +264,7 @@ impl LogKeeper {
 
 /// A log that can't be written any more ends the process.
 pub(crate) fn give_up(error: &LogLost) -> ! {
-    eprintln!("trefoil: {error}");
+    tracing::error!("{error}");
     std::process::exit(1);
 }
 
@@ -293,7 +293,7 @@ pub(crate) fn spawn<T: Send + 'static>(
 pub(crate) fn or_exit(result: std::io::Result<()>) {
     if let Err(error) = result {
         let name = thread::current().name().unwrap_or_default().to_string();
-        eprintln!("trefoil: the thread {name} can't go on: {error}");
+        tracing::error!("stopping because thread {name} failed: {error}");
         std::process::exit(1);
     }
 }

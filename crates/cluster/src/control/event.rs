@@ -89,45 +89,46 @@ impl fmt::Display for Event {
         match self {
             Event::Revoked { shard, epoch, leader, reason } => write!(
                 f,
-                "shard {}: node {leader} leads no more in epoch {epoch}: {reason}",
+                "shard {}: node {leader} is no longer the leader of epoch {epoch}: {reason}",
                 shard.0
             ),
             Event::Granted { shard, epoch, from, to } => {
                 write!(f, "shard {}: node {to} leads in epoch {epoch}, after node {from}", shard.0)
             }
             Event::ElectionWaits { shard, lack } => {
-                write!(f, "shard {}: nobody is elected yet: {lack}", shard.0)
+                write!(f, "shard {}: the election is waiting: {lack}", shard.0)
             }
             Event::MayLack { shard, node, records } => write!(
                 f,
-                "shard {}: node {node} is elected without proof that it has everything; it is known \
-                 to lack {records} records",
+                "shard {}: node {node} was elected but may lack acknowledged writes; at least \
+                 {records} records are missing",
                 shard.0
             ),
             Event::Damped { shard, hold_ms } => write!(
                 f,
-                "shard {}: the leader is silent; after so many failovers the next one waits {hold_ms} ms",
+                "shard {}: the leader is unreachable; delaying failover by {hold_ms} ms \
+                 because of repeated failovers",
                 shard.0
             ),
             Event::HandoverUndone { shard, to } => {
                 write!(f, "shard {}: node {to} could not take over in time", shard.0)
             }
             Event::MemberJoined(node) => write!(f, "node {node} joined"),
-            Event::MemberStarted(node) => write!(f, "node {node} started again"),
+            Event::MemberStarted(node) => write!(f, "node {node} restarted"),
             Event::MemberLeft(node) => write!(f, "node {node} left"),
-            Event::VoterAdded(node) => write!(f, "node {node} votes"),
-            Event::VoterRemoved(node) => write!(f, "node {node} votes no more"),
+            Event::VoterAdded(node) => write!(f, "node {node} is now a voter"),
+            Event::VoterRemoved(node) => write!(f, "node {node} is no longer a voter"),
             Event::OldCopy(node) => write!(
                 f,
-                "node {node} is not listened to: its disk is an old copy of what it was; remove the node, and \
+                "ignoring node {node}: its data directory is an old copy; remove the node and \
                  start it with an empty directory"
             ),
             Event::RaftLeader(node) => write!(f, "node {node} leads the control plane"),
-            Event::JoinRefused(why) => write!(f, "this node is not taken in: {why}"),
+            Event::JoinRefused(why) => write!(f, "the cluster refused to admit this node: {why}"),
             Event::Unreadable(at) => write!(
                 f,
-                "what the cluster agreed upon at {} is of a newer release: this node takes part no more \
-                 until it is of that release, too",
+                "control log entry {} was written by a newer release: upgrade this node so \
+                 that it can take part again",
                 at.0
             ),
         }

@@ -108,7 +108,7 @@ pub enum Done {
 #[derive(Clone, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
 pub enum RequestError {
     /// The raft leader did not answer in time: it may be done or not.
-    #[error("the control plane did not answer in time; it may still happen")]
+    #[error("the control plane did not respond in time; the request may still take effect")]
     Unanswered,
     /// It does not fit what is agreed upon.
     #[error(transparent)]
@@ -117,28 +117,28 @@ pub enum RequestError {
     #[error("{0}")]
     Members(String),
     /// Not a member.
-    #[error("node {0} is no member")]
+    #[error("node {0} is not a member")]
     NoMember(NodeId),
     /// It does not hold data.
     #[error("node {0} holds no data")]
     Witness(NodeId),
     /// It leads.
-    #[error("node {0} leads already")]
+    #[error("node {0} is already the leader")]
     LeadsAlready(NodeId),
     /// Who leads must be asked to stop first.
-    #[error("node {0} is electable or leads: it can't be removed before it is not")]
+    #[error("node {0} cannot be removed while it is the leader or electable")]
     Needed(NodeId),
     /// The majority that is left would be too small.
-    #[error("without node {0} the voters that are reachable are no majority")]
+    #[error("without node {0} the reachable voters would not form a majority")]
     Quorum(NodeId),
     /// Another one is under way.
-    #[error("another failover is under way")]
+    #[error("another failover is in progress")]
     Busy,
     /// Nobody is fit.
-    #[error("no failover: {0}")]
+    #[error("cannot fail over: {0}")]
     NotFit(Lack),
     /// The leader leads on.
-    #[error("node {0} could not take over in time: the leader leads on")]
+    #[error("node {0} could not take over in time; the leader is unchanged")]
     HandoverUndone(NodeId),
     /// The node is alone.
     #[error("this node is alone in its cluster")]
@@ -147,10 +147,10 @@ pub enum RequestError {
     #[error("No failover in progress.")]
     NoFailover,
     /// The old leader leads no more.
-    #[error("the leader has given leadership back already: the failover can't be aborted")]
+    #[error("the failover cannot be aborted: the leader has already stepped down")]
     TooLate,
     /// Somebody did not want it any more.
-    #[error("the failover was aborted: the leader leads on")]
+    #[error("the failover was aborted; the leader is unchanged")]
     Aborted,
 }
 
@@ -164,7 +164,7 @@ impl fmt::Display for Done {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Done::Agreed => f.write_str("done"),
-            Done::Unchanged => f.write_str("it is so already"),
+            Done::Unchanged => f.write_str("nothing to change"),
             Done::Leads { node, epoch } => write!(f, "node {node} leads in epoch {epoch}"),
             Done::Plan(plan) => plan.fmt(f),
         }

@@ -80,13 +80,13 @@ impl fmt::Display for Fitness {
             Fitness::Fit => "may be elected",
             Fitness::Leads => "leads",
             Fitness::NotElectable => "not electable: it has not caught up yet",
-            Fitness::OtherRegion => "not by itself: it is in another region",
+            Fitness::OtherRegion => "manual failover only: it is in another region",
             Fitness::NotWhole => "not now: its data is incomplete",
             Fitness::Doubtful => {
-                "only if others prove that it has everything: its power went, and it has not caught up since"
+                "needs confirmation from other nodes: it lost power and has not caught up since"
             }
-            Fitness::Sick => "for want of another one only: its disk or loop is sick",
-            Fitness::Silent => "not now: it is not heard",
+            Fitness::Sick => "last resort: its disk is failing or its event loop is stalled",
+            Fitness::Silent => "not now: it is unreachable",
         })
     }
 }
@@ -95,12 +95,12 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Outcome::Leads(node) => {
-                write!(f, "node {node} would lead, lacking nothing acknowledged")
+                write!(f, "node {node} would lead, with all acknowledged writes")
             }
             Outcome::LeadsLacking(node) => {
-                write!(f, "node {node} would lead, and may lack what was acknowledged last")
+                write!(f, "node {node} would lead, but may lack the latest acknowledged writes")
             }
-            Outcome::Nobody(lack) => write!(f, "nobody would lead: {lack}"),
+            Outcome::Nobody(lack) => write!(f, "no node can be elected: {lack}"),
         }
     }
 }
@@ -115,7 +115,7 @@ impl fmt::Display for PlanRow {
             write!(f, "lacks {lacks} records, ")?;
         }
         if let Some(silent_ms) = self.silent_ms {
-            write!(f, "heard {silent_ms} ms ago, ")?;
+            write!(f, "last seen {silent_ms} ms ago, ")?;
         }
         self.fitness.fmt(f)
     }
@@ -125,8 +125,8 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "epoch {}, led by node {}: {}", self.epoch, self.leader, self.outcome)?;
         let end = self.leader_end;
-        writeln!(f, "its log ended at {}:{} when it was last heard", end.epoch, end.lsn)?;
-        writeln!(f, "{} electable nodes have to report", self.reports_needed)?;
+        writeln!(f, "its last known log position is {}:{}", end.epoch, end.lsn)?;
+        writeln!(f, "{} electable nodes must report their log positions", self.reports_needed)?;
         self.rows.iter().try_for_each(|row| writeln!(f, "{row}"))
     }
 }

@@ -176,10 +176,15 @@ impl Controller {
             return Next::Answer(Ok(Done::Unchanged));
         }
         if voters >= usize::from(sight.state.voters) {
-            return refuse("there are as many voters as wanted: remove one, or want more");
+            return refuse(
+                "the cluster already has its target number of voters: remove one or raise the \
+                 target",
+            );
         }
         if !voters.is_multiple_of(2) && self.candidates(sight).count() < 2 {
-            return refuse("an even number of voters survives no more than the odd one below it");
+            return refuse(
+                "an even number of voters tolerates no more failures than one voter fewer",
+            );
         }
         let mut config = sight.config.clone();
         config.learners.remove(&node);

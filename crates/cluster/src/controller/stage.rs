@@ -82,28 +82,29 @@ pub enum Lack {
 impl fmt::Display for Lack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Lack::Settling => f.write_str("more reports are awaited for a moment"),
+            Lack::Settling => f.write_str("waiting briefly for more nodes to report"),
             Lack::Reports { have, need } => write!(
                 f,
-                "{have} of the electable nodes have reported where their logs end, {need} are needed"
+                "{have} of the electable nodes have reported their log positions, {need} are \
+                 needed"
             ),
             Lack::Doubtful { have, need } => write!(
                 f,
-                "{have} of the electable nodes are certain to have what they acknowledged, {need} are \
-                 needed: the power of others went; all of them have to report, or a person can force it"
+                "{have} of the electable nodes are known to have intact logs, {need} are \
+                 needed; others lost power, so all must report or an operator must force the \
+                 failover"
             ),
-            Lack::NoCandidate => f.write_str("no node that may be elected is heard"),
-            Lack::Asked(node) => write!(f, "node {node}, which was asked for, is not fit to lead"),
-            Lack::OtherRegion => {
-                f.write_str("only nodes of another region are fit; a person can force it")
-            }
-            Lack::Behind => {
-                f.write_str("nobody is proved to have everything that was acknowledged")
-            }
+            Lack::NoCandidate => f.write_str("no electable node is reachable"),
+            Lack::Asked(node) => write!(f, "the requested node {node} is not eligible to lead"),
+            Lack::OtherRegion => f.write_str(
+                "only nodes in another region are eligible; an operator can force the \
+                     failover",
+            ),
+            Lack::Behind => f.write_str("no node is known to have every acknowledged write"),
             Lack::MaxLoss { lacks, allowed } => {
                 write!(f, "the best node may lack {lacks} records, max-loss allows {allowed}")
             }
-            Lack::Manual => f.write_str("failover is manual here: a person decides"),
+            Lack::Manual => f.write_str("failover is manual: an operator must start it"),
         }
     }
 }

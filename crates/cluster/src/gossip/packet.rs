@@ -79,7 +79,7 @@ impl Invalidates for RecordKey {
 
 /// A broadcast that is no record.
 #[derive(Debug, thiserror::Error)]
-#[error("a broadcast is not a node's record")]
+#[error("a gossip broadcast is not a valid node record")]
 pub(super) struct NotARecord;
 
 impl BroadcastHandler<Identity> for News {

@@ -146,9 +146,7 @@ pub struct NodeRecord {
 
 /// A record is longer than [`RECORD_BYTES_MAX`]. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error(
-    "what this node tells about itself takes {bytes} bytes, at most {RECORD_BYTES_MAX} can be spread"
-)]
+#[error("this node's gossip record is {bytes} bytes; the limit is {RECORD_BYTES_MAX}")]
 pub struct RecordTooBig {
     /// Its length.
     pub bytes: usize,

@@ -143,19 +143,19 @@ pub enum ConfigRefused {
     #[error("leadership of the control plane is being handed over")]
     Transferring,
     /// The change before is not committed yet.
-    #[error("another change of members is under way")]
+    #[error("another membership change is in progress")]
     Pending,
     /// Nothing of this leader's term is committed yet.
     #[error("the leader has just been elected and does not know yet what is committed")]
     NotReady,
     /// It is the one in force.
-    #[error("this is the configuration in force")]
+    #[error("this configuration is already in effect")]
     Unchanged,
     /// Nobody votes, or somebody is voter and learner, or there are too many.
-    #[error("the configuration makes no cluster")]
+    #[error("invalid membership configuration")]
     BadConfig,
     /// More than one voter would come or go.
-    #[error("voters come and go one at a time")]
+    #[error("voters must be added or removed one at a time")]
     ManyVoters,
     /// The new voter is silent or lacks too much: it has to be a learner first.
     #[error("{node} has not caught up yet")]
@@ -164,7 +164,7 @@ pub enum ConfigRefused {
         node: NodeId,
     },
     /// A majority of the new voters has not been heard of lately.
-    #[error("the voters that are reachable would not be a majority any more")]
+    #[error("the reachable voters would no longer form a majority")]
     NoQuorum,
 }
 
@@ -178,7 +178,7 @@ pub enum TransferRefused {
         leader: Option<NodeId>,
     },
     /// It is no other voter.
-    #[error("leadership can go to another voter only")]
+    #[error("leadership can only be transferred to another voter")]
     NotVoter,
     /// It is being handed over already.
     #[error("leadership of the control plane is being handed over already")]
@@ -189,10 +189,10 @@ pub enum TransferRefused {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum CompactRefused {
     /// A snapshot as new as this is there.
-    #[error("a snapshot at least as new is there")]
+    #[error("an equal or newer snapshot already exists")]
     Stale,
     /// It is ahead of what is committed.
-    #[error("a snapshot holds only what is committed")]
+    #[error("a snapshot can only contain committed entries")]
     NotCommitted,
     /// It could not be sent.
     #[error("the snapshot is too large")]

@@ -24,16 +24,16 @@ pub enum StartError {
     #[error("entry {} of the control log is missing", .0.0)]
     Missing(Index),
     /// An entry's term is lower than the one's before it.
-    #[error("entry {} of the control log is of an earlier term than the one before it", .0.0)]
+    #[error("entry {} of the control log has a lower term than its predecessor", .0.0)]
     TermFalls(Index),
     /// An entry is of a term that the node never heard of.
-    #[error("the control log goes beyond term {}, the newest that was written down", .0.0)]
+    #[error("the control log has entries beyond the last saved term, {}", .0.0)]
     TermUnknown(Term),
     /// Nobody votes, or somebody is voter and learner.
-    #[error("the configuration at {} of the control log makes no cluster", .0.0)]
+    #[error("entry {} of the control log is an invalid membership configuration", .0.0)]
     BadConfig(Index),
     /// What was agreed upon is of another release.
-    #[error("what was agreed upon up to {} of the control log can't be read by this release", .0.0)]
+    #[error("this release cannot read the control log up to entry {}", .0.0)]
     Unreadable(Index),
     /// A founder's host, region or zone has too long a name.
     #[error("the name of this node's host, region or zone is too long")]

@@ -16,13 +16,13 @@ use crate::raft::Index;
 #[derive(Clone, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// It is founded once.
-    #[error("the cluster exists already")]
+    #[error("the cluster already exists")]
     Founded,
     /// It is not founded.
     #[error("there is no shard {0}")]
     NoShard(u32),
     /// The epoch is not the present one: somebody else was faster.
-    #[error("epoch {given} is not the present one, {present}")]
+    #[error("epoch {given} is not the current epoch, {present}")]
     OtherEpoch {
         /// The command's.
         given: Epoch,
@@ -42,13 +42,13 @@ pub enum Refusal {
     #[error("node {0} can't be in the electable set")]
     BadElectable(NodeId),
     /// Who is electable is needed.
-    #[error("node {0} is electable: it can't leave before it is not")]
+    #[error("node {0} cannot leave while it is electable")]
     StillElectable(NodeId),
     /// Not a member.
-    #[error("node {0} is no member")]
+    #[error("node {0} is not a member")]
     NoMember(NodeId),
     /// An older start of the same node.
-    #[error("node {node} has started again since: its generation is {present}, not {given}")]
+    #[error("node {node} has restarted: its generation is {present}, not {given}")]
     OldGeneration {
         /// Who.
         node: NodeId,
@@ -66,13 +66,13 @@ pub enum Refusal {
         present: u64,
     },
     /// An even number of voters survives no more than the odd one below it.
-    #[error("{0} voters: 1, 3, 5 or 7 are possible")]
+    #[error("cannot have {0} voters: choose 1, 3, 5 or 7")]
     BadVoters(u8),
     /// Too many.
     #[error("a cluster has at most {MEMBERS_MAX} members")]
     TooManyMembers,
     /// Names have bounds.
-    #[error("a name of {0} bytes: at most {NAME_BYTES_MAX} are allowed")]
+    #[error("the name is {0} bytes long; the limit is {NAME_BYTES_MAX}")]
     LongName(usize),
     /// There is no such keyspace.
     #[error("there is no keyspace {0}")]

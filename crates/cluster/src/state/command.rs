@@ -124,13 +124,13 @@ pub enum ResignReason {
 impl fmt::Display for RevokeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            RevokeReason::Silent => "it was not heard",
-            RevokeReason::Resigned(ResignReason::Asked) => "another node was asked for",
-            RevokeReason::Resigned(ResignReason::Stopping) => "it stops",
-            RevokeReason::Resigned(ResignReason::SickDisk) => "its disk is sick",
-            RevokeReason::Resigned(ResignReason::StalledLoop) => "its loop stood still",
-            RevokeReason::Resigned(ResignReason::Unclean) => "it had not stopped cleanly",
-            RevokeReason::Forced => "a person forced it",
+            RevokeReason::Silent => "it was unreachable",
+            RevokeReason::Resigned(ResignReason::Asked) => "a handover was requested",
+            RevokeReason::Resigned(ResignReason::Stopping) => "it is shutting down",
+            RevokeReason::Resigned(ResignReason::SickDisk) => "its disk is failing",
+            RevokeReason::Resigned(ResignReason::StalledLoop) => "its event loop stalled",
+            RevokeReason::Resigned(ResignReason::Unclean) => "it did not shut down cleanly",
+            RevokeReason::Forced => "an operator forced a failover",
         })
     }
 }

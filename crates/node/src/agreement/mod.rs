@@ -65,6 +65,7 @@ impl Node {
     /// Told by the control thread: the lease is held until then. What waited for it goes on.
     pub fn renew_lease(&self, until_ms: u64) {
         if self.agreement.lease.renew(until_ms) {
+            tracing::info!("leader lease acquired: a majority of the cluster is reachable");
             self.restrain();
             self.replication.note_change();
             self.post.wake_waiting();

@@ -3,6 +3,7 @@
 
 mod foreign;
 mod freshness;
+mod logging;
 mod replication;
 mod timing;
 
@@ -16,6 +17,7 @@ use crate::settings::Settings;
 
 use foreign::FOREIGN;
 use freshness::FRESHNESS;
+use logging::LOGGING;
 use replication::REPLICATION;
 pub(crate) use replication::is_host;
 use timing::TIMING;
@@ -76,7 +78,7 @@ pub fn is_secret(name: &[u8]) -> bool {
 
 /// All parameters, in the order of the documentation.
 pub fn all() -> impl Iterator<Item = &'static Parameter> {
-    let others = [REPLICATION, FRESHNESS, ENCODINGS, TIMING, OTHERS, FOREIGN];
+    let others = [REPLICATION, FRESHNESS, ENCODINGS, TIMING, LOGGING, OTHERS, FOREIGN];
     [NETWORK, CLIENTS, MEMORY, EXPIRY, DURABILITY].into_iter().chain(others).flatten()
 }
 
@@ -426,19 +428,10 @@ const ENCODINGS: &[Parameter] = &[
     encoding("stream-node-max-entries", "100"),
 ];
 
-const OTHERS: &[Parameter] = &[
-    parameter(
-        "loglevel",
-        Shape::Word(&["debug", "verbose", "notice", "warning", "nothing"]),
-        Place::Remembered,
-        "notice",
-        "Accepted and remembered; what is told on standard error is told at every level.",
-    ),
-    parameter(
-        "notify-keyspace-events",
-        Shape::Checked(notify::spell),
-        Place::Text(|s| &s.notify_text),
-        "",
-        "Which changes of keys are told on channels: K or E, and classes as in Redis, `KEA` for all.",
-    ),
-];
+const OTHERS: &[Parameter] = &[parameter(
+    "notify-keyspace-events",
+    Shape::Checked(notify::spell),
+    Place::Text(|s| &s.notify_text),
+    "",
+    "Which changes of keys are told on channels: K or E, and classes as in Redis, `KEA` for all.",
+)];

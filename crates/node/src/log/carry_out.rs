@@ -85,13 +85,15 @@ fn archive<D: Disk>(
     (node, disk): (&Node, &D),
 ) -> Result<(), ArchiveError> {
     let Some(archive) = driver.writer_mut().archive_tail(stream(), to)? else { return Ok(()) };
-    eprintln!(
-        "trefoil: records {} to {} are kept in {}",
-        archive.first, archive.last, archive.name
+    tracing::warn!(
+        "archived diverged records {} to {} in {}",
+        archive.first,
+        archive.last,
+        archive.name
     );
     // The archive is what counts; without a receipt people still find it.
     if let Err(error) = file_receipt(disk, &archive, Cut::now(node, &archive)) {
-        eprintln!("trefoil: no receipt for {}: {error}", archive.name);
+        tracing::error!("cannot write the receipt for archive {}: {error}", archive.name);
     }
     Ok(())
 }
@@ -133,7 +135,7 @@ fn reload<D: Disk>(
     options: &StartOptions,
 ) -> Outcome {
     match load_into(&node.keyspace, disk.clone(), options) {
-        Err(error) => Outcome::Failed(format!("what is on disk can't be loaded: {error}")),
+        Err(error) => Outcome::Failed(format!("cannot reload the data from disk: {error}")),
         Ok(loaded) => {
             driver.continue_with(loaded.writer, loaded.report.epoch);
             Outcome::Reloaded(Box::new(loaded.report))

@@ -34,7 +34,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Why the log thread ended otherwise than it was told to.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the log can't be written any more, so the node stops: {0}. Acknowledged writes up to LSN {1} are safe; start the node again once the disk is healthy"
+    "stopping because the write-ahead log cannot be written: {0}. Acknowledged writes up to \
+     LSN {1} are safe; restart the node once the disk is healthy"
 )]
 pub struct LogLost(#[source] pub WriteError, pub Lsn);
 
@@ -483,6 +484,7 @@ impl<D: Disk> LogDriver<D> {
     fn recovered(&mut self) {
         if self.failing {
             self.failing = false;
+            tracing::info!("the write-ahead log is writable again: writes are accepted");
             self.queue.set_health(LogHealth::Writing);
         }
     }
@@ -500,7 +502,9 @@ impl<D: Disk> LogDriver<D> {
             return Err(self.lost(error));
         }
         if !self.failing {
-            eprintln!("trefoil: writes are refused until the log can be written again: {error}");
+            tracing::error!(
+                "writes are refused until the write-ahead log is writable again: {error}"
+            );
         }
         self.failing = true;
         self.queue.set_health(LogHealth::Refusing);

@@ -273,7 +273,11 @@ impl<D: Disk> Peers<D> {
             return;
         }
         if self.now_ms >= handover.until_ms {
-            eprintln!("trefoil: node {} did not catch up in time: this node leads on", handover.to);
+            tracing::warn!(
+                "failover cancelled: node {} did not catch up in time, so this node remains \
+                 the leader",
+                handover.to
+            );
             return self.undo_handover();
         }
         let left_ms = handover.until_ms - self.now_ms + PAUSE_MARGIN_MS;

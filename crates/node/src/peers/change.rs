@@ -109,8 +109,9 @@ impl<D: Disk> Peers<D> {
             Part::Idle | Part::Following(_)
                 if self.node.log.appended() < self.options.ready_after =>
             {
-                eprintln!(
-                    "trefoil: this node can't lead: of the leader's snapshot it lacks the records {} to {}",
+                tracing::warn!(
+                    "cannot become the leader: records {} to {} are needed to complete the \
+                     installed snapshot",
                     self.node.log.appended().next(),
                     self.options.ready_after
                 );
@@ -128,7 +129,7 @@ impl<D: Disk> Peers<D> {
     /// restart.
     pub(super) fn depose(&mut self, known: Epoch) {
         if let Err(error) = keep_used_epoch(&self.disk, known) {
-            eprintln!("trefoil: that epoch {known} is used could not be kept: {error}");
+            tracing::error!("cannot save that epoch {known} is in use: {error}");
         }
         self.change = Some(Change::Depose);
     }
@@ -238,7 +239,7 @@ impl<D: Disk> Peers<D> {
                 let used = match self.newest_epoch() {
                     Ok(used) => used,
                     Err(error) => {
-                        eprintln!("trefoil: it is not known which epochs were used: {error}");
+                        tracing::error!("cannot read the highest used epoch: {error}");
                         self.depose(Epoch::default());
                         return Ok(());
                     }
@@ -263,7 +264,9 @@ impl<D: Disk> Peers<D> {
             Stage::Asked(ticket, Some(entry)) => match ticket.take() {
                 None => again(Stage::Asked(ticket, Some(entry))),
                 Some(Outcome::Failed(error)) => {
-                    eprintln!("trefoil: no epoch can begin, so this node does not lead: {error}");
+                    tracing::error!(
+                        "cannot become the leader because starting a new epoch failed: {error}"
+                    );
                     if let NextEpoch::Granted(epoch) = next {
                         self.refuse_grant(epoch);
                     }
@@ -318,7 +321,7 @@ impl<D: Disk> Peers<D> {
         };
         let epochs = self.node.replication.epochs();
         let epoch = self.node.replication.epoch();
-        eprintln!("trefoil: this node leads in epoch {epoch}, from record {barrier} on");
+        tracing::info!("this node leads in epoch {epoch}, starting at record {barrier}");
         self.save_role(SavedRole::Leader);
         self.begin_leading(epochs, committed, Some(barrier));
         self.end_pause();
@@ -417,7 +420,7 @@ impl<D: Disk> Peers<D> {
                     self.stop_node("the snapshot was not loaded")
                 }
                 Some(Outcome::Failed(error)) => {
-                    eprintln!("trefoil: the leader's snapshot can't be installed: {error}");
+                    tracing::error!("cannot install the leader's snapshot: {error}");
                     self.node.applier.resume();
                     let applied = self.node.applier.applied();
                     if applied != self.node.keyspace.sequencer().last_lsn() {
@@ -450,7 +453,7 @@ impl<D: Disk> Peers<D> {
                 None => again(Stage::Asked(ticket, None)),
                 Some(Outcome::Failed(error)) => self.stop_node(&error),
                 Some(Outcome::Done | Outcome::NeedsRebuild) => {
-                    self.stop_node("the data was not given up")
+                    self.stop_node("the old data could not be set aside")
                 }
                 Some(Outcome::Reloaded(report)) => {
                     let Installed { end, epochs, applied } = self.after_reload(&report);
@@ -506,7 +509,7 @@ impl<D: Disk> Peers<D> {
         }
         self.members = SavedMembers::default();
         if let Err(error) = save_members(&self.disk, &self.members) {
-            eprintln!("trefoil: the list of members could not be emptied: {error}");
+            tracing::error!("cannot clear the saved member list: {error}");
         }
         self.node.replication.set_members(Vec::new());
     }
@@ -523,7 +526,7 @@ impl<D: Disk> Peers<D> {
 
     /// Data and log may not agree any more: a restart sorts that out.
     fn stop_node(&mut self, error: &str) -> Result<(), Change> {
-        eprintln!("trefoil: this node stops, a restart goes on from what is on disk: {error}");
+        tracing::error!("stopping; restart the node to recover from disk: {error}");
         self.node.post.stop_process();
         self.part = Part::Idle;
         Ok(())

@@ -74,7 +74,7 @@ impl<D: Disk> Following<D> {
     pub(super) fn on_trouble(&mut self, now_ms: u64, trouble: String) {
         if self.trouble.as_ref() != Some(&trouble) {
             let LeaderAddress { host, port, .. } = &self.leader;
-            eprintln!("trefoil: the leader at {host}:{port} can't be followed: {trouble}");
+            tracing::warn!("replication link to the leader at {host}:{port} is down: {trouble}");
         }
         self.trouble = Some(trouble);
         self.hang_up(now_ms);
@@ -208,8 +208,8 @@ impl<D: Disk> Peers<D> {
             FollowerAction::BeginInstall { offer, from } => {
                 self.node.replication.full_syncs.fetch_add(1, Relaxed);
                 if let Err(error) = self.open_incoming(from) {
-                    eprintln!(
-                        "trefoil: there is no place for the leader's snapshot ({} bytes): {error}",
+                    tracing::error!(
+                        "cannot create a file for the leader's snapshot ({} bytes): {error}",
                         offer.bytes
                     );
                     self.fail_install(more);
@@ -290,7 +290,7 @@ impl<D: Disk> Peers<D> {
                 following.core.on_chunk_written(now_ms, written, more);
             }
             Err(error) => {
-                eprintln!("trefoil: the leader's snapshot can't be written: {error}");
+                tracing::error!("cannot write the leader's snapshot: {error}");
                 self.fail_install(more);
             }
         }
@@ -320,7 +320,7 @@ impl<D: Disk> Peers<D> {
         if let Message::Append(append) = message
             && !read_heads(append.runs, &mut heads)
         {
-            self.leave_leader("it sent records that make no sense".into());
+            self.leave_leader("it sent malformed records".into());
             return;
         }
         self.follow(Some(message), |core, now_ms, out| {
@@ -439,7 +439,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn on_follower_event(&mut self, event: &FollowerEvent) {
-        eprintln!("trefoil: {}", super::report::follower_says(event));
+        super::report::log_follower_event(event);
         if let FollowerEvent::Following { leader, .. } = event {
             let Part::Following(following) = &mut self.part else { return };
             following.leader_node = Some(*leader);

@@ -25,7 +25,9 @@ impl Intact {
     pub(super) fn find<D: Disk>(disk: &D, boot: Option<String>, proven: bool) -> Intact {
         let is_intact = load_boot(disk).map_or_else(
             |error| {
-                eprintln!("trefoil: it is not known whether the log lacks anything: {error}");
+                tracing::warn!(
+                    "cannot tell whether the write-ahead log lost unsynced records: {error}"
+                );
                 false
             },
             |kept| was_intact(kept, boot.as_deref(), proven),
@@ -50,7 +52,7 @@ fn was_intact(kept: Option<Boot>, boot: Option<&str>, proven: bool) -> bool {
 /// Without the file a restart takes the log for worse than it is, but after a clean stop.
 fn keep<D: Disk>(disk: &D, boot: &Boot) {
     if let Err(error) = save_boot(disk, boot) {
-        eprintln!("trefoil: whether the log is intact could not be kept: {error}");
+        tracing::error!("cannot save the integrity marker of the write-ahead log: {error}");
     }
 }
 

@@ -185,9 +185,9 @@ impl<D: Disk> Peers<D> {
                 self.close_link(link);
             }
             LeaderAction::StepDown { epoch } => {
-                eprintln!(
-                    "trefoil: another node leads in epoch {epoch}: this node stops serving until it \
-                     is told whom to follow (REPLICAOF host port)"
+                tracing::warn!(
+                    "another node leads in epoch {epoch}: this node stops serving until it is \
+                     given a leader (REPLICAOF host port)"
                 );
                 self.depose(epoch);
             }
@@ -261,7 +261,7 @@ impl<D: Disk> Peers<D> {
         if let Err(error) = read() {
             readers.remove(&link);
             if !matches!(error, TailError::Gone { .. }) {
-                eprintln!("trefoil: the log can't be read back for a follower: {error}");
+                tracing::error!("cannot read the write-ahead log for a follower: {error}");
             }
             core.on_gone(now_ms, link, more);
             return;
@@ -320,9 +320,7 @@ impl<D: Disk> Peers<D> {
             return self.publish(saved);
         }
         if let Err(error) = save_members(&self.disk, &saved) {
-            eprintln!(
-                "trefoil: the electable followers could not be kept, it is tried again: {error}"
-            );
+            tracing::error!("cannot save the set of electable followers, retrying: {error}");
             self.unsaved_members = Some(saved.nodes);
             return;
         }
@@ -394,7 +392,7 @@ impl<D: Disk> Peers<D> {
         match save_members(&self.disk, &saved) {
             Ok(()) => self.members = saved,
             Err(error) => {
-                eprintln!("trefoil: the rule of acknowledgements could not be kept: {error}");
+                tracing::error!("cannot save the acknowledgement policy: {error}");
             }
         }
     }
@@ -465,7 +463,8 @@ impl<D: Disk> Peers<D> {
     pub(super) fn on_follower_link(&mut self, link: LinkId, peer: NodeId) {
         if self.is_stranger(peer) {
             // It would be waited for, and could never be agreed upon.
-            let text = "only members follow the leader of a cluster: start the node with --join";
+            let text =
+                "only cluster members can replicate from this leader: start the node with --join";
             return self.refuse(link, RefuseReason::Busy, text);
         }
         self.lead(|core, now_ms, out| core.on_link(now_ms, link, peer, out));
@@ -549,7 +548,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn order_forget(&mut self, node: NodeId) {
         self.lead(|core, now_ms, out| {
             if let Err(error) = core.forget(now_ms, node, out) {
-                eprintln!("trefoil: node {node} is not forgotten: {error:?}");
+                tracing::warn!("cannot remove follower {node}: {error:?}");
             }
         });
         self.publish_watermarks();
@@ -562,10 +561,7 @@ impl<D: Disk> Peers<D> {
         }
         let who = self.inbound.get(&link).and_then(|inbound| inbound.peer);
         let who = who.map_or_else(|| "a node".to_string(), |node| format!("node {node}"));
-        eprintln!(
-            "trefoil: the link to {who} is closed: {}",
-            super::report::closed_because(reason)
-        );
+        tracing::warn!("closed the link to {who}: {}", super::report::closed_because(reason));
     }
 
     fn on_leader_event(&mut self, event: LeaderEvent) {

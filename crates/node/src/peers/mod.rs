@@ -414,7 +414,7 @@ impl<D: Disk> Peers<D> {
                 Ok(None) => break,
                 Ok(Some((fence, message))) => self.on_message(link, &fence, &message),
                 Err(error) => {
-                    eprintln!("trefoil: a link to another node is dropped: {error}");
+                    tracing::warn!("dropped a peer link: {error}");
                     alive = false;
                 }
             }
@@ -455,7 +455,7 @@ impl<D: Disk> Peers<D> {
                 if inbound.dialled {
                     self.on_dial_failed(error.to_string());
                 } else {
-                    eprintln!("trefoil: a node that wanted to connect was turned away: {error}");
+                    tracing::warn!("rejected a peer connection: {error}");
                 }
                 false
             }
@@ -502,9 +502,9 @@ impl<D: Disk> Peers<D> {
     fn turn_away(&mut self, link: LinkId) {
         let text = match &self.role {
             SavedRole::Follower { leader, .. } => {
-                format!("this node follows {}:{} itself", leader.host, leader.port)
+                format!("this node is itself a follower of {}:{}", leader.host, leader.port)
             }
-            SavedRole::Leader => "this node is not leading now".to_string(),
+            SavedRole::Leader => "this node is not the leader".to_string(),
         };
         self.refuse(link, RefuseReason::NotLeader, &text);
     }
@@ -599,9 +599,8 @@ impl<D: Disk> Peers<D> {
 
     fn save_role(&mut self, role: SavedRole) {
         if let Err(error) = save_role(&self.disk, &role) {
-            eprintln!(
-                "trefoil: the role of this node could not be kept, a restart would bring the old one \
-                 back: {error}"
+            tracing::error!(
+                "cannot save this node's role; a restart would restore the previous one: {error}"
             );
         }
         self.role = role;
@@ -614,9 +613,9 @@ impl<D: Disk> Peers<D> {
             return;
         }
         if let Err(error) = save_policy(&self.disk, &policy) {
-            eprintln!(
-                "trefoil: the policy of acknowledgements could not be kept, a restart would bring the \
-                 old one back: {error}"
+            tracing::error!(
+                "cannot save the acknowledgement policy; a restart would restore the previous \
+                 one: {error}"
             );
         }
     }

@@ -48,9 +48,9 @@ impl<D: Disk> Peers<D> {
             heartbeat_ms: leader.heartbeat_ms,
             link_timeout_ms: leader.link_timeout_ms,
         };
-        eprintln!(
-            "trefoil: the last stop was not clean: {} members are asked what they hold before this \
-             node leads again (REPLICAOF NO ONE leads at once, with what is here)",
+        tracing::warn!(
+            "the last shutdown was not clean: checking {} members for newer records before \
+             resuming as leader (REPLICAOF NO ONE resumes at once with only the local data)",
             self.members.nodes.len()
         );
         Peers::<D>::publish_role(&self.node, Role::Recovering);
@@ -96,9 +96,9 @@ impl<D: Disk> Peers<D> {
                     }
                 }
                 RecoveringAction::StepDown { epoch } => {
-                    eprintln!(
-                        "trefoil: members of this node know epoch {epoch}, in which another node \
-                         leads: say whom this node is to follow (REPLICAOF host port)"
+                    tracing::warn!(
+                        "members report another leader in epoch {epoch}: point this node at it \
+                         with REPLICAOF host port"
                     );
                     self.depose(epoch);
                 }

@@ -138,53 +138,67 @@ impl<D: Disk> Peers<D> {
     }
 }
 
-/// Tells people what happened.
+/// Logs a change in the state of this leader's followers.
 pub(super) fn say(event: &LeaderEvent) {
     let text = match event {
-        LeaderEvent::CaughtUp { node } => format!("node {node} has caught up and follows"),
+        LeaderEvent::CaughtUp { node } => format!("follower {node} has caught up"),
         LeaderEvent::Lost { node } => format!(
-            "node {node} is further behind than max-retained-log: once the log it needs is gone, it \
-             loads a snapshot"
+            "follower {node} lags by more than max-retained-log and will need a full sync once \
+             the log it needs is deleted"
         ),
-        LeaderEvent::Detached { node } => format!("the link to node {node} is gone"),
+        LeaderEvent::Detached { node } => format!("follower {node} disconnected"),
         LeaderEvent::Diverged { node, fork, end } => format!(
-            "node {node} holds records {} to {} that are not of this history: it archives and cuts them",
+            "follower {node} has diverged records {} to {}, which it will archive and truncate",
             fork.lsn.next(),
             end.lsn
         ),
         LeaderEvent::TwoLeaders { node, epoch, leader } => format!(
-            "node {node} knows {leader} as another leader of epoch {epoch}: two nodes were promoted; \
-             what only one of them has is archived by whoever follows the other"
+            "split brain: node {node} reports {leader} as another leader of epoch {epoch}; \
+             make one leader follow the other, and it will archive its diverged writes"
         ),
-        LeaderEvent::MemberAdded { node } => format!("node {node} is electable from now on"),
-        LeaderEvent::MemberForgotten { node } => format!("node {node} is not electable any more"),
-        LeaderEvent::Blocked => "too few followers are attached: writes are refused".to_string(),
-        LeaderEvent::Unblocked => "enough followers are attached again".to_string(),
+        LeaderEvent::MemberAdded { node } => format!("node {node} is now electable"),
+        LeaderEvent::MemberForgotten { node } => format!("node {node} is no longer electable"),
+        LeaderEvent::Blocked => "too few followers are connected: writes are refused".to_string(),
+        LeaderEvent::Unblocked => {
+            "enough followers are connected again: writes are accepted".to_string()
+        }
         LeaderEvent::Degraded => {
-            "too few followers are attached for too long: the own log is enough from now on"
+            "degraded to asynchronous replication: too few followers for longer than \
+             degrade-after"
                 .to_string()
         }
-        LeaderEvent::Restored => "followers acknowledge again what is written".to_string(),
+        LeaderEvent::Restored => {
+            "no longer degraded: writes wait for follower acknowledgements again".to_string()
+        }
         LeaderEvent::LagAlert { .. } | LeaderEvent::LagOver { .. } => return,
     };
-    eprintln!("trefoil: {text}");
+    match event {
+        LeaderEvent::TwoLeaders { .. } | LeaderEvent::Blocked => tracing::error!("{text}"),
+        LeaderEvent::Lost { .. }
+        | LeaderEvent::Detached { .. }
+        | LeaderEvent::Diverged { .. }
+        | LeaderEvent::Degraded => tracing::warn!("{text}"),
+        _ => tracing::info!("{text}"),
+    }
 }
 
 /// Why a leader closes a link, for people.
 pub(super) fn closed_because(reason: CloseReason) -> &'static str {
     match reason {
-        CloseReason::Replaced => "it has a newer one",
+        CloseReason::Replaced => "a newer link replaced it",
         CloseReason::WrongCluster => "it belongs to another cluster",
-        CloseReason::WrongShard => "it speaks of another shard",
-        CloseReason::WrongSender => "it is not who it said it was",
-        CloseReason::StaleEpoch => "it speaks of an epoch that is over",
-        CloseReason::NewerEpoch => "it speaks of an epoch that nobody led here",
-        CloseReason::ImpossibleAck => "it acknowledges what it was not sent",
-        CloseReason::Malformed => "it sent what makes no sense",
-        CloseReason::Silent => "nothing was heard of it for too long",
-        CloseReason::Flapping => "it came and went too often; it may come back later",
-        CloseReason::TransferStalled => "its snapshot made no progress",
-        CloseReason::SnapshotsInVain => "every snapshot came too late for it",
+        CloseReason::WrongShard => "it sent a message for another shard",
+        CloseReason::WrongSender => "its node ID differs from the one in its handshake",
+        CloseReason::StaleEpoch => "it sent a message from a stale epoch",
+        CloseReason::NewerEpoch => "it sent a message from an unknown, newer epoch",
+        CloseReason::ImpossibleAck => "it acknowledged records that were never sent",
+        CloseReason::Malformed => "it sent a malformed message",
+        CloseReason::Silent => "it timed out",
+        CloseReason::Flapping => "it reconnected too often and must back off",
+        CloseReason::TransferStalled => "its snapshot transfer stalled",
+        CloseReason::SnapshotsInVain => {
+            "it repeatedly fell behind the retained log during a full sync"
+        }
         CloseReason::NoSnapshot => "no snapshot could be taken for it",
     }
 }
@@ -194,52 +208,59 @@ pub(super) fn left_because(reason: FollowerCloseReason) -> String {
     match reason {
         FollowerCloseReason::WrongCluster
         | FollowerCloseReason::Refused(RefuseReason::OtherCluster) => {
-            "it belongs to another cluster. If its data is to replace what is here, say REPLICAOF again"
+            "it belongs to another cluster. To replace the local data with its data, run \
+             REPLICAOF again"
                 .into()
         }
-        FollowerCloseReason::Refused(RefuseReason::NotLeader) => "it does not lead now".into(),
+        FollowerCloseReason::Refused(RefuseReason::NotLeader) => "it is not the leader".into(),
         FollowerCloseReason::Refused(RefuseReason::StaleLeader) => {
-            "it does not know the epoch that is known here".into()
+            "its epoch is older than this node's".into()
         }
-        FollowerCloseReason::Refused(RefuseReason::Busy) => "it asks to come back later".into(),
-        FollowerCloseReason::WrongShard => "it speaks of another shard".into(),
-        FollowerCloseReason::WrongSender => "it is not who it said it was".into(),
-        FollowerCloseReason::StaleEpoch => "it leads in an epoch that is over".into(),
+        FollowerCloseReason::Refused(RefuseReason::Busy) => "it is busy".into(),
+        FollowerCloseReason::WrongShard => "it sent a message for another shard".into(),
+        FollowerCloseReason::WrongSender => {
+            "its node ID differs from the one in its handshake".into()
+        }
+        FollowerCloseReason::StaleEpoch => "it is the leader of a stale epoch".into(),
         FollowerCloseReason::NewerEpoch => "a newer epoch began".into(),
         FollowerCloseReason::TwoLeaders => "two nodes lead in this epoch".into(),
-        FollowerCloseReason::Malformed => "it sent what makes no sense".into(),
-        FollowerCloseReason::BadRuns => "it sent records that do not follow each other".into(),
+        FollowerCloseReason::Malformed => "it sent a malformed message".into(),
+        FollowerCloseReason::BadRuns => "it sent records out of sequence".into(),
         FollowerCloseReason::WouldLoseCommitted => {
-            "its history lacks acknowledged writes that are here; nothing is cut. Promote this node \
-             (REPLICAOF NO ONE) if it is the newer one"
+            "it lacks acknowledged writes that this node has, so nothing was truncated. \
+             Promote this node (REPLICAOF NO ONE) if its data is newer"
                 .into()
         }
         FollowerCloseReason::InstallFailed => "its snapshot could not be installed".into(),
-        FollowerCloseReason::Silent => "nothing was heard of it for too long".into(),
+        FollowerCloseReason::Silent => "it timed out".into(),
     }
 }
 
-/// What happened to a follower, for people.
-pub(super) fn follower_says(event: &FollowerEvent) -> String {
+/// Logs a change in this follower's replication state.
+pub(super) fn log_follower_event(event: &FollowerEvent) {
     match event {
         FollowerEvent::Following { leader, epoch } => {
-            format!("this node follows node {leader} in epoch {epoch}")
+            tracing::info!("this node follows node {leader} in epoch {epoch}");
         }
-        FollowerEvent::Diverged { fork, end } => format!(
-            "records {} to {} are not of the leader's history: they are archived (REPLICATION \
-             DIVERGED LIST) and cut off",
+        FollowerEvent::Diverged { fork, end } => tracing::warn!(
+            "archiving and truncating records {} to {}, which diverge from the leader's \
+             history (see REPLICATION DIVERGED LIST)",
             fork.lsn.next(),
             end.lsn
         ),
-        FollowerEvent::WouldLoseCommitted { leader, fork, safe } => format!(
-            "node {leader} leads, but its history ends agreeing with ours at record {fork}, and \
-             records up to {safe} were acknowledged: nothing is cut, a person has to decide"
+        FollowerEvent::WouldLoseCommitted { leader, fork, safe } => tracing::error!(
+            "leader {leader} diverges from this node after record {fork}, but records up to \
+             {safe} were acknowledged: nothing was truncated, and an operator must choose \
+             which history to keep"
         ),
         FollowerEvent::TwoLeaders { epoch, known, other } => {
-            format!("nodes {known} and {other} both lead in epoch {epoch}")
+            tracing::error!("split brain: nodes {known} and {other} both lead in epoch {epoch}");
         }
         FollowerEvent::Reseeding { bytes, from } => {
-            format!("a snapshot of {bytes} bytes is loaded from the leader, {from} bytes are here")
+            tracing::info!(
+                "full sync: fetching a snapshot of {bytes} bytes from the leader, starting at \
+                 byte {from}"
+            );
         }
     }
 }

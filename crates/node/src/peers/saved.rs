@@ -279,7 +279,7 @@ fn load<D: Disk, T>(
     let text = std::str::from_utf8(&bytes[..filled]).ok();
     let parsed = text.and_then(parse).ok_or_else(|| {
         io::Error::other(format!(
-            "{name} is damaged; restore it, or remove it and say the role anew"
+            "{name} is damaged; restore it, or remove it and set the node's role again"
         ))
     })?;
     Ok(Some(parsed))

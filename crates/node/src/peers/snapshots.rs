@@ -58,7 +58,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn give_snapshot_up(&mut self, error: &io::Error, more: &mut Vec<LeaderAction>) {
-        eprintln!("trefoil: a follower needs a snapshot: {error}");
+        tracing::error!("cannot provide a snapshot for a follower: {error}");
         let now_ms = self.now_ms;
         if let Part::Leading(leading) = &mut self.part {
             leading.core.on_snapshot_failed(now_ms, more);
@@ -116,7 +116,7 @@ impl<D: Disk> Peers<D> {
                 leading.core.on_chunk_sent(now_ms, link, filled as u64, more);
             }
             Err(error) => {
-                eprintln!("trefoil: a snapshot can't be read for a follower: {error}");
+                tracing::error!("cannot read a snapshot for a follower: {error}");
                 if let Some(out) = self.outbound.get_mut(&link) {
                     out.close();
                 }
@@ -144,7 +144,7 @@ impl<D: Disk> Incoming<D> {
         if keep > 0 {
             let file = disk.open(INCOMING)?;
             if file.size()? < keep {
-                return Err(io::Error::other("less of the snapshot is there than was thought"));
+                return Err(io::Error::other("the partial snapshot is shorter than expected"));
             }
             file.truncate(keep)?;
             return Ok(Incoming { file });

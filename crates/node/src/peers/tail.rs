@@ -84,7 +84,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn lose_tail(&mut self, error: &TailError) {
-        eprintln!("trefoil: the log can't be read back for the leader: {error}");
-        self.leave_leader("our own log can't be read".into());
+        tracing::error!("cannot read the write-ahead log for the recovering leader: {error}");
+        self.leave_leader("the local write-ahead log cannot be read".into());
     }
 }

@@ -132,8 +132,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn on_listener(&mut self, link: LinkId, listen: &Listen<'_>) {
         self.tellings.unannounced.remove(&link);
         let Some(regions) = &self.node.regions else {
-            let text =
-                "this node's keyspace is written by one region only: see the parameter regions";
+            let text = "the peer is in single-leader mode: it was started without --regions";
             return self.refuse(link, RefuseReason::OtherCluster, text);
         };
         let names = regions.map().names();
@@ -142,14 +141,17 @@ impl<D: Disk> Peers<D> {
         if copies != usize::from(listen.copies) {
             let theirs = listen.copies;
             let text = format!(
-                "n is {copies} here and {theirs} there (0: all): it has to be the same everywhere"
+                "n is {copies} on the sending node and {theirs} on the receiving node (0 means \
+                 all); it must be the same everywhere"
             );
             return self.refuse(link, RefuseReason::OtherCluster, &text);
         }
         if !regions.map().agrees_with(listen.names) || !is_other {
             let theirs = String::from_utf8_lossy(listen.names);
             let text = format!(
-                "the regions are {names} here and {theirs} there: they have to be the same, but for new ones at the end, and yours another one than this, with nodes"
+                "the regions are {names} on the sending node and {theirs} on the receiving \
+                 node; the lists must match except for new entries at the end, and the \
+                 receiver must be a different region that has an address"
             );
             return self.refuse(link, RefuseReason::OtherCluster, &text);
         }
@@ -256,7 +258,7 @@ impl<D: Disk> Peers<D> {
         }
         self.sync_for_claims();
         for (link, trouble) in troubles {
-            eprintln!("trefoil: another region can't be told what is written here: {trouble}");
+            tracing::warn!("cannot replicate to a peer: {trouble}");
             self.refuse(link, RefuseReason::Busy, &trouble);
             self.tellings.links.remove(&link);
         }

@@ -298,12 +298,13 @@ impl Regions {
     fn fence(&self, clocks: &Clocks) {
         let is_fenced = clocks.is_fenced(self.map.others().count() + 1);
         if self.is_fenced.swap(is_fenced, Relaxed) != is_fenced {
-            let change = if is_fenced {
-                "ahead of those of most regions: it writes nothing"
+            if is_fenced {
+                tracing::error!("this node's clock is ahead of most peers: writes are refused");
             } else {
-                "right again"
-            };
-            eprintln!("trefoil: this node's clock is {change}");
+                tracing::info!(
+                    "this node's clock agrees with its peers again: writes are accepted"
+                );
+            }
         }
     }
 
@@ -616,11 +617,10 @@ fn publish(node: &Node, merging: &mut Merging) {
 /// Why a command can't run where several regions write.
 pub(crate) fn refusal(node: &Node, regions: &Regions, entry: &Entry) -> Option<&'static str> {
     const JOINS: &str =
-        "LOADING this region is new and waits for the data of the others; see REPLICATION LAG";
-    const CLOCK: &str = "MISCONF this node's clock is ahead of those of most regions, which would have to wait for what it writes: \
-                         set it right; REPLICATION LAG shows by how much";
-    const SWAP: &str =
-        "ERR this keyspace is written by several regions, whose databases can't change their names";
+        "LOADING this new region or replica is waiting for its initial sync; see REPLICATION LAG";
+    const CLOCK: &str = "MISCONF this node's clock is ahead of most of its peers, so writes are refused until \
+         it is corrected; REPLICATION LAG shows the offset";
+    const SWAP: &str = "ERR databases cannot be swapped in multi-leader or leaderless mode";
     match entry.spec.name {
         _ if entry.spec.flags.has_any(Flags::WRITE | Flags::READONLY)
             && regions.is_joining(node) =>

@@ -152,9 +152,11 @@ impl Node {
     pub fn announce_lag(&self, events: &[LagEvent]) {
         for event in events {
             let message = event.message();
-            eprintln!("trefoil: lag alert {message}");
             if event.change == LagChange::Raised {
+                tracing::warn!("lag alert {message}");
                 self.replication.lag_alerts.fetch_add(1, Relaxed);
+            } else {
+                tracing::info!("lag alert {message}");
             }
             let message = (LAG_CHANNEL.as_bytes(), message.as_bytes());
             self.hub.publish(&*self.post, Kind::Plain, message, Lsn::ZERO);

@@ -32,8 +32,9 @@ impl Worker {
         if *error != CommandError::ReplyTooLong {
             return Flow::Continue;
         }
-        eprintln!(
-            "trefoil: client {} is closed: a reply of more than {} bytes exceeds the hard limit of client-output-buffer-limit",
+        tracing::warn!(
+            "closing client {}: a reply of more than {} bytes exceeds the hard limit of \
+             client-output-buffer-limit",
             session.address.id,
             self.reply_len_max(session)
         );

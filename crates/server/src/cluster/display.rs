@@ -8,6 +8,7 @@ use owo_colors::OwoColorize as _;
 
 use super::layout::Layout;
 use super::readiness::Readiness;
+use crate::terminal::{escape, print_line};
 
 /// The progress of a start.
 pub(super) struct Display {
@@ -53,7 +54,7 @@ impl Display {
                     bar.set_message(state.to_string());
                 }
             }
-            None => println!("node {node}: {state}"),
+            None => print_line(&escape(&format!("node {node}: {state}"))),
         }
     }
 
@@ -79,10 +80,11 @@ pub(super) fn greeting(layout: &Layout, nodes: &[(u16, u32, Readiness)]) -> Stri
         format!("\nThe cluster is up: {} of {} nodes.\n\n", nodes.len(), layout.nodes().len());
     for (node, pid, state) in nodes {
         let (port, dir) = (layout.client_port(*node), layout.node_dir(*node));
-        let region = layout.region_name(*node).map(|name| format!("{name}  ")).unwrap_or_default();
+        let region =
+            layout.region_name(*node).map(|name| format!("{}  ", escape(name))).unwrap_or_default();
         text.push_str(&format!(
             "  node {node}  {region}redis-cli -p {port:<5}  process {pid:<7}  {}  {state}\n",
-            dir.display()
+            escape(&dir.to_string_lossy())
         ));
     }
     let writer = nodes.iter().find(|(_, _, state)| *state == Readiness::Writes);

@@ -16,6 +16,7 @@ use super::child::{NodeProcess, describe};
 use super::display::{Display, greeting};
 use super::layout::Layout;
 use super::readiness::Readiness;
+use crate::terminal::{print_error, print_line};
 
 /// Between two looks at the nodes.
 const PACE: Duration = Duration::from_millis(100);
@@ -83,8 +84,8 @@ impl<'a> Supervisor<'a> {
             if let [first] = &mut self.nodes[..]
                 && let Some(status) = first.process.ended()
             {
-                let lines = first.process.last_lines().join("\n  ");
-                bail!("the first node {}; its last lines:\n  {lines}", describe(status));
+                let lines = first.process.last_lines().join("\n");
+                bail!("the first node {}; its last lines:\n{lines}", describe(status));
             }
             if all {
                 return Ok(true);
@@ -116,12 +117,12 @@ impl<'a> Supervisor<'a> {
     /// Says how to use the cluster, then watches it until it is told to stop.
     pub(super) fn run(mut self) -> Result<()> {
         if !self.is_stop_asked() {
-            println!("{}", self.greeting());
+            print_line(&self.greeting());
         }
         while !self.is_stop_asked() {
             self.report_ends();
             if self.nodes.iter().all(|node| node.reported) {
-                bail!("no node is left");
+                bail!("all nodes have exited");
             }
             thread::sleep(PACE);
         }
@@ -145,10 +146,9 @@ impl<'a> Supervisor<'a> {
         for node in self.nodes.iter_mut().filter(|node| !node.reported) {
             let Some(status) = node.process.ended() else { continue };
             node.reported = true;
-            eprintln!("node {} {}; its last lines:", node.number, describe(status));
-            for line in node.process.last_lines() {
-                eprintln!("  {line}");
-            }
+            let lines = node.process.last_lines().join("\n");
+            let (number, end) = (node.number, describe(status));
+            print_error(&format!("node {number} {end}; its last lines:\n{lines}"));
         }
     }
 
@@ -160,20 +160,21 @@ impl<'a> Supervisor<'a> {
 
     /// Stops all nodes that run: first kindly, at a second signal at once.
     fn stop(mut self) -> Result<()> {
-        println!("\nstopping; a second Ctrl-C kills");
+        print_line("\nstopping; press Ctrl-C again to kill the nodes");
         for node in self.nodes.iter_mut().filter(|node| !node.reported) {
             node.process.terminate();
         }
         let mut unclean = 0;
         while let Some(left) = self.nodes.iter().position(|node| !node.reported) {
-            if self.signals.pending().next().is_some() {
+            // A closing terminal can send SIGHUP twice, which is not a request to kill.
+            if self.signals.pending().any(|signal| signal != SIGHUP) {
                 self.nodes.iter_mut().for_each(|node| node.process.kill());
             }
             match self.nodes[left].process.ended() {
                 Some(status) => {
                     unclean += u32::from(!status.success());
                     self.nodes[left].reported = true;
-                    println!("node {} {}", self.nodes[left].number, describe(status));
+                    print_line(&format!("node {} {}", self.nodes[left].number, describe(status)));
                 }
                 None => thread::sleep(PACE),
             }

@@ -36,7 +36,7 @@ impl ControlThread {
             }
             Action::Admitted { cluster } => {
                 self.joins_until_ms = None;
-                eprintln!("trefoil: this node belongs to cluster {cluster} now");
+                tracing::info!("joined cluster {cluster}");
             }
             Action::Directive(directive) => self.direct(directive),
             Action::Lease { until_ms } => {
@@ -86,7 +86,7 @@ impl ControlThread {
     }
 
     pub(super) fn keep(&self, job: Job) -> io::Result<()> {
-        let gone = |_| io::Error::other("the thread that writes the control log is gone");
+        let gone = |_| io::Error::other("the control log thread has exited");
         self.jobs.send(job).map_err(gone)
     }
 
@@ -123,7 +123,17 @@ impl ControlThread {
     }
 
     fn tell(&self, event: &Event) {
-        eprintln!("trefoil: {event}");
+        match event {
+            Event::OldCopy(_) | Event::JoinRefused(_) | Event::Unreadable(_) => {
+                tracing::error!("{event}")
+            }
+            Event::Revoked { .. }
+            | Event::ElectionWaits { .. }
+            | Event::MayLack { .. }
+            | Event::Damped { .. }
+            | Event::HandoverUndone { .. } => tracing::warn!("{event}"),
+            _ => tracing::info!("{event}"),
+        }
         let text = event.to_string();
         let node = &self.node;
         node.hub.publish(&*node.post, Kind::Plain, (CHANNEL, text.as_bytes()), Lsn::ZERO);
@@ -197,7 +207,7 @@ impl ControlThread {
             && !self.is_led_by_people()
             && self.others_are_well()
         {
-            eprintln!("trefoil: this node gives leadership back: {}", said(reason));
+            tracing::warn!("stepping down as leader: {}", said(reason));
             self.node.replication.orders.put(Order::StepDown(reason));
             self.node.post.wake_peers();
         }
@@ -218,8 +228,10 @@ impl ControlThread {
 
 fn said(reason: ResignReason) -> &'static str {
     match reason {
-        ResignReason::SickDisk => "its log can't be written",
-        ResignReason::StalledLoop => "a thread that serves clients stands still",
-        ResignReason::Asked | ResignReason::Stopping | ResignReason::Unclean => "it was asked to",
+        ResignReason::SickDisk => "the write-ahead log cannot be written",
+        ResignReason::StalledLoop => "a worker thread is stalled",
+        ResignReason::Asked | ResignReason::Stopping | ResignReason::Unclean => {
+            "a step-down was requested"
+        }
     }
 }

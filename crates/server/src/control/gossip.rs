@@ -51,7 +51,7 @@ impl Gossiping {
             let seed = rand::random();
             match Gossip::new(options, record(&self.own), seed, now_ms) {
                 Ok(gossip) => self.gossip = Some(gossip),
-                Err(error) => return eprintln!("trefoil: this node can't gossip: {error}"),
+                Err(error) => return tracing::error!("cannot start gossip: {error}"),
             }
         }
         let Some(gossip) = &mut self.gossip else { return };
@@ -90,7 +90,7 @@ impl ControlThread {
             let raft_leader = self.node.agreement.view().and_then(|view| view.raft_leader);
             let about = self.node.about(own, raft_leader);
             if let Err(error) = gossip.set_own(now_ms, about, out) {
-                eprintln!("trefoil: {error}");
+                tracing::warn!("cannot update this node's gossip record: {error}");
             }
             self.node.agreement.membership.set_seen(gossip.members().map(Into::into).collect());
         }
@@ -129,15 +129,15 @@ fn record(member: &Member) -> NodeRecord {
 
 fn say(event: Event) {
     match event {
-        Event::MemberDown(who) => eprintln!("trefoil: node {} is not heard any more", who.id),
-        Event::MemberLeft(who) => eprintln!("trefoil: node {} said farewell", who.id),
-        Event::Impostor(who) => eprintln!(
-            "trefoil: another process at {} claims to be this node; was its data folder copied?",
+        Event::MemberDown(who) => tracing::warn!("node {} is unreachable", who.id),
+        Event::MemberLeft(who) => tracing::info!("node {} has shut down", who.id),
+        Event::Impostor(who) => tracing::error!(
+            "another process at {} uses this node's ID; was the data directory copied?",
             who.address
         ),
-        Event::ClusterFound(_)
-        | Event::MemberUp(_)
-        | Event::MemberSuspect(_)
-        | Event::MemberUpdated(_) => {}
+        Event::MemberUp(who) => tracing::info!("node {} is reachable at {}", who.id, who.address),
+        Event::MemberSuspect(who) => tracing::debug!("node {} missed a gossip probe", who.id),
+        Event::MemberUpdated(who) => tracing::trace!("node {} updated its gossip record", who.id),
+        Event::ClusterFound(_) => {}
     }
 }

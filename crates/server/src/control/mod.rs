@@ -122,7 +122,7 @@ impl ControlThread {
         };
         let (now_ms, mut out) = (uptime_ms(), Vec::new());
         let mut control = Control::new(options, start, now_ms, &mut out)
-            .map_err(|error| anyhow!("the control log can't be used: {error}"))?;
+            .map_err(|error| anyhow!("cannot use the control log: {error}"))?;
         let joins_until_ms = (!seeds.is_empty()).then_some(now_ms + JOIN_MS);
         if !seeds.is_empty() {
             control.join(now_ms, seeds, &mut out);
@@ -239,17 +239,19 @@ impl ControlThread {
         let now_ms = uptime_ms();
         if now_ms >= self.complain_at_ms {
             self.complain_at_ms = now_ms + COMPLAINT_MS;
-            eprintln!(
-                "trefoil: a datagram from {from} was turned away: it is not sealed with this node's `peer-secret`"
+            tracing::warn!(
+                "rejected a datagram from {from}: it is not authenticated with this node's \
+                 `peer-secret`"
             );
         }
     }
 
     fn look_at_join(&mut self) {
         if self.joins_until_ms.take_if(|at_ms| *at_ms <= uptime_ms()).is_some() {
-            eprintln!(
-                "trefoil: nobody has taken this node in yet: is the node that --join names up, does it have the \
-                 same `peer-secret`, and is it in a cluster or alone (no REPLICAOF)? It is asked on"
+            tracing::warn!(
+                "still trying to join the cluster: check that the --join node is running, has \
+                 the same `peer-secret`, and is standalone or a cluster member (not set up \
+                 with REPLICAOF)"
             );
         }
     }
@@ -287,9 +289,8 @@ impl ControlThread {
             self.node.renew_lease(until_ms);
         }
         if self.node.notice_lapse() {
-            eprintln!(
-                "trefoil: this node has not heard of a majority of the cluster in time: it serves nothing \
-                 until it has"
+            tracing::warn!(
+                "leader lease expired: not serving until a majority of the cluster is reachable"
             );
         }
     }

@@ -37,7 +37,7 @@ impl ControlThread {
         let pairs: Vec<(&[u8], &[u8])> =
             pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
         if let Err(error) = config::set(&self.node, &pairs) {
-            eprintln!("trefoil: the agreed policy can't be put in force: {error:?}");
+            tracing::error!("cannot apply the cluster's policy: {error:?}");
         }
     }
 

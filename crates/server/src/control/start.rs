@@ -43,19 +43,19 @@ impl ControlPlace {
         let first = if before == 0 { First::Yes } else { First::No };
         let (storage, start) = Storage::open(disk, identity.node, first)?;
         let generation = next_generation(before, wall_ms());
-        save_generation(disk, generation).context("the number of this start can't be kept")?;
+        save_generation(disk, generation).context("cannot save the node's generation number")?;
         let socket = peers.map(bind).transpose()?;
         let belongs = start.belongs_to_others(identity.node);
         let seeds = if belongs { Vec::new() } else { seeds(settings)? };
         if settings.replication.is_witness() && !belongs && seeds.is_empty() {
             bail!(
-                "a witness votes in a cluster that is there: name one of its nodes with \
-                 --join HOST:PEERPORT"
+                "a witness needs an existing cluster: name one of its nodes with --join \
+                 HOST:PEERPORT"
             );
         }
         check_kind(settings, disk, first)?;
         if !seeds.is_empty() && socket.is_none() {
-            bail!("--join needs an address for other nodes: --peer HOST:PORT");
+            bail!("--join needs a peer listener: set --peer HOST:PORT");
         }
         Ok(ControlPlace { storage, start, generation, socket, belongs, seeds })
     }
@@ -97,14 +97,14 @@ fn check_kind(settings: &Settings, disk: &FsDisk, first: First) -> Result<()> {
     let was_witness = load_witness(disk)?;
     match (kind(settings), first) {
         (MemberKind::Witness, First::Yes) => {
-            save_witness(disk).context("that this is a witness can't be kept")
+            save_witness(disk).context("cannot mark the data directory as a witness's")
         }
         (MemberKind::Witness, First::No) if !was_witness => bail!(
-            "this directory is that of a node with data; a witness needs one of its own: --data-dir DIR"
+            "this directory belongs to a data node; give the witness its own with --data-dir DIR"
         ),
         (MemberKind::Data, _) if was_witness => bail!(
-            "this directory is that of a witness: start it with `trefoil witness`, or give another one \
-             with --data-dir DIR"
+            "this directory belongs to a witness: start it with `trefoil witness`, or choose \
+             another with --data-dir DIR"
         ),
         _ => Ok(()),
     }
@@ -112,7 +112,7 @@ fn check_kind(settings: &Settings, disk: &FsDisk, first: First) -> Result<()> {
 
 fn bind(peers: SocketAddr) -> Result<UdpSocket> {
     let socket = UdpSocket::bind(peers).with_context(|| {
-        format!("the UDP port {peers} is taken; choose another address with --peer HOST:PORT")
+        format!("UDP address {peers} is in use; choose another with --peer HOST:PORT")
     })?;
     socket.set_nonblocking(true)?;
     let options = socket2::SockRef::from(&socket);
@@ -156,7 +156,7 @@ fn seeds(settings: &Settings) -> Result<Vec<SocketAddr>> {
     join.split_whitespace()
         .map(|seed| {
             resolve(seed).with_context(|| {
-                format!("--join {seed}: it should be HOST:PORT, a node's port for nodes")
+                format!("--join {seed}: expected HOST:PORT with a member's peer port")
             })
         })
         .collect()
@@ -164,7 +164,7 @@ fn seeds(settings: &Settings) -> Result<Vec<SocketAddr>> {
 
 fn resolve(text: &str) -> Result<SocketAddr> {
     let mut addresses = text.to_socket_addrs()?;
-    addresses.next().ok_or_else(|| anyhow!("that host has no address"))
+    addresses.next().ok_or_else(|| anyhow!("the host name does not resolve"))
 }
 
 pub(super) fn text(of: &RwLock<Vec<u8>>) -> String {

@@ -41,18 +41,19 @@ impl Storage {
     /// Opens the store, and says what it remembers; nothing if the node starts for the first time.
     pub(crate) fn open(disk: &FsDisk, node: NodeId, first: First) -> Result<(Storage, Start)> {
         let opened = ControlLog::open(disk, node, ControlLogOptions::default());
-        let (log, recovered) = opened.with_context(|| format!("{CONTROL_LOG} can't be used"))?;
+        let (log, recovered) = opened.with_context(|| format!("cannot use {CONTROL_LOG}"))?;
         if recovered.created && first == First::No {
             bail!(
-                "{CONTROL_LOG} is missing from the data directory: this node may have voted, and does not \
-                 know how any more. Remove it from its cluster, start it with an empty data directory, \
-                 and let it join anew. A node that was alone in its cluster keeps its data: remove \
-                 node.generation, too"
+                "{CONTROL_LOG} is missing from the data directory, so this node has lost its \
+                 Raft votes. Remove it from its cluster and join it again with an empty data \
+                 directory. If it was the only member, delete node.generation as well to start \
+                 with its data"
             );
         }
-        let start = decode(recovered)
-            .with_context(|| format!("{CONTROL_LOG} holds what this release can't read"))?;
-        start.check().map_err(|error| anyhow!("{CONTROL_LOG} can't be used: {error}"))?;
+        let start = decode(recovered).with_context(|| {
+            format!("{CONTROL_LOG} contains entries that this release cannot read")
+        })?;
+        start.check().map_err(|error| anyhow!("cannot use {CONTROL_LOG}: {error}"))?;
         Ok((Storage { disk: disk.clone(), log }, start))
     }
 
@@ -107,7 +108,7 @@ impl StorageThread {
     /// If it is lost, the others find the number used twice, and it is raised again.
     fn keep_generation(&self, generation: u64) {
         if let Err(error) = save_generation(&self.disk, generation) {
-            eprintln!("trefoil: the number of this node's life can't be kept: {error}");
+            tracing::error!("cannot save the node's generation number: {error}");
         }
     }
 
@@ -115,15 +116,16 @@ impl StorageThread {
         let mut told = false;
         while let Err(error) = self.log.write(records) {
             if !is_transient(&error) {
-                eprintln!(
-                    "trefoil: this node stops, since what it has agreed to can't be kept: {error}"
-                );
+                tracing::error!("stopping because the Raft state cannot be saved: {error}");
                 std::process::exit(1);
             }
             if !std::mem::replace(&mut told, true) {
-                eprintln!("trefoil: {CONTROL_LOG} can't be written, it is tried again: {error}");
+                tracing::error!("cannot write {CONTROL_LOG}, retrying: {error}");
             }
             sleep(FULL_WAIT);
+        }
+        if told {
+            tracing::info!("{CONTROL_LOG} is writable again");
         }
     }
 }

@@ -176,7 +176,7 @@ impl Post for Mailboxes {
     fn stop_process(&self) {
         let this = rustix::process::getpid();
         if let Err(error) = rustix::process::kill_process(this, rustix::process::Signal::TERM) {
-            eprintln!("trefoil: SHUTDOWN can't signal its own process: {error}");
+            tracing::error!("SHUTDOWN cannot signal the process: {error}");
         }
     }
 }

@@ -95,8 +95,9 @@ impl EventLoop {
         let limits = OutputLimits::of(&connection.session, &self.worker.node.settings);
         let was_slow = connection.backlog.is_some();
         if let Some(overrun) = connection.on_pending(&limits, self.timers.now_s) {
-            eprintln!(
-                "trefoil: client {} is closed: {} bytes of replies exceed the {overrun} limit of client-output-buffer-limit",
+            tracing::warn!(
+                "closing client {}: {} bytes of replies exceed the {overrun} limit of \
+                 client-output-buffer-limit",
                 connection.session.address.id,
                 connection.out.len()
             );

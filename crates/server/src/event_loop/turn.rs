@@ -348,8 +348,8 @@ impl Turn {
             keep_rest(&source, &self.scratch, connection);
             connection.session.publish(now_ms);
             if connection.input.len() > self.input_max {
-                eprintln!(
-                    "trefoil: client {} is closed: {} bytes of requests exceed client-query-buffer-limit",
+                tracing::warn!(
+                    "closing client {}: {} bytes of requests exceed client-query-buffer-limit",
                     connection.session.address.id,
                     connection.input.len()
                 );

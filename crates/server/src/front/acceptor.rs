@@ -26,10 +26,11 @@ const SCARCE: Duration = Duration::from_millis(100);
 const PROBES: u32 = 3;
 
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
-const DENIED: &[u8] = b"-DENIED Trefoil is in protected mode: no password is set, so only clients \
-on the server's own host may connect. To let others in, set a password there \
-(CONFIG SET requirepass, or the configuration file). Only if the network itself keeps strangers \
-out, CONFIG SET protected-mode no does without.\r\n";
+const DENIED: &[u8] =
+    b"-DENIED Trefoil is in protected mode: no password is set, so only local clients may \
+     connect. To accept remote clients, set a password (CONFIG SET requirepass, or the \
+     configuration file). On a trusted network you can instead run CONFIG SET protected-mode \
+     no.\r\n";
 
 /// See the module.
 pub(crate) struct Acceptor {
@@ -95,13 +96,16 @@ impl Acceptor {
         loop {
             match door.listener.accept() {
                 Ok((stream, peer)) => {
-                    door.scarce = false;
+                    if std::mem::take(&mut door.scarce) {
+                        tracing::info!("accepting client connections again");
+                    }
+                    tracing::debug!(client = %peer, "new connection");
                     admit(&self.node, &self.mailboxes, &door.tls, stream, peer);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if is_scarcity(&error) => {
                     if !door.scarce {
-                        eprintln!("trefoil: new connections have to wait: {error}");
+                        tracing::warn!("cannot accept client connections, retrying: {error}");
                     }
                     (door.waits, door.scarce) = (true, true);
                     return;
@@ -123,9 +127,11 @@ fn admit(
 ) {
     let settings = &node.settings;
     if is_denied(settings, peer) {
+        tracing::debug!(client = %peer, "rejected a connection: protected mode");
         return refuse(&mut stream, DENIED, tls);
     }
     let Some(worker) = node.client_counts.admit(settings.maxclients.load(Relaxed)) else {
+        tracing::debug!(client = %peer, "rejected a connection: maxclients reached");
         return refuse(&mut stream, TOO_MANY, tls);
     };
     let transport = match tls {

@@ -28,18 +28,19 @@ fn bind_to(text: &str, asked: Asked) -> Result<Option<TcpListener>> {
         return Ok(None);
     }
     match resolve(text)?.as_slice() {
-        [] => Err(anyhow!("--http {text}: the name has no address")),
+        [] => Err(anyhow!("--http {text}: the host name does not resolve")),
         addresses => match TcpListener::bind(addresses) {
             Ok(listener) => Ok(Some(listener)),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && asked == Asked::ByDefault => {
-                eprintln!(
-                    "trefoil: {text} is taken, so this node answers no HTTP (/metrics, /healthz); choose another address with --http"
+                tracing::warn!(
+                    "{text} is in use, so HTTP (/metrics, /healthz) is disabled; choose \
+                     another address with --http"
                 );
                 Ok(None)
             }
             Err(error) => {
                 let advice = "choose another address with --http HOST:PORT, or --http off";
-                Err(error).with_context(|| format!("HTTP can't be answered on {text}; {advice}"))
+                Err(error).with_context(|| format!("cannot listen for HTTP on {text}; {advice}"))
             }
         },
     }
@@ -47,7 +48,7 @@ fn bind_to(text: &str, asked: Asked) -> Result<Option<TcpListener>> {
 
 fn resolve(text: &str) -> Result<Vec<SocketAddr>> {
     let addresses = text.to_socket_addrs();
-    let addresses = addresses.with_context(|| format!("--http {text}: that is no address"))?;
+    let addresses = addresses.with_context(|| format!("--http {text}: invalid address"))?;
     Ok(addresses.collect())
 }
 

@@ -48,7 +48,7 @@ impl Serving {
         thread::Builder::new()
             .name("http".into())
             .spawn(run)
-            .context("the thread for HTTP can't be started")?;
+            .context("cannot start the HTTP thread")?;
         Ok(Serving { address, _stop: stop })
     }
 }
@@ -56,7 +56,7 @@ impl Serving {
 async fn accept(listener: TcpListener, answers: Arc<Answers>) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return eprintln!("trefoil: HTTP can't be answered: {error}"),
+        Err(error) => return tracing::error!("cannot serve HTTP: {error}"),
     };
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {

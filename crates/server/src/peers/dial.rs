@@ -42,7 +42,7 @@ impl Dialler {
             dialler.mailbox.put(Dialled { attempt, leader: to, result });
         };
         if let Err(error) = thread::Builder::new().name("dial".into()).spawn(body) {
-            let result = Err(format!("no thread for dialling: {error}"));
+            let result = Err(format!("cannot start a thread to connect: {error}"));
             self.mailbox.put(Dialled { attempt, leader, result });
         }
     }
@@ -54,7 +54,7 @@ impl Dialler {
             Door::Peers => stream,
             Door::Clients => {
                 let port = self.ask(stream).map_err(|error| {
-                    format!("its port for nodes could not be learned from {host}:{port}: {error}")
+                    format!("cannot get the peer port from {host}:{port}: {error}")
                 })?;
                 connect(host, port)?
             }
@@ -80,14 +80,14 @@ impl Dialler {
         if !password.is_empty() {
             let answer = lines.next_line()?;
             if !answer.starts_with("+OK") {
-                return Err(format!("masterauth is not accepted there: {answer}"));
+                return Err(format!("it rejected masterauth: {answer}"));
             }
         }
         let answer = lines.next_line()?;
         match answer.strip_prefix(':').and_then(|port| port.parse().ok()) {
-            Some(0) => Err("it has no port for nodes (its parameter `peer` is off)".into()),
+            Some(0) => Err("it has no peer port (its `peer` parameter is off)".into()),
             Some(port) => Ok(port),
-            None => Err(format!("it answers: {answer}")),
+            None => Err(format!("it replied: {answer}")),
         }
     }
 }
@@ -123,13 +123,13 @@ impl Lines {
             }
             match self.receive() {
                 Ok(()) if self.unread.starts_with(TLS_ALERT) => {
-                    return Err("it speaks TLS there; name a plain port of it".into());
+                    return Err("that port uses TLS; specify a plaintext port".into());
                 }
                 Ok(()) if self.unread.len() <= LINE_BYTES_MAX => {}
-                Ok(()) => return Err("it answers too much".into()),
-                Err(error) if is_late(&error) => return Err("it does not answer in time".into()),
+                Ok(()) => return Err("its reply is too long".into()),
+                Err(error) if is_late(&error) => return Err("it did not respond in time".into()),
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                    return Err("it closed the connection instead of answering".into());
+                    return Err("it closed the connection without replying".into());
                 }
                 Err(error) => return Err(error.to_string()),
             }
@@ -161,7 +161,7 @@ fn bytes(of: &RwLock<Vec<u8>>) -> Vec<u8> {
 /// Connects to one of a host's addresses.
 pub(crate) fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
     let found = (host, port).to_socket_addrs().map_err(|error| format!("{host}: {error}"))?;
-    let mut trouble = format!("{host} has no address");
+    let mut trouble = format!("{host} does not resolve");
     for address in found {
         match TcpStream::connect_timeout(&address, CONNECT_WITHIN) {
             Ok(stream) => return Ok(stream),

@@ -77,17 +77,20 @@ impl Door {
                     if self.may_come(from.ip()) {
                         return Some((stream, from));
                     }
-                    eprintln!(
-                        "trefoil: a node at {from} was turned away: without peer-secret or \
-                         peer-tls-* only nodes on this host may connect"
+                    tracing::warn!(
+                        "peer {from} rejected: without peer-secret or peer-tls-* only nodes on \
+                         this host may connect"
                     );
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    (self.waits, self.scarce) = (false, false);
+                    self.waits = false;
+                    if std::mem::take(&mut self.scarce) {
+                        tracing::info!("accepting peer connections again");
+                    }
                 }
                 Err(error) if is_scarcity(&error) => {
                     if !std::mem::replace(&mut self.scarce, true) {
-                        eprintln!("trefoil: other nodes have to wait: {error}");
+                        tracing::warn!("cannot accept peer connections, retrying: {error}");
                     }
                     return None;
                 }
@@ -110,7 +113,7 @@ impl Door {
     /// Somebody was accepted, and there was none.
     pub(super) fn on_full(&mut self, from: SocketAddr) {
         if !std::mem::replace(&mut self.full, true) {
-            eprintln!("trefoil: a node at {from} was turned away: there are too many links");
+            tracing::warn!("peer {from} rejected: too many links");
         }
     }
 

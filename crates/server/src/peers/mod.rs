@@ -215,7 +215,7 @@ impl Links {
                 .accepted(stream)
                 .and_then(|transport| self.add(link, transport, Some(from)));
             if let Err(error) = added {
-                eprintln!("trefoil: a node at {from} could not connect: {error}");
+                tracing::warn!("cannot set up the connection from peer {from}: {error}");
                 self.peers.on_closed(link);
             }
         }
@@ -309,7 +309,7 @@ impl Links {
                         self.peers.on_dial_failed(trouble);
                     }
                     (Some(from), End::Misunderstood(trouble)) => {
-                        eprintln!("trefoil: a node at {from} was turned away: {trouble}");
+                        tracing::warn!("peer {from} rejected: {trouble}");
                     }
                     (Some(_), End::Closed(_)) => {}
                 }

@@ -112,15 +112,14 @@ impl Socket {
     }
 
     fn not_plain(&self) -> End {
-        End::Misunderstood("it speaks TLS, and peer-tls-cert-file is not set here".into())
+        End::Misunderstood("it uses TLS, but peer-tls-cert-file is not set on this node".into())
     }
 
     fn closed(&self) -> End {
         End::Closed(match self.transport.is_handshaking() {
-            true => {
-                "it closed the connection before TLS was agreed; is peer-tls-cert-file set there?"
-                    .into()
-            }
+            true => "it closed the connection during the TLS handshake; is peer-tls-cert-file set \
+                 there?"
+                .into(),
             false => "it closed the connection".into(),
         })
     }
@@ -157,7 +156,7 @@ impl Socket {
 /// Errors of TLS have this kind.
 fn broken(error: &io::Error) -> End {
     match error.kind() {
-        ErrorKind::InvalidData => End::Misunderstood(format!("TLS with it failed: {error}")),
-        _ => End::Closed(format!("the connection to it broke: {error}")),
+        ErrorKind::InvalidData => End::Misunderstood(format!("TLS failed: {error}")),
+        _ => End::Closed(format!("the connection failed: {error}")),
     }
 }

@@ -25,9 +25,9 @@ pub(crate) fn door(settings: &Settings) -> Result<PeerDoor> {
         && door.tls.is_none()
         && text(&settings.replication.peer_secret).is_empty()
     {
-        eprintln!(
-            "trefoil: only nodes on this host may follow this one: set peer-secret or peer-tls-cert-file \
-             to let others in"
+        tracing::warn!(
+            "only nodes on this host may connect as peers: set peer-secret or \
+             peer-tls-cert-file to accept remote nodes"
         );
     }
     Ok(door)
@@ -39,7 +39,7 @@ fn bind(settings: &Settings) -> Result<Option<TcpListener>> {
         return Ok(None);
     }
     let addresses = text.to_socket_addrs();
-    let addresses = addresses.with_context(|| format!("--peer {text}: that is no address"))?;
+    let addresses = addresses.with_context(|| format!("--peer {text}: invalid address"))?;
     let addresses: Vec<SocketAddr> = addresses.collect();
     match TcpListener::bind(addresses.as_slice()) {
         Ok(listener) => {
@@ -47,14 +47,15 @@ fn bind(settings: &Settings) -> Result<Option<TcpListener>> {
             Ok(Some(listener))
         }
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && !settings.is_given("peer") => {
-            eprintln!(
-                "trefoil: {text} is taken, so no other node can follow this one; choose another address with --peer"
+            tracing::warn!(
+                "{text} is in use, so other nodes cannot replicate from this one; choose \
+                 another address with --peer"
             );
             Ok(None)
         }
         Err(error) => {
             let advice = "choose another address with --peer HOST:PORT, or --peer off";
-            Err(error).with_context(|| format!("other nodes can't be let in on {text}; {advice}"))
+            Err(error).with_context(|| format!("cannot listen for peers on {text}; {advice}"))
         }
     }
 }
@@ -71,7 +72,7 @@ pub(crate) fn restore_policy(settings: &Settings, disk: &FsDisk) -> Result<()> {
     ];
     for (name, value) in pairs.iter().filter(|(name, _)| !settings.is_given(name)) {
         put(settings, &[(name.as_bytes(), value.as_bytes())])
-            .map_err(|error| anyhow!("the policy that was kept can't be restored: {error:?}"))?;
+            .map_err(|error| anyhow!("cannot restore the saved policy: {error:?}"))?;
     }
     Ok(())
 }
@@ -94,7 +95,7 @@ pub(crate) fn role(
         None => SavedRole::Leader,
         Some(leader) => SavedRole::Follower { leader, adopts: true },
     };
-    save_role(disk, &role).context("the role of this node can't be kept")?;
+    save_role(disk, &role).context("cannot save this node's role")?;
     Ok((role, members))
 }
 

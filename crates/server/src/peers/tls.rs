@@ -45,7 +45,7 @@ impl PeerTls {
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
                 .context("peer-tls-ca-cert-file")?;
-        let apart = "peer-tls-cert-file and peer-tls-key-file do not belong together";
+        let apart = "peer-tls-key-file does not match peer-tls-cert-file";
         let mut accepting = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
@@ -81,14 +81,14 @@ impl PeerTls {
         let mut stream = TlsStream::new(self.session(host)?, stream);
         while stream.conn.is_handshaking() {
             let agreed = stream.conn.complete_io(&mut stream.sock);
-            agreed.map_err(|error| format!("TLS is not agreed: {error}"))?;
+            agreed.map_err(|error| format!("TLS handshake failed: {error}"))?;
         }
         Ok(Box::new(stream))
     }
 
     fn session(&self, host: &str) -> Result<ClientConnection, String> {
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| format!("'{host}' is no name that a certificate can have"))?;
+            .map_err(|_| format!("'{host}' is not a valid TLS server name"))?;
         ClientConnection::new(Arc::clone(&self.dialling), name).map_err(|error| error.to_string())
     }
 }

@@ -120,10 +120,10 @@ fn a_node_with_another_secret_or_none_is_turned_away_and_both_sides_say_so() {
     let leader = leader(&["--peer-secret", "a word"]);
     for words in [&["--peer-secret", "another"][..], &[]] {
         let stranger = follower(&leader, words);
-        stranger.wait_for("can't be followed");
+        stranger.wait_for("is down");
         stranger.wait_for("secret");
     }
-    leader.wait_for("was turned away");
+    leader.wait_for("rejected");
     leader.assert_serves();
     let second = follower(&leader, &["--peer-secret", "a word"]);
     assert_follows(&second, &leader, b"value");
@@ -135,11 +135,11 @@ fn garbage_is_turned_away_before_and_after_the_greeting() {
     let mut stranger = knock(&leader);
     stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("it is read");
     read_to_end(&mut stranger);
-    leader.wait_for("turned away");
+    leader.wait_for("rejected");
     let mut stranger = greeted(&leader);
     stranger.write_all(&[0xff; 100_000]).expect("it is read");
     read_to_end(&mut stranger);
-    leader.wait_for("a link to another node is dropped");
+    leader.wait_for("dropped a peer link");
     let second = follower(&leader, &[]);
     assert_follows(&second, &leader, b"value");
 }
@@ -147,9 +147,13 @@ fn garbage_is_turned_away_before_and_after_the_greeting() {
 #[test]
 fn a_node_that_is_open_to_other_hosts_says_that_they_need_a_proof() {
     let open = Node::start(&["--peer", "0.0.0.0:0"]);
-    assert!(open.log().contains("only nodes on this host may follow"), "{}", open.log());
+    assert!(open.log().contains("only nodes on this host may connect as peers"), "{}", open.log());
     let proven = Node::start(&["--peer", "0.0.0.0:0", "--peer-secret", "a word"]);
-    assert!(!proven.log().contains("only nodes on this host may follow"), "{}", proven.log());
+    assert!(
+        !proven.log().contains("only nodes on this host may connect as peers"),
+        "{}",
+        proven.log()
+    );
     let second = follower(&proven, &["--peer-secret", "a word"]);
     assert_follows(&second, &proven, b"value");
 }
@@ -191,7 +195,7 @@ fn a_link_that_ends_in_the_middle_of_a_frame_harms_nobody() {
 fn there_is_a_limit_of_links_and_room_again_when_they_are_gone() {
     let leader = leader(&[]);
     let mut crowd: Vec<TcpStream> = (0..300).map(|_| knock(&leader)).collect();
-    leader.wait_for("there are too many links");
+    leader.wait_for(": too many links");
     let mut last = crowd.pop().expect("there are some");
     read_to_end(&mut last);
     drop(crowd);
@@ -209,17 +213,22 @@ fn without_descriptors_nodes_wait_and_come_in_when_there_are_some() {
     let crowd: Vec<TcpStream> = (0..20)
         .map(|_| TcpStream::connect(("127.0.0.1", port)).expect("it is queued at least"))
         .collect();
-    while !leader.log().contains("other nodes have to wait") {
+    while !leader.log().contains("cannot accept peer connections") {
         assert_eq!(ask(&mut client, b"PING\r\n", 7), b"+PONG\r\n");
     }
     drop(crowd);
     let mut stranger = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
     stranger.write_all(b"nonsense").expect("it is read");
     read_to_end(&mut stranger);
-    while !leader.log().contains("turned away") {
+    while !leader.log().contains("rejected") {
         assert_eq!(ask(&mut client, b"PING\r\n", 7), b"+PONG\r\n");
     }
-    assert_eq!(leader.log().matches("other nodes have to wait").count(), 1, "{}", leader.log());
+    assert_eq!(
+        leader.log().matches("cannot accept peer connections").count(),
+        1,
+        "{}",
+        leader.log()
+    );
 }
 
 #[test]
@@ -227,7 +236,7 @@ fn only_the_default_port_for_nodes_gives_way_if_it_is_taken() {
     // Whoever has it, it is taken.
     let _taken = TcpListener::bind("127.0.0.1:7379");
     let node = Node::start(&[]);
-    assert!(node.log().contains("so no other node can follow this one"), "{}", node.log());
+    assert!(node.log().contains("so other nodes cannot replicate from this one"), "{}", node.log());
     assert_eq!(peer_port(&node), 0);
     let taken = format!("127.0.0.1:{}", node.address().port());
     let dir = tempfile::tempdir().expect("a folder");
@@ -237,5 +246,5 @@ fn only_the_default_port_for_nodes_gives_way_if_it_is_taken() {
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && told.contains("--peer HOST:PORT"), "{told}");
     let second = follower(&node, &[]);
-    second.wait_for("it has no port for nodes");
+    second.wait_for("it has no peer port");
 }

@@ -80,8 +80,8 @@ fn a_plain_node_does_not_follow_one_with_tls_and_both_say_why() {
     let authority = Authority::new();
     let leader = leader(&borrowed(&authority.words("127.0.0.1")));
     let plain = follower(&leader, &[]);
-    plain.wait_for("can't be followed: it speaks TLS");
-    leader.wait_for("turned away: TLS with it failed");
+    plain.wait_for("is down: it uses TLS");
+    leader.wait_for("rejected: TLS failed");
     leader.assert_serves();
 }
 
@@ -90,8 +90,8 @@ fn a_node_with_tls_does_not_follow_a_plain_one_and_both_say_why() {
     let authority = Authority::new();
     let leader = leader(&[]);
     let second = follower(&leader, &borrowed(&authority.words("127.0.0.1")));
-    second.wait_for("before TLS was agreed");
-    leader.wait_for("turned away: it speaks TLS");
+    second.wait_for("during the TLS handshake");
+    leader.wait_for("rejected: it uses TLS");
     let plain = follower(&leader, &[]);
     assert_follows(&plain, &leader, b"value");
 }
@@ -101,8 +101,8 @@ fn nodes_of_different_authorities_stay_apart_and_both_say_why() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let leader = leader(&borrowed(&ours.words("127.0.0.1")));
     let stranger = follower(&leader, &borrowed(&theirs.words("127.0.0.1")));
-    stranger.wait_for("can't be followed: TLS with it failed: invalid peer certificate");
-    leader.wait_for("turned away: TLS with it failed");
+    stranger.wait_for("is down: TLS failed: invalid peer certificate");
+    leader.wait_for("rejected: TLS failed");
     let second = follower(&leader, &borrowed(&ours.words("127.0.0.1")));
     assert_follows(&second, &leader, b"value");
 }
@@ -115,8 +115,8 @@ fn a_follower_whose_own_certificate_is_of_another_authority_is_told() {
     // It trusts the leader; the leader does not trust it.
     words[5] = ours.dir.path().join("ca.pem").display().to_string();
     let stranger = follower(&leader, &borrowed(&words));
-    stranger.wait_for("can't be followed: TLS with it failed: received fatal alert");
-    leader.wait_for("turned away: TLS with it failed: invalid peer certificate");
+    stranger.wait_for("is down: TLS failed: received fatal alert");
+    leader.wait_for("rejected: TLS failed: invalid peer certificate");
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn a_leader_with_another_name_than_was_dialled_is_not_followed() {
     let authority = Authority::new();
     let leader = leader(&borrowed(&authority.words("db.example")));
     let second = follower(&leader, &borrowed(&authority.words("127.0.0.1")));
-    second.wait_for("can't be followed: TLS with it failed: invalid peer certificate");
-    leader.wait_for("turned away: TLS with it failed");
+    second.wait_for("is down: TLS failed: invalid peer certificate");
+    leader.wait_for("rejected: TLS failed");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn the_port_for_nodes_is_not_asked_for_over_tls_and_that_is_said() {
     let address = leader.ready[1].strip_prefix("tls://").expect("it is the only one");
     let port = address.rsplit(':').next().expect("an address has a port");
     let second = Node::start(&["--peer", "off", "--replicaof", &format!("127.0.0.1 {port}")]);
-    second.wait_for("it speaks TLS there; name a plain port");
+    second.wait_for("that port uses TLS; specify a plaintext port");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn who_shows_no_certificate_is_turned_away() {
     let mut answer = [0; 1];
     let refused = stranger.write_all(b"hello").and_then(|()| stranger.read_exact(&mut answer));
     assert!(refused.is_err());
-    leader.wait_for("turned away: TLS with it failed: peer sent no certificates");
+    leader.wait_for("rejected: TLS failed: peer sent no certificates");
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn a_node_says_which_of_the_three_files_is_missing_or_unreadable() {
     let others = authority.words("127.0.0.1");
     let mixed = [&words[..2], &others[2..]].concat();
     let told = start(&mixed);
-    assert!(told.contains("do not belong together"), "{told}");
+    assert!(told.contains("does not match"), "{told}");
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn a_leader_that_is_back_is_followed_again_under_tls() {
     assert_follows(&second, &first, b"before");
     let port = first.address().port().to_string();
     stop(&mut first);
-    second.wait_for("can't be followed");
+    second.wait_for("is down");
     let dir = std::mem::replace(&mut first.dir, tempfile::tempdir().expect("a folder"));
     let place = ["--port", &port, "--peer", "127.0.0.1:0"];
     let again = Node::start_in(dir, &[&place[..], &borrowed(&words)].concat());

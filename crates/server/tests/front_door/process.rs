@@ -28,7 +28,7 @@ fn a_clean_stop_keeps_everything_and_removes_the_process_id() {
     let value = ask(&mut again.connect(), &command(&[b"GET", b"key"]), 11);
     assert_eq!(value, b"$5\r\nvalue\r\n");
     assert!(again.log().contains("1 keys loaded"), "{}", again.log());
-    assert!(again.log().contains("the last stop was clean"), "{}", again.log());
+    assert!(again.log().contains("the last shutdown was clean"), "{}", again.log());
 }
 
 #[test]

@@ -33,9 +33,9 @@ fn a_leader_that_is_killed_is_revoked_and_the_best_follower_leads_within_a_secon
     let mut world = three();
     world.machines.get_mut(&LEADER).expect("it exists").crash(0);
     let expected = [
-        "2: shard 0: node 1 leads no more in epoch 1: it was not heard",
+        "2: shard 0: node 1 is no longer the leader of epoch 1: it was unreachable",
         "2: is to end 1",
-        "3: shard 0: node 1 leads no more in epoch 1: it was not heard",
+        "3: shard 0: node 1 is no longer the leader of epoch 1: it was unreachable",
         "3: is to end 1",
         "2: shard 0: node 3 leads in epoch 2, after node 1",
         "2: is to follow node 3 in 2",
@@ -58,11 +58,11 @@ fn a_leader_that_is_asked_hands_over_at_once() {
     let expected = [
         "1: is to hand over to node 3",
         "1: holds no lease",
-        "2: shard 0: node 1 leads no more in epoch 1: another node was asked for",
+        "2: shard 0: node 1 is no longer the leader of epoch 1: a handover was requested",
         "2: is to end 1",
-        "3: shard 0: node 1 leads no more in epoch 1: another node was asked for",
+        "3: shard 0: node 1 is no longer the leader of epoch 1: a handover was requested",
         "3: is to end 1",
-        "1: shard 0: node 1 leads no more in epoch 1: another node was asked for",
+        "1: shard 0: node 1 is no longer the leader of epoch 1: a handover was requested",
         "1: is to end 1",
         "2: shard 0: node 3 leads in epoch 2, after node 1",
         "2: is answered: node 3 leads in epoch 2",
@@ -186,15 +186,15 @@ fn a_leader_that_starts_again_uncleanly_does_not_wait_to_be_missed() {
         "1: node 1 started again",
         "1: is to decline 1",
         "3: node 1 started again",
-        "2: shard 0: node 1 leads no more in epoch 1: it had not stopped cleanly",
-        "2: shard 0: nobody is elected yet: 0 of the electable nodes have \
-         reported where their logs end, 2 are needed",
+        "2: shard 0: node 1 is no longer the leader of epoch 1: it did not shut down cleanly",
+        "2: shard 0: the election is waiting: 0 of the electable nodes have \
+         reported their log positions, 2 are needed",
         "2: is to end 1",
-        "2: shard 0: nobody is elected yet: 1 of the electable nodes have \
-         reported where their logs end, 2 are needed",
-        "1: shard 0: node 1 leads no more in epoch 1: it had not stopped cleanly",
+        "2: shard 0: the election is waiting: 1 of the electable nodes have \
+         reported their log positions, 2 are needed",
+        "1: shard 0: node 1 is no longer the leader of epoch 1: it did not shut down cleanly",
         "1: is to end 1",
-        "3: shard 0: node 1 leads no more in epoch 1: it had not stopped cleanly",
+        "3: shard 0: node 1 is no longer the leader of epoch 1: it did not shut down cleanly",
         "3: is to end 1",
         "2: shard 0: node 3 leads in epoch 2, after node 1",
         "2: is to follow node 3 in 2",
@@ -221,8 +221,9 @@ fn two_is_put_back() -> World {
 #[test]
 fn an_old_copy_of_a_disk_is_told_so_and_does_nothing() {
     let told = transcript(two_is_put_back(), 5_000);
-    let is_refusal =
-        |line: &String| line.starts_with("2: this node is not taken in: the cluster knows");
+    let is_refusal = |line: &String| {
+        line.starts_with("2: the cluster refused to admit this node: this node's data directory")
+    };
     assert!(told.iter().any(is_refusal), "{told:?}");
     assert!(!told.iter().any(|line| line.starts_with("2: is to")), "{told:?}");
 }

@@ -92,7 +92,6 @@ pub(super) const FOREIGN: &[Parameter] = &[
     only("daemonize", "no", IN_FRONT),
     only("supervised", "no", IN_FRONT),
     only("pidfile", "", IN_FRONT),
-    only("logfile", "", ON_STDERR),
     only("syslog-enabled", "no", ON_STDERR),
     only("unixsocket", "", "there are only TCP sockets"),
     only("unixsocketperm", "0", "there are only TCP sockets"),

@@ -137,7 +137,7 @@ fn members_are_asked_to_vote_and_taken_out() {
         let asked = node.node.agreement.requests.take().expect("it was asked anew");
         node.node.agreement.requests.answer(asked.id, Err(RequestError::Quorum(two)));
         let refused =
-            format!("-ERR without node {two} the voters that are reachable are no majority");
+            format!("-ERR without node {two} the reachable voters would not form a majority");
         node.check(&mut client, &[(&line, &refused)]);
     }
     let allowed = "-ERR 1, 3, 5 or 7 members may vote: others survive no more";

@@ -52,7 +52,7 @@ fn a_failover_is_aborted_by_whoever_leads_the_control_plane() {
         (Err(RequestError::NoFailover), "-ERR No failover in progress."),
         (
             Err(RequestError::TooLate),
-            "-ERR the leader has given leadership back already: the failover can't be aborted",
+            "-ERR the failover cannot be aborted: the leader has already stepped down",
         ),
     ] {
         assert_eq!(answered(&mut node, &mut client, "FAILOVER ABORT", answer), text);
@@ -69,11 +69,11 @@ fn refusals_come_with_their_reasons() {
         (RequestError::Busy, "-ERR FAILOVER already in progress."),
         (
             RequestError::NotFit(Lack::OtherRegion),
-            "-ERR no failover: only nodes of another region are fit; a person can force it",
+            "-ERR cannot fail over: only nodes in another region are eligible; an operator can force the failover",
         ),
         (
             RequestError::Unanswered,
-            "-UNKNOWN the control plane did not answer in time; it may still happen",
+            "-UNKNOWN the control plane did not respond in time; the request may still take effect",
         ),
     ] {
         assert_eq!(answered(&mut node, &mut client, "FAILOVER", Err(error)), text);
@@ -115,7 +115,7 @@ fn who_has_heard_of_nobody_yet_is_asked_again_for_a_while() {
             assert_eq!(answered(&mut node, &mut client, line, early()), "");
             node.pass_ms(100);
         }
-        let refused = "-ERR no failover: no node that may be elected is heard";
+        let refused = "-ERR cannot fail over: no electable node is reachable";
         let mut last = node.run(&mut client, line);
         if let Some(asked) = node.node.agreement.requests.take() {
             node.node.agreement.requests.answer(asked.id, early());
@@ -173,9 +173,9 @@ fn a_plan_tells_of_each_candidate_what_it_lacks_and_why_it_may_not_lead() {
     let told = answered(&mut node, &mut client, "FAILOVER PLAN default", answer);
     for part in [
         "$10 leader-end $4 4:90 ",
-        "$4 next $0  $8 lossless :0 $7 outcome $78 nobody would lead: ",
+        "$4 next $0  $8 lossless :0 $7 outcome $101 no node can be elected: ",
         "$7 address $14 127.0.0.1:7002 $3 end $4 4:83 $5 lacks :7 $9 silent-ms :20 \
-         $14 may-be-elected :0 $7 fitness $38 not by itself: it is in another region",
+         $14 may-be-elected :0 $7 fitness $45 manual failover only: it is in another region",
     ] {
         assert!(told.contains(part), "{part:?} in {told}");
     }

@@ -22,7 +22,7 @@ pub(super) fn apply(options: &OneOptions) -> Result<String> {
         let mut here = options.connect(&holder.address)?;
         copy(&mut here, &mut there, &options.id, &holder.file)
             .map_err(|error| options.target().explain(error))
-            .with_context(|| format!("the archive could not be copied to the leader, {leader}"))?;
+            .with_context(|| format!("cannot copy the archive to the leader at {leader}"))?;
     }
     let words = ["REPLICATION", "DIVERGED", "APPLY", &options.id, "IF-UNCHANGED"];
     let applied = there.ask_within(PATIENCE, &words);
@@ -30,7 +30,8 @@ pub(super) fn apply(options: &OneOptions) -> Result<String> {
         // The archive is where it was; of the copy nobody needs to know.
         let dropped = there.ask(&["REPLICATION", "DIVERGED", "DROP", &options.id]);
         if let Err(error) = dropped {
-            eprintln!("trefoil: {:#}", options.target().explain(error).context("the copy stays"));
+            let error = options.target().explain(error).context("cannot delete the leader's copy");
+            crate::terminal::print_error(&format!("{error:#}"));
         }
     }
     let applied = applied.map_err(|error| options.target().explain(error))?;
@@ -47,7 +48,7 @@ fn leader(options: &OneOptions) -> Result<String> {
             return Ok(address);
         }
     }
-    bail!("no node that leads answers, and only a leader writes; `trefoil status` tells who leads")
+    bail!("cannot reach a leader to apply the archive; check `trefoil status`")
 }
 
 /// Carries the archive over, piece by piece.
@@ -57,7 +58,7 @@ fn copy(from: &mut Connection, to: &mut Connection, id: &str, file: &str) -> Res
         let at = offset.to_string();
         let piece = from.ask_within(PATIENCE, &["REPLICATION", "DIVERGED", "FETCH", id, &at])?;
         let Value::Bulk(piece) = piece else {
-            return Err(AskError::Unreachable("what it gave is no piece of an archive".into()));
+            return Err(AskError::Unreachable("the node returned an invalid archive chunk".into()));
         };
         let last: &[u8] = if piece.is_empty() { b"END" } else { &piece };
         let words: [&[u8]; 6] =
@@ -74,10 +75,9 @@ fn report(reply: &Value, id: &str) -> String {
     let record = Record::new(reply);
     let number = |name: &str| record.number(name).unwrap_or(0);
     format!(
-        "{} changes of {} records were written again\n\
-         {} were not: their keys have been changed since\n\
-         {} were not: they had expired, were evicted, or concern whole databases\n\
-         The archive stays; `trefoil diverged drop {id}` deletes it.\n",
+        "{} changes from {} records were reapplied\n{} skipped: their keys have changed \
+         since\n{} skipped: they had expired, were evicted, or affect whole databases\nThe \
+         archive is kept; `trefoil diverged drop {id}` deletes it.\n",
         number("applied"),
         number("records"),
         number("skipped-changed"),
@@ -99,10 +99,7 @@ mod tests {
             ("skipped-otherwise", number(2)),
         ]);
         let text = report(&reply, "3-4-7");
-        assert!(
-            text.starts_with("5 changes of 4 records were written again\n3 were not"),
-            "{text}"
-        );
+        assert!(text.starts_with("5 changes from 4 records were reapplied\n3 skipped"), "{text}");
         assert!(text.ends_with("`trefoil diverged drop 3-4-7` deletes it.\n"), "{text}");
     }
 }

@@ -41,17 +41,17 @@ pub(crate) struct StatusOptions {
 }
 
 const EXAMPLES: &str = "\
-The exit code tells the health, as monitoring plug-ins do:
+Exit codes follow the convention of monitoring plugins:
   0  healthy
-  1  degraded: it serves, and something wants to be looked at
-  2  down: nobody leads, or writes are refused
-  3  unknown: no node answers
+  1  degraded: the cluster is serving but needs attention
+  2  down: there is no leader, or writes are refused
+  3  unknown: no node responds
 
 Examples:
-  trefoil status                               the cluster of the node on 127.0.0.1:6379
-  trefoil status --host db-2 --port 6380       any of its nodes will do
-  trefoil status --watch                       once more every two seconds
-  trefoil status --json | jq .alerts           what wants to be looked at";
+  trefoil status                               query the node on 127.0.0.1:6379
+  trefoil status --host db-2 --port 6380       query any other member
+  trefoil status --watch                       refresh every two seconds
+  trefoil status --json | jq .alerts           list the alerts";
 
 /// The code of `unknown`.
 const UNKNOWN: u8 = 3;
@@ -66,7 +66,7 @@ pub(crate) fn run(options: &StatusOptions) -> Result<ExitCode> {
                 Ok(ExitCode::from(health.code()))
             }
             Err(error) => {
-                eprintln!("trefoil: {error:#}");
+                crate::terminal::print_error(&format!("{error:#}"));
                 Ok(ExitCode::from(UNKNOWN))
             }
         };

@@ -1,0 +1,138 @@
+//! The server log: receives `tracing` events, filters them by `loglevel` and adds node and epoch.
+//!
+//! Messages are escaped here, so callers may log names as they are. Callers must never log
+//! passwords, command arguments or stored values.
+
+mod line;
+mod sink;
+
+use std::ffi::OsStr;
+use std::io::{self, IsTerminal as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, PoisonError, Weak};
+
+use anyhow::{Error, Result};
+use signal_hook::consts::SIGHUP;
+use signal_hook::iterator::Signals;
+use tracing::level_filters::LevelFilter;
+use tracing::subscriber::Interest;
+use tracing::{Event, Level, Metadata, Subscriber};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
+use trefoil_node::node::Node;
+use trefoil_node::settings::LoggingSettings;
+
+use crate::terminal::print_error;
+use line::{Format, Line};
+use sink::Sink;
+
+/// The filter for each of [`LoggingSettings::LEVELS`].
+const FILTERS: [LevelFilter; LoggingSettings::LEVELS.len()] = [
+    LevelFilter::TRACE,
+    LevelFilter::DEBUG,
+    LevelFilter::INFO,
+    LevelFilter::WARN,
+    LevelFilter::OFF,
+];
+
+static LOGGER: OnceLock<Logger> = OnceLock::new();
+
+struct Logger {
+    level: Arc<AtomicU8>,
+    format: Format,
+    sink: Sink,
+    node: OnceLock<Weak<Node>>,
+}
+
+/// Installs the process-wide logger and the SIGHUP handler that reopens its file.
+pub(crate) fn start(settings: &LoggingSettings) -> Result<()> {
+    let mut hangups = Signals::new([SIGHUP])?;
+    let path = settings.file.read().unwrap_or_else(PoisonError::into_inner);
+    let sink = Sink::open(Path::new(OsStr::from_bytes(&path)))?;
+    let is_terminal = !sink.is_file() && io::stderr().is_terminal();
+    let format = if settings.json.load(Relaxed) {
+        Format::Json
+    } else if is_terminal && std::env::var_os("NO_COLOR").is_none() {
+        Format::ColoredText
+    } else {
+        Format::Text
+    };
+    let level = Arc::clone(&settings.level);
+    let logger = LOGGER.get_or_init(|| Logger { level, format, sink, node: OnceLock::new() });
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(logger))?;
+    if logger.sink.is_file() {
+        let default_hook = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            logger.write_fatal(&panic.to_string());
+            default_hook(panic);
+        }));
+    }
+    crate::threads::spawn("sighup".into(), move || {
+        for _ in hangups.forever() {
+            logger.on_hangup();
+        }
+    })?;
+    Ok(())
+}
+
+/// Adds this node's ID and current epoch to all later lines.
+pub(crate) fn identify(node: &Arc<Node>) {
+    if let Some(logger) = LOGGER.get() {
+        logger.node.get_or_init(|| Arc::downgrade(node));
+    }
+}
+
+/// Reports the error that ends the process, on standard error and in the log file if there is one.
+pub(crate) fn report_fatal(error: &Error) {
+    let message = format!("{error:#}");
+    match LOGGER.get() {
+        Some(logger) if logger.sink.is_file() => {
+            logger.write_fatal(&message);
+            print_error(&message);
+        }
+        Some(logger) if logger.format == Format::Json => logger.write_fatal(&message),
+        _ => print_error(&message),
+    }
+}
+
+impl Logger {
+    fn on_hangup(&self) {
+        if !self.sink.is_file() {
+            return tracing::info!("ignoring SIGHUP: there is no logfile to reopen");
+        }
+        match self.sink.reopen() {
+            Ok(()) => tracing::info!("reopened the logfile after SIGHUP"),
+            Err(error) => tracing::error!("{error:#}; still writing to the previous file"),
+        }
+    }
+
+    /// Ignores `loglevel`, and omits node and epoch because a panicking thread may hold their lock.
+    fn write_fatal(&self, message: &str) {
+        let mut line = Line::now(Level::ERROR);
+        line.message = message.to_owned();
+        self.sink.write(&line.render(self.format));
+    }
+}
+
+impl<S: Subscriber> Layer<S> for &'static Logger {
+    fn register_callsite(&self, _: &'static Metadata<'static>) -> Interest {
+        // CONFIG SET can change the level, so the answer of `enabled` must not be cached.
+        Interest::sometimes()
+    }
+
+    fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
+        *metadata.level() <= FILTERS[usize::from(self.level.load(Relaxed))]
+    }
+
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut line = Line::now(*event.metadata().level());
+        event.record(&mut line);
+        if let Some(node) = self.node.get().and_then(Weak::upgrade) {
+            // These take the replication state's private lock, which is never held while logging.
+            line.node = Some(node.replication.identity().node.to_string());
+            line.epoch = Some(node.replication.epoch().0);
+        }
+        self.sink.write(&line.render(self.format));
+    }
+}
