@@ -187,6 +187,8 @@ impl Flags {
     pub const ALLOW_BUSY: Flags = Flags(1 << 16);
     /// Not allowed while a follower loads its leader's data and still serves its own.
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
+    /// Not shown: the command changes the replicated catalog, so followers forward it.
+    pub const CATALOG: Flags = Flags(1 << 23);
     /// Ours, not shown: it walks over keys that it does not name, a stripe at a time.
     pub const WALKS: Flags = Flags(1 << 24);
     /// Ours, not shown: it needs the exclusive gate.

@@ -14,7 +14,8 @@ use crate::position::{ClusterId, FrameSeq, Identity, SegmentNo, Stream};
 pub const SEGMENT_HEADER_BYTES: usize = 72;
 
 const MAGIC: [u8; 8] = *b"TREFOILW";
-const VERSION: u32 = 1;
+/// The version that is written. Version 1 has the same layout but fewer effects, and is still read.
+const VERSION: u32 = 2;
 const DIGITS: usize = 20;
 
 /// The first bytes of a segment.
@@ -37,7 +38,7 @@ pub enum HeaderError {
     #[error("the segment header is missing or damaged")]
     Damaged,
     /// Written by a later version.
-    #[error("the format version is {version}, this program reads version {VERSION}")]
+    #[error("the format version is {version}, this program reads versions 1 to {VERSION}")]
     Version {
         /// The version found.
         version: u32,
@@ -89,7 +90,8 @@ impl SegmentHeader {
             return None;
         }
         // Only a version whose checksum holds is believed: a flipped bit is damage, not a newer format.
-        Some(if version == VERSION { Ok(header) } else { Err(HeaderError::Version { version }) })
+        let is_known = (1..=VERSION).contains(&version);
+        Some(if is_known { Ok(header) } else { Err(HeaderError::Version { version }) })
     }
 }
 

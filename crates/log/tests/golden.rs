@@ -13,8 +13,10 @@ use trefoil_log::{
     RunBuilder, SnapshotEnd, SnapshotHeader, SnapshotReader, SnapshotWriter, write_all_at,
 };
 
-const LOG: &str = "wal-v1.log";
-const SNAPSHOT: &str = "snapshot-v1.trefoil";
+const LOG: &str = "wal-v2.log";
+const SNAPSHOT: &str = "snapshot-v2.trefoil";
+const LOG_V1: &str = "wal-v1.log";
+const SNAPSHOT_V1: &str = "snapshot-v1.trefoil";
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
@@ -75,13 +77,34 @@ fn disk_with(name: &str, bytes: &[u8]) -> FaultDisk {
 }
 
 #[test]
-fn the_log_is_written_as_in_version_1() {
+fn the_log_is_written_as_in_version_2() {
     assert!(write_log() == std::fs::read(path(LOG)).expect("the golden file"));
 }
 
 #[test]
-fn a_log_of_version_1_is_read() {
-    let bytes = std::fs::read(path(LOG)).expect("the golden file");
+fn a_version_1_log_continues_in_a_new_version_2_segment() {
+    let old = std::fs::read(path(LOG_V1)).expect("the golden file");
+    let disk = disk_with("wal-00000000000000000001.log", &old);
+    let (_, recovered) = recover_all(&disk);
+    let mut writer = trefoil_log::Writer::open(disk.clone(), identity(), recovered.end, options())
+        .expect("opened");
+    let mut run = RunBuilder::new(stream(), Epoch(1), Lsn(2), Hlc(2 << 16));
+    run.push(Hlc(2 << 16), b"new");
+    writer.append_runs(&[run.run()]).expect("appended");
+    writer.clean_stop().expect("stopped");
+    assert_eq!(recover_all(&disk).1.end.positions.get(stream()), Lsn(2));
+    let names = segments(&disk);
+    assert_eq!(disk.contents(&names[0]).expect("there"), old);
+    assert_eq!(disk.contents(&names[1]).expect("there")[8..12], 2u32.to_le_bytes());
+}
+
+#[test]
+fn logs_of_every_version_are_read() {
+    [LOG_V1, LOG].into_iter().for_each(check_log);
+}
+
+fn check_log(name: &str) {
+    let bytes = std::fs::read(path(name)).expect("the golden file");
     let disk = disk_with("wal-00000000000000000001.log", &bytes);
     let mut scan = LogScan::open(&disk).expect("opened");
     let mut notes = Vec::new();
@@ -100,13 +123,17 @@ fn a_log_of_version_1_is_read() {
 }
 
 #[test]
-fn the_snapshot_is_written_as_in_version_1() {
+fn the_snapshot_is_written_as_in_version_2() {
     assert!(write_snapshot() == std::fs::read(path(SNAPSHOT)).expect("the golden file"));
 }
 
 #[test]
-fn a_snapshot_of_version_1_is_read() {
-    let bytes = std::fs::read(path(SNAPSHOT)).expect("the golden file");
+fn snapshots_of_every_version_are_read() {
+    [SNAPSHOT_V1, SNAPSHOT].into_iter().for_each(check_snapshot);
+}
+
+fn check_snapshot(name: &str) {
+    let bytes = std::fs::read(path(name)).expect("the golden file");
     let disk = disk_with("snap", &bytes);
     let reader = SnapshotReader::open(&disk, "snap").expect("opened");
     assert_eq!((reader.header().start_lsn, reader.footer().end.lsn), (Lsn(10), Lsn(12)));

@@ -14,6 +14,7 @@ use crossbeam_utils::CachePadded;
 use trefoil_clock::{Hlc, Lsn, Origin};
 
 use crate::access::AccessMode;
+use crate::catalog::Catalog;
 use crate::collection::{Rubble, SharedLarge};
 use crate::encodings::Encodings;
 use crate::index::BucketHint;
@@ -39,6 +40,7 @@ pub struct Keyspace {
     tallies: Box<[CachePadded<Tally>]>,
     access_mode: AccessMode,
     encodings: Encodings,
+    catalog: Catalog,
     /// How many wait for a list or a sorted set.
     awaited: CachePadded<AtomicU64>,
     /// The most rows that a transaction has touched; only in debug builds.
@@ -64,6 +66,7 @@ impl Keyspace {
             tallies: (0..workers).map(|_| CachePadded::default()).collect(),
             access_mode: AccessMode::default(),
             encodings: Encodings::default(),
+            catalog: Catalog::default(),
             awaited: CachePadded::default(),
             most_rows: AtomicU64::new(0),
             rubble: Arc::default(),
@@ -125,6 +128,13 @@ impl Keyspace {
 
     pub(crate) fn hasher(&self) -> &KeyHasher {
         &self.hasher
+    }
+
+    /// Replicated metadata: users, functions and policies.
+    #[inline]
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
     }
 
     /// Numbers the records.
@@ -274,6 +284,7 @@ impl Keyspace {
     /// other thread changes data or counts.
     pub fn reset(&self) {
         crate::txn::drop_entries(self);
+        self.catalog.reset();
         if let Some(lately) = self.lately() {
             lately.reset();
         }

@@ -10,6 +10,7 @@
 pub mod access;
 pub mod apply;
 mod arrivals;
+pub mod catalog;
 pub mod collection;
 mod encodings;
 mod entry;

@@ -8,7 +8,8 @@ use crate::note::EpochEntry;
 use crate::position::{ClusterId, Identity};
 
 const MAGIC: [u8; 8] = *b"TREFOILS";
-const VERSION: u32 = 1;
+/// The version that is written. Version 1 has the same layout but fewer effects, and is still read.
+const VERSION: u32 = 2;
 
 /// Magic, version, length of the rest.
 pub(super) const HEADER_FIXED_BYTES: usize = 16;
@@ -108,7 +109,7 @@ impl SnapshotHeader {
             return None;
         }
         let version = cursor.u32()?;
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             return Some(Err(version));
         }
         let rest = cursor.u32()? as usize;

@@ -85,6 +85,10 @@ pub fn line(effect: &Effect<'_>) -> String {
         Effect::Note(Note::Merged { dot, .. }) => {
             format!("# of another region: {} {}", dot.stamp.millis(), dot.origin.0)
         }
+        Effect::Note(Note::Catalog { entries }) => {
+            let names = entries.iter().map(|it| format!("{:?} {}", it.namespace, quoted(it.name)));
+            format!("# catalog change: {}", names.collect::<Vec<_>>().join(", "))
+        }
         Effect::Note(note) => match note.key() {
             Some((table, key)) => at(table, format!("# more about {}", quoted(key))),
             None => "# how the regions stand".to_string(),

@@ -9,8 +9,8 @@ use trefoil_store::Keyspace;
 use trefoil_store::merge::{Holdings, Standing, clock_of_bytes};
 use trefoil_store::record::{DecodeError, Effect, LogBatch, Note};
 use trefoil_store::txn::{
-    Fit, Foreign, Merged, Writer, begin_reign, hold, merge, merge_state, prefetch_told,
-    set_handler, stand, tell_holdings,
+    Fit, Foreign, Merged, Writer, begin_reign, hold, merge, merge_catalog_state, merge_state,
+    prefetch_told, set_handler, stand, tell_holdings,
 };
 
 use crate::exclusive::{Pass, Wake};
@@ -280,6 +280,10 @@ impl Merging {
                 let is_done =
                     known >= Some(dot) || self.alone(node, hearing.region, tell).is_some();
                 Ok(if is_done { Heard::More } else { Heard::NotYet })
+            }
+            Effect::Note(Note::Catalog { entries }) => {
+                merge_catalog_state(&node.keyspace, &mut self.writer, entries);
+                Ok(Heard::More)
             }
             _ => Err(DecodeError::NotAPut),
         }
@@ -575,8 +579,10 @@ impl Merging {
                 && (begins(region, clock, &own)
                     || (has_nothing && node.keyspace.holdings().is_some()));
             // These say nothing of what others wrote.
-            let has_no_data =
-                matches!(effect, Effect::Note(Note::Lies { .. } | Note::Handler { .. }));
+            let has_no_data = matches!(
+                effect,
+                Effect::Note(Note::Lies { .. } | Note::Handler { .. } | Note::Catalog { .. })
+            );
             // Who wrote what he lacks is forgotten here, so it would be taken for seen.
             if !is_first && !has_no_data {
                 let is_home =

@@ -622,13 +622,17 @@ pub(crate) fn refusal(node: &Node, regions: &Regions, entry: &Entry) -> Option<&
          it is corrected; REPLICATION LAG shows the offset";
     const SWAP: &str = "ERR databases cannot be swapped in multi-leader or leaderless mode";
     match entry.spec.name {
-        _ if entry.spec.flags.has_any(Flags::WRITE | Flags::READONLY)
+        _ if entry.spec.flags.has_any(Flags::WRITE | Flags::READONLY | Flags::CATALOG)
             && regions.is_joining(node) =>
         {
             Some(JOINS)
         }
         "swapdb" => Some(SWAP),
-        _ if entry.spec.flags.has(Flags::WRITE) && regions.is_fenced.load(Relaxed) => Some(CLOCK),
+        _ if entry.spec.flags.has_any(Flags::WRITE | Flags::CATALOG)
+            && regions.is_fenced.load(Relaxed) =>
+        {
+            Some(CLOCK)
+        }
         _ => None,
     }
 }

@@ -94,6 +94,10 @@ impl StateTeller {
                 }
                 self.next_stripe += 1;
             }
+            if usize::from(self.next_stripe) == STRIPES {
+                node.keyspace.catalog().encode(&mut told);
+                last = node.keyspace.sequencer().last_lsn();
+            }
             (last, told)
         })
     }

@@ -192,7 +192,7 @@ impl Worker {
         }
         // Still under the locks: messages come in the order of the changes.
         self.send_publications();
-        let depends_on = txn.commit().depends_on;
+        let mut depends_on = txn.commit().depends_on;
         self.stripes = stripes;
         let mut stand_in = std::mem::replace(&mut self.writer, writer);
         // It may have begun a pause.
@@ -201,6 +201,7 @@ impl Worker {
         self.told_len = self.writer.log.len();
         if !stand_in.log.is_empty() {
             // A command about the server changed data by itself: a record of its own.
+            depends_on = node.keyspace.sequencer().last_lsn();
             self.node.log.push(stand_in.log.take(LogBatch::default()));
         }
         self.writer.arrivals.append(&mut stand_in.arrivals);

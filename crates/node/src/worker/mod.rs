@@ -9,6 +9,7 @@
 //! sent.
 
 mod admission;
+mod catalog;
 mod dispatch;
 mod errors;
 mod exec;

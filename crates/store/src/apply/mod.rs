@@ -134,6 +134,9 @@ impl<'a, 'r> Replay<'a, 'r> {
             }
             (Effect::Flush { table }, None) => self.flush(table),
             (Effect::Swap { a, b }, None) if self.swaps => self.txn.replay_swap(a, b),
+            (Effect::Note(Note::Catalog { entries }), None) => {
+                self.txn.keyspace().catalog().lock().merge(entries);
+            }
             (_, None) => {}
         }
     }

@@ -4,12 +4,14 @@
 //! transactions write them. Frames, segments and files are the log crate's.
 
 mod buffer;
+mod catalog;
 pub mod codec;
 mod edits;
 mod note;
 mod varint;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};
+pub use catalog::{CatalogEntries, CatalogEntry};
 pub use codec::{Cause, DecodeError, Effect};
 pub use edits::{Edit, Edits};
 pub use note::Note;

@@ -2,6 +2,7 @@
 
 use trefoil_clock::{Dot, Hlc, Origin, Shards};
 
+use super::catalog::CatalogEntries;
 use super::codec::{
     DecodeError, Effect, Scope, Table, put_bytes, take_byte, take_bytes, take_origin,
 };
@@ -12,6 +13,11 @@ use crate::merge::Holdings;
 /// See the module. Clocks, sums and what is remembered are encoded as [`crate::merge`] does it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Note<'a> {
+    /// Writes to the [catalog](crate::catalog). Unlike the other notes, it occurs in every mode.
+    Catalog {
+        /// The entries that are written or deleted.
+        entries: CatalogEntries<'a>,
+    },
     /// More about the next effect of this key.
     Detail {
         /// Where.
@@ -163,6 +169,7 @@ const DIGEST: u8 = 27;
 const SPANS: u8 = 28;
 const LIES: u8 = 29;
 const KEPT: u8 = 30;
+const CATALOG: u8 = 32;
 
 impl<'a> Note<'a> {
     /// The key that it is about, and its table. None: it is about more.
@@ -178,6 +185,7 @@ impl<'a> Note<'a> {
             | Note::Holds { .. }
             | Note::Standing { .. }
             | Note::Handler { .. }
+            | Note::Catalog { .. }
             | Note::Digest { .. }
             | Note::Spans { .. }
             | Note::Lies { .. }
@@ -215,6 +223,10 @@ impl<'a> Note<'a> {
                 out.extend_from_slice(&[DIGEST, table]);
                 varint::put(out, stripe.into());
                 put_all(out, &[clock, keys]);
+            }
+            Note::Catalog { entries } => {
+                out.extend_from_slice(&[CATALOG, 0]);
+                put_bytes(out, entries.0);
             }
             Note::Holds { clock } => {
                 out.extend_from_slice(&[HOLDS, 0]);
@@ -286,6 +298,7 @@ impl<'a> Note<'a> {
                 let stripe = take_stripe(input)?;
                 Note::Digest { table, stripe, clock: take_bytes(input)?, keys: take_bytes(input)? }
             }
+            CATALOG => Note::Catalog { entries: CatalogEntries::parse(next()?)? },
             HOLDS => Note::Holds { clock: next()? },
             STANDING => {
                 let (origin, clock) = (take_origin(input)?, take_bytes(input)?);
@@ -328,13 +341,13 @@ fn take_holdings(input: &mut &[u8]) -> Result<Holdings, DecodeError> {
     Ok(Holdings { serves: next()?, takes: next()?, keeps: next()? })
 }
 
-fn put_dot(out: &mut Vec<u8>, dot: Dot) {
+pub(super) fn put_dot(out: &mut Vec<u8>, dot: Dot) {
     varint::put(out, dot.stamp.0);
     varint::put(out, dot.origin.0.into());
 }
 
 #[inline]
-fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
+pub(super) fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
     Ok(Dot { stamp: Hlc(varint::take(input)?), origin: take_origin(input)? })
 }
 

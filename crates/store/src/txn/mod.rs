@@ -42,6 +42,7 @@ pub use collections::Kept;
 pub(crate) use edit::EXPIRED_PER_STEP;
 pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
 pub(crate) use flush::drop_entries;
+pub use merged::catalog::{change_catalog, merge_catalog_state};
 pub(crate) use merged::keep;
 pub use merged::{
     Comparison, Fit, Foreign, Merged, begin_reign, clear_strays, compare, hold, merge, merge_state,

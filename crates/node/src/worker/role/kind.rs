@@ -31,6 +31,7 @@ impl Kind {
             Run::Data(..) if entry.spec.flags.has(Flags::WRITE) => Kind::Write,
             Run::Data(..) if entry.spec.name == "scan" => Kind::Scan,
             Run::Data(..) => Kind::Read,
+            Run::Node(_) if entry.spec.flags.has(Flags::CATALOG) => Kind::Write,
             Run::Node(_) => match entry.full_name.as_str() {
                 "watch" => Kind::Watch,
                 "multi" => Kind::Multi,
@@ -48,7 +49,7 @@ impl Kind {
 pub(super) fn is_about_connection(entry: &Entry) -> bool {
     let (flags, group) = (entry.spec.flags, entry.spec.group);
     if flags.has(Flags::ADMIN) {
-        return true;
+        return !flags.has(Flags::CATALOG);
     }
     match group {
         Group::Connection => flags.has(Flags::NOSCRIPT),

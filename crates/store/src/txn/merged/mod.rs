@@ -8,6 +8,7 @@
 //! an order in which none comes before those that its origin had seen; by one thread.
 
 mod ahead;
+pub(super) mod catalog;
 mod conflict;
 mod digest;
 mod lists;
@@ -317,6 +318,9 @@ pub fn merge(
     if let Some(outcome) = plain::take_over(keyspace, writer, foreign)? {
         return Ok(Merged::Yes(outcome));
     }
+    if let Effect::Note(Note::Catalog { entries }) = Effect::decode(&mut &effects[..])? {
+        return Ok(Merged::Yes(catalog::merge_record(keyspace, lately, writer, foreign, entries)));
+    }
     let told = Told::of(|_| dot, effects)?;
     told.keys.values().try_for_each(|saying| saying.delta.check(dot.stamp))?;
     let own = lately.clock_within(shard.with(Shards::COMMON));
@@ -401,6 +405,7 @@ impl Txn<'_> {
                 lately.name(stamp.hlc, ShardId(0));
                 lately.handle_by(&note);
             }
+            Effect::Note(Note::Catalog { .. }) => _ = lately.name(stamp.hlc, ShardId(0)),
             // What follows is no statement of this region.
             Effect::Note(Note::Spans { shards }) if shards.is_empty() => {}
             effect => {

@@ -113,13 +113,17 @@ impl Keyspace {
         }
     }
 
-    /// [`Keyspace::standing`] and the handler of conflicts as a snapshot has them: sampled after the number of its first record.
+    /// Encodes the catalog, [`Keyspace::standing`] and the conflict handler for a snapshot. Call it
+    /// after sampling the snapshot's start LSN.
     #[must_use]
     pub fn standing_to_bytes(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
-        self.standing()?.encode(&mut bytes);
-        self.handler()?.encode(&mut bytes);
-        Some(bytes)
+        if let Some((standing, handler)) = self.standing().zip(self.handler()) {
+            standing.encode(&mut bytes);
+            handler.encode(&mut bytes);
+        }
+        self.catalog().encode(&mut bytes);
+        Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
     /// Values that gave way to others, as a snapshot has them: sampled after its last piece.
@@ -130,7 +134,7 @@ impl Keyspace {
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
-    /// The other way round, of both. A keyspace that one region writes has no use for them.
+    /// Loads the output of [`Keyspace::standing_to_bytes`] or [`Keyspace::conflicts_to_bytes`].
     ///
     /// # Errors
     /// These are not such bytes.
@@ -139,6 +143,10 @@ impl Keyspace {
             let Effect::Note(note) = Effect::decode(&mut bytes)? else {
                 return Err(DecodeError::NotAPut);
             };
+            if let Note::Catalog { entries } = note {
+                self.catalog().lock().merge(entries);
+                continue;
+            }
             let Some(lately) = self.lately() else { continue };
             match note {
                 Note::Standing { .. } => lately.stand(None, &Standing::decode(&note)?),

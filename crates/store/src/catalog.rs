@@ -1,0 +1,139 @@
+//! The catalog: replicated metadata that is not a key, such as ACL users and function libraries.
+//!
+//! It maps a namespace and a name to bytes that the store does not interpret. Each entry is a
+//! last-writer-wins register, so applying a write twice or out of order is harmless. A deleted
+//! entry leaves a permanent tombstone. FLUSHALL does not touch the catalog, and every node holds
+//! all of it, whatever shards it owns.
+//!
+//! Invariant: a record that changes the catalog is numbered and applied under the catalog's lock.
+//! A snapshot that samples an LSN and then reads the catalog sees every write up to that LSN.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use trefoil_clock::Dot;
+
+use crate::record::{CatalogEntries, CatalogEntry, Note};
+use crate::sync::{Mutex, MutexGuard, lock};
+
+/// The feature that owns an entry. The discriminants are part of the stored format.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Namespace {
+    /// ACL users.
+    Users = 0,
+    /// Function libraries.
+    Functions = 1,
+    /// Cluster-wide keyspace options.
+    Policies = 2,
+}
+
+impl Namespace {
+    pub(crate) const ALL: [Namespace; 3] =
+        [Namespace::Users, Namespace::Functions, Namespace::Policies];
+}
+
+/// A requested change to one entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    /// The entry's name.
+    pub name: Vec<u8>,
+    /// The new value, or `None` to delete the entry.
+    pub value: Option<Vec<u8>>,
+}
+
+struct Register {
+    dot: Dot,
+    value: Option<Arc<[u8]>>,
+}
+
+type Registers = [BTreeMap<Vec<u8>, Register>; Namespace::ALL.len()];
+
+/// The catalog of a keyspace. [`crate::txn::change_catalog`] writes to it.
+#[derive(Default)]
+pub struct Catalog {
+    registers: Mutex<Registers>,
+    versions: [AtomicU64; Namespace::ALL.len()],
+}
+
+impl Catalog {
+    /// A process-local counter that increases whenever the namespace changes; 0 if it never has.
+    /// To keep a cache, read the version first and the entries afterwards.
+    #[inline]
+    #[must_use]
+    pub fn version(&self, namespace: Namespace) -> u64 {
+        self.versions[namespace as usize].load(Ordering::Acquire)
+    }
+
+    /// Returns the value of an entry.
+    #[must_use]
+    pub fn get(&self, namespace: Namespace, name: &[u8]) -> Option<Arc<[u8]>> {
+        lock(&self.registers)[namespace as usize].get(name)?.value.clone()
+    }
+
+    /// Returns whether the name was ever written: it has a value or a tombstone.
+    #[must_use]
+    pub fn is_written(&self, namespace: Namespace, name: &[u8]) -> bool {
+        lock(&self.registers)[namespace as usize].contains_key(name)
+    }
+
+    /// Returns the live entries of a namespace, ordered by name.
+    #[must_use]
+    pub fn entries(&self, namespace: Namespace) -> Vec<(Vec<u8>, Arc<[u8]>)> {
+        let registers = lock(&self.registers);
+        let all = registers[namespace as usize].iter();
+        all.filter_map(|(name, register)| Some((name.clone(), register.value.clone()?))).collect()
+    }
+
+    /// Appends all entries and tombstones as one effect, or nothing if there are none.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut bytes = Vec::new();
+        for (namespace, registers) in Namespace::ALL.into_iter().zip(&*lock(&self.registers)) {
+            for (name, Register { dot, value }) in registers {
+                let entry = CatalogEntry { namespace, name, dot: *dot, value: value.as_deref() };
+                entry.encode(&mut bytes);
+            }
+        }
+        if !bytes.is_empty() {
+            Note::Catalog { entries: CatalogEntries(&bytes) }.encode(out);
+        }
+    }
+
+    pub(crate) fn lock(&self) -> LockedCatalog<'_> {
+        LockedCatalog { registers: lock(&self.registers), versions: &self.versions }
+    }
+
+    /// Drops everything, before the node loads another history.
+    pub(crate) fn reset(&self) {
+        for (registers, version) in lock(&self.registers).iter_mut().zip(&self.versions) {
+            if !std::mem::take(registers).is_empty() {
+                version.fetch_add(1, Ordering::Release);
+            }
+        }
+    }
+}
+
+/// Exclusive access to the catalog.
+pub(crate) struct LockedCatalog<'c> {
+    registers: MutexGuard<'c, Registers>,
+    versions: &'c [AtomicU64],
+}
+
+impl LockedCatalog<'_> {
+    /// Returns whether `entry` wins over what is stored under its name.
+    pub(crate) fn is_newer(&self, entry: &CatalogEntry<'_>) -> bool {
+        let stored = self.registers[entry.namespace as usize].get(entry.name);
+        stored.is_none_or(|stored| entry.dot > stored.dot)
+    }
+
+    /// Stores those of `entries` that win.
+    pub(crate) fn merge(&mut self, entries: CatalogEntries<'_>) {
+        for entry in entries.iter() {
+            if self.is_newer(&entry) {
+                let register = Register { dot: entry.dot, value: entry.value.map(Arc::from) };
+                self.registers[entry.namespace as usize].insert(entry.name.to_vec(), register);
+                self.versions[entry.namespace as usize].fetch_add(1, Ordering::Release);
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Encoding of catalog entries, the payload of [`Note::Catalog`](super::Note::Catalog).
+
+use trefoil_clock::Dot;
+
+use super::codec::{DecodeError, put_bytes, take_byte, take_bytes};
+use super::note::{put_dot, take_dot};
+use crate::catalog::Namespace;
+
+/// One write to the catalog.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CatalogEntry<'a> {
+    /// The feature that owns the entry.
+    pub namespace: Namespace,
+    /// The name, unique within the namespace.
+    pub name: &'a [u8],
+    /// The record that first made this write. The greatest dot wins.
+    pub dot: Dot,
+    /// `None` is a tombstone.
+    pub value: Option<&'a [u8]>,
+}
+
+impl<'a> CatalogEntry<'a> {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&[self.namespace as u8, self.value.is_some().into()]);
+        put_dot(out, self.dot);
+        put_bytes(out, self.name);
+        if let Some(value) = self.value {
+            put_bytes(out, value);
+        }
+    }
+
+    fn decode(input: &mut &'a [u8]) -> Result<CatalogEntry<'a>, DecodeError> {
+        let namespace = Namespace::ALL.get(usize::from(take_byte(input)?));
+        let namespace = *namespace.ok_or(DecodeError::NotAValue)?;
+        let has_value = take_byte(input)?;
+        let (dot, name) = (take_dot(input)?, take_bytes(input)?);
+        let value = match has_value {
+            0 => None,
+            1 => Some(take_bytes(input)?),
+            _ => return Err(DecodeError::NotAValue),
+        };
+        Ok(CatalogEntry { namespace, name, dot, value })
+    }
+}
+
+/// A sequence of encoded entries that is known to be well formed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CatalogEntries<'a>(pub(crate) &'a [u8]);
+
+impl<'a> CatalogEntries<'a> {
+    pub(super) fn parse(bytes: &'a [u8]) -> Result<CatalogEntries<'a>, DecodeError> {
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            CatalogEntry::decode(&mut rest)?;
+        }
+        Ok(CatalogEntries(bytes))
+    }
+
+    /// Decodes the entries in order.
+    pub fn iter(self) -> impl Iterator<Item = CatalogEntry<'a>> {
+        let mut rest = self.0;
+        std::iter::from_fn(move || CatalogEntry::decode(&mut rest).ok())
+    }
+}

@@ -1,0 +1,96 @@
+//! Writes to the catalog: local changes, records of other regions, and state transfers.
+//!
+//! A catalog record holds no other effect. It belongs to the common shard, so every node gets it.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Dot, Lsn, ShardId};
+
+use crate::catalog::{Change, LockedCatalog, Namespace};
+use crate::keyspace::Keyspace;
+use crate::merge::Lately;
+use crate::record::{CatalogEntries, CatalogEntry, Note};
+use crate::txn::{Outcome, Txn, Writer};
+
+use super::Foreign;
+
+/// Applies and logs `changes` as one record. If a name occurs twice, the last change counts.
+/// The caller is inside the exclusive gate or holds it, and `writer` has no open record.
+///
+/// # Panics
+/// The node is a follower.
+pub fn change_catalog(
+    keyspace: &Keyspace,
+    writer: &mut Writer,
+    namespace: Namespace,
+    changes: &[Change],
+) -> Outcome {
+    if changes.is_empty() {
+        return Outcome::default();
+    }
+    let changes: BTreeMap<&[u8], Option<&[u8]>> =
+        changes.iter().map(|change| (&change.name[..], change.value.as_deref())).collect();
+    let sizes = changes.iter().map(|(name, value)| name.len() + value.map_or(0, <[u8]>::len) + 32);
+    let mut catalog = keyspace.catalog().lock();
+    let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
+    txn.assert_may_change();
+    let dot = txn.begin_common(sizes.sum());
+    let mut bytes = Vec::new();
+    for (name, value) in changes {
+        CatalogEntry { namespace, name, dot, value }.encode(&mut bytes);
+    }
+    txn.commit_catalog(&mut catalog, CatalogEntries(&bytes))
+}
+
+/// Merges the catalog that came with a state transfer. Entries that win are logged with their
+/// original dots, so they cannot overwrite a later write anywhere.
+pub fn merge_catalog_state(keyspace: &Keyspace, writer: &mut Writer, entries: CatalogEntries<'_>) {
+    let mut catalog = keyspace.catalog().lock();
+    let mut newer = Vec::new();
+    for entry in entries.iter().filter(|entry| catalog.is_newer(entry)) {
+        // The next local write to this entry has to win over it.
+        keyspace.sequencer().resume(Lsn::ZERO, entry.dot.stamp);
+        entry.encode(&mut newer);
+    }
+    if !newer.is_empty() {
+        let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
+        txn.begin_common(newer.len());
+        txn.commit_catalog(&mut catalog, CatalogEntries(&newer));
+    }
+}
+
+/// Merges a catalog record of another region.
+pub(super) fn merge_record(
+    keyspace: &Keyspace,
+    lately: &Lately,
+    writer: &mut Writer,
+    foreign: &Foreign<'_>,
+    entries: CatalogEntries<'_>,
+) -> Outcome {
+    let mut catalog = keyspace.catalog().lock();
+    let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
+    txn.begin_merged(lately, foreign);
+    txn.commit_catalog(&mut catalog, entries)
+}
+
+impl Txn<'_> {
+    /// Opens a record in the common shard and returns its dot.
+    fn begin_common(&mut self, size_hint: usize) -> Dot {
+        self.is_common = true;
+        let stamp = self.begin(size_hint).hlc;
+        match self.keyspace.lately() {
+            Some(lately) => lately.name(stamp, ShardId(0)),
+            None => Dot { stamp, ..Dot::SETTLED },
+        }
+    }
+
+    fn commit_catalog(
+        self,
+        catalog: &mut LockedCatalog<'_>,
+        entries: CatalogEntries<'_>,
+    ) -> Outcome {
+        Note::Catalog { entries }.encode(self.writer.log.effects());
+        catalog.merge(entries);
+        self.commit()
+    }
+}
