@@ -1,44 +1,154 @@
-//! Who may use the node: one user, `default`, with or without a password (`requirepass`).
+//! Logging in: clients with a password, and other nodes on behalf of their clients.
+//!
+//! A node that forwards a client's commands logs in to the target as that client's user, so the
+//! target enforces the user's rules itself, inside scripts as well.
 
 use std::hint::black_box;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError, RwLock};
 
+use ring::hmac;
 use trefoil_commands::CommandError;
+use trefoil_wire::resp::client::encode_command;
 
+use crate::acl::log::{Cause, Event};
+use crate::acl::{Account, DEFAULT_USER, Login, Source, has_requirepass, hex};
+use crate::handler::NodeCall;
+use crate::node::Node;
 use crate::session::{Restrictions, Session};
-use crate::settings::Settings;
-
-/// The only user.
-pub(crate) const USER: &str = "default";
 
 /// Refusal of a user or a password, without a hint which.
-pub(crate) const WRONGPASS: CommandError =
+const WRONGPASS: CommandError =
     CommandError::Other("WRONGPASS invalid username-password pair or user is disabled.");
 
-/// Whether clients have to authenticate.
+/// The forwarding node retries after MASTERDOWN, which gives a new user time to replicate.
+const UNKNOWN_USER: CommandError = CommandError::Other(
+    "MASTERDOWN the client's user has been deleted, or has not reached this node yet",
+);
+
+/// Returns whether new connections have to authenticate.
 #[must_use]
-pub fn is_required(settings: &Settings) -> bool {
-    !settings.requirepass.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+pub fn is_required(node: &Node) -> bool {
+    !node.users().default_account().user.is_on || has_default_password(node)
 }
 
-/// Lets the session in if user and password are right. Without `requirepass` any password is.
+/// Returns false if the default user is `nopass`.
+pub(crate) fn has_default_password(node: &Node) -> bool {
+    let users = node.users();
+    let account = users.default_account();
+    account.user.passwords.is_some()
+        || (account.uses_requirepass && has_requirepass(&node.settings))
+}
+
+/// Logs the session in if the user is on and has this password.
 pub(crate) fn authenticate(
-    settings: &Settings,
-    session: &mut Session,
-    user: &[u8],
+    call: &mut NodeCall<'_>,
+    name: &[u8],
     password: &[u8],
 ) -> Result<(), CommandError> {
-    let secret = settings.requirepass.read().unwrap_or_else(PoisonError::into_inner);
-    let known = user == USER.as_bytes();
-    if !known || !secret.is_empty() && !is_same(&secret, password) {
+    let (users, settings) = (call.worker.node.users(), &call.worker.node.settings);
+    let Some(account) = users.get(name).filter(|it| it.effective(settings).accepts(password))
+    else {
+        record_failure(call, name);
         return Err(WRONGPASS);
-    }
-    session.restrictions.clear(Restrictions::UNAUTHENTICATED);
+    };
+    log_in(call.session, account);
+    call.session.login.password = (account.source == Source::File).then(|| password.into());
     Ok(())
 }
 
+/// Logs another node in as a user. This works for a user who is off, whose open connections stay.
+pub(crate) fn authenticate_node(
+    call: &mut NodeCall<'_>,
+    name: &[u8],
+    offered: &[u8],
+) -> Result<(), CommandError> {
+    let (node, users) = (&call.worker.node, call.worker.node.users());
+    let is_proven = |account: &&Arc<Account>| matches!(account.source, Source::Catalog(key) if is_same(&proof(node, &key), offered));
+    let Some(account) = users.get(name).filter(is_proven) else {
+        record_failure(call, name);
+        return Err(UNKNOWN_USER);
+    };
+    log_in(call.session, account);
+    call.session.login.is_delegated = true;
+    Ok(())
+}
+
+/// Returns the session to the state of a new connection (RESET).
+pub(crate) fn log_out(node: &Node, session: &mut Session) {
+    log_in(session, node.users().default_account());
+    if is_required(node) {
+        session.restrictions.set(Restrictions::UNAUTHENTICATED);
+    }
+}
+
+fn log_in(session: &mut Session, account: &Arc<Account>) {
+    if *session.login.name() != *account.name {
+        // The connection to the leader belongs to the previous user.
+        session.abandon_leader();
+    }
+    session.login = Login::of(account);
+    session.restrictions.clear(Restrictions::UNAUTHENTICATED);
+    session.record.relabel(|labels| labels.user = Some(Arc::clone(&account.name)));
+}
+
+fn record_failure(call: &mut NodeCall<'_>, name: &[u8]) {
+    let now_ms = call.worker.writer.now_ms;
+    call.session.publish(now_ms);
+    let context = if call.worker.is_in_exec() { "multi" } else { "toplevel" };
+    let event = Event::new(Cause::Auth, context, call.args.name(), name);
+    event.record(&call.worker.node, &call.session.record, now_ms);
+}
+
+/// Mixes in `peer-secret`, so that a copy of the data directory is not enough to log in.
+fn proof(node: &Node, forwarding_key: &[u8]) -> Vec<u8> {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, forwarding_key);
+    hex(hmac::sign(&key, &read(&node.settings.replication.peer_secret)).as_ref())
+}
+
+/// Encodes the command that logs a session's forwarding connection in, if it needs one.
+#[must_use]
+pub fn forwarding_login(node: &Node, session: &Session) -> Option<Vec<u8>> {
+    let (login, mut out) = (&session.login, Vec::new());
+    match login.account.as_ref().map(|account| account.source) {
+        Some(Source::Catalog(key)) => {
+            encode_command(&mut out, &[b"SESSION", b"USER", login.name(), &proof(node, &key)]);
+        }
+        Some(Source::File) => {
+            let password = login.password.as_deref().unwrap_or_default();
+            encode_command(&mut out, &[b"AUTH", login.name(), password]);
+        }
+        Some(Source::BuiltIn) | None => return masterauth_login(node),
+    }
+    Some(out)
+}
+
+/// Encodes the login for a connection that this node opens for itself, if it needs one. It works
+/// when a stored default user is off.
+#[must_use]
+pub fn node_login(node: &Node) -> Option<Vec<u8>> {
+    let Source::Catalog(key) = node.users().default_account().source else {
+        return masterauth_login(node);
+    };
+    let mut out = Vec::new();
+    encode_command(&mut out, &[b"SESSION", b"USER", DEFAULT_USER, &proof(node, &key)]);
+    Some(out)
+}
+
+fn masterauth_login(node: &Node) -> Option<Vec<u8>> {
+    let settings = &node.settings.replication;
+    let (user, password) = (read(&settings.masteruser), read(&settings.masterauth));
+    let user = if user.is_empty() { DEFAULT_USER } else { &user };
+    let mut out = Vec::new();
+    encode_command(&mut out, &[b"AUTH", user, &password]);
+    (!password.is_empty()).then_some(out)
+}
+
+fn read(setting: &RwLock<Vec<u8>>) -> Vec<u8> {
+    setting.read().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
 /// Compares in a time that depends on the secret's length only.
-fn is_same(secret: &[u8], offered: &[u8]) -> bool {
+pub(crate) fn is_same(secret: &[u8], offered: &[u8]) -> bool {
     let mut difference = u8::from(secret.len() != offered.len());
     for (at, &byte) in secret.iter().enumerate() {
         difference |= black_box(byte ^ offered.get(at).copied().unwrap_or_default());

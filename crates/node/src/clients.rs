@@ -126,12 +126,20 @@ pub struct ClientRecord {
 /// What a connection calls itself.
 #[derive(Clone, Default)]
 pub struct Labels {
+    /// The ACL user, once the connection has logged in.
+    pub user: Option<Arc<[u8]>>,
     /// CLIENT SETNAME; empty: none.
     pub name: Box<[u8]>,
     /// CLIENT SETINFO LIB-NAME.
     pub lib_name: Box<[u8]>,
     /// CLIENT SETINFO LIB-VER.
     pub lib_version: Box<[u8]>,
+}
+
+impl Labels {
+    pub(crate) fn user(&self) -> &[u8] {
+        self.user.as_deref().unwrap_or(crate::acl::DEFAULT_USER)
+    }
 }
 
 /// How it stands with a WAIT or WAITAOF of a connection.

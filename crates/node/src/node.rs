@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use trefoil_clock::{EpochTable, Identity, Lsn};
 use trefoil_store::Keyspace;
 
+use crate::acl::Acl;
 use crate::agreement::Agreement;
 use crate::applier::ApplyQueue;
 use crate::auth;
@@ -48,6 +49,8 @@ pub struct Node {
     pub exclusive: ExclusiveGate,
     /// The configuration in force.
     pub settings: Settings,
+    /// Users and the log of denials.
+    pub acl: Acl,
     /// How many connections there are.
     pub client_counts: ClientCounts,
     /// The registry of connections.
@@ -111,6 +114,7 @@ impl Node {
         let snapshots = SnapshotStatus::default();
         let applier = ApplyQueue::new(keyspace.sequencer().last_lsn());
         let node = Node {
+            acl: Acl::new(keyspace.catalog()),
             keyspace,
             log,
             applier,
@@ -208,7 +212,7 @@ impl Node {
     #[must_use]
     pub fn first_restrictions(&self) -> Restrictions {
         let mut restrictions = Restrictions::default();
-        if auth::is_required(&self.settings) {
+        if auth::is_required(self) {
             restrictions.set(Restrictions::UNAUTHENTICATED);
         }
         restrictions

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::acl::Login;
 use crate::clients::{ClientRecord, Mark, NO_COMMAND};
 use crate::diverged::{Diff, Reapply};
 use crate::freshness::Freshness;
@@ -72,6 +73,8 @@ pub struct Session {
     pub protocol: Protocol,
     /// What keeps it from being served the plain way.
     pub restrictions: Restrictions,
+    /// The ACL user that its commands run as.
+    pub login: Login,
     /// What came behind the commands that were parsed is no frame: told once they ran, then closed.
     pub protocol_error: Option<ProtocolError>,
     /// What other workers know of it.
@@ -195,6 +198,7 @@ impl Session {
             db: 0,
             protocol: Protocol::Resp2,
             restrictions,
+            login: Login::default(),
             protocol_error: None,
             record,
             command: NO_COMMAND,

@@ -52,6 +52,12 @@ pub struct Settings {
     pub protected_mode: AtomicBool,
     /// The password of the user `default`; empty: none.
     pub requirepass: RwLock<Vec<u8>>,
+    /// The path of the ACL file, or empty.
+    pub aclfile: RwLock<Vec<u8>>,
+    /// The most entries in ACL LOG.
+    pub acllog_max_len: AtomicU64,
+    /// 1 if new users may use all channels, 0 if none.
+    pub acl_pubsub_default: AtomicU8,
     /// Whether snapshots are taken by themselves.
     pub snapshots: AtomicBool,
     /// Shown only: the timers run ten times a second.
@@ -203,6 +209,9 @@ impl Default for Settings {
             tcp_keepalive_seconds: AtomicU64::new(300),
             protected_mode: AtomicBool::new(true),
             requirepass: RwLock::default(),
+            aclfile: RwLock::default(),
+            acllog_max_len: AtomicU64::new(128),
+            acl_pubsub_default: AtomicU8::new(0),
             snapshots: AtomicBool::new(true),
             hz: AtomicU64::new(10),
             active_expire_effort: AtomicU64::new(1),

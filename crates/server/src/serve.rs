@@ -131,6 +131,7 @@ fn run(
     let node = Arc::new(Node::new(keyspace, Arc::clone(&log), identity, threads, settings, post));
     crate::logging::identify(&node);
     take_effect(&node);
+    trefoil_node::acl::load_at_start(&node).map_err(Error::msg)?;
     node.agreement.lease.set_clock(uptime_ms);
     node.agreement.set_managed(control.is_managed());
     tell(&node, &loaded.report);

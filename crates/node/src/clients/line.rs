@@ -29,8 +29,9 @@ impl ClientRecord {
             format_args!(
                 " db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} watch={watch} qbuf=0 \
                  qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={omem} tot-mem={tot_mem} \
-                 events=r cmd={} user=default redir=-1 resp={} lib-name=",
+                 events=r cmd={} user={} redir=-1 resp={} lib-name=",
                 self.last_command_name(),
+                String::from_utf8_lossy(labels.user()),
                 self.resp.load(Relaxed),
             ),
         );

@@ -228,6 +228,28 @@ const CLIENTS: &[Parameter] = &[
         "The password of the user `default`; empty: none.",
     ),
     parameter(
+        "aclfile",
+        Shape::Text,
+        Place::Text(|s| &s.aclfile),
+        "",
+        "File of ACL users, read at start-up and by ACL LOAD, and written by ACL SAVE.",
+    )
+    .at_start(),
+    parameter(
+        "acllog-max-len",
+        Shape::Memory(0, ANY),
+        Place::Number(|s| &s.acllog_max_len),
+        "128",
+        "Maximum number of entries in ACL LOG.",
+    ),
+    parameter(
+        "acl-pubsub-default",
+        Shape::Word(&["resetchannels", "allchannels"]),
+        Place::Word(|s| &s.acl_pubsub_default),
+        "resetchannels",
+        "Channel permissions of new ACL users and selectors.",
+    ),
+    parameter(
         "maxclients",
         Shape::Integer(1, u32::MAX as i64),
         Place::Number(|s| &s.maxclients),

@@ -98,6 +98,12 @@ fn set(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let error = ConfigError::Refused { name, reason };
         return Err(CommandError::Detailed(format!("ERR {error}")));
     }
+    let sets_password = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"));
+    if sets_password && !call.worker.node.users().default_account().uses_requirepass {
+        let reason = "ACL rules set the default user's passwords; use ACL SETUSER default".into();
+        let error = ConfigError::Refused { name: "requirepass".into(), reason };
+        return Err(CommandError::Detailed(format!("ERR {error}")));
+    }
     configure(call, &pairs, |error| CommandError::Detailed(format!("ERR {error}")))
 }
 
@@ -134,6 +140,7 @@ const RESETSTAT: Command<NodeHandler> = Command::new(
 fn resetstat(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     node.counters.reset();
+    node.acl.log.reset_counts();
     node.keyspace.sum(|tally| {
         for count in
             [&tally.hits, &tally.misses, &tally.expired, &tally.expired_fields, &tally.evicted]

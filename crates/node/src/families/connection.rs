@@ -123,9 +123,7 @@ fn reset(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     session.unsubscribe_all(&call.worker.node.hub);
     session.end_monitoring(&call.worker.node);
     be_as_new(session);
-    if auth::is_required(&call.worker.node.settings) {
-        session.restrictions.set(Restrictions::UNAUTHENTICATED);
-    }
+    auth::log_out(&call.worker.node, session);
     call.reply().simple("RESET");
     Ok(Flow::Continue)
 }

@@ -11,6 +11,7 @@ use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, 
 use trefoil_replication::{Token, TokenError};
 
 use super::help::{container, help, reply_help};
+use crate::auth;
 use crate::freshness::Verdict;
 use crate::handler::{Flow, NodeCall, NodeHandler};
 use crate::node::Node;
@@ -33,7 +34,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
             ..BASE
         },
         run: container,
-        subcommands: &[HELP, LEADER, RESUME, ROUTE, SHARDS, TOKEN],
+        subcommands: &[HELP, LEADER, RESUME, ROUTE, SHARDS, TOKEN, USER],
     },
 ];
 
@@ -293,6 +294,25 @@ const LEADER: Command<NodeHandler> = Command::new(
     leader,
 );
 
+const USER: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "user",
+        arity: 4,
+        flags: BASE.flags.with(Flags::SKIP_MONITOR).with(Flags::NO_AUTH).with(Flags::ALLOW_BUSY),
+        summary: "Internal: logs a forwarding node in as its client's ACL user.",
+        args: &[
+            Arg::required("username", ArgKind::String),
+            Arg::required("proof", ArgKind::String),
+        ],
+        is_secret: |_, at| at > 1,
+        ..BASE
+    },
+    |call| {
+        auth::authenticate_node(call, call.args.get(2), call.args.get(3))?;
+        ok(call)
+    },
+);
+
 const SHARDS: Command<NodeHandler> = Command::new(
     Spec {
         name: "shards",
@@ -343,6 +363,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    For other nodes: only the leader with this id may answer.",
             "SHARDS <bits>",
             "    For other nodes: of what is walked over only these shards count.",
+            "USER <username> <proof>",
+            "    Internal: log a forwarding node in as its client's ACL user.",
             "HELP",
             "    These lines.",
         ],

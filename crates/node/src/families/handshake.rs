@@ -4,6 +4,7 @@ use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, 
 use trefoil_wire::resp::Protocol;
 
 use super::{client, role};
+use crate::acl::DEFAULT_USER;
 use crate::auth;
 use crate::handler::{Flow, NodeCall, NodeHandler};
 use crate::release;
@@ -37,19 +38,18 @@ const AUTH: Command<NodeHandler> = Command::new(
 );
 
 fn authenticate(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let settings = &call.worker.node.settings;
     let (user, password) = match call.args.len() {
-        2 if !auth::is_required(settings) => {
+        2 if !auth::has_default_password(&call.worker.node) => {
             return Err(CommandError::Other(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
             ));
         }
-        2 => (auth::USER.as_bytes(), call.args.get(1)),
+        2 => (DEFAULT_USER, call.args.get(1)),
         3 => (call.args.get(1), call.args.get(2)),
         _ => return Err(CommandError::Syntax),
     };
-    auth::authenticate(settings, call.session, user, password)?;
+    auth::authenticate(call, user, password)?;
     call.reply().ok();
     Ok(Flow::Continue)
 }
@@ -100,7 +100,7 @@ struct Wanted<'a> {
 fn hello(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let wanted = wanted(call)?;
     if let Some((user, password)) = wanted.credentials {
-        auth::authenticate(&call.worker.node.settings, call.session, user, password)?;
+        auth::authenticate(call, user, password)?;
     }
     if call.session.restrictions.has(Restrictions::UNAUTHENTICATED) {
         return Err(CommandError::Other(

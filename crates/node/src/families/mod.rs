@@ -35,6 +35,8 @@ use trefoil_commands::Command;
 
 use crate::handler::NodeHandler;
 
+pub(crate) use command::describe::categories;
+
 pub(crate) use role::is_master;
 
 /// Every command that works on the connection or the node.

@@ -224,6 +224,9 @@ impl Session {
 
     /// The leader said where it stood behind what this session sent: the session has seen that much.
     pub fn on_leader_position(&mut self, node: &Node, at: Position) {
+        if self.login.changes_users {
+            node.await_users(at.lsn);
+        }
         let mut view = FollowerView::default();
         if self.freshness.as_ref().is_none_or(|freshness| freshness.clock.is_none()) {
             view.refresh(node);

@@ -44,7 +44,7 @@ impl Worker {
             return Some(ran);
         }
         if restrictions.has(Restrictions::UNAUTHENTICATED) {
-            if !auth::is_required(&self.node.settings) {
+            if !auth::is_required(&self.node) {
                 session.restrictions.clear(Restrictions::UNAUTHENTICATED);
             } else if !entry.spec.flags.has(Flags::NO_AUTH) {
                 return Some(self.reject(session, NOAUTH, out));
@@ -53,6 +53,9 @@ impl Worker {
         if session.is_peer()
             && let Some(ran) = self.refuse_peer(session, out)
         {
+            return Some(ran);
+        }
+        if let Some(ran) = self.authorize(session, entry, args, out) {
             return Some(ran);
         }
         if let Some(held) = self.node.held(self.writer.now_ms)

@@ -83,7 +83,9 @@ impl Worker {
         if !entry.spec.takes(args.len()) {
             return self.refuse_mistake(session, &wrong_arity(&entry.full_name), out);
         }
-        if (!session.restrictions.is_none() || self.node.is_special())
+        if (!session.restrictions.is_none()
+            || self.node.is_special()
+            || !session.login.admits(&self.node, entry, args))
             && let Some(ran) = self.admit(session, entry, prepared, args, out)
         {
             return ran;

@@ -40,6 +40,8 @@ const RECORD_TOO_LONG: CommandError =
     CommandError::Other("ERR the transaction has written too much for one record of the log");
 const BROKEN: CommandError =
     CommandError::Other("EXECABORT Transaction discarded because of previous errors.");
+const SELECT_DENIED: CommandError =
+    CommandError::Other("NOPERM the command was not run because the SELECT before it was denied");
 const TOO_LONG: &str = "ERR the transaction is longer than client-query-buffer-limit";
 const CANNOT_WAIT: CommandError =
     CommandError::Other("ERR the command would have to wait, which it can't within a transaction");
@@ -223,7 +225,9 @@ impl Worker {
         Reply::new(out, session.protocol).array(queue.len());
         for call in queue.calls() {
             let (start, begun) = (out.position(), self.stopwatch.last());
+            let allowed = self.authorize_queued(session, call.entry, call.args);
             let result = match call.entry.run {
+                _ if allowed.is_err() => allowed,
                 Run::Data(..)
                     if call.entry.spec.flags.has(Flags::WRITE)
                         && txn.record_len() >= RECORD_LEN_MAX =>
@@ -240,10 +244,7 @@ impl Worker {
                     }
                     result
                 }
-                Run::Data(..) => {
-                    debug_assert!(false, "only SELECT changes the database");
-                    Err(CommandError::DbOutOfRange)
-                }
+                Run::Data(..) => Err(SELECT_DENIED),
                 Run::Node(handler) => {
                     // It must not meet a stripe that this very thread holds.
                     txn.let_go();

@@ -9,6 +9,7 @@
 //! sent.
 
 mod admission;
+mod authorize;
 mod catalog;
 mod dispatch;
 mod errors;

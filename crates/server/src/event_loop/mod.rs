@@ -13,6 +13,7 @@ mod connection;
 mod heap;
 mod mailbox;
 mod outgoing;
+mod revoke;
 mod sleepers;
 mod timers;
 mod transport;
@@ -84,6 +85,8 @@ pub(crate) struct EventLoop {
     upstreams: Upstreams,
     /// A parked connection can go on without being woken.
     impatient: bool,
+    /// The version of the ACL users that all connections were last checked against.
+    users_version: u64,
     /// Slots were freed that may still be in lists.
     freed: bool,
     stopping: bool,
@@ -110,6 +113,7 @@ impl EventLoop {
             reign: 0,
             upstreams: Upstreams::default(),
             impatient: false,
+            users_version: 0,
             freed: false,
             stopping: false,
         }
@@ -223,6 +227,7 @@ impl EventLoop {
         let now_ms = wall_ms();
         self.worker.begin_turn(now_ms);
         self.notice_reign();
+        self.close_revoked();
         self.turn.begin(&self.worker.node.settings, self.timers.now_s(now_ms));
         self.relay();
         self.rouse_late(now_ms);

@@ -6,7 +6,6 @@
 use std::io::{self, ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
 use rustls::{ServerConfig, ServerConnection};
 use socket2::{SockRef, TcpKeepalive};
+use trefoil_node::auth;
 use trefoil_node::node::Node;
 use trefoil_node::settings::Settings;
 
@@ -126,7 +126,7 @@ fn admit(
     peer: SocketAddr,
 ) {
     let settings = &node.settings;
-    if is_denied(settings, peer) {
+    if is_denied(settings, peer, || auth::is_required(node)) {
         tracing::debug!(client = %peer, "rejected a connection: protected mode");
         return refuse(&mut stream, DENIED, tls);
     }
@@ -171,10 +171,10 @@ fn tune(stream: &TcpStream, settings: &Settings) -> io::Result<()> {
 }
 
 /// Whether protected mode keeps this peer out.
-fn is_denied(settings: &Settings, peer: SocketAddr) -> bool {
+fn is_denied(settings: &Settings, peer: SocketAddr, needs_login: impl FnOnce() -> bool) -> bool {
     settings.protected_mode.load(Relaxed)
         && !peer.ip().to_canonical().is_loopback()
-        && settings.requirepass.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+        && !needs_login()
 }
 
 /// Whether accepting fails because descriptors or memory have run out.
@@ -194,13 +194,11 @@ mod tests {
         let settings = Settings::default();
         let from = |ip: &str| SocketAddr::new(ip.parse().expect("an address"), 1);
         for near in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
-            assert!(!is_denied(&settings, from(near)), "{near}");
+            assert!(!is_denied(&settings, from(near), || false), "{near}");
         }
-        assert!(is_denied(&settings, from("192.0.2.1")));
-        *settings.requirepass.write().expect("nobody panicked") = b"secret".to_vec();
-        assert!(!is_denied(&settings, from("192.0.2.1")));
-        settings.requirepass.write().expect("nobody panicked").clear();
+        assert!(is_denied(&settings, from("192.0.2.1"), || false));
+        assert!(!is_denied(&settings, from("192.0.2.1"), || true));
         settings.protected_mode.store(false, Relaxed);
-        assert!(!is_denied(&settings, from("192.0.2.1")));
+        assert!(!is_denied(&settings, from("192.0.2.1"), || false));
     }
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use trefoil_node::auth;
 use trefoil_node::node::Node;
 use trefoil_node::peers::{Door, LeaderAddress};
 use trefoil_wire::resp::client::encode_command;
@@ -67,7 +68,9 @@ impl Dialler {
     fn ask(&self, stream: TcpStream) -> Result<u16, String> {
         let settings = &self.node.settings.replication;
         let (user, password) = (bytes(&settings.masteruser), bytes(&settings.masterauth));
-        let mut request = Vec::new();
+        // Without masterauth, a follower that holds the stored users can still log in.
+        let login = auth::node_login(&self.node).filter(|_| password.is_empty());
+        let mut request = login.clone().unwrap_or_default();
         if !password.is_empty() {
             match user.is_empty() {
                 true => encode_command(&mut request, &[b"AUTH", &password]),
@@ -82,6 +85,10 @@ impl Dialler {
             if !answer.starts_with("+OK") {
                 return Err(format!("it rejected masterauth: {answer}"));
             }
+        }
+        if login.is_some() {
+            // A leader with other users refuses the login, but may not require one.
+            lines.next_line()?;
         }
         let answer = lines.next_line()?;
         match answer.strip_prefix(':').and_then(|port| port.parse().ok()) {

@@ -34,7 +34,6 @@ const CLUSTERS: &str = "Accepted and remembered; nodes form a cluster with --joi
 const IN_FRONT: &str = "the server runs in the foreground: let systemd or a container start it";
 const ON_STDERR: &str = "messages go to standard error";
 const PLACES: &str = "threads are placed by the operating system";
-const ONE_USER: &str = "there is only the user `default`";
 const BY_RUSTLS: &str = "protocols and ciphers are those that rustls takes for safe";
 const NO_KEY_PASS: &str = "keys of certificates are read without a password";
 
@@ -61,7 +60,6 @@ pub(super) const FOREIGN: &[Parameter] = &[
     switch("activerehashing", "yes", INDEX),
     number("lua-time-limit", "5000", SCRIPTS).also(&["busy-reply-threshold"]),
     number("tracking-table-max-keys", "1000000", "Accepted and remembered; no keys are tracked."),
-    number("acllog-max-len", "128", "Accepted and remembered; there is no ACL LOG."),
     number(
         "shutdown-timeout",
         "10",
@@ -95,8 +93,6 @@ pub(super) const FOREIGN: &[Parameter] = &[
     only("syslog-enabled", "no", ON_STDERR),
     only("unixsocket", "", "there are only TCP sockets"),
     only("unixsocketperm", "0", "there are only TCP sockets"),
-    only("aclfile", "", ONE_USER),
-    only("acl-pubsub-default", "resetchannels", ONE_USER),
     only("enable-debug-command", "yes", "DEBUG has only what harms no data"),
     only("enable-module-command", "no", "nothing is loaded into the process"),
     only("enable-protected-configs", "no", "what is protected is set at the start"),

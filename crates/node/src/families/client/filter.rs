@@ -4,9 +4,9 @@ use trefoil_commands::{Arg, ArgKind, CommandError, parse_i64};
 use trefoil_wire::Args;
 
 use super::Kind;
-use crate::auth;
 use crate::clients::ClientRecord;
 use crate::mail::Address;
+use crate::node::Node;
 
 /// The options, as COMMAND DOCS shows them. Those that may have NOT- in front are told in HELP.
 pub(super) const OPTIONS: &[Arg] = &[
@@ -62,8 +62,7 @@ struct Condition<'a> {
 enum Property<'a> {
     Id(Vec<u64>),
     Kind(Kind),
-    /// All connections have the same user.
-    AnyUser,
+    User(&'a [u8]),
     Peer(&'a [u8]),
     Local(&'a [u8]),
     Ip(&'a [u8]),
@@ -92,7 +91,11 @@ impl<'a> Filter<'a> {
     }
 
     /// Adds options with their values: all have to fit.
-    pub(super) fn with(mut self, mut options: Args<'a>) -> Result<Filter<'a>, CommandError> {
+    pub(super) fn with(
+        mut self,
+        node: &Node,
+        mut options: Args<'a>,
+    ) -> Result<Filter<'a>, CommandError> {
         while !options.is_empty() {
             if options.len() == 1 {
                 return Err(CommandError::Syntax);
@@ -119,6 +122,9 @@ impl<'a> Filter<'a> {
                     Property::AgeFrom(seconds(value, "maxage")?)
                 } else if wanted && is("IDLE") {
                     Property::IdleFrom(seconds(value, "idle")?)
+                } else if is("USER") && node.users().get(value).is_none() {
+                    let user = String::from_utf8_lossy(value);
+                    return Err(CommandError::Detailed(format!("ERR No such user '{user}'")));
                 } else {
                     Property::parse(name, value)?
                 };
@@ -168,11 +174,7 @@ impl<'a> Property<'a> {
             () if is("NAME") => Property::Name(value),
             () if is("LIB-NAME") => Property::LibName(value),
             () if is("LIB-VER") => Property::LibVersion(value),
-            () if is("USER") && value == auth::USER.as_bytes() => Property::AnyUser,
-            () if is("USER") => {
-                let user = String::from_utf8_lossy(value);
-                return Err(CommandError::Detailed(format!("ERR No such user '{user}'")));
-            }
+            () if is("USER") => Property::User(value),
             () if is("DB") => match parse_i64(value) {
                 Some(db @ 0..DATABASES) => Property::Db(db as u8),
                 Some(_) => {
@@ -198,7 +200,7 @@ impl<'a> Property<'a> {
         match self {
             Property::Id(ids) => ids.contains(&record.address.id),
             Property::Kind(kind) => Kind::of(record) == *kind,
-            Property::AnyUser => true,
+            Property::User(name) => record.labels().user() == *name,
             Property::Peer(text) => record.peer.to_string().as_bytes() == *text,
             Property::Local(text) => record.local.to_string().as_bytes() == *text,
             Property::Ip(text) => record.peer.ip().to_string().as_bytes() == *text,

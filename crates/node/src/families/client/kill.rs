@@ -43,7 +43,7 @@ fn kill(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         call.reply().ok();
         return Ok(flow);
     }
-    let filter = Filter::of_others().with(call.args.skip(2))?;
+    let filter = Filter::of_others().with(&call.worker.node, call.args.skip(2))?;
     let (killed, flow) = kill_those(call, &filter);
     call.reply().integer(killed);
     Ok(flow)

@@ -45,7 +45,7 @@ pub(super) const LIST: Command<NodeHandler> = Command::new(
 fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (args, now_ms) = (call.args, call.worker.writer.now_ms);
     let own = call.session.address;
-    let filter = Filter::default().with(args.skip(2))?;
+    let filter = Filter::default().with(&call.worker.node, args.skip(2))?;
     call.session.publish(now_ms);
     let mut lines = Vec::new();
     let clients = &call.worker.node.clients;

@@ -110,17 +110,19 @@ fn describe_unknown_keys(reply: &mut Reply<'_>, access: Access) {
 }
 
 /// The categories of access control, in Redis's order.
-pub(super) fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + use<> {
+pub(crate) fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + use<> {
     let (spec, flags) = (&entry.spec, entry.spec.flags);
     // A container that can't be called by itself is in no chapter.
     let is_container = spec.arity < -1 && !entry.subcommands.is_empty();
     let has_elements = flags.has(Flags::ELEMENTS);
     let is_of = |group: Group| spec.group == group && !is_container && !has_elements;
+    // `+@write` must not grant CONFLICT HANDLER, which installs code on every node.
+    let administers = spec.group == Group::Server && flags.has(Flags::ADMIN);
     let is_generic = is_of(Group::Generic) && !is_about_connections(spec);
     [
-        ("keyspace", is_generic || is_about_all(spec)),
+        ("keyspace", is_generic || (is_about_all(spec) && !administers)),
         ("read", flags.has(Flags::READONLY)),
-        ("write", flags.has(Flags::WRITE)),
+        ("write", flags.has(Flags::WRITE) && !administers),
         ("string", is_of(Group::String)),
         ("bitmap", is_of(Group::Bitmap)),
         ("list", is_of(Group::List) || has_elements),

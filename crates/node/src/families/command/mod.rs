@@ -1,6 +1,6 @@
 //! COMMAND: the command table as clients and proxies read it.
 
-mod describe;
+pub(super) mod describe;
 mod docs;
 mod keys;
 mod list;

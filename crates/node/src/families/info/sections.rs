@@ -8,6 +8,7 @@ use super::commands::{commandstats, errorstats, latencystats};
 use super::host;
 use super::replication::{self, replication};
 use super::text::Lines;
+use crate::acl::log::Cause;
 use crate::clients::{ClientRecord, Mark};
 use crate::config;
 use crate::counters::Totals;
@@ -196,6 +197,10 @@ fn stats(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("total_records_logged", keyspace.sum(|tally| &tally.records));
     let errors: u64 = counters.errors().iter().map(|(_, count)| count).sum();
     lines.field("total_error_replies", errors);
+    lines.field("acl_access_denied_auth", seen.node.acl.log.count(Cause::Auth));
+    lines.field("acl_access_denied_cmd", seen.node.acl.log.count(Cause::Command));
+    lines.field("acl_access_denied_key", seen.node.acl.log.count(Cause::Key));
+    lines.field("acl_access_denied_channel", seen.node.acl.log.count(Cause::Channel));
     replication::stats(seen.node, lines);
 }
 

@@ -102,7 +102,7 @@ impl EventLoop {
             (_, Err(error)) => Some(error),
             _ => {
                 node_link::tune(stream);
-                upstream.greet(&self.worker.node);
+                upstream.greet(&self.worker.node, &connection.session);
                 upstream.write().err()
             }
         };

@@ -16,10 +16,12 @@ mod scan;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write as _};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use mio::net::TcpStream;
 use trefoil_clock::{NodeId, Shards};
+use trefoil_node::acl::Identity;
+use trefoil_node::auth;
 use trefoil_node::freshness::{Errand, Part, Spread};
 use trefoil_node::node::Node;
 use trefoil_node::regions::Home;
@@ -50,6 +52,8 @@ pub(super) struct Upstream {
     home: Option<Arc<Home>>,
     /// Connections to other such nodes.
     spares: Vec<Spare>,
+    /// The ACL user that the connection and the spares are logged in as.
+    identity: Identity,
     /// A command that goes to several nodes, one after the other.
     running: Option<Running>,
     /// Commands that are not settled, from byte `base` of the stream on; the first `head` bytes are
@@ -168,6 +172,7 @@ impl Default for Upstream {
             to: None,
             home: None,
             spares: Vec::new(),
+            identity: Identity::default(),
             running: None,
             output: Vec::new(),
             head: 0,
@@ -200,6 +205,7 @@ pub(super) fn forward(
 ) -> bool {
     let Some(mut errand) = session.take_errand() else { return false };
     let upstream = upstream.get_or_insert_default();
+    upstream.follow_login(session, &errand);
     if let Some(spread) = errand.spread.take() {
         let mut frame = Vec::new();
         put_command(&mut frame, args);
@@ -281,6 +287,21 @@ impl Upstream {
         }
     }
 
+    /// Drops the connections if they are logged in as another user. Nothing is in flight then,
+    /// because AUTH waits for earlier replies. New credentials of the same user can wait until the
+    /// connection is idle.
+    fn follow_login(&mut self, session: &Session, errand: &Errand) {
+        if self.identity.matches(&session.login) {
+            return;
+        }
+        let is_idle = self.expected.is_empty() && !errand.watched && !session.needs_leader();
+        if is_idle || !self.identity.has_name_of(&session.login) {
+            self.disconnect();
+            self.spares.clear();
+            self.identity = session.login.identity();
+        }
+    }
+
     fn become_like(&mut self, like: Like, now_ms: u64) {
         let is = std::mem::replace(&mut self.like, like);
         let mut tell = |words: &[&[u8]]| {
@@ -353,20 +374,11 @@ impl Upstream {
     }
 
     /// The greeting goes before what waits to be sent. Only for a connection that is new.
-    fn greet(&mut self, node: &Node) {
+    fn greet(&mut self, node: &Node, session: &Session) {
         let leader = self.to.expect("only who is known is dialled");
-        let mut greeting = Vec::new();
-        let replication = &node.settings.replication;
-        let text = |lock: &std::sync::RwLock<Vec<u8>>| {
-            lock.read().unwrap_or_else(PoisonError::into_inner).clone()
-        };
-        let (user, password) = (text(&replication.masteruser), text(&replication.masterauth));
-        let mut answers = 1;
-        if !password.is_empty() {
-            let user = if user.is_empty() { b"default".to_vec() } else { user };
-            encode_command(&mut greeting, &[b"AUTH", &user, &password]);
-            answers += 1;
-        }
+        let login = auth::forwarding_login(node, session);
+        let answers = 1 + u8::from(login.is_some());
+        let mut greeting = login.unwrap_or_default();
         encode_command(&mut greeting, &[b"SESSION", b"LEADER", leader.to_string().as_bytes()]);
         self.own = greeting;
         self.state = State::Greeting(answers);

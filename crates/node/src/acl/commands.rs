@@ -1,0 +1,120 @@
+//! The commands that a selector allows: `+get`, `-@admin`, `+config|get`, `+select|0`.
+
+use trefoil_wire::Args;
+
+use super::rules::{Reason, is_word};
+use crate::families::categories;
+use crate::table::{Entry, TABLE};
+
+/// All categories, in the order of ACL CAT.
+pub(crate) const CATEGORIES: [&str; 21] = [
+    "keyspace",
+    "read",
+    "write",
+    "set",
+    "sortedset",
+    "list",
+    "hash",
+    "string",
+    "bitmap",
+    "hyperloglog",
+    "geo",
+    "stream",
+    "pubsub",
+    "admin",
+    "fast",
+    "slow",
+    "blocking",
+    "dangerous",
+    "connection",
+    "transaction",
+    "scripting",
+];
+
+/// Returns the commands and subcommands of a category, or `None` if there is no such category.
+pub(crate) fn commands_in(name: &[u8]) -> Option<Vec<&'static Entry>> {
+    let name = CATEGORIES.into_iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))?;
+    Some(TABLE.with_subcommands().filter(|entry| categories(entry).any(|it| it == name)).collect())
+}
+
+/// A set of commands, with the rules that produced it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct CommandSet {
+    /// `+@all` or `-@all`, then the later rules in lower case. Replaying them gives this set.
+    rules: Vec<Vec<u8>>,
+    /// Indexed by [`Entry::id`].
+    allowed: Vec<bool>,
+    /// Commands that are allowed only with this first argument.
+    first_args: Vec<(u16, Vec<u8>)>,
+}
+
+impl CommandSet {
+    pub(super) fn none() -> CommandSet {
+        let rules = vec![b"-@all".to_vec()];
+        CommandSet { rules, allowed: vec![false; TABLE.len()], first_args: Vec::new() }
+    }
+
+    pub(super) fn all() -> CommandSet {
+        let rules = vec![b"+@all".to_vec()];
+        CommandSet { rules, allowed: vec![true; TABLE.len()], first_args: Vec::new() }
+    }
+
+    pub(super) fn is_all(&self) -> bool {
+        !self.allowed.contains(&false)
+    }
+
+    pub(super) fn allows(&self, entry: &Entry, args: Args<'_>) -> bool {
+        self.allowed[usize::from(entry.id)]
+            || self.first_args.iter().any(|(id, first)| {
+                *id == entry.id && args.len() > 1 && args.get(1).eq_ignore_ascii_case(first)
+            })
+    }
+
+    /// Applies a lowercase rule that starts with `+` or `-`.
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), Reason> {
+        let (allows, name) = (rule[0] == b'+', &rule[1..]);
+        let entries = match (name.strip_prefix(b"@"), find(name)) {
+            (Some(category), _) => commands_in(category).ok_or(Reason::UnknownName)?,
+            (None, Some(entry)) => std::iter::once(entry).chain(&entry.subcommands).collect(),
+            (None, None) if allows => {
+                let first_arg = parse_first_arg(name)?;
+                self.first_args.retain(|other| *other != first_arg);
+                self.first_args.push(first_arg);
+                Vec::new()
+            }
+            (None, None) => return Err(Reason::UnknownName),
+        };
+        for entry in &entries {
+            self.allowed[usize::from(entry.id)] = allows;
+        }
+        // The table lists commands in the order of their ids.
+        self.first_args.retain(|(id, _)| entries.binary_search_by_key(id, |it| it.id).is_err());
+        // The new rule overrides earlier ones for the same name and for its subcommands.
+        self.rules.retain(|old| !matches!(old[1..].strip_prefix(name), Some([] | [b'|', ..])));
+        self.rules.push(rule.to_vec());
+        Ok(())
+    }
+
+    pub(super) fn describe(&self) -> Vec<u8> {
+        self.rules.join(&b' ')
+    }
+}
+
+fn find(name: &[u8]) -> Option<&'static Entry> {
+    TABLE.with_subcommands().find(|entry| entry.full_name.as_bytes() == name)
+}
+
+fn parse_first_arg(name: &[u8]) -> Result<(u16, Vec<u8>), Reason> {
+    let bar = name.iter().rposition(|&byte| byte == b'|').ok_or(Reason::UnknownName)?;
+    let (entry, first) = (find(&name[..bar]).ok_or(Reason::UnknownName)?, &name[bar + 1..]);
+    if entry.full_name.contains('|') {
+        return Err(Reason::FirstArgOfSubcommand);
+    }
+    if first.is_empty() || !is_word(first) {
+        return Err(Reason::Syntax);
+    }
+    if !entry.subcommands.is_empty() {
+        return Err(Reason::UnknownName);
+    }
+    Ok((entry.id, first.to_vec()))
+}

@@ -1,0 +1,76 @@
+//! Why a call is denied, and the error texts that Redis uses for it.
+
+use std::borrow::Cow;
+
+use trefoil_wire::Args;
+
+use crate::table::Entry;
+
+/// The first requirement of a call that a selector does not meet. If every selector of a user
+/// denies the call, the greatest denial is reported: that selector came closest to allowing it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Denial {
+    Command,
+    /// The key at this argument index.
+    Key(usize),
+    /// The channel at this argument index.
+    Channel(usize),
+    /// This option of SORT needs read access to all keys.
+    SortOption(&'static str),
+}
+
+impl Denial {
+    /// The command, key or channel that was denied.
+    pub(crate) fn object<'a>(self, entry: &'a Entry, args: Args<'a>) -> &'a [u8] {
+        match self {
+            Denial::Command | Denial::SortOption(_) => entry.full_name.as_bytes(),
+            Denial::Key(at) | Denial::Channel(at) => args.get(at),
+        }
+    }
+
+    /// The message without an error code. It names no key or channel.
+    pub(crate) fn message(self, user: &[u8], entry: &Entry) -> Cow<'static, str> {
+        match self {
+            Denial::Command => {
+                let (user, name) = (String::from_utf8_lossy(user), &entry.full_name);
+                format!("User {user} has no permissions to run the '{name}' command").into()
+            }
+            Denial::Key(_) => "No permissions to access a key".into(),
+            Denial::Channel(_) => "No permissions to access a channel".into(),
+            Denial::SortOption(name) => {
+                format!("{name} option of SORT denied due to insufficient ACL permissions.").into()
+            }
+        }
+    }
+
+    /// The error reply to a command.
+    pub(crate) fn error(self, user: &[u8], entry: &Entry) -> String {
+        let code = if matches!(self, Denial::SortOption(_)) { "ERR" } else { "NOPERM" };
+        format!("{code} {}", self.message(user, entry))
+    }
+
+    /// The reply of ACL DRYRUN.
+    pub(crate) fn explain(self, user: &[u8], entry: &Entry, args: Args<'_>) -> Vec<u8> {
+        let kind: &[u8] = match self {
+            Denial::Key(_) => b"' key",
+            Denial::Channel(_) => b"' channel",
+            _ => return self.message(user, entry).into_owned().into_bytes(),
+        };
+        let object = self.object(entry, args);
+        [b"User ", user, b" has no permissions to access the '", object, kind].concat()
+    }
+
+    /// The error for a command that was allowed when it was queued, but is not at EXEC.
+    pub(crate) fn error_at_exec(self) -> String {
+        let reason = match self {
+            Denial::Command => "execute the command or subcommand",
+            Denial::Key(_) | Denial::SortOption(_) => "touch the specified keys",
+            Denial::Channel(_) => "access one of the channels used as arguments",
+        };
+        format!(
+            "NOPERM ACLs rules changed between the moment the transaction was accumulated and the \
+             EXEC call. This command is no longer allowed for the following reason: no permission \
+             to {reason}"
+        )
+    }
+}

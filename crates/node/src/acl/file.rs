@@ -1,0 +1,78 @@
+//! The ACL file: one line `user <name> <rule>...` for each user.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::PoisonError;
+
+use super::account::{Account, random_bytes};
+use super::rules::{InvalidRule, NewChannels, RULES_MAX, check_name, words};
+use super::user::User;
+use crate::settings::Settings;
+
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns the configured file, if there is one.
+pub(crate) fn path(settings: &Settings) -> Option<PathBuf> {
+    let name = settings.aclfile.read().unwrap_or_else(PoisonError::into_inner);
+    (!name.is_empty()).then(|| OsStr::from_bytes(&name).into())
+}
+
+/// Reads all users. An error names the line but does not quote it, since it may hold a password.
+pub(crate) fn read(path: &Path, settings: &Settings) -> Result<Vec<Account>, String> {
+    let (name, mut text) = (path.display(), Vec::new());
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text))
+        .map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
+    if text.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("{name} exceeds the limit of {FILE_BYTES_MAX} bytes for an ACL file"));
+    }
+    let mut accounts = BTreeMap::new();
+    for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
+        if matches!(line.trim_ascii(), [] | [b'#', ..]) {
+            continue;
+        }
+        let account = parse_line(line, NewChannels::configured(settings))
+            .map_err(|why| format!("{name}:{number}: {why}"))?;
+        if let Some(other) = accounts.insert(account.name.to_vec(), account) {
+            let user = other.name.escape_ascii();
+            return Err(format!("{name}:{number}: Duplicate user '{user}' found"));
+        }
+    }
+    Ok(accounts.into_values().collect())
+}
+
+fn parse_line(line: &[u8], channels: NewChannels) -> Result<Account, String> {
+    let words: Vec<&[u8]> = words(line).take(RULES_MAX + 3).collect();
+    let [b"user", name, rules @ ..] = &words[..] else {
+        return Err("line should start with user keyword followed by the username".into());
+    };
+    check_name(name)?;
+    match User::new(channels).with_rules(rules, channels) {
+        Ok(user) => Ok(Account::local(name, user)),
+        Err(InvalidRule::Modifier(_, reason)) => Err(reason.to_string()),
+        Err(InvalidRule::Unmatched(_)) => {
+            Err("Unmatched parenthesis in selector definition".into())
+        }
+        Err(error @ InvalidRule::TooLarge) => Err(error.to_string()),
+    }
+}
+
+/// Replaces the file atomically and durably. Only its owner can read the new file.
+pub(crate) fn write(path: &Path, text: &[u8]) -> io::Result<()> {
+    if text.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("an ACL file is limited to {FILE_BYTES_MAX} bytes")));
+    }
+    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+    let partial = path.with_extension(format!("{:x}.part", u64::from_le_bytes(random_bytes())));
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
+    file.write_all(text)
+        .and_then(|()| file.sync_all())
+        .and_then(|()| fs::rename(&partial, &path))
+        .inspect_err(|_| _ = fs::remove_file(&partial))?;
+    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+}

@@ -1,0 +1,110 @@
+//! ACL LOG: this node's recent denials and failed logins. It is kept in memory only.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::clients::ClientRecord;
+use crate::node::Node;
+
+/// A repeated event within this time only raises the count of its entry.
+const GROUPING_MS: u64 = 60_000;
+/// How many of the newest entries are searched for the same event.
+const GROUPING_DEPTH: usize = 10;
+/// Longer names and keys are cut, so that denied clients cannot fill the memory.
+const TEXT_BYTES_MAX: usize = 4_096;
+
+/// The kind of thing that was denied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    Auth,
+    Command,
+    Key,
+    Channel,
+}
+
+impl Cause {
+    pub(crate) fn name(self) -> &'static str {
+        ["auth", "command", "key", "channel"][self as usize]
+    }
+}
+
+/// One denial.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Event {
+    pub(crate) cause: Cause,
+    /// `toplevel`, `multi` or `lua`.
+    pub(crate) context: &'static str,
+    pub(crate) object: Vec<u8>,
+    pub(crate) username: Vec<u8>,
+}
+
+/// A group of equal events.
+#[derive(Clone)]
+pub(crate) struct LogEntry {
+    pub(crate) event: Event,
+    pub(crate) id: u64,
+    pub(crate) count: u64,
+    pub(crate) created_ms: u64,
+    pub(crate) updated_ms: u64,
+    /// The CLIENT LIST line of the last client that was denied.
+    pub(crate) client_info: Vec<u8>,
+}
+
+/// The log, newest first, and the counters of INFO.
+#[derive(Default)]
+pub(crate) struct DenialLog {
+    entries: Mutex<VecDeque<LogEntry>>,
+    next_id: AtomicU64,
+    counts: [AtomicU64; 4],
+}
+
+impl DenialLog {
+    pub(crate) fn entries(&self) -> MutexGuard<'_, VecDeque<LogEntry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn count(&self, cause: Cause) -> u64 {
+        self.counts[cause as usize].load(Relaxed)
+    }
+
+    pub(crate) fn reset_counts(&self) {
+        self.counts.iter().for_each(|count| count.store(0, Relaxed));
+    }
+}
+
+impl Event {
+    pub(crate) fn new(cause: Cause, context: &'static str, object: &[u8], user: &[u8]) -> Event {
+        Event { cause, context, object: shortened(object), username: shortened(user) }
+    }
+
+    /// Adds the event to the node's log.
+    pub(crate) fn record(self, node: &Node, client: &ClientRecord, now_ms: u64) {
+        let log = &node.acl.log;
+        log.counts[self.cause as usize].fetch_add(1, Relaxed);
+        let mut line = Vec::new();
+        client.describe(now_ms, &mut line);
+        let mut entries = log.entries();
+        let same = entries.iter().take(GROUPING_DEPTH).position(|entry| {
+            entry.event == self && now_ms.abs_diff(entry.updated_ms) <= GROUPING_MS
+        });
+        let (id, count, created_ms) = match same.and_then(|at| entries.remove(at)) {
+            Some(entry) => (entry.id, entry.count + 1, entry.created_ms),
+            None => (log.next_id.fetch_add(1, Relaxed), 1, now_ms),
+        };
+        let client_info = shortened(&line);
+        entries.push_front(LogEntry {
+            event: self,
+            id,
+            count,
+            created_ms,
+            updated_ms: now_ms,
+            client_info,
+        });
+        entries.truncate(node.settings.acllog_max_len.load(Relaxed) as usize);
+    }
+}
+
+fn shortened(text: &[u8]) -> Vec<u8> {
+    text[..text.len().min(TEXT_BYTES_MAX)].to_vec()
+}

@@ -1,0 +1,97 @@
+//! The keys and channels that a call uses, and the permission that each of them needs.
+
+use trefoil_commands::{Access, Flags, Group};
+use trefoil_wire::Args;
+
+use crate::table::Entry;
+
+/// A set of the key permissions `R` and `W`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Rights(u8);
+
+impl Rights {
+    pub(super) const NONE: Rights = Rights(0);
+    pub(super) const READ: Rights = Rights(1);
+    pub(super) const WRITE: Rights = Rights(2);
+    pub(super) const BOTH: Rights = Rights(3);
+
+    pub(super) fn with(self, other: Rights) -> Rights {
+        Rights(self.0 | other.0)
+    }
+
+    pub(super) fn includes(self, other: Rights) -> bool {
+        self.with(other) == self
+    }
+}
+
+/// One requirement of a call. The numbers are argument indexes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Need {
+    Key(usize, Rights),
+    Channel(usize),
+    /// A PSUBSCRIBE pattern, which must equal an allowed pattern.
+    Pattern(usize),
+    /// This option of SORT can read any key.
+    AllKeys(&'static str),
+}
+
+/// Passes each requirement of a call to `check`, and stops at the first error.
+pub(super) fn try_each<E>(
+    entry: &Entry,
+    args: Args<'_>,
+    mut check: impl FnMut(Need) -> Result<(), E>,
+) -> Result<(), E> {
+    let spec = &entry.spec;
+    if spec.group == Group::Pubsub {
+        return match entry.full_name.as_str() {
+            "publish" | "spublish" => check(Need::Channel(1)),
+            "subscribe" | "ssubscribe" => (1..args.len()).map(Need::Channel).try_for_each(check),
+            "psubscribe" => (1..args.len()).map(Need::Pattern).try_for_each(check),
+            _ => Ok(()),
+        };
+    }
+    for keys in spec.keys {
+        let rights = rights(keys.access, spec.group, args);
+        keys.indexes(args).try_for_each(|at| check(Need::Key(at, rights)))?;
+    }
+    if spec.flags.has(Flags::ELEMENTS) {
+        sort_options(args).into_iter().try_for_each(check)?;
+    }
+    Ok(())
+}
+
+fn rights(access: Access, group: Group, args: Args<'_>) -> Rights {
+    let has = |from, word: &[u8]| args.iter().skip(from).any(|arg| arg.eq_ignore_ascii_case(word));
+    match access {
+        Access::Inspect | Access::Channel => Rights::NONE,
+        Access::Read => Rights::READ,
+        // SET returns the old value only with GET.
+        Access::Variable if group == Group::String && !has(3, b"GET") => Rights::WRITE,
+        Access::Variable if group == Group::Bitmap && !has(2, b"SET") && !has(2, b"INCRBY") => {
+            Rights::READ
+        }
+        Access::Variable | Access::ReadUpdate | Access::ReadDelete => Rights::BOTH,
+        Access::Overwrite
+        | Access::Insert
+        | Access::Update
+        | Access::Extend
+        | Access::Remove
+        | Access::Delete => Rights::WRITE,
+    }
+}
+
+fn sort_options(args: Args<'_>) -> Vec<Need> {
+    let (mut store, mut pattern, mut at) = (None, None, 2);
+    while at + 1 < args.len() {
+        let is = |word: &str| args.get(at).eq_ignore_ascii_case(word.as_bytes());
+        if is("STORE") {
+            store = Some(Need::Key(at + 1, Rights::WRITE));
+        } else if is("GET") {
+            pattern.get_or_insert(Need::AllKeys("GET"));
+        } else if is("BY") && args.get(at + 1).contains(&b'*') {
+            pattern.get_or_insert(Need::AllKeys("BY"));
+        }
+        at += if is("STORE") || is("GET") || is("BY") { 2 } else { 1 };
+    }
+    store.into_iter().chain(pattern).collect()
+}

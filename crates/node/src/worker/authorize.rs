@@ -1,0 +1,104 @@
+//! Applies ACL permissions to commands: on arrival, at EXEC, and while they block.
+
+use trefoil_commands::{CommandError, Flags};
+use trefoil_wire::Args;
+use trefoil_wire::resp::ReplyBuf;
+
+use crate::handler::Flow;
+use crate::mail::Mail;
+use crate::node::Node;
+use crate::session::{Restrictions, Session};
+use crate::table::Entry;
+use crate::waiters::State;
+
+use super::{Ran, Worker};
+
+impl Worker {
+    /// Returns `None` if the session's user may run the command now.
+    pub(super) fn authorize(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        args: Args<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        let is_in_flight = session.restrictions.has(Restrictions::IN_FLIGHT);
+        let is_in_multi = session.restrictions.has(Restrictions::IN_MULTI);
+        if self.writer.following_ms.is_some() {
+            // A change made through this follower is in force here once it is acknowledged.
+            if self.node.awaits_users() {
+                self.expect_change();
+                self.puts_off = true;
+                return Some(Ran::independent(Flow::Retry));
+            }
+            session.login.changes_users &= is_in_flight || is_in_multi;
+            session.login.changes_users |= entry.spec.flags.has(Flags::CATALOG);
+        }
+        if !session.login.refresh(&self.node) {
+            return Some(Ran::independent(Flow::Close));
+        }
+        if session.login.admits(&self.node, entry, args) || is_forwarding_protocol(session, entry) {
+            return None;
+        }
+        if is_in_flight {
+            // The error must not overtake the replies to forwarded commands.
+            return Some(Ran::independent(Flow::Retry));
+        }
+        let now_ms = self.writer.now_ms;
+        session.publish(now_ms);
+        let context = if is_in_multi { "multi" } else { "toplevel" };
+        let caller = session.restricted_caller()?;
+        let denial = caller.check(&self.node, entry, args, context, now_ms).err()?;
+        let text = denial.error(session.login.name(), entry);
+        if entry.spec.name == "exec" {
+            session.abandon_leader();
+        }
+        Some(self.turn_down_or_abort(session, entry, &text, out))
+    }
+
+    /// Checks a queued command again, since the rules may have changed after it was queued.
+    pub(super) fn authorize_queued(
+        &self,
+        session: &mut Session,
+        entry: &Entry,
+        args: Args<'_>,
+    ) -> Result<(), CommandError> {
+        if session.login.admits(&self.node, entry, args) {
+            return Ok(());
+        }
+        if !session.login.refresh(&self.node) {
+            return Err(CommandError::Other("NOPERM the user of this connection has been deleted"));
+        }
+        let Some(caller) = session.restricted_caller() else { return Ok(()) };
+        let checked = caller.check(&self.node, entry, args, "multi", self.writer.now_ms);
+        checked.map_err(|denial| CommandError::Detailed(denial.error_at_exec()))
+    }
+}
+
+/// Returns whether a forwarding node sends this command by itself, so that users need no rule for
+/// it. Any client can claim to be a peer; that alone unlocks nothing that reaches other data.
+fn is_forwarding_protocol(session: &Session, entry: &Entry) -> bool {
+    match entry.full_name.as_str() {
+        "session|leader" => true,
+        "session|token" | "session|shards" | "session|reads" | "multi" => session.is_peer(),
+        "select"
+        | "consistency"
+        | "ping"
+        | "client|tracking"
+        | "replication|promise"
+        | "replication|peer" => session.login.is_delegated,
+        _ => false,
+    }
+}
+
+impl Session {
+    /// Wakes a blocked command that the user may no longer run. It is then denied like a new one.
+    pub(crate) fn recheck_blocked_command(&self, node: &Node) {
+        if let Some(waiter) = self.waiting.as_ref().and_then(|waiting| waiting.waiter.as_ref())
+            && !self.login.allows(waiter.request.entry, waiter.request.args())
+            && waiter.claim(State::Withdrawn)
+        {
+            node.post.post(self.address.worker, Mail::Resume(self.address));
+        }
+    }
+}
