@@ -9,12 +9,12 @@ use super::{Cell, theory};
 /// The table's columns.
 pub(super) const COLUMNS: [&str; 11] = [
     "nodes",
-    "lost",
-    "news",
-    "newcomer seen",
-    "newcomer informed",
-    "first says dead",
-    "all say dead",
+    "loss",
+    "update",
+    "join seen",
+    "joiner synced",
+    "first detection",
+    "full detection",
     "false suspicions",
     "false deaths",
     "datagrams/s",
@@ -69,35 +69,42 @@ pub(super) fn page(cells: &[Cell], seed: u64) -> String {
     let runs = runs.join(", ");
     format!(
         "<!-- Written by `cargo xtask gossip --seed {seed}`; change xtask/src/gossip/page.rs instead. -->\n\
-# Gossip: who is there, and how fast all know it
+# Gossip
 
-Each node probes a random member every {period} ms. One that does not answer within {timeout} ms is asked for through three others; if that
-fails, too, it is *suspect*. It has 2 to 7 seconds (4 periods, growing with log2 of the cluster's size) to hear of it and to refute, else it is *down*. News are
-appended to probes, and sent to {fanout} random members every {gossip} ms while there are any, 4 + 2 log2 N times by each node. What that
-misses is found by comparing versions with a random member every {sync} ms. Gossip decides nothing: failover has leases, which are faster
+The nodes of a cluster use SWIM to detect failures and spread metadata. Gossip is informational: failover relies on leases, which are faster
 and safer ([ADR 17](adr/0017-gossip-with-foca.md)).
 
-![Rounds until all know, against the size of the cluster](gossip-rounds.svg)
+Each node probes a random member every {period} ms. If there is no reply within {timeout} ms, it probes indirectly through three other members, and then
+marks the member as *suspect*. A suspect that does not refute this within 2 to 7 seconds, depending on cluster size, is declared *down*.
 
-## Measured
-Simulated clusters (the real core; datagrams take 1 to 5 ms, every hundredth comes twice). Times are **rounds**, that is probe periods of {period} ms: the mean of
-all runs, and the longest in brackets. {runs}; seed {seed}. From 1,000 nodes on, a fifth lost is not measured: a run takes most of an hour.
+Updates are piggybacked on probes and also sent to {fanout} random members every {gossip} ms. Each node transmits an update 4 + 2 log2 N times.
+For anti-entropy, each node compares versions with a random member every {sync} ms.
 
-* *news*: from a change of what a node says about itself until all hold it
-* *newcomer seen*: from a node's first word to its seed, of which it knows only the address, until all see it; *informed*: until it sees all, and what they say
-* *first says dead*, *all say dead*: from a death without a word
-* *false suspicions*, *false deaths*: of living nodes, per node and minute, while nothing happened; a false suspicion is refuted, a false death costs a new generation
-* *datagrams/s*, *KB/s*: sent by a node while nothing happened (sealing adds 28 bytes or so to each)
+![Convergence time by cluster size](gossip-rounds.svg)
+
+## Convergence times
+
+These figures come from the real gossip code on a simulated network, with delays of 1 to 5 ms and 1% duplicated datagrams.
+Times are in **rounds** (probe periods of {period} ms) and show the mean, with the maximum in parentheses.
+The sample is {runs}, with seed {seed}.
+20% loss is not measured at 1,000 nodes or more, because one run takes most of an hour.
+
+* *update*: from a change in a node's metadata until all nodes have it.
+* *join seen*: from a new node's first message to its seed until all nodes see it. *joiner synced*: until it has all nodes' metadata.
+* *first detection*, *full detection*: from a crash until one node, or every node, declares it down.
+* *false suspicions*, *false deaths*: per node and minute in a healthy cluster. A falsely declared node rejoins with a new generation.
+* *datagrams/s*, *KB/s*: idle traffic sent per node. Encryption adds about 28 bytes to each datagram.
 
 {measured}
 ## Compared with theory
-A rumour that each who knows it sends to k = {fanout} others per tick, q of the datagrams arriving, reaches all of N in ln N / ln(1 + kq) + ln N / kq
-ticks (Pittel 1987 has k = q = 1: log2 N + ln N). A tick is {gossip} ms, {tick:.1} rounds. A death is noticed by somebody in a round in the mean, whatever N
-(section 3.1 of the SWIM paper), takes another until the probe is given up, then the time to refute, then the spreading. In rounds:
+
+If each informed node sends an update to k = {fanout} others per tick, and a fraction q of the datagrams arrives, the update reaches N nodes in
+ln N / ln(1 + kq) + ln N / kq ticks (Pittel 1987 covers k = q = 1). A tick is {gossip} ms, or {tick:.1} rounds. A crashed node is probed after about one round,
+regardless of N (section 3.1 of the SWIM paper). Full detection adds one round for the probe to fail, the suspicion timeout and the dissemination time.
 
 {compared}
-What is measured grows with log N as it should. News are somewhat faster than the line because they travel with probes and answers as well. Deaths come later
-than the line with heavy loss: a prober that hears that it is itself suspected stretches its own times.
+The measured times grow with log N, as predicted. Updates spread faster than the model because they also travel on probes and replies.
+Heavy loss delays detection, because a node that is itself suspected slows its probes.
 
 ## Sources
 * Abhinandan Das, Indranil Gupta, Ashish Motivala: *SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol* (DSN 2002)
@@ -122,5 +129,5 @@ fn compared(cells: &[Cell]) -> String {
             format!("{:.1}", theory::death(nodes, loss)),
         ]
     });
-    markdown(rows, &["nodes", "lost", "news", "expected", "all say dead", "expected"])
+    markdown(rows, &["nodes", "loss", "update", "expected", "full detection", "expected"])
 }

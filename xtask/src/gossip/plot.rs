@@ -48,7 +48,7 @@ struct Line {
 pub(super) fn svg(cells: &[Cell]) -> String {
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">\n\
-         <title>Rounds until all nodes know, against the number of nodes</title>\n{STYLE}"
+         <title>Convergence time by cluster size</title>\n{STYLE}"
     );
     let mut spreading = Vec::new();
     let mut deaths = Vec::new();
@@ -59,14 +59,14 @@ pub(super) fn svg(cells: &[Cell]) -> String {
             cells.iter().filter(|cell| cell.loss_per_mille == loss).map(at).collect()
         };
         let line = |class, name, points| Line { class, is_lossy, name, points };
-        spreading.push(line("news", "news", of(|run| run.updated_ms)));
-        spreading.push(line("newcomer", "newcomer seen", of(|run| run.joined_ms)));
+        spreading.push(line("news", "update", of(|run| run.updated_ms)));
+        spreading.push(line("newcomer", "join seen", of(|run| run.joined_ms)));
         spreading.push(line("theory", "expected", expected(theory::spreading)));
-        deaths.push(line("death", "all say dead", of(|run| run.mourned_ms)));
+        deaths.push(line("death", "full detection", of(|run| run.mourned_ms)));
         deaths.push(line("theory", "expected", expected(theory::death)));
     }
-    panel(&mut text, 0.0, "Rounds until all know the news", &spreading);
-    panel(&mut text, WIDTH / 2.0, "Rounds until all know of a death", &deaths);
+    panel(&mut text, 0.0, "Rounds to spread an update", &spreading);
+    panel(&mut text, WIDTH / 2.0, "Rounds to detect a crash", &deaths);
     text + "</svg>\n"
 }
 

@@ -1,0 +1,51 @@
+"""The examples in the README and the mode guides work when followed in order, in one directory."""
+
+import contextlib
+import re
+from pathlib import Path
+
+import pytest
+from conftest import binary
+from manual_examples import Example, Network, Terminal, parse
+
+pytestmark = pytest.mark.trefoil
+
+ROOT = Path(__file__).parents[2]
+PAGES = ["README.md", "docs/single-leader.md", "docs/failover.md", "docs/regions.md", "docs/leaderless.md"]
+
+
+def examples():
+    by_page = [parse(ROOT / page) for page in PAGES]
+    assert all(by_page)
+    return [example for page in by_page for example in page]
+
+
+def test_the_examples_run_in_order(tmp_path):
+    with contextlib.closing(Terminal(tmp_path, Path(binary()).resolve())) as terminal:
+        for example in examples():
+            terminal.run(example)
+
+
+def test_servers_on_separate_machines_have_addresses_and_credentials():
+    """Nodes trust loopback connections, so running the examples would not reveal missing credentials."""
+    commands = [example.command for example in examples() if example.machine and "trefoil server" in example.command]
+    assert commands
+    for command in commands:
+        assert {"--bind", "--peer", "--peer-secret", "--requirepass", "--masterauth"} <= set(command.split())
+
+
+def test_each_local_cluster_has_its_own_directory():
+    commands = [example.command for example in examples() if example.command.startswith("trefoil cluster --")]
+    folders = {folder for command in commands for folder in re.findall(r"--data-dir (\S+)", command)}
+    assert len(folders) == len(commands) > 0
+
+
+@pytest.mark.parametrize("command", ["redis-cli -h db.example PING", "trefoil server --join 192.0.2.1:7379 &"])
+def test_an_unmapped_host_is_rejected_before_it_runs(command):
+    with pytest.raises(ValueError, match="no loopback mapping"):
+        Network().localize(command)
+
+
+def test_expected_output_matches_whole_lines():
+    assert not Example("", "", ["(integer) 1"]).matches("(integer) 12\n")
+    assert Example("", "", ["HEALTHY ..."]).matches("HEALTHY  3 of 3\nMEMBERS\n")
