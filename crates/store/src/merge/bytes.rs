@@ -82,7 +82,7 @@ pub(crate) fn sums_to_bytes(sums: &[Sum]) -> Vec<u8> {
 }
 
 pub(crate) fn sums_of_bytes(mut bytes: &[u8]) -> Result<Vec<Sum>, DecodeError> {
-    let mut sums = Vec::new();
+    let mut sums = Vec::with_capacity(usize::from(!bytes.is_empty()));
     while !bytes.is_empty() {
         sums.push(Sum {
             first: take_dot(&mut bytes)?,
@@ -99,16 +99,21 @@ impl Recent {
     /// As a snapshot has it.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        put_bytes(&mut bytes, &clock_to_bytes(&self.kept_until));
-        for (place, cell) in &self.cells {
-            put_bytes(&mut bytes, &place.to_bytes());
-            put_bytes(&mut bytes, &writes_to_bytes(cell.writes()));
-            put_bytes(&mut bytes, &sums_to_bytes(cell.sums()));
-        }
+        self.encode(&mut bytes);
         bytes
     }
 
-    /// The other way round.
+    /// Appends [`Recent::to_bytes`] to `out`.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_bytes(out, &clock_to_bytes(&self.kept_until));
+        for (place, cell) in self.cells.iter() {
+            put_bytes(out, &place.to_bytes());
+            put_bytes(out, &writes_to_bytes(cell.writes()));
+            put_bytes(out, &sums_to_bytes(cell.sums()));
+        }
+    }
+
+    /// Decodes [`Recent::to_bytes`].
     pub(crate) fn of_bytes(mut bytes: &[u8]) -> Result<Recent, DecodeError> {
         let kept_until = clock_of_bytes(take_bytes(&mut bytes)?)?;
         let mut recent = Recent { kept_until, ..Recent::default() };
@@ -122,8 +127,54 @@ impl Recent {
     }
 }
 
+/// The effect that [`Recent::settle`] would have.
+pub(super) enum Settling {
+    KeepsAll,
+    DropsAll,
+    /// The metadata has to be decoded to find out.
+    Unknown,
+}
+
+/// Predicts [`Recent::settle`] from the encoded form. This runs for every unsettled key several
+/// times a second, so the common cases avoid decoding.
+pub(super) fn preview_settle(
+    mut bytes: &[u8],
+    settled: &VersionVector,
+) -> Result<Settling, DecodeError> {
+    let mut kept_until = take_bytes(&mut bytes)?;
+    let mut keeps_all = kept_until.is_empty();
+    while !kept_until.is_empty() {
+        if !settled.covers(take_dot(&mut kept_until)?) {
+            return Ok(Settling::KeepsAll);
+        }
+    }
+    let mut drops_all = true;
+    while !bytes.is_empty() {
+        let is_deadline = take_bytes(&mut bytes)? == [DEADLINE];
+        let mut writes = take_bytes(&mut bytes)?;
+        let sums = sums_of_bytes(take_bytes(&mut bytes)?)?;
+        if sums.iter().any(|sum| settled.covers(Dot { stamp: sum.last, ..sum.first })) {
+            return Ok(Settling::Unknown);
+        }
+        let (mut stays, mut first_value) = (!sums.is_empty(), None);
+        while !writes.is_empty() {
+            let (dot, value) = (take_dot(&mut writes)?, take_bytes(&mut writes)?);
+            let is_sibling = !is_deadline && *first_value.get_or_insert(value) != value;
+            stays |= is_sibling || !settled.covers(dot);
+        }
+        keeps_all &= stays;
+        // The deadline comes first. Two further cells may be of competing types, which both stay.
+        drops_all &= !stays && (is_deadline || bytes.is_empty());
+    }
+    Ok(match (keeps_all, drops_all) {
+        (true, _) => Settling::KeepsAll,
+        (_, true) => Settling::DropsAll,
+        _ => Settling::Unknown,
+    })
+}
+
 pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(writes.iter().map(|write| write.value.len() + 18).sum());
     for Write { dot, value } in writes {
         put_dot(&mut bytes, *dot);
         put_bytes(&mut bytes, value);
@@ -132,7 +183,7 @@ pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {
 }
 
 pub(super) fn writes_of_bytes(mut bytes: &[u8]) -> Result<Vec<Write>, DecodeError> {
-    let mut writes = Vec::new();
+    let mut writes = Vec::with_capacity(usize::from(!bytes.is_empty()));
     while !bytes.is_empty() {
         let dot = take_dot(&mut bytes)?;
         writes.push(Write { dot, value: take_bytes(&mut bytes)?.into() });

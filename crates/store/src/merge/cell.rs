@@ -180,6 +180,12 @@ impl Cell {
         place.kind().is_some() && differ()
     }
 
+    /// Releases spare capacity: a vector that grew from empty has room for four elements.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.writes.shrink_to_fit();
+        self.sums.shrink_to_fit();
+    }
+
     /// Whether nothing is known of it, not even that something is gone.
     pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.sums.is_empty()

@@ -63,9 +63,15 @@ impl Conflicts {
         self.total
     }
 
+    /// Estimated heap usage in bytes.
+    #[must_use]
+    pub fn memory(&self) -> u64 {
+        self.bytes as u64
+    }
+
     /// Forgets them.
     pub fn clear(&mut self) {
-        self.last.clear();
+        self.last = VecDeque::new();
         self.bytes = 0;
     }
 

@@ -12,8 +12,10 @@ use std::sync::atomic::AtomicU64;
 
 use trefoil_clock::{Dot, Hlc, Lsn, Origin, SHARDS, ShardId, Shards, VersionVector};
 
+use super::dot_store::DotStore;
 use super::later::Later;
 use super::stood::Stood;
+use super::usage::{KeysGuard, Usage};
 use super::{Compile, Conflicts, Handler, Holdings, Recent, Standing};
 use crate::key::{STRIPES, shard_of_stripe};
 use crate::prefetch::prefetch_all;
@@ -71,7 +73,7 @@ impl Written {
 /// The keys of a stripe.
 #[derive(Default)]
 pub(crate) struct Keys {
-    pub(crate) known: BTreeMap<Box<[u8]>, Recent>,
+    pub(crate) known: DotStore,
     /// What was put off. Of a key that is known there is nothing.
     later: Later,
     /// What is held of this stripe besides what the region holds.
@@ -110,12 +112,12 @@ impl Keys {
     ) {
         let key = key.filter(|_| !self.later.is_full());
         self.later.take(key, |of, dot, effect, is_narrow| {
-            visit(self.known.entry(of.into()).or_default(), dot, effect, is_narrow);
+            self.known.update(of, |recent| visit(recent, dot, effect, is_narrow));
         });
     }
 
     fn settle(&mut self, settled: &VersionVector) {
-        self.known.retain(|_, recent| !recent.settle(settled));
+        self.known.settle(settled);
         self.later.settle(settled);
     }
 
@@ -131,6 +133,16 @@ impl Keys {
         let mut settled = known.clone();
         self.ahead.iter().for_each(|ahead| settled.join(&ahead.settled));
         settled
+    }
+
+    /// Estimated heap usage in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        self.known.memory() + self.later.memory()
+    }
+
+    /// The part of [`Keys::memory`] that is deferred writes.
+    pub(crate) fn deferred_memory(&self) -> usize {
+        self.later.memory()
     }
 
     /// Whether it was looked at, or may have to be.
@@ -152,9 +164,16 @@ pub(crate) struct Lately {
     leaving: AtomicU64,
     /// While the log is replayed behind a snapshot: keys whose state there has all records up to this one.
     recalled: Mutex<Recalled>,
+    pub(crate) usage: Usage,
 }
 
-type Recalled = BTreeMap<(Table, Box<[u8]>), Lsn>;
+/// For keys whose metadata came from a snapshot, the last record that it reflects.
+#[derive(Default)]
+struct Recalled {
+    keys: BTreeMap<(Table, Box<[u8]>), Lsn>,
+    /// At least the greatest LSN in `keys`. Once the log has passed it, the map is obsolete.
+    last: Lsn,
+}
 
 /// What is known of who holds what.
 pub(crate) struct Known {
@@ -285,8 +304,8 @@ impl Lately {
         let (is_divided, holdings) = (holdings.is_some(), holdings.unwrap_or_default());
         let known = Mutex::new(Known::new(origin, holdings));
         let (tables, handler, compile, conflicts, recalled) = Default::default();
-        let leaving = AtomicU64::default();
-        Lately { is_divided, known, tables, handler, compile, conflicts, leaving, recalled }
+        let (leaving, usage) = Default::default();
+        Lately { is_divided, known, tables, handler, compile, conflicts, leaving, recalled, usage }
     }
 
     /// What lies here. None: data is not divided.
@@ -315,9 +334,9 @@ impl Lately {
         *known = Known::new(known.origin, known.holdings);
         drop(known);
         for keys in self.tables.iter().filter_map(OnceLock::get).flatten() {
-            *lock(keys) = Keys::default();
+            *self.usage.lock(keys) = Keys::default();
         }
-        lock(&self.recalled).clear();
+        *lock(&self.recalled) = Recalled::default();
         *self.handler() = Handler::default();
         *self.conflicts() = Conflicts::default();
     }
@@ -342,14 +361,16 @@ impl Lately {
     /// What a snapshot has of a key, with all records up to this one.
     pub(crate) fn recall(&self, table: Table, stripe: usize, key: &[u8], recent: Recent, lsn: Lsn) {
         if !recent.is_empty() {
-            self.keys(table, stripe).known.insert(key.into(), recent);
+            self.keys(table, stripe).known.update(key, |stored| *stored = recent);
         }
-        lock(&self.recalled).insert((table, key.into()), lsn);
+        let mut recalled = lock(&self.recalled);
+        recalled.keys.insert((table, key.into()), lsn);
+        recalled.last = recalled.last.max(lsn);
     }
 
     /// Whether a snapshot that was loaded has what this record did to a key.
     pub(crate) fn is_recalled(&self, table: Table, key: &[u8], lsn: Lsn) -> bool {
-        let mut recalled = lock(&self.recalled);
+        let recalled = &mut lock(&self.recalled).keys;
         if recalled.is_empty() {
             return false;
         }
@@ -377,10 +398,10 @@ impl Lately {
         keys.and_then(try_lock).iter().for_each(|keys| keys.later.prefetch());
     }
 
-    pub(crate) fn keys(&self, table: Table, stripe: usize) -> MutexGuard<'_, Keys> {
+    pub(crate) fn keys(&self, table: Table, stripe: usize) -> KeysGuard<'_> {
         let table = self.tables[usize::from(table)]
             .get_or_init(|| (0..STRIPES).map(|_| Mutex::default()).collect());
-        lock(&table[stripe])
+        self.usage.lock(&table[stripe])
     }
 
     /// The name of the record that this region has made at this time in a shard.
@@ -474,14 +495,18 @@ impl Lately {
             known.stood.add(lsn, held);
         }
         drop(known);
+        let mut recalled = lock(&self.recalled);
+        if lsn > Some(recalled.last) {
+            *recalled = Recalled::default();
+        }
         if has_strays {
             // Here, not where the keys are deleted: whoever plays the log back does the same.
             let is_stray = |stripe: &usize| !holdings.merges().has(shard_of_stripe(*stripe));
-            let recalled = lock(&self.recalled);
+            let recalled = &recalled.keys;
             for (table, stripes) in (0..TABLES).zip(&self.tables) {
                 let Some(stripes) = stripes.get() else { continue };
                 for stripe in (0..STRIPES).filter(is_stray) {
-                    let mut keys = lock(&stripes[stripe]);
+                    let mut keys = self.usage.lock(&stripes[stripe]);
                     let mut known = std::mem::take(&mut *keys).known;
                     // It may have come back before the snapshot that was loaded.
                     let is_later = |key: &[u8]| {
@@ -514,7 +539,7 @@ impl Lately {
         known.forgotten.clone_from(&settled);
         drop(known);
         for keys in self.tables.iter().filter_map(OnceLock::get).flatten() {
-            let mut keys = lock(keys);
+            let mut keys = self.usage.lock(keys);
             keys.settle(&settled);
             keys.ahead.take_if(|ahead| is_known(ahead, &settled));
         }

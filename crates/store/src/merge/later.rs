@@ -42,6 +42,11 @@ impl Later {
         self.writes.len()
     }
 
+    /// Heap usage in bytes.
+    pub(super) fn memory(&self) -> usize {
+        self.writes.capacity() * (size_of::<Write>() + size_of::<u32>()) + self.bytes.capacity()
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.writes.len() >= WRITES_MAX
     }
@@ -108,6 +113,12 @@ impl Later {
                 are_settled = are_settled && settled.covers(write.dot);
                 !are_settled
             });
+            // A trickle of writes must not keep the capacity of an earlier burst alive.
+            if self.bytes.len() < self.bytes.capacity() / 8 {
+                self.bytes.shrink_to_fit();
+                self.writes.shrink_to_fit();
+                self.tags.shrink_to_fit();
+            }
         }
     }
 

@@ -21,7 +21,9 @@
 mod amount;
 mod bytes;
 mod cell;
+mod cells;
 mod conflicts;
+mod dot_store;
 pub(crate) mod handler;
 mod lately;
 mod later;
@@ -31,6 +33,7 @@ mod standing;
 mod stood;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::collections::BTreeMap;
 
@@ -44,6 +47,7 @@ pub(crate) use bytes::sums_to_bytes;
 pub use bytes::{clock_of_bytes, clock_to_bytes};
 use cell::Cell;
 pub use cell::{Clocks, Reading, Statement, Sum, Write};
+use cells::{CellMut, Cells};
 pub use conflicts::{Conflict, Conflicts};
 pub use handler::{Compile, Decide, Handler, Siblings};
 pub use lately::Written;
@@ -123,8 +127,7 @@ pub struct Changes {
 /// What was written lately to a key, see the module.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Recent {
-    /// Boxed: most keys have one, and a map keeps room for eleven.
-    cells: BTreeMap<Place, Box<Cell>>,
+    cells: Cells,
     /// Nothing is forgotten before this is settled.
     pub(crate) kept_until: VersionVector,
 }
@@ -139,9 +142,12 @@ impl Recent {
             self.cell(place, shown).join(said, clocks);
         }
         if delta.is_whole {
-            let unlisted = self.cells.iter_mut().filter(|(at, _)| !delta.places.contains_key(at));
-            unlisted.for_each(|(_, cell)| cell.join(&Statement::nothing(), clocks));
-            self.cells.retain(|_, cell| !cell.is_empty());
+            self.cells.retain(|place, cell| {
+                if !delta.places.contains_key(place) {
+                    cell.join(&Statement::nothing(), clocks);
+                }
+                !cell.is_empty()
+            });
         } else {
             for place in delta.places.keys() {
                 if self.cells.get(place).is_some_and(|cell| cell.is_empty()) {
@@ -199,9 +205,8 @@ impl Recent {
         Changes { clears: true, places }
     }
 
-    fn cell(&mut self, place: &Place, shown: &impl Shown) -> &mut Cell {
-        let cell = self.cells.entry(place.clone());
-        cell.or_insert_with(|| Box::new(Cell::settled(shown.get(place))))
+    fn cell(&mut self, place: &Place, shown: &impl Shown) -> CellMut<'_> {
+        self.cells.open(place, || Cell::settled(shown.get(place)))
     }
 
     /// What a place shows, if it was written lately. None: nothing.
@@ -312,10 +317,11 @@ impl Recent {
 impl Recent {
     /// A place holds this from now on, or nothing.
     pub fn hold(&mut self, place: &Place, by: Option<Write>) -> Vec<Sum> {
-        let cell = self.cells.entry(place.clone()).or_default();
+        let mut cell = self.cells.open(place, Cell::default);
         cell.replace(by);
         let sums = cell.sums().to_vec();
         if cell.is_empty() {
+            drop(cell);
             self.cells.remove(place);
         }
         sums
@@ -350,9 +356,7 @@ impl Recent {
         by: Amount,
         settled: Option<Box<[u8]>>,
     ) -> Sum {
-        let cell =
-            self.cells.entry(place.clone()).or_insert_with(|| Box::new(Cell::settled(settled)));
-        cell.add(dot, held, by)
+        self.cells.open(place, || Cell::settled(settled)).add(dot, held, by)
     }
 
     /// Whether a record of this region has written a place, or taken away what was there, as far as that is told.

@@ -105,7 +105,7 @@ impl Txn<'_> {
                 catch_up(lately, &mut keys, None);
                 let contested = keys.known.iter().filter(|(_, recent)| recent.has_siblings());
                 let contested: Vec<_> =
-                    contested.map(|(key, recent)| (key.clone(), recent.clone())).collect();
+                    contested.map(|(key, recent)| (key.to_vec(), recent.into_owned())).collect();
                 drop(keys);
                 for (name, recent) in contested {
                     let key = self.keyspace.key(&name);

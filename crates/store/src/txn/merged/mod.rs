@@ -12,6 +12,7 @@ pub(super) mod catalog;
 mod conflict;
 mod digest;
 mod lists;
+mod memory;
 mod plain;
 mod show;
 mod standing;
@@ -140,17 +141,14 @@ impl Txn<'_> {
                     note.encode(self.writer.log.effects());
                 }
                 let may_wait = reach.added.is_empty() && ends.is_none();
-                let details = match may_wait && keys.put_off(dot, effect, reach.is_narrow) {
+                let details = match may_wait && keys.try_defer(dot, effect, reach.is_narrow) {
                     true if !reach.is_narrow => return,
                     true => vec![(Place::string(), Scope::Place, Vec::new())],
                     false => {
                         catch_up(lately, &mut keys, Some(bytes));
-                        let recent = keys.known.entry(bytes.into()).or_default();
-                        let details = note(lately, recent, (dot, ends), effect, reach);
-                        if recent.is_empty() {
-                            keys.known.remove(bytes);
-                        }
-                        details
+                        keys.known.update(bytes, |recent| {
+                            note(lately, recent, (dot, ends), effect, reach)
+                        })
                     }
                 };
                 drop(keys);
@@ -468,7 +466,7 @@ impl Txn<'_> {
         for stripe in (0..STRIPES).filter(|stripe| shards.has(lately.shard_of(*stripe))) {
             let mut lately_written = lately.keys(table, stripe);
             catch_up(lately, &mut lately_written, None);
-            let mut keys: Vec<Box<[u8]>> = lately_written.known.keys().cloned().collect();
+            let mut keys: Vec<Box<[u8]>> = lately_written.known.keys().map(Box::from).collect();
             drop(lately_written);
             if self.keyspace.has_table(table) {
                 let held = self.keyspace.hold(table, stripe as u16);
@@ -516,7 +514,7 @@ impl Txn<'_> {
         let found = self.look_up(&key);
         let mut keys = lately.keys(self.table, key.stripe());
         catch_up(lately, &mut keys, Some(bytes));
-        let mut recent = keys.known.remove(bytes).unwrap_or_default();
+        let mut recent = keys.known.take(bytes);
         let ahead = keys.ahead.as_ref().map(|_| keys.clock(clocks.own));
         let clocks = Clocks { own: ahead.as_ref().unwrap_or(clocks.own), ..clocks };
         drop(keys);
@@ -526,7 +524,7 @@ impl Txn<'_> {
         }
         self.note_conflicts(lately, bytes, delta, &recent);
         if !recent.is_empty() {
-            lately.keys(self.table, key.stripe()).known.insert(bytes.into(), recent);
+            lately.keys(self.table, key.stripe()).known.put(bytes, recent);
         }
     }
 }

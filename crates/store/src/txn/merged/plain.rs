@@ -22,7 +22,7 @@ pub(super) fn take_over(
     let lately = keyspace.lately().expect("a keyspace of several regions");
     let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
     let mut keys = lately.keys(table, key.stripe());
-    if !behind.is_empty() || !keys.may_put_off(key.bytes(), clock) {
+    if !behind.is_empty() || !keys.may_defer(key.bytes(), clock) {
         return Ok(None);
     }
     txn.begin_merged(lately, foreign);

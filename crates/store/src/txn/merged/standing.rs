@@ -277,9 +277,9 @@ pub(crate) fn keep(
     };
     let mut keys = lately.keys(table, usize::from(stripe));
     catch_up(lately, &mut keys, None);
-    for (key, recent) in keys.known.iter().filter(|(key, _)| is_in(&keyspace.key(key))) {
-        changed.remove(&**key);
-        keep(key, recent);
+    for key in keys.known.keys().filter(|key| is_in(&keyspace.key(key))) {
+        changed.remove(key);
+        keep(key, &keys.known.get(key).unwrap_or_default());
     }
     changed.into_iter().for_each(|key| keep(key, &Recent::default()));
 }

@@ -79,7 +79,7 @@ pub fn tell_stripe(
             false => values.push((Box::<[u8]>::from(entry.key()), Carried::of_entry(entry))),
         }
     });
-    for (key, recent) in &keys.known {
+    for (key, recent) in keys.known.iter() {
         Note::Remembered { table, key, recent: &recent.to_bytes() }.encode(&mut effects);
     }
     drop((keys, held));
@@ -227,7 +227,7 @@ impl Txn<'_> {
         }
         let settled = keys.settled(&settled);
         catch_up(lately, &mut keys, None);
-        let mut names: BTreeSet<Box<[u8]>> = keys.known.keys().cloned().collect();
+        let mut names: BTreeSet<Box<[u8]>> = keys.known.keys().map(Box::from).collect();
         drop(keys);
         let before = std::mem::replace(&mut self.table, state.table);
         self.held(state.stripe).state().index.for_each(|pointer| {
@@ -264,6 +264,11 @@ impl Txn<'_> {
                 recent.keep_until(&told.kept_until);
                 changes
             });
+            // The join made a cell for every element, including those that were stable all along.
+            // Drop these now, or a large collection would take many times its size until the
+            // transfer ends.
+            let mut keys = lately.keys(state.table, state.stripe.into());
+            keys.known.update(name, |recent| recent.settle(&VersionVector::default()));
         }
         self.table = before;
         lately.known().ahead.join(&state.clock, &state.settled);

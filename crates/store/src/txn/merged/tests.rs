@@ -163,6 +163,8 @@ impl Region {
         let standing = Standing { origin: self.origin, held, settled, ..before };
         stand(&self.keyspace, &mut self.writer, standing, true);
         self.keyspace.forget_settled();
+        // Some leaders compact their deferred writes, which must not change any result.
+        self.keyspace.compact_metadata(if self.origin.0 % 3 == 1 { 0 } else { u64::MAX });
         self.publish();
     }
 

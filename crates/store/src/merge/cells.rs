@@ -1,0 +1,131 @@
+//! The cells of one key, with a running total of their memory.
+//!
+//! A collection can have millions of cells, so the total is adjusted on each change instead of
+//! being recomputed. Invariant: `bytes` is the sum of [`entry_bytes`] over all cells.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::{Deref, DerefMut};
+
+use super::cell::Cell;
+use super::{Place, Write};
+use crate::entry::size_class;
+
+/// A cell's share of the B-tree. Nodes are about half full after ascending inserts.
+const SLOT_BYTES: usize = 2 * size_of::<(Place, Box<Cell>)>();
+
+/// Cells by place. Reads go through `Deref`; changes go through the methods, which count them.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct Cells {
+    /// Boxed because most keys have one cell and a B-tree node has room for eleven.
+    map: BTreeMap<Place, Box<Cell>>,
+    bytes: usize,
+}
+
+impl Cells {
+    /// Estimated heap usage in bytes.
+    pub(super) fn memory(&self) -> usize {
+        self.bytes
+    }
+
+    /// Opens the cell of `place` for a change, creating it with `new` if there is none.
+    pub(super) fn open(&mut self, place: &Place, new: impl FnOnce() -> Cell) -> CellMut<'_> {
+        let cell = match self.map.entry(place.clone()) {
+            Entry::Occupied(entry) => {
+                self.bytes -= cell_bytes(entry.get());
+                entry.into_mut()
+            }
+            Entry::Vacant(entry) => {
+                self.bytes += place_bytes(place);
+                entry.insert(Box::new(new()))
+            }
+        };
+        CellMut { cell, total_bytes: &mut self.bytes }
+    }
+
+    pub(super) fn insert(&mut self, place: Place, mut cell: Box<Cell>) {
+        let place_bytes = place_bytes(&place);
+        cell.shrink_to_fit();
+        self.bytes += place_bytes + cell_bytes(&cell);
+        if let Some(replaced) = self.map.insert(place, cell) {
+            self.bytes -= place_bytes + cell_bytes(&replaced);
+        }
+    }
+
+    pub(super) fn remove(&mut self, place: &Place) -> Option<Box<Cell>> {
+        self.map.remove(place).inspect(|cell| self.bytes -= entry_bytes(place, cell))
+    }
+
+    /// Lets `keep` change each cell, and removes those for which it returns false.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Place, &mut Cell) -> bool) {
+        self.bytes = 0;
+        self.map.retain(|place, cell| {
+            let is_kept = keep(place, cell);
+            if is_kept {
+                cell.shrink_to_fit();
+                self.bytes += entry_bytes(place, cell);
+            }
+            is_kept
+        });
+    }
+}
+
+impl Deref for Cells {
+    type Target = BTreeMap<Place, Box<Cell>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.map
+    }
+}
+
+impl FromIterator<(Place, Box<Cell>)> for Cells {
+    fn from_iter<I: IntoIterator<Item = (Place, Box<Cell>)>>(entries: I) -> Cells {
+        let mut cells = Cells::default();
+        entries.into_iter().for_each(|(place, cell)| cells.insert(place, cell));
+        cells
+    }
+}
+
+/// A cell that is being changed. Its new size is added to the total on drop.
+pub(super) struct CellMut<'c> {
+    cell: &'c mut Cell,
+    total_bytes: &'c mut usize,
+}
+
+impl Deref for CellMut<'_> {
+    type Target = Cell;
+
+    fn deref(&self) -> &Cell {
+        self.cell
+    }
+}
+
+impl DerefMut for CellMut<'_> {
+    fn deref_mut(&mut self) -> &mut Cell {
+        self.cell
+    }
+}
+
+impl Drop for CellMut<'_> {
+    fn drop(&mut self) {
+        self.cell.shrink_to_fit();
+        *self.total_bytes += cell_bytes(self.cell);
+    }
+}
+
+fn entry_bytes(place: &Place, cell: &Cell) -> usize {
+    place_bytes(place) + cell_bytes(cell)
+}
+
+fn place_bytes(place: &Place) -> usize {
+    match place {
+        Place::Deadline => SLOT_BYTES,
+        Place::In(_, name) => SLOT_BYTES + size_class(name.len()),
+    }
+}
+
+fn cell_bytes(cell: &Cell) -> usize {
+    let write_bytes = |write: &Write| size_of::<Write>() + size_class(write.value.len());
+    let writes: usize = cell.writes().iter().map(write_bytes).sum();
+    size_of::<Cell>() + writes + size_of_val(cell.sums())
+}

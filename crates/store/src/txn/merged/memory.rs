@@ -1,0 +1,51 @@
+//! Reports and compacts the memory of CRDT metadata.
+//!
+//! Most writes are deferred: their raw effects are appended to a buffer and dropped unread once
+//! they are causally stable. That is fast, but it grows with the number of writes. Compaction
+//! applies them to the dot store, where only live values remain. It can't change the result of a
+//! merge, because a merge does the same to a key before it reads its metadata.
+
+use crate::key::STRIPES;
+use crate::keyspace::Keyspace;
+
+use super::catch_up;
+
+/// Bytes of deferred writes that one call compacts, rounded up to a whole stripe.
+const SLICE_BYTES: usize = 512 << 10;
+
+impl Keyspace {
+    /// Bytes of CRDT metadata; 0 in single-leader mode.
+    #[inline]
+    #[must_use]
+    pub fn metadata_memory(&self) -> u64 {
+        self.lately().map_or(0, |lately| lately.usage.total() as u64)
+    }
+
+    /// Bytes of data and CRDT metadata together.
+    #[must_use]
+    pub fn used_memory(&self) -> u64 {
+        self.memory() + self.metadata_memory()
+    }
+
+    /// Limits deferred writes to `deferred_bytes_max` from now on, and compacts a slice of any
+    /// excess. Returns whether there was an excess.
+    pub fn compact_metadata(&self, deferred_bytes_max: u64) -> bool {
+        let Some(lately) = self.lately() else { return false };
+        lately.usage.limit_deferred(usize::try_from(deferred_bytes_max).unwrap_or(usize::MAX));
+        if !lately.usage.has_excess_deferred() {
+            return false;
+        }
+        let mut compacted_bytes = 0;
+        for table in self.tables() {
+            for stripe in 0..STRIPES {
+                let mut keys = lately.keys(table, stripe);
+                compacted_bytes += keys.deferred_memory();
+                catch_up(lately, &mut keys, None);
+                if compacted_bytes >= SLICE_BYTES {
+                    return true;
+                }
+            }
+        }
+        true
+    }
+}
