@@ -63,8 +63,8 @@ def test_a_follower_is_made_leader_by_redis_words(healing):
 
 def test_members_are_given_no_orders_of_their_own(healing):
     for door in healing.nodes:
-        assert "FAILOVER asks for another leader" in refused(door, "REPLICAOF", "NO", "ONE")
-        assert "FAILOVER asks for another leader" in refused(door, "REPLICAOF", HOST, 1)
+        assert "use FAILOVER to change the leader" in refused(door, "REPLICAOF", "NO", "ONE")
+        assert "use FAILOVER to change the leader" in refused(door, "REPLICAOF", HOST, 1)
         assert "KEYSPACE ALTER default acks" in refused(door, "CONFIG", "SET", "acks", "async")
         assert "--join" in refused(door, "CLUSTER", "MEET", HOST, 1)
 

@@ -275,7 +275,7 @@ def test_a_connection_says_how_fresh_its_reads_are(shared, protocol):
         assert connection.ask([[b"GET", b"k"]]) == [b"$12\r\nlinearizable\r\n"]
         for wrong in (b"nonsense", b"bounded", b"session 3"):
             assert connection.ask([[b"CONSISTENCY", *wrong.split()]]) == [b"-ERR syntax error\r\n"]
-        assert connection.ask([[b"CONSISTENCY", b"session", b"R", b"2"]])[0].startswith(b"-ERR R and W are for")
+        assert connection.ask([[b"CONSISTENCY", b"session", b"R", b"2"]])[0].startswith(b"-ERR R and W apply to")
         assert connection.ask([[b"READONLY"], [b"READWRITE"], [b"ASKING"]]) == [b"+OK\r\n"] * 3
 
 

@@ -93,7 +93,7 @@ class Witness(Node):
 def test_a_node_that_is_alone_has_a_page(node):
     alone = node()
     page = good("status", at=alone)
-    assert page.startswith("HEALTHY  1 of 1 nodes answer") and "PROMISE IN FORCE" in page
+    assert page.startswith("HEALTHY  1 of 1 nodes reachable") and "CURRENT GUARANTEES" in page
     assert "\x1b" not in page and "│" not in page, "a pipe gets neither colours nor lines"
     found = status(alone)
     assert found["health"] == "healthy" and found["alerts"] == []
@@ -106,7 +106,7 @@ def test_a_node_that_does_not_answer_is_told_apart(node):
     gone = node()
     gone.kill()
     ran = trefoil("status", at=gone)
-    assert ran.code == UNKNOWN and "nobody listens there" in ran.err and "--port" in ran.err
+    assert ran.code == UNKNOWN and "connection refused" in ran.err and "--port" in ran.err
     assert trefoil("keyspace", "list", at=gone).code == 1
 
 
@@ -139,7 +139,7 @@ def test_policies_are_listed_shown_and_altered(node):
     alone = node()
     assert "default" in good("keyspace", "list", at=alone)
     assert good("keyspace", "alter", "default", "fsync=always", at=alone) == "fsync: everysec -> always\n"
-    assert "it was so already" in good("keyspace", "alter", "default", "fsync=always", at=alone)
+    assert "nothing to change" in good("keyspace", "alter", "default", "fsync=always", at=alone)
     assert policies(alone)["fsync"] == "always"
     refused = trefoil("keyspace", "alter", "default", "fsync=never", at=alone)
     assert refused.code == 1 and "always, everysec, no" in refused.err
@@ -152,7 +152,7 @@ def test_leadership_goes_to_whom_a_person_names(joined):
     def plan():
         return trefoil("failover", "--plan", at=third).out
 
-    until(lambda: plan().startswith("If the leader were gone: node "), "a plan")
+    until(lambda: plan().startswith("If the leader failed now: node "), "a plan")
     assert f"{HOST}:{second.port}" in plan()
     told = good("failover", "--to", second.port, at=third)
     assert "leads in epoch" in told and "after node" in told
@@ -179,7 +179,7 @@ def test_a_lost_node_is_seen_and_removed(joined):
     until(lambda: trefoil("status", at=second).code == DEGRADED, "a warning")
     # The one that leads the control plane now may never have heard it.
     page = trefoil("status", at=second).out
-    assert "was not heard for" in page or "does not answer: nobody listens there" in page
+    assert "has been unreachable for" in page or "is unreachable: connection refused" in page
     lost = names[f"{HOST}:{third.port}"]
     listed = good("cluster", "members", at=first)
     assert all(name in listed for name in names.values())
@@ -189,7 +189,7 @@ def test_a_lost_node_is_seen_and_removed(joined):
     assert leads.code == 1 and "trefoil failover" in leads.err
     until(lambda: all(row["state"] != "streaming" or row["node"] != lost for row in first.lag()))
     removed = trefoil("cluster", "remove", lost[:12], at=second)
-    assert removed.out.endswith("is no member any more\n"), f"{removed.err}\n{first.log_tail()}"
+    assert removed.out.endswith("was removed from the cluster\n"), f"{removed.err}\n{first.log_tail()}"
     until(lambda: lost not in good("cluster", "members", at=first), "two members")
 
 
@@ -199,9 +199,9 @@ def test_a_member_votes_or_does_not(joined):
     def votes():
         return {member["address"]: member["vote"] for member in status(first)["members"]}
 
-    assert "votes no more" in good("cluster", "demote-voter", third.port, at=second)
+    assert "is no longer a voter" in good("cluster", "demote-voter", third.port, at=second)
     until(lambda: votes()[f"{HOST}:{third.port}"] != "voter", "a learner")
-    assert "votes from now on" in good("cluster", "promote-voter", third.port, at=first)
+    assert "is now a voter" in good("cluster", "promote-voter", third.port, at=first)
     until(lambda: votes()[f"{HOST}:{third.port}"] == "voter", "a voter")
 
 
@@ -276,7 +276,7 @@ def test_what_was_cut_off_is_compared_written_again_and_dropped(node):
     again = good("diverged", "show", name, at=leader)
     assert "apply would write 0" in again
     assert f"{HOST}:{leader.port}" in good("diverged", "drop", name, at=one)
-    assert "nothing was cut off" in good("diverged", "list", at=one)
+    assert "no diverged archives" in good("diverged", "list", at=one)
     assert trefoil("diverged", "show", name, at=one).code == 1
     receipts = good("receipts", at=one)
     assert name in receipts and '"both"' in receipts

@@ -179,8 +179,8 @@ def test_what_a_deposed_leader_wrote_alone_is_kept_and_can_be_written_again(node
     old.mset({"lost": "2", "changed": "2"})
     new.set("changed", "3")
     follow(old, new_server.port)
-    # What this client has seen of the other history is no part of the data any more, which it is told.
-    with pytest.raises(redis.ResponseError, match="no part of the data"):
+    # What this client has seen of the other history is no longer part of the data any more, which it is told.
+    with pytest.raises(redis.ResponseError, match="no longer part of the data"):
         old.get("lost")
     old.connection_pool.disconnect()
     assert old.mget("common", "lost", "changed") == [b"1", None, b"3"]

@@ -45,7 +45,7 @@ def test_commands_on_many_keys_ask_all_who_have_them(nodes):
         pipe.get("key-60").dbsize().get("key-61").set("more", 1).dbsize()
         assert pipe.execute() == ["key-60", 140, "key-61", True, 141]
         assert client.flushall() and client.dbsize() == 0
-        with pytest.raises(redis.ResponseError, match="don.t lie on one node"):
+        with pytest.raises(redis.ResponseError, match="are not stored on the same node"):
             client.sunionstore("key-0", *names)
         assert client.rename("{a}1", "{a}2") if client.set("{a}1", 1) else False
         pipe = client.pipeline()

@@ -41,10 +41,10 @@ pub(crate) use workload::REFUSALS;
 /// Options of `cargo xtask chaos`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Draws the faults and what clients do; without it a new one is chosen and printed
+    /// Random seed; by default a new one is chosen and printed
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// How long faults go on
+    /// Minutes of fault injection
     #[arg(long, value_name = "M", default_value_t = 1.0)]
     minutes: f64,
     /// Size of the cluster
@@ -53,7 +53,7 @@ pub(crate) struct Options {
     /// When a write is acknowledged: async, semi-sync:K or sync
     #[arg(long, value_name = "MODE", default_value = "semi-sync:1")]
     acks: Acks,
-    /// Promote by REPLICAOF, as a person does, over links that can be cut; else nodes agree on their leader
+    /// Use manual failover (REPLICAOF) over links that can be cut, instead of elections
     #[arg(long)]
     by_hand: bool,
     /// The executable to test, instead of one that is built now

@@ -34,13 +34,13 @@ const LEAD_OUT: Duration = Duration::from_millis(1_500);
 /// Options of `cargo xtask drill`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// How long the regions do not see each other
+    /// Duration of the partition
     #[arg(long, value_name = "S", default_value_t = 43.0)]
     seconds: f64,
     /// Size of the cluster: one region has one node more than the other
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     nodes: u8,
-    /// In which region the first leader is, east: with most nodes, or with fewer
+    /// Whether the initial leader's region (east) has the majority or the minority of nodes
     #[arg(long, value_name = "SIDE", value_enum, default_value = "minority")]
     leader: LeaderSide,
     /// When a write is acknowledged: async, semi-sync:K or sync
@@ -49,13 +49,13 @@ pub(crate) struct Options {
     /// Threads that write, half of them in each region
     #[arg(long, value_name = "N", default_value_t = 8)]
     clients: usize,
-    /// Writes per second of each of them
+    /// Writes per second per client
     #[arg(long, value_name = "N", default_value_t = 100)]
     rate: u32,
-    /// Clients wait so long for an answer
+    /// Client timeout
     #[arg(long, value_name = "MS", default_value_t = 1_000)]
     client_timeout: u64,
-    /// What reaches the western hosts is so much later, all the time
+    /// Constant network delay to the western hosts
     #[arg(long, value_name = "MS", default_value_t = 0)]
     delay: u32,
     /// The executable to test, instead of one that is built now

@@ -54,7 +54,7 @@ pub(crate) struct Options {
     /// What happens to the leader
     #[arg(long, value_name = "FAULT", value_enum, default_value = "kill")]
     fault: Fault,
-    /// How often
+    /// Number of faults to inject
     #[arg(long, value_name = "N", default_value_t = 200)]
     rounds: usize,
     /// Size of the cluster
@@ -63,25 +63,25 @@ pub(crate) struct Options {
     /// When a write is acknowledged: async, semi-sync:K or sync
     #[arg(long, value_name = "MODE", default_value = "semi-sync:1")]
     acks: Acks,
-    /// Draws the moments; without it a new one is chosen and printed
+    /// Random seed; by default a new one is chosen and printed
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
     /// Threads that write, spread over all nodes
     #[arg(long, value_name = "N", default_value_t = 8)]
     clients: usize,
-    /// Writes per second of each of them
+    /// Writes per second per client
     #[arg(long, value_name = "N", default_value_t = 250)]
     rate: u32,
-    /// Clients wait so long for an answer
+    /// Client timeout
     #[arg(long, value_name = "MS", default_value_t = 1_000)]
     client_timeout: u64,
     /// How long a pause or a cut lasts
     #[arg(long, value_name = "SECONDS", default_value_t = 5.0)]
     hold: f64,
-    /// From one fault to the next at least; the cluster is whole again before the next one in any case
+    /// Minimum time between faults; the cluster always recovers fully before the next one
     #[arg(long, value_name = "SECONDS", default_value_t = 0.0)]
     apart: f64,
-    /// Promote by REPLICAOF, as a person with a script does: the figure to compare with
+    /// Use scripted manual failover (REPLICAOF) as a baseline
     #[arg(long)]
     by_hand: bool,
     /// The executable to test, instead of one that is built now

@@ -19,7 +19,7 @@ use systems::{Fsync, Shape, System};
 /// Options of `cargo xtask quorums`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// How often each system is measured
+    /// Number of measurement rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
     #[command(flatten)]

@@ -10,10 +10,11 @@ use crate::workspace;
 /// Options of `cargo xtask sim`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// What is simulated: `cluster` (replication), `regions` (that write the same keys), `leaderless` (five to nine of these, with quorums) or `durability` (one node and its disk)
+    /// System to simulate: `cluster` (single-leader), `regions` (multi-leader), `leaderless` or
+    /// `durability` (one node and its disk)
     #[arg(long, default_value = "cluster")]
     mode: String,
-    /// Who sets the leader of a cluster: `by-hand`, `healing` (nodes agree), or `both`: each seed is run both ways
+    /// Failover method: `by-hand` (manual), `healing` (automatic) or `both`
     #[arg(long, default_value = "both")]
     family: String,
     /// The first seed; alone: only this one, with its trace
@@ -22,7 +23,7 @@ pub(crate) struct Options {
     /// How many seeds
     #[arg(long, conflicts_with = "minutes")]
     seeds: Option<u64>,
-    /// How long to go on with further seeds
+    /// Keep running new seeds for this many minutes
     #[arg(long)]
     minutes: Option<u64>,
 }

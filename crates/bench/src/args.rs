@@ -9,7 +9,7 @@ use std::str::FromStr;
 ///
 /// Without --rate the loop is closed: every connection sends a batch, waits for its
 /// replies and sends the next one. That finds the maximum throughput, but hides stalls:
-/// a server that stands still is not asked anything meanwhile.
+/// no requests are sent while the server is stalled (coordinated omission).
 ///
 /// With --rate the loop is open: requests are due at times fixed in advance, and a
 /// latency counts from the moment its request was due. Use this to compare latencies:
@@ -48,7 +48,7 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 0, help_heading = "Server")]
     pub db: u32,
 
-    /// Protocol: 2 is what a connection starts with, 3 sends HELLO 3 first.
+    /// RESP version; 3 sends HELLO 3 on each connection.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=3), help_heading = "Server")]
     pub resp: u8,
 
@@ -77,13 +77,13 @@ pub struct BenchArgs {
     )]
     pub ratio: Option<Ratio>,
 
-    /// A command of your own, word by word, after all options. Each `__key__` becomes a key of the
-    /// key space, each `__number__` the number of one (a score), each `__value__` a value of --value-size.
+    /// A custom command, given after all options. `__key__` is replaced by a key, `__number__` by a
+    /// key's number (useful as a score) and `__value__` by a value of --value-size.
     #[arg(value_name = "COMMAND WORD", trailing_var_arg = true, allow_hyphen_values = true)]
     pub template: Vec<String>,
 
-    /// Measure PUBLISH: so many further connections listen to the channel that the others publish to, and
-    /// the run fails unless each of them gets every message. Server CPU counts until they have.
+    /// Measure PUBLISH with this many subscriber connections. The run fails unless every subscriber
+    /// receives every message. Server CPU is counted until they have.
     #[arg(
         long,
         default_value_t = 0,
@@ -97,8 +97,8 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000), help_heading = "Workload")]
     pub keys: u64,
 
-    /// Which keys are asked for: uniform, zipf (a few keys get most requests; zipf:THETA sets the
-    /// skew, 0.99 if not given), sequential (in order, round and round), gaussian (around the middle).
+    /// Key distribution: uniform, zipf (zipf:THETA sets the skew, 0.99 by default), sequential or
+    /// gaussian.
     #[arg(long, default_value = "uniform", help_heading = "Workload")]
     pub distribution: Distribution,
 
@@ -106,7 +106,7 @@ pub struct BenchArgs {
     #[arg(long, default_value = "64", help_heading = "Workload")]
     pub value_size: ValueSize,
 
-    /// Start of the random sequences: the same seed sends the same requests.
+    /// Random seed; the same seed sends the same requests.
     #[arg(long, default_value_t = 1, help_heading = "Workload")]
     pub seed: u64,
 
@@ -123,7 +123,7 @@ pub struct BenchArgs {
     #[arg(long, help_heading = "Workload")]
     pub expect_hits: bool,
 
-    /// Connections, shared out over the threads.
+    /// Number of connections, divided among the threads.
     #[arg(short, long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=65_000), help_heading = "Load")]
     pub connections: u32,
 
@@ -135,14 +135,12 @@ pub struct BenchArgs {
     #[arg(short = 'P', long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000), help_heading = "Load")]
     pub pipeline: u32,
 
-    /// Send this command after each batch, in the same write: its requests then count as answered
-    /// when it is. It is not a request itself. With `--then "WAIT 1 0"` and writes, throughput and
-    /// latency are those of writes that a replica has acknowledged.
+    /// Append this command to each batch and measure latency up to its reply. It is not counted as
+    /// a request. For example, `--then "WAIT 1 0"` measures writes acknowledged by a replica.
     #[arg(long, value_name = "COMMAND", conflicts_with = "rate", help_heading = "Load")]
     pub then: Option<String>,
 
-    /// Send the command of --then once the batch is answered, as clients do that call one after the
-    /// other: a round trip of its own.
+    /// Send the --then command in a separate round trip, after the batch's replies.
     #[arg(long, requires = "then", help_heading = "Load")]
     pub then_apart: bool,
 
@@ -150,39 +148,38 @@ pub struct BenchArgs {
     #[arg(short = 'n', long, conflicts_with = "seconds", help_heading = "Load")]
     pub requests: Option<u64>,
 
-    /// Measure for so long. Default: 10 seconds.
+    /// Duration of the measurement. Default: 10 seconds.
     #[arg(short, long, help_heading = "Load")]
     pub seconds: Option<f64>,
 
-    /// Run for so many seconds first without measuring.
+    /// Seconds to run before measuring.
     #[arg(long, default_value_t = 0.0, value_name = "SECONDS", help_heading = "Load")]
     pub warmup: f64,
 
-    /// Open loop: so many requests per second over all connections, whether or not replies come.
+    /// Open loop: total requests per second, sent without waiting for replies.
     #[arg(long, value_name = "REQUESTS PER SECOND", help_heading = "Load")]
     pub rate: Option<f64>,
 
-    /// Open loop: gaps between requests, random as from many independent users, or all equal.
+    /// Open loop: distribution of the intervals between requests.
     #[arg(long, value_enum, default_value_t = Arrival::Poisson, help_heading = "Load")]
     pub arrival: Arrival,
 
-    /// Open loop: watch the clock instead of sleeping, so that requests leave on time. Takes a whole
-    /// core for each thread; the server needs others.
+    /// Open loop: busy-wait instead of sleeping, so that requests leave on time. Uses a full core
+    /// per thread.
     #[arg(long, requires = "rate", help_heading = "Load")]
     pub spin: bool,
 
-    /// Open loop: rest for so many microseconds between looks for what is due and for replies, instead
-    /// of waking for each. For a core that is shared: it costs less of it, and latencies are longer by
-    /// at most twice this.
+    /// Open loop: poll at this interval in microseconds instead of waking for each event. Saves CPU
+    /// on a shared core, but adds up to twice the interval to latencies.
     #[arg(long, requires = "rate", conflicts_with = "spin", value_name = "MICROSECONDS", value_parser = clap::value_parser!(u32).range(1..=100_000), help_heading = "Load")]
     pub rest: Option<u32>,
 
-    /// Open loop: the most requests that may wait for replies on one connection. When all connections
-    /// are there, requests are sent late; their latency still counts from when they were due.
+    /// Open loop: maximum requests in flight per connection. When all connections are full,
+    /// requests are sent late, and their latency still counts from the scheduled time.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=1_000_000), help_heading = "Load")]
     pub outstanding: u32,
 
-    /// Give up when the server sends nothing for so many seconds although replies are due.
+    /// Fail after waiting this many seconds for a reply.
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS", help_heading = "Load")]
     pub timeout: f64,
 
@@ -251,7 +248,7 @@ impl FromStr for Distribution {
             None if text == "zipf" => Ok(Self::Zipf { theta: 0.99 }),
             Some(("zipf", theta)) => match theta.parse::<f64>() {
                 Ok(theta) if theta > 0.0 && theta <= 10.0 => Ok(Self::Zipf { theta }),
-                _ => Err("theta is a number above 0 and at most 10, as in zipf:0.99".into()),
+                _ => Err("theta must be above 0 and at most 10, as in zipf:0.99".into()),
             },
             _ => Err("choose uniform, zipf, zipf:THETA, sequential or gaussian".into()),
         }
@@ -277,7 +274,8 @@ impl FromStr for ValueSize {
         match (min.trim().parse::<u32>(), max.trim().parse::<u32>()) {
             (Ok(min), Ok(max)) if min <= max && max <= VALUE_BYTES_MAX => Ok(Self { min, max }),
             _ => Err(format!(
-                "give bytes as 64 or 16-1024, the smaller first, at most {VALUE_BYTES_MAX}"
+                "expected a size such as 64 or a range such as 16-1024, at most \
+                 {VALUE_BYTES_MAX} bytes"
             )),
         }
     }
@@ -300,7 +298,7 @@ impl FromStr for Ratio {
         let (reads, writes) = text.split_once(':').unwrap_or((text, ""));
         match (weight(reads), weight(writes)) {
             (Some(reads), Some(writes)) if reads + writes > 0 => Ok(Self { reads, writes }),
-            _ => Err("give reads:writes, as in 9:1, each at most 1000, not both 0".into()),
+            _ => Err("expected reads:writes, as in 9:1, each at most 1000 and not both 0".into()),
         }
     }
 }

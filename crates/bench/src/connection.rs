@@ -35,19 +35,21 @@ impl RunClock {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WorkerFault {
     #[error(
-        "the server closed a connection with {outstanding} requests under way: did it stop, or reach a limit on clients or output buffers? Its log says more"
+        "the server closed a connection with {outstanding} requests in flight; check its log \
+         for a shutdown or a client or output buffer limit"
     )]
     Closed { outstanding: u32 },
     #[error("a connection failed: {0}")]
     Io(#[from] io::Error),
-    #[error("{0}. Is it a RESP server, without TLS, that listens there?")]
+    #[error("{0}. Is this the plaintext port of a RESP server?")]
     Reply(#[from] ReplyFault),
     #[error(
         "the server sent more replies than it was asked for; commands that answer more than once (SUBSCRIBE, MONITOR) cannot be measured"
     )]
     Unasked,
     #[error(
-        "no reply for {seconds} s while {outstanding} were due: the server hangs, or the command blocks. --timeout allows longer waits"
+        "no reply for {seconds} s with {outstanding} requests in flight: the server is stalled \
+         or the command blocks. Raise --timeout to wait longer"
     )]
     Silent { seconds: f64, outstanding: u64 },
 }

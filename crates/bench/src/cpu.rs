@@ -51,7 +51,7 @@ fn read_sample(pid: u32) -> anyhow::Result<ServerSample> {
         };
         match fs::read_to_string(entry.path().join("schedstat")) {
             Ok(text) => {
-                let on_cpu = first_number(&text).context("schedstat holds no number")?;
+                let on_cpu = first_number(&text).context("cannot parse schedstat")?;
                 threads.insert(id, on_cpu);
             }
             // The thread ended meanwhile, or the kernel was built without these figures.
@@ -61,7 +61,7 @@ fn read_sample(pid: u32) -> anyhow::Result<ServerSample> {
     }
     Ok(ServerSample {
         threads,
-        ticks: ticks(&stat).context("stat has an unknown form")?,
+        ticks: ticks(&stat).context("cannot parse stat")?,
         rss_bytes: rss_bytes(&status).context("status has no VmRSS")?,
     })
 }

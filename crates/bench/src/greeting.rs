@@ -39,9 +39,9 @@ pub(crate) fn open(target: &Target) -> anyhow::Result<TcpStream> {
 
 fn connect(target: &Target) -> anyhow::Result<TcpStream> {
     let address = target.address();
-    let found = (target.host.as_str(), target.port).to_socket_addrs().with_context(|| {
-        format!("`{}` is not a host that can be found; see --host", target.host)
-    })?;
+    let found = (target.host.as_str(), target.port)
+        .to_socket_addrs()
+        .with_context(|| format!("cannot resolve host `{}`; see --host", target.host))?;
     let mut last = None;
     for socket_address in found {
         match TcpStream::connect_timeout(&socket_address, PATIENCE) {
@@ -51,7 +51,10 @@ fn connect(target: &Target) -> anyhow::Result<TcpStream> {
     }
     let Some(err) = last else { bail!("`{}` has no address; see --host", target.host) };
     Err(err).with_context(|| {
-        format!("cannot connect to {address}. Is the server running there? --host and --port name another one; many connections may need a higher `ulimit -n`")
+        format!(
+            "cannot connect to {address}. Is the server running there? Check --host and \
+             --port; many connections may need a higher `ulimit -n`"
+        )
     })
 }
 

@@ -33,7 +33,8 @@ pub(crate) fn preload(plan: &Plan) -> anyhow::Result<PreloadReport> {
     let held = key_count(&plan.target)?;
     ensure!(
         held >= load.keys,
-        "after --preload the server holds {held} of {} keys: does it evict (maxmemory), or does somebody delete?",
+        "after --preload the server holds {held} of {} keys: is it evicting (maxmemory), or is \
+         another client deleting keys?",
         load.keys
     );
     Ok(PreloadReport { keys: load.keys, seconds, keys_per_second: load.keys as f64 / seconds })

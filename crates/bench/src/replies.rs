@@ -36,7 +36,7 @@ pub(crate) struct ReplyCounter {
 /// What arrived is not RESP. Counting cannot go on.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReplyFault {
-    #[error("a reply started with byte 0x{0:02x}, which RESP does not know")]
+    #[error("a reply started with byte 0x{0:02x}, which is not a RESP type")]
     Type(u8),
     #[error("a reply announced a length that is not a number or too large")]
     Length,

@@ -252,7 +252,9 @@ impl Report {
         let spins = self.open_loop.as_ref().is_some_and(|open| open.waiting == "spin");
         if self.client.core_share_max > CLIENT_CPU_SHARE_HIGH && !spins {
             doubts.push(format!(
-                "a client thread used {:.0}% of its core: throughput and latency are the client's, quote only CPU per request, or add --threads on a machine with more cores",
+                "a client thread used {:.0}% of its core, so the client limits throughput and \
+                 latency: quote only CPU per request, or add --threads on a machine with more \
+                 cores",
                 self.client.core_share_max * 100.0
             ));
         }
@@ -267,7 +269,8 @@ impl Report {
             if keeps_up && open.send_lag_us.p50 * 3.0 > self.latency_us.p50 {
                 let advice = if spins { "add --threads" } else { "see --spin" };
                 doubts.push(format!(
-                    "requests were sent late by {:.0} us at the median, a large part of the latencies is the client's: {advice}",
+                    "requests were sent late by {:.0} us at the median, so much of the latency \
+                     comes from the client: {advice}",
                     open.send_lag_us.p50
                 ));
             }

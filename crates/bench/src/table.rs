@@ -72,7 +72,7 @@ fn settings(rows: &mut Rows, report: &Report) {
         rows.add("subscribers", format!("{}, each got every message", config.subscribers));
     }
     if let Some(closing) = &config.closing {
-        let when = if config.closing_apart { ", once that is answered" } else { "" };
+        let when = if config.closing_apart { ", after its replies arrive" } else { "" };
         let text = format!("{closing}{when}, not counted; latencies are to its reply");
         rows.add("after each batch", text);
     }
@@ -89,7 +89,7 @@ fn settings(rows: &mut Rows, report: &Report) {
     if let Some(preload) = &report.preload {
         rows.add(
             "preload",
-            format!("{} keys in {:.2} s, all there", grouped(preload.keys), preload.seconds),
+            format!("{} keys in {:.2} s, verified", grouped(preload.keys), preload.seconds),
         );
     }
 }

@@ -111,8 +111,9 @@ fn named(name: &str, weight: u16, entries: &mut Vec<(Vec<String>, u16)>) -> anyh
             let Some((_, text)) = NAMED.iter().find(|(known, _)| *known == name) else {
                 let known: Vec<&str> = NAMED.iter().map(|(known, _)| *known).collect();
                 bail!(
-                    "`{name}` is not a command of the benchmark; it knows {}, mget, mset and getset-mix. \
-                     Any other command can be written out after the options, as in: bench HGET h __key__",
+                    "unknown benchmark command `{name}`; choose from {}, mget, mset and \
+                     getset-mix. Any other command can be written out after the options, as \
+                     in: bench HGET h __key__",
                     known.join(", ")
                 );
             };

@@ -83,10 +83,10 @@ impl CommandError {
             }
             CommandError::SameObject => "ERR source and destination objects are the same",
             CommandError::RecordTooLong => {
-                "ERR the command would write more than a record of the log takes"
+                "ERR the command's writes exceed the maximum size of a log record"
             }
             CommandError::ReplyTooLong => "ERR the reply exceeds client-output-buffer-limit",
-            CommandError::TakesLong(_) => "ERR the command takes too long here",
+            CommandError::TakesLong(_) => "ERR the command is too slow to run in this context",
             CommandError::Other(text) => text,
             CommandError::Detailed(text) => text,
         };

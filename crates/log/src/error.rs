@@ -13,7 +13,7 @@ use crate::position::{FrameSeq, Identity, Stream};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Fault {
     /// Zeros, an older file's bytes, or the end of the file.
-    #[error("no frame header is there")]
+    #[error("the frame header is missing")]
     Absent,
     /// The header claims more bytes than the file has.
     #[error("the frame is longer than its file")]
@@ -28,7 +28,7 @@ pub enum Fault {
     #[error("the segment's header is damaged")]
     SegmentHeader,
     /// Records are missing between two whole frames.
-    #[error("{stream}: record {expected} should follow, {found} does")]
+    #[error("{stream}: expected record {expected}, found {found}")]
     LsnGap {
         /// The stream.
         stream: Stream,
@@ -162,7 +162,7 @@ pub enum RecoverError {
     #[error(transparent)]
     Scan(#[from] ScanError),
     /// The torn tail could not be cut; recover again.
-    #[error("cannot cut the torn tail of {file}: {source}")]
+    #[error("cannot truncate the torn tail of {file}: {source}")]
     Cut {
         /// The file.
         file: String,
@@ -189,7 +189,7 @@ pub enum RecoverError {
 pub enum WriteError {
     /// The disk is full. The frame was not taken; earlier frames wait in memory or are written.
     #[error(
-        "the disk is full: {file} needs {bytes} more bytes; writes go on when there is space again"
+        "the disk is full: {file} needs {bytes} more bytes; writes resume when space is available"
     )]
     NoSpace {
         /// The file.

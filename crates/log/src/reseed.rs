@@ -59,8 +59,8 @@ pub enum ReseedError {
     Io(#[from] io::Error),
     /// The file `reseed` is damaged.
     #[error(
-        "the file `reseed` is damaged. It says how the data of this directory is being replaced. Restore \
-         the directory from a copy, or start with an empty one"
+        "the file `reseed`, which tracks an unfinished full sync, is damaged. Restore the data \
+         directory from a backup, or start with an empty one"
     )]
     Marker,
 }

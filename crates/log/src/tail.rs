@@ -39,7 +39,7 @@ pub enum TailError {
         after: Lsn,
     },
     /// The position is behind the end of the log.
-    #[error("record {after} is behind the end of the log, {end}")]
+    #[error("record {after} is past the end of the log, {end}")]
     Ahead {
         /// The position.
         after: Lsn,

@@ -99,7 +99,7 @@ fn damage_says_where_it_is_and_what_to_do() {
     }
     let said = damage.to_string();
     assert!(said.contains("control.log is damaged at byte 65: batch 2 is damaged"), "{said}");
-    assert!(said.contains("join anew, under the new identity"), "{said}");
+    assert!(said.contains("join it again with an empty data directory"), "{said}");
 }
 
 #[test]

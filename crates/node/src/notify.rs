@@ -46,7 +46,7 @@ pub(crate) fn classes(text: &[u8]) -> Option<u64> {
 /// A text as CONFIG GET shows it.
 pub(crate) fn spell(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     if text.contains(&b'm') {
-        return Err("Key-miss events ('m') are not there: only changes are told.");
+        return Err("Key-miss events ('m') are not supported.");
     }
     let classes = classes(text).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtdn'.")?;
     let has_all = classes & ALL == ALL;

@@ -29,26 +29,27 @@ use supervisor::Supervisor;
 pub(crate) struct ClusterOptions {
     #[command(subcommand)]
     command: Option<MembersCommand>,
-    /// How many nodes to start. The first one leads at first, the others follow it. [default: 3, or one for each region]
+    /// Number of nodes to start. The first is the initial leader. [default: 3, or one per region]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     nodes: Option<u16>,
-    /// Regions that all write, separated by commas: nodes belong to them in turn, and each is a cluster of its own.
+    /// Multi-leader mode: comma-separated region names. Nodes are assigned to the regions
+    /// round-robin, and each region has its own leader.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     regions: Vec<String>,
-    /// No node leads: all write, and a majority of them has a part in each command. One region each, see docs/leaderless.md.
+    /// Leaderless mode: every node accepts writes, with majority quorums for reads and writes.
     #[arg(long, conflicts_with_all = ["regions", "acks"])]
     leaderless: bool,
-    /// How long a message and its answer take between two regions, milliseconds.
+    /// Simulated round-trip time between regions or replicas, in milliseconds.
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=10_000))]
     round_trip: u32,
-    /// Port of the first node for clients; the second node takes the next one, and so on.
+    /// Client port of the first node; the other nodes use the following ports.
     #[arg(long, value_name = "PORT", default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..=63_000))]
     base_port: u16,
     /// Where the nodes keep their data: DIR/node-0, DIR/node-1, ...
     #[arg(long, value_name = "DIR", default_value = "trefoil-cluster")]
     data_dir: PathBuf,
-    /// How many followers acknowledge a write before the client hears of it: async, semi-sync:K or
-    /// sync. [default: semi-sync:1 if there are three nodes or more, else async]
+    /// Followers that must acknowledge each write: async, semi-sync:K or sync. [default:
+    /// semi-sync:1 with three or more nodes, otherwise async]
     #[arg(long, value_name = "MODE", value_parser = read_acks)]
     acks: Option<String>,
     /// More parameters for each node, as for `trefoil server`.
@@ -57,21 +58,20 @@ pub(crate) struct ClusterOptions {
 }
 
 const EXAMPLES: &str = "\
-Node i serves clients on BASE+i, HTTP on BASE+1000+i and its peers on BASE+2000+i, all on 127.0.0.1.
-Its output goes to DIR/node-i/output.log, its process id is in DIR/node-i/trefoil.pid.
+Node i listens on 127.0.0.1: BASE+i for clients, BASE+1000+i for HTTP and BASE+2000+i for peers.
+It logs to DIR/node-i/output.log and writes its process ID to DIR/node-i/trefoil.pid.
 
 Examples:
   trefoil cluster                                  three nodes on 6379, 6380 and 6381
-  trefoil cluster --acks sync -- --fsync always    three disks have a write before its answer
-  trefoil cluster --regions us,eu --round-trip 80  two regions that both write, an ocean between them
-  trefoil cluster --leaderless                     three nodes that all write; two of them have what is acknowledged
-  redis-cli -p 6380 INFO replication               how the second node sees its leader
-  kill -9 $(cat trefoil-cluster/node-1/trefoil.pid)   what happens when a follower dies?
-  trefoil status                                   one page about it, from another terminal
-  trefoil cluster members                          who belongs to a running cluster, and who votes
+  trefoil cluster --acks sync -- --fsync always    synchronous replication, fsync on each write
+  trefoil cluster --regions us,eu --round-trip 80  multi-leader: two regions 80 ms apart
+  trefoil cluster --leaderless                     three replicas with quorum reads and writes
+  redis-cli -p 6380 INFO replication               show the second node's replication state
+  trefoil status                                   check the cluster from another terminal
+  trefoil cluster members                          list the members of a running cluster
 
-Ctrl-C stops all nodes cleanly, a second Ctrl-C kills them. The next start with the same DIR goes on
-with the same data; to begin anew, delete DIR.";
+Ctrl-C stops all nodes cleanly; a second Ctrl-C kills them. Starting again with the same DIR keeps
+the data. Delete DIR to start from scratch.";
 
 /// Runs the cluster until it is told to stop, or does something with another one's members.
 pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
@@ -79,7 +79,7 @@ pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
         return ops::members(command);
     }
     if options.round_trip > 0 && options.regions.is_empty() && !options.leaderless {
-        bail!("--round-trip is between regions: name them with --regions, or say --leaderless");
+        bail!("--round-trip needs --regions or --leaderless");
     }
     let mut layout = Layout::new(std::env::current_exe()?, options)?;
     layout.check_ports()?;
@@ -92,7 +92,7 @@ fn read_acks(word: &str) -> Result<String, String> {
     let count = word.strip_prefix("semi-sync:").map(str::parse::<u16>);
     match (word, count) {
         ("async" | "sync", _) | (_, Some(Ok(1..))) => Ok(word.to_owned()),
-        _ => Err("it is async, semi-sync:K (K followers, 1 or more) or sync".to_owned()),
+        _ => Err("expected async, semi-sync:K (K followers, at least 1) or sync".to_owned()),
     }
 }
 

@@ -48,7 +48,7 @@ fn read_words(words: &[String]) -> Result<Asked> {
             continue;
         }
         let Some(name) = word.strip_prefix("--").filter(|name| !name.is_empty()) else {
-            bail!("`{word}` belongs to no option; options are written --name value");
+            bail!("unexpected argument `{word}`; options are written --name value");
         };
         let (name, mut values) = match name.split_once('=') {
             Some((name, value)) => (name, vec![value]),
@@ -95,9 +95,9 @@ fn read_file(path: &Path, settings: &Settings) -> Result<()> {
 fn put(settings: &Settings, name: &str, value: &[u8]) -> Result<()> {
     config::put(settings, &[(name.as_bytes(), value)]).map_err(|error| match error {
         ConfigError::Unknown(name) => {
-            anyhow!("there is no parameter `{name}`; `trefoil server --help` lists them all")
+            anyhow!("unknown parameter `{name}`; see `trefoil server --help`")
         }
-        ConfigError::Refused { name, reason } => anyhow!("`{name}` can't be that: {reason}"),
+        ConfigError::Refused { name, reason } => anyhow!("invalid value for `{name}`: {reason}"),
     })
 }
 

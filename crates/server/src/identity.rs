@@ -47,6 +47,6 @@ fn parse(text: &str) -> Result<Identity> {
         (Some(node), Some(cluster)) => {
             Ok(Identity { node: NodeId(node), cluster: ClusterId(cluster) })
         }
-        _ => bail!("it should hold a line `node` and a line `cluster`"),
+        _ => bail!("expected a `node` line and a `cluster` line"),
     }
 }

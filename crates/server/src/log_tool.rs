@@ -16,17 +16,17 @@ use crate::identity;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum LogCommand {
-    /// Print the records of a log, one effect a line.
+    /// Print the records in the log, one change per line.
     Show(ShowOptions),
-    /// Read and check a whole log, and say what is in it.
+    /// Check the whole log and summarize its contents.
     Verify(LogOptions),
-    /// Cut a damaged log at its first damage. What is cut off is kept in `.cut` files beside it.
+    /// Truncate a log at the first damaged frame. The removed data is kept in `.cut` files.
     Repair(LogOptions),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct LogOptions {
-    /// The data directory of a node that is stopped.
+    /// Data directory of a stopped node.
     #[arg(long, default_value = "trefoil-data")]
     data_dir: PathBuf,
 }
@@ -38,7 +38,7 @@ pub(crate) struct ShowOptions {
     /// The first LSN to show.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Lines at most; 0: all.
+    /// Maximum number of lines; 0 prints all.
     #[arg(long, default_value_t = 100)]
     limit: u64,
 }
@@ -87,7 +87,7 @@ fn show(options: &ShowOptions, mut out: impl Write) -> Result<()> {
             left -= 1;
         }
     }
-    writeln!(out, "end of the valid frames; `trefoil log verify` says what stands behind them")?;
+    writeln!(out, "end of the valid frames; run `trefoil log verify` to check the rest")?;
     Ok(out.flush()?)
 }
 
@@ -107,7 +107,7 @@ fn lines(frame: &Frame<'_>, from: u64) -> Vec<String> {
                 Ok(record) if record.lsn.0 >= from => record,
                 Ok(_) => continue,
                 Err(error) => {
-                    lines.push(format!("a record that can't be read: {error}"));
+                    lines.push(format!("unreadable record: {error}"));
                     break;
                 }
             };
@@ -135,7 +135,7 @@ fn note_line(note: &Note) -> String {
         Note::EpochStart { entry, cause, .. } => {
             format!("epoch {} begins at record {} ({cause:?})", entry.epoch, entry.first_lsn)
         }
-        Note::CleanStop { .. } => "clean stop".into(),
+        Note::CleanStop { .. } => "clean shutdown".into(),
         Note::Truncate { lsn, .. } => format!("records after {lsn} are void"),
         Note::SnapshotMark { start_lsn, end_lsn, .. } => {
             format!("a snapshot from record {start_lsn} to {end_lsn} is valid")
@@ -157,19 +157,19 @@ fn print_verification(options: &LogOptions) -> Result<()> {
         println!("{stream}: the last record is {lsn}");
     }
     if tally.clean_stop {
-        println!("the last stop was clean");
+        println!("the last shutdown was clean");
     }
     if !report.spares.is_empty() {
-        println!("{} files are prepared for segments to come", report.spares.len());
+        println!("{} spare segment files are preallocated", report.spares.len());
     }
     for archive in &report.archives {
-        println!("{archive}: cut off by an earlier repair");
+        println!("{archive}: archived by an earlier repair");
     }
     match report.verdict {
-        Verdict::End => println!("the log is whole"),
+        Verdict::End => println!("the log is intact"),
         Verdict::Torn(torn) => println!(
-            "the log ends in {} at byte {} with a frame that was being written ({}); the next start cuts \
-             {} bytes off, none of them was ever acknowledged as durable",
+            "the log ends with a torn write in {} at byte {} ({}); the next start truncates {} \
+             bytes, none of which were acknowledged as durable",
             torn.file, torn.offset, torn.fault, torn.bytes_cut
         ),
         Verdict::Damaged(damage) => bail!("{damage}"),
@@ -184,12 +184,12 @@ fn run_repair(options: &LogOptions) -> Result<()> {
     let disk = FsDisk::open(&options.data_dir)?;
     let report = repair(&disk, identity::of_dir(&options.data_dir))?;
     match &report.verdict {
-        Verdict::End => println!("the log is whole, nothing was changed"),
+        Verdict::End => println!("the log is intact; nothing was changed"),
         Verdict::Torn(torn) => {
-            println!("cut a frame that was being written in {} at byte {}", torn.file, torn.offset);
+            println!("truncated a torn write in {} at byte {}", torn.file, torn.offset);
         }
         Verdict::Damaged(damage) => {
-            println!("cut {} at byte {}: {}", damage.file, damage.offset, damage.fault);
+            println!("truncated {} at byte {}: {}", damage.file, damage.offset, damage.fault);
             for lost in &damage.lost {
                 println!("no longer in the log: {lost}");
             }

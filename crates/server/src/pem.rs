@@ -40,19 +40,20 @@ impl NamedFile {
         let read: Result<Vec<_>, _> = CertificateDer::pem_file_iter(self.path())
             .and_then(|certificates| certificates.collect());
         let certificates = read.with_context(|| self.says("can't be read"))?;
-        ensure!(!certificates.is_empty(), self.says("no certificate in it"));
+        ensure!(!certificates.is_empty(), self.says("contains no certificate"));
         Ok(certificates)
     }
 
     pub(crate) fn key(&self) -> Result<PrivateKeyDer<'static>> {
-        PrivateKeyDer::from_pem_file(self.path()).with_context(|| self.says("no key can be read"))
+        PrivateKeyDer::from_pem_file(self.path())
+            .with_context(|| self.says("contains no readable private key"))
     }
 
     /// Those that vouch for others.
     pub(crate) fn authorities(&self) -> Result<RootCertStore> {
         let mut roots = RootCertStore::empty();
         for authority in self.certificates()? {
-            roots.add(authority).with_context(|| self.says("not an authority's certificate"))?;
+            roots.add(authority).with_context(|| self.says("not a CA certificate"))?;
         }
         Ok(roots)
     }

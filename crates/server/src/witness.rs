@@ -33,18 +33,16 @@ pub(crate) struct WitnessOptions {
 }
 
 const EXAMPLES: &str = "\
-Of two nodes neither may lead without the other, for it can't know whether that one still lives. A
-witness is the third vote. It needs next to no memory, disk or network; put it where it fails alone:
-on a third machine, in a third zone.
+A two-node cluster cannot fail over, because one node is not a majority. A witness adds a third vote
+without storing data. Run it in a separate failure domain, such as a third machine or zone.
 
-It takes the parameters of `trefoil server`; its data directory is ./trefoil-witness unless --data-dir
-names another one. Clients may connect to it to find out who leads (PING, INFO, CLUSTER, SENTINEL); it
-has no data for them.
+It accepts the parameters of `trefoil server`. The default data directory is ./trefoil-witness.
+Clients can use it to discover the leader (PING, INFO, CLUSTER, SENTINEL), but not to access data.
 
 Examples:
-  trefoil witness --join db-1:7379 --peer 0.0.0.0:7379 --peer-secret WORD
-  trefoil witness --join 127.0.0.1:7379 --port 6390 --peer 127.0.0.1:7390   all on one machine
-  trefoil cluster members                                                   whether it votes";
+  trefoil witness --join db-1:7379 --peer 0.0.0.0:7379 --peer-secret SECRET
+  trefoil witness --join 127.0.0.1:7379 --port 6390 --peer 127.0.0.1:7390   on one machine
+  trefoil cluster members                                                   check that it votes";
 
 /// Where it keeps what it has voted for.
 const DATA_DIR: &str = "trefoil-witness";

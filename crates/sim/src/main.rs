@@ -15,13 +15,13 @@ use trefoil_sim::{Failure, Sabotage, regions, run};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Simulates nodes that fail, and checks what was promised.
+/// Simulates failing nodes and checks Trefoil's guarantees.
 #[derive(Parser)]
 struct Options {
-    /// What is simulated.
+    /// The system to simulate.
     #[arg(long, value_enum, default_value_t = Mode::Cluster)]
     mode: Mode,
-    /// Who sets the leader of a cluster.
+    /// How a cluster's leader is chosen.
     #[arg(long, value_enum, default_value_t = Who::Both)]
     family: Who,
     /// The first seed.
@@ -30,13 +30,13 @@ struct Options {
     /// How many seeds.
     #[arg(long, default_value_t = 1, conflicts_with = "minutes")]
     seeds: u64,
-    /// How long to go on with further seeds.
+    /// Keep running new seeds for this many minutes.
     #[arg(long)]
     minutes: Option<u64>,
-    /// How many run at the same time; as many as there are processors, if it isn't said.
+    /// Number of parallel runs; defaults to the number of cores.
     #[arg(long)]
     threads: Option<usize>,
-    /// Go on after a failure.
+    /// Continue after a failure.
     #[arg(long)]
     keep_going: bool,
     /// Print the trace (of a single seed).
@@ -49,20 +49,20 @@ struct Options {
 enum Mode {
     /// Several nodes, links and clients: replication.
     Cluster,
-    /// One node on a disk that forgets: durability.
+    /// One node on a disk that loses unsynced writes.
     Durability,
     /// Several regions that write the same keys.
     Regions,
-    /// Of these only five to nine replicas, whose clients need quorums.
+    /// Five to nine leaderless replicas with quorum reads and writes.
     Leaderless,
 }
 
 /// See [`Options::family`].
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Who {
-    /// A person.
+    /// Manual failover.
     ByHand,
-    /// Nodes agree on it.
+    /// Automatic failover.
     Healing,
     /// Each seed is run both ways.
     Both,

@@ -30,7 +30,7 @@ use servers::Server;
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// How often each server is measured
+    /// Number of measurement rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=99))]
     rounds: u32,
     /// Seconds of each closed loop; open loops take three times as long
@@ -42,7 +42,7 @@ pub(crate) struct Options {
     /// Only these servers; the document is then left alone
     #[arg(long, value_enum, value_name = "SERVER", value_delimiter = ',')]
     servers: Vec<Server>,
-    /// A tenth of keys and seconds, to see whether it works; the document is then left alone
+    /// Smoke test with a tenth of the keys and time; does not update the document
     #[arg(long)]
     quick: bool,
     /// Measures the binaries that target/release holds, as they are

@@ -25,7 +25,7 @@ pub(super) use serving::find_rate;
 pub(super) enum Section {
     /// CPU, throughput and memory of GET and SET
     Spine,
-    /// The same seen by redis-benchmark
+    /// The same workloads measured with redis-benchmark
     CrossCheck,
     /// Latency at a rate that all servers can serve
     OpenLoop,
@@ -45,11 +45,11 @@ pub(super) enum Section {
     FanOut,
     /// Writes that a follower acknowledges before their reply
     SemiSync,
-    /// What a follower costs a leader that does not wait for it
+    /// Cost of an asynchronous follower to its leader
     Async,
-    /// A follower that joins with nothing while the leader is written to
+    /// Full sync of a new follower under write load
     FullSync,
-    /// How fast a follower applies, and how old is what it shows
+    /// A follower's apply rate and staleness
     Apply,
 }
 

@@ -19,17 +19,17 @@ pub(crate) enum Fault {
     Pause,
     /// Cut off from all nodes, not from clients
     Isolate,
-    /// Cut off in one direction: nobody hears it
+    /// One-way partition: the leader's outgoing packets are dropped
     Mute,
-    /// Cut off in one direction: it hears nobody
+    /// One-way partition: the leader's incoming packets are dropped
     Deaf,
     /// FAILOVER, as one does before maintenance
     Graceful,
     /// A rolling restart of all nodes with SIGTERM
     Restart,
-    /// SIGSTOP of a follower: nothing is to come of it
+    /// SIGSTOP of a follower, which must not cause a failover
     PauseFollower,
-    /// A follower cut off from all nodes: nothing is to come of it
+    /// Partition of a follower, which must not cause a failover
     IsolateFollower,
 }
 

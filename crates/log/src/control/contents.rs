@@ -35,7 +35,7 @@ pub struct Recovered {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Disorder {
     /// An entry is not the next one.
-    #[error("entry {expected} should follow, {found} does")]
+    #[error("expected entry {expected}, found {found}")]
     EntryGap {
         /// The index that should follow.
         expected: u64,
@@ -59,7 +59,7 @@ pub enum Disorder {
         first: u64,
     },
     /// An index has no successor.
-    #[error("index {0} is beyond what can be numbered")]
+    #[error("index {0} is out of range")]
     Spent(u64),
 }
 

@@ -18,7 +18,7 @@ pub enum ControlFault {
     #[error("the file's first batch is damaged")]
     FirstBatch,
     /// A later frame is whole, and it was written after this one had been synced.
-    #[error("batch {missing} is damaged, {found} behind it is whole")]
+    #[error("batch {missing} is damaged, but the later batch {found} is intact")]
     Batch {
         /// The number that should be there.
         missing: u64,
@@ -38,9 +38,9 @@ pub enum ControlFault {
 pub enum ControlLogError {
     /// What was synced is damaged. Nothing was changed.
     #[error(
-        "{CONTROL_LOG} is damaged at byte {offset}: {fault}. Nothing was changed. The node may have forgotten \
-         a vote, so it must not vote again under its name: remove it from its cluster, start it with another, \
-         empty data directory, and let it join anew, under the new identity that it gets there"
+        "{CONTROL_LOG} is damaged at byte {offset}: {fault}. Nothing was changed. The node may \
+         have lost a Raft vote, so it must not vote again under the same ID: remove it from \
+         its cluster, then join it again with an empty data directory"
     )]
     Damaged {
         /// Where, bytes.
@@ -93,7 +93,7 @@ pub enum ControlLogError {
         source: io::Error,
     },
     /// An earlier sync failed.
-    #[error("{CONTROL_LOG} is not written any more, because a sync failed; restart the node")]
+    #[error("{CONTROL_LOG} is read-only after a failed sync; restart the node")]
     Stopped,
 }
 

@@ -33,7 +33,7 @@ pub enum SnapshotError {
         offset: u64,
     },
     /// Pieces and footer disagree.
-    #[error("the snapshot's pieces do not add up to what its footer says")]
+    #[error("the snapshot's contents do not match its footer")]
     Count,
     /// It belongs to another node or cluster.
     #[error("the snapshot belongs to node {} of cluster {}", .0.node, .0.cluster)]

@@ -329,7 +329,7 @@ fn a_write_that_slips_through_on_a_follower_changes_nothing() {
     // Nothing refuses it before: the session was not told of the role.
     follower.node.node.special.store(0, Ordering::Relaxed);
     let reply = follower.node.run(&mut follower.client, "SET a 2");
-    assert!(reply.starts_with("-ERR the command failed inside the server"), "{reply}");
+    assert!(reply.starts_with("-ERR internal error; any changes"), "{reply}");
     follower.check(&[("GET a", "$1 1")]);
     assert_eq!(follower.node.node.keyspace.sequencer().last_lsn(), Lsn(1));
 }

@@ -57,11 +57,7 @@ fn refusals_have_the_words_of_redis() {
         ("save", "1", "Invalid save parameters"),
         ("fsync", "sometimes", "argument(s) must be one of the following: always, everysec, no"),
         ("appendonly", "no", "the log is always written; `fsync no` makes it cheap"),
-        (
-            "notify-keyspace-events",
-            "Km",
-            "Key-miss events ('m') are not there: only changes are told.",
-        ),
+        ("notify-keyspace-events", "Km", "Key-miss events ('m') are not supported."),
         ("port", "7000", "can't set immutable config"),
     ];
     for (name, value, reason) in cases {

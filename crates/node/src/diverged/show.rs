@@ -45,7 +45,7 @@ pub fn line(effect: &Effect<'_>) -> String {
         }
         Effect::PutCollection { table, key, content, deadline, .. } => {
             let until = deadline.map_or(String::new(), |ms| format!(" # until {ms}"));
-            at(table, format!("{}{until} # and nothing else", added(key, content)))
+            at(table, format!("{}{until} # replaces the whole value", added(key, content)))
         }
         Effect::Extend { table, key, content } => at(table, added(key, content)),
         Effect::Edit { table, key, edits, .. } => {
@@ -83,15 +83,15 @@ pub fn line(effect: &Effect<'_>) -> String {
         Effect::Flush { table } => at(table, "FLUSHDB".to_string()),
         Effect::Swap { a, b } => format!("SWAPDB {a} {b}"),
         Effect::Note(Note::Merged { dot, .. }) => {
-            format!("# of another region: {} {}", dot.stamp.millis(), dot.origin.0)
+            format!("# from another region: {} {}", dot.stamp.millis(), dot.origin.0)
         }
         Effect::Note(Note::Catalog { entries }) => {
             let names = entries.iter().map(|it| format!("{:?} {}", it.namespace, quoted(it.name)));
             format!("# catalog change: {}", names.collect::<Vec<_>>().join(", "))
         }
         Effect::Note(note) => match note.key() {
-            Some((table, key)) => at(table, format!("# more about {}", quoted(key))),
-            None => "# how the regions stand".to_string(),
+            Some((table, key)) => at(table, format!("# CRDT metadata for {}", quoted(key))),
+            None => "# replication progress".to_string(),
         },
     }
 }

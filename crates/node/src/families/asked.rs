@@ -20,14 +20,13 @@ pub(super) const EARLY_MS: u64 = 1_500;
 /// This often.
 pub(super) const AGAIN_MS: u64 = 100;
 
-const BUSY: CommandError =
-    CommandError::Other("ERR too many requests wait for the cluster's answer");
+const BUSY: CommandError = CommandError::Other("ERR too many cluster requests are pending");
 const IN_EXEC: CommandError =
-    CommandError::Other("ERR the cluster's answer can't be waited for within MULTI");
+    CommandError::Other("ERR this command waits for the cluster and is not allowed within MULTI");
 const UNKNOWN_YET: CommandError =
-    CommandError::Other("LOADING this node does not know yet what is agreed upon");
+    CommandError::Other("LOADING this node has not loaded the cluster state yet");
 const ALONE: CommandError = CommandError::Other(
-    "ERR this node is alone: it belongs to no cluster that agrees on anything; --join makes one",
+    "ERR this node is alone: form a cluster by starting other nodes with --join",
 );
 
 /// What is agreed upon, as this node knows it.

@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         arity: -2,
         group: Group::Server,
         since: "7.2.0",
-        summary: "Groups the commands about what several regions wrote at once.",
+        summary: "Commands that inspect and resolve conflicts between concurrent writes.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
     },
@@ -41,7 +41,7 @@ const SUBCOMMAND: Spec = Spec {
 const WRITES: Flags = Flags::ADMIN.with(Flags::WRITE).with(Flags::NO_MULTI);
 
 const ONE_REGION: CommandError =
-    CommandError::Other("ERR this keyspace is written by one region only: nothing can conflict");
+    CommandError::Other("ERR conflicts only occur in multi-leader and leaderless modes");
 
 const KEY: Arg = Arg::required("key", ArgKind::String);
 const FIELD: Arg = Arg { optional: true, ..Arg::required("field", ArgKind::String) };
@@ -50,8 +50,8 @@ const LIST: Command<NodeHandler> = Command::new(
     Spec {
         name: "list",
         arity: -2,
-        summary: "Shows keys that values compete for, until somebody writes over them.",
-        complexity: "O(N) where N is the number of keys of which it is remembered who wrote them",
+        summary: "Lists keys with unresolved concurrent values (siblings).",
+        complexity: "O(N) where N is the number of keys with CRDT metadata",
         args: &[Arg { optional: true, ..Arg::required("count", ArgKind::Integer) }],
         ..SUBCOMMAND
     },
@@ -81,7 +81,7 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
     Spec {
         name: "siblings",
         arity: 3,
-        summary: "Shows the values that compete for a key, who wrote them and when.",
+        summary: "Returns a key's concurrent values with their regions and timestamps.",
         complexity: "O(N) where N is the number of values",
         args: &[KEY],
         ..SUBCOMMAND
@@ -117,7 +117,7 @@ const RESOLVE: Command<NodeHandler> = Command::new(
         name: "resolve",
         arity: -4,
         flags: WRITES,
-        summary: "Makes a key, or a field of it, hold one value instead of those that compete for it.",
+        summary: "Replaces the siblings of a key or field with one value.",
         complexity: "O(1)",
         args: &[KEY, FIELD, Arg::required("value", ArgKind::String)],
         ..SUBCOMMAND
@@ -157,8 +157,8 @@ const HANDLER: Command<NodeHandler> = Command::new(
         name: "handler",
         arity: -4,
         flags: WRITES,
-        summary: "Sets, shows or removes the program that decides between values written at once, in all regions.",
-        complexity: "O(N) where N is the number of keys that values compete for",
+        summary: "Sets, returns or removes the Lua conflict handler for all regions.",
+        complexity: "O(N) where N is the number of keys with siblings",
         args: &[
             Arg::required(
                 "what",
@@ -181,7 +181,7 @@ fn handler(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
     let map = node.regions.as_ref().ok_or(ONE_REGION)?.map();
     if call.args.get(3) != b"default" {
-        return Err(CommandError::Other("ERR there is one keyspace, 'default'"));
+        return Err(CommandError::Other("ERR the only keyspace is 'default'"));
     }
     let is = |what: &str| call.args.get(2).eq_ignore_ascii_case(what.as_bytes());
     let (name, source) = match call.args.len() {
@@ -229,7 +229,7 @@ const LOG: Command<NodeHandler> = Command::new(
     Spec {
         name: "log",
         arity: -2,
-        summary: "Shows values that gave way to others that were written at once.",
+        summary: "Lists values that lost to a concurrent write.",
         complexity: "O(N) where N is the number of entries returned",
         args: &[Arg { optional: true, ..Arg::required("count", ArgKind::Integer) }],
         ..SUBCOMMAND
@@ -266,7 +266,7 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
 const RESET: Command<NodeHandler> = Command::new(
     Spec {
         name: "reset",
-        summary: "Forgets the values that gave way to others.",
+        summary: "Clears the conflict log.",
         complexity: "O(N) where N is the number of entries",
         ..SUBCOMMAND
     },
@@ -283,21 +283,24 @@ const HELP: Command<NodeHandler> = help(|call| {
         &[
             "CONFLICT <subcommand> [<arg> ...]. Subcommands are:",
             "HANDLER SET <keyspace> <name> <source> | GET <keyspace> | DEL <keyspace>",
-            "    Who decides between values that were written at once, in all regions: a program in Lua. It finds them in",
-            "    `siblings`, the latest one last, each with `value`, `region` and `time`, and returns the one to be shown.",
+            "    Manage the Lua conflict handler for all regions. It reads `siblings` (oldest \
+             first,",
+            "    each with `value`, `region` and `time`) and returns the value that readers see.",
             "LIST [<count>]",
-            "    Databases and keys that values compete for (default: 10, -1: all).",
+            "    List databases and keys that have siblings (default: 10, -1: all).",
             "LOG [<count>]",
-            "    Values that gave way to others that another region wrote at once,",
-            "    newest first (default: 10, -1: all). Of each both values, who wrote them, and when; `kept` is the later one.",
+            "    List values that lost to a concurrent write, newest first (default: 10, -1: \
+             all).",
+            "    Each entry has both values with their regions and times; `kept` is the later \
+             one.",
             "SIBLINGS <key>",
-            "    The values that compete for a key, who wrote them, and when.",
+            "    Return a key's concurrent values with their regions and timestamps.",
             "RESOLVE <key> [<field>] <value>",
-            "    Makes it hold this one.",
+            "    Replace the siblings with this value.",
             "RESET",
-            "    Forget them.",
+            "    Clear the conflict log.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     )
 });

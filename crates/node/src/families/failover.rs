@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
         flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE),
         group: Group::Server,
         since: "6.2.0",
-        summary: "Makes another node lead; PLAN tells what would happen, NOW waits for the outcome.",
+        summary: "Transfers leadership. PLAN previews the failover and NOW waits for its result.",
         args: &[
             Arg::optional(
                 "target",

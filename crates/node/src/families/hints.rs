@@ -16,7 +16,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
         flags: Flags::ADMIN.with(Flags::LOADING).with(Flags::STALE),
         group: Group::Server,
         since: "7.2.0",
-        summary: "Shows what this node keeps for others that are away.",
+        summary: "Lists the hinted handoff data held for unreachable replicas.",
         complexity: "O(N) where N is the number of shards",
         ..Spec::BASE
     },

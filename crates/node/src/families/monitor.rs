@@ -14,7 +14,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
         arity: 1,
         flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::LOADING).with(Flags::STALE),
         group: Group::Server,
-        summary: "Shows every command that runs on the node, until RESET.",
+        summary: "Streams every command that the node runs, until RESET.",
         ..Spec::BASE
     },
     monitor,

@@ -17,7 +17,7 @@ use crate::session::Waiting;
 const PATIENCE_MS: u64 = 10_000;
 
 const NOT_YET: CommandError = CommandError::Other(
-    "UNKNOWN the order was given and is not carried out yet; ROLE and REPLICATION MEMBERS tell when it is",
+    "UNKNOWN the request was accepted but has not completed; check ROLE and REPLICATION MEMBERS",
 );
 
 /// Gives the order when the command comes and answers when it is carried out. Within a transaction,

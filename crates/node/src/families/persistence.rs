@@ -49,7 +49,7 @@ const LASTSAVE: Command<NodeHandler> = Command::new(
         arity: 1,
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST).with(Flags::REVEALS),
         group: Group::Server,
-        summary: "Answers when the last snapshot succeeded, or the node started: Unix seconds.",
+        summary: "Returns the Unix time of the last successful snapshot, or of startup.",
         tips: &["nondeterministic_output"],
         ..Spec::BASE
     },
@@ -62,7 +62,7 @@ const BGREWRITEAOF: Command<NodeHandler> = Command::new(
         arity: 1,
         flags: SNAPSHOTS,
         group: Group::Server,
-        summary: "Lets the log shrink: begins a snapshot, after which the log before it goes.",
+        summary: "Starts a snapshot, after which older log segments are deleted.",
         ..Spec::BASE
     },
     bgrewriteaof,
@@ -79,7 +79,7 @@ const SHUTDOWN: Command<NodeHandler> = Command::new(
             .with(Flags::NO_MULTI)
             .with(Flags::ALLOW_BUSY),
         group: Group::Server,
-        summary: "Stops the server cleanly. What was acknowledged is in the log, with or without SAVE.",
+        summary: "Stops the server cleanly. Acknowledged writes are kept with or without SAVE.",
         args: &[
             Arg::optional("save-selector", "SAVE", ArgKind::PureToken),
             Arg::optional("now", "NOW", ArgKind::PureToken),
@@ -97,7 +97,7 @@ pub(super) fn save(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         Ok(None) => return Ok(Flow::Retry),
         Ok(Some(true)) => call.reply().simple("OK"),
         Ok(Some(false)) => {
-            return Err(CommandError::Other("ERR the snapshot failed, the server's log says why"));
+            return Err(CommandError::Other("ERR the snapshot failed; see the server log"));
         }
     }
     Ok(Flow::Continue)

@@ -87,7 +87,7 @@ fn subscribe(call: &mut NodeCall<'_>, topic: Topic, word: &str) -> Result<Flow, 
 const UNSUBSCRIBE: Command<NodeHandler> = Command::new(
     Spec {
         name: "unsubscribe",
-        summary: "Stops listening to these channels, or to all.",
+        summary: "Unsubscribes from the given channels, or from all.",
         complexity: "O(N) in the number of channels",
         args: &[Arg { optional: true, ..Arg::several("channel", ArgKind::String) }],
         ..BASE
@@ -98,7 +98,7 @@ const UNSUBSCRIBE: Command<NodeHandler> = Command::new(
 const PUNSUBSCRIBE: Command<NodeHandler> = Command::new(
     Spec {
         name: "punsubscribe",
-        summary: "Stops listening by these patterns, or by all.",
+        summary: "Unsubscribes from the given patterns, or from all.",
         complexity: "O(N) in the number of patterns",
         args: &[Arg { optional: true, ..Arg::several("pattern", ArgKind::Pattern) }],
         ..BASE
@@ -110,7 +110,7 @@ const SUNSUBSCRIBE: Command<NodeHandler> = Command::new(
     Spec {
         name: "sunsubscribe",
         since: "7.0.0",
-        summary: "Stops listening to these shard channels, or to all.",
+        summary: "Unsubscribes from the given shard channels, or from all.",
         complexity: "O(N) in the number of shard channels",
         keys: CHANNELS_TO_END,
         args: &[Arg { optional: true, ..Arg::several("shardchannel", ArgKind::String) }],
@@ -158,7 +158,7 @@ const PUBLISH: Command<NodeHandler> = Command::new(
             .with(Flags::STALE)
             .with(Flags::FAST)
             .with(Flags::MAY_REPLICATE),
-        summary: "Sends a message to all who listen to a channel.",
+        summary: "Sends a message to a channel's subscribers.",
         complexity: "O(N+M) in the channel's subscribers and all patterns",
         args: &[
             Arg::required("channel", ArgKind::String),
@@ -174,7 +174,7 @@ const SPUBLISH: Command<NodeHandler> = Command::new(
         name: "spublish",
         keys: &[KeySpec::one(1, Access::Channel)],
         since: "7.0.0",
-        summary: "Sends a message to all who listen to a shard channel.",
+        summary: "Sends a message to a shard channel's subscribers.",
         complexity: "O(N) in the shard channel's subscribers",
         args: &[
             Arg::required("shardchannel", ArgKind::String),
@@ -197,7 +197,7 @@ const PUBSUB: Command<NodeHandler> = Command {
         arity: -2,
         flags: Flags::NONE,
         since: "2.8.0",
-        summary: "Groups the commands that look at channels.",
+        summary: "Commands that inspect subscriptions.",
         complexity: "Depends on subcommand.",
         ..BASE
     },
@@ -212,7 +212,7 @@ const CHANNELS: Command<NodeHandler> = Command::new(
     Spec {
         name: "channels",
         arity: -2,
-        summary: "Lists channels that somebody listens to.",
+        summary: "Lists channels with subscribers.",
         complexity: "O(N) in the number of channels",
         args: &[Arg::optional("pattern", "", ArgKind::Pattern)],
         ..LOOKS
@@ -224,7 +224,7 @@ const SHARDCHANNELS: Command<NodeHandler> = Command::new(
     Spec {
         name: "shardchannels",
         since: "7.0.0",
-        summary: "Lists shard channels that somebody listens to.",
+        summary: "Lists shard channels with subscribers.",
         ..CHANNELS.spec
     },
     |call| channels(call, Kind::Shard),
@@ -248,7 +248,7 @@ const NUMSUB: Command<NodeHandler> = Command::new(
     Spec {
         name: "numsub",
         arity: -2,
-        summary: "Counts who listens to these channels, patterns apart.",
+        summary: "Counts the subscribers of channels, excluding pattern subscriptions.",
         complexity: "O(N) in the number of channels",
         args: &[Arg { optional: true, ..Arg::several("channel", ArgKind::String) }],
         ..LOOKS
@@ -260,7 +260,7 @@ const SHARDNUMSUB: Command<NodeHandler> = Command::new(
     Spec {
         name: "shardnumsub",
         since: "7.0.0",
-        summary: "Counts who listens to these shard channels.",
+        summary: "Counts the subscribers of shard channels.",
         args: &[Arg { optional: true, ..Arg::several("shardchannel", ArgKind::String) }],
         ..NUMSUB.spec
     },
@@ -279,12 +279,7 @@ fn numsub(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
 }
 
 const NUMPAT: Command<NodeHandler> = Command::new(
-    Spec {
-        name: "numpat",
-        arity: 2,
-        summary: "Counts the patterns that somebody listens by.",
-        ..LOOKS
-    },
+    Spec { name: "numpat", arity: 2, summary: "Counts the patterns with subscribers.", ..LOOKS },
     |call| {
         let count = call.worker.node.hub.patterns();
         call.reply().integer(count as i64);
@@ -315,7 +310,7 @@ fn pubsub_help(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             "SHARDNUMSUB [<shardchannel> ...]",
             "    Counts the subscribers of each shard channel.",
             "HELP",
-            "    Shows this.",
+            "    Show this help.",
         ],
     )
 }

@@ -20,7 +20,7 @@ const FOLLOWS: Spec = Spec {
     flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE).with(Flags::NO_ASYNC_LOADING),
     group: Group::Server,
     since: "5.0.0",
-    summary: "Makes the node follow a leader, whose data takes the place of its own, or lead.",
+    summary: "Follows a leader, replacing the local data, or promotes this node (NO ONE).",
     args: &[Arg::required(
         "args",
         ArgKind::OneOf(&[
@@ -43,19 +43,13 @@ const FOLLOWS: Spec = Spec {
 const REPLICAOF: Command<NodeHandler> = Command::new(FOLLOWS, replicaof);
 
 const SLAVEOF: Command<NodeHandler> = Command::new(
-    Spec {
-        name: "slaveof",
-        since: "1.0.0",
-        summary: "The same as REPLICAOF, by its old name.",
-        ..FOLLOWS
-    },
+    Spec { name: "slaveof", since: "1.0.0", summary: "Older name of REPLICAOF.", ..FOLLOWS },
     replicaof,
 );
 
 /// Who leads a cluster is agreed upon.
-const MANAGED: CommandError = CommandError::Other(
-    "ERR the cluster agrees on who leads and who follows; FAILOVER asks for another leader",
-);
+const MANAGED: CommandError =
+    CommandError::Other("ERR roles are assigned by the cluster; use FAILOVER to change the leader");
 
 fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if call.worker.node.agreement.is_managed() {
@@ -112,7 +106,7 @@ const ROLE: Command<NodeHandler> = Command::new(
             .with(Flags::REVEALS),
         group: Group::Server,
         since: "2.8.12",
-        summary: "Tells the role in replication, and who is at the other ends of the links.",
+        summary: "Returns the node's replication role and its leader or followers.",
         ..Spec::BASE
     },
     role,
@@ -295,8 +289,7 @@ mod tests {
         let mut node = TestNode::new();
         let mut client = node.client();
         node.node.agreement.set_managed(true);
-        let refused = "-ERR the cluster agrees on who leads and who follows; FAILOVER asks for another \
-                       leader";
+        let refused = "-ERR roles are assigned by the cluster; use FAILOVER to change the leader";
         node.check(
             &mut client,
             &[("REPLICAOF NO ONE", refused), ("REPLICAOF h 1", refused), ("SLAVEOF h x", refused)],
@@ -311,7 +304,7 @@ mod tests {
         node.check(&mut client, &[("REPLICAOF h 1", "")]);
         node.pass_ms(10_000);
         let answer = node.run(&mut client, "REPLICAOF h 1");
-        assert!(answer.starts_with("-UNKNOWN the order was given"), "{answer}");
+        assert!(answer.starts_with("-UNKNOWN the request was accepted"), "{answer}");
         assert_eq!(orders(&node).len(), 1);
         node.check(
             &mut client,

@@ -16,7 +16,7 @@ const TIME: Command<NodeHandler> = Command::new(
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
         group: Group::Server,
         since: "2.6.0",
-        summary: "Tells the server's time: seconds since 1970, and microseconds.",
+        summary: "Returns the server's Unix time in seconds and microseconds.",
         tips: &["nondeterministic_output"],
         ..Spec::BASE
     },

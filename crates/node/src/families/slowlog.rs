@@ -14,7 +14,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         arity: -2,
         group: Group::Server,
         since: "2.2.12",
-        summary: "Groups the commands about commands that took long.",
+        summary: "Slow log commands.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
     },
@@ -37,7 +37,7 @@ const GET: Command<NodeHandler> = Command::new(
     Spec {
         name: "get",
         arity: -2,
-        summary: "Shows the last commands that took long, and how long.",
+        summary: "Returns the most recent slow commands and their durations.",
         complexity: "O(N) where N is the number of entries returned",
         args: &[Arg { optional: true, ..Arg::required("count", ArgKind::Integer) }],
         tips: &["request_policy:all_nodes", "nondeterministic_output"],
@@ -84,7 +84,7 @@ fn get(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 const LEN: Command<NodeHandler> = Command::new(
     Spec {
         name: "len",
-        summary: "Tells how many commands that took long are kept.",
+        summary: "Counts the slow log entries.",
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
         ..SUBCOMMAND
     },
@@ -98,7 +98,7 @@ const LEN: Command<NodeHandler> = Command::new(
 const RESET: Command<NodeHandler> = Command::new(
     Spec {
         name: "reset",
-        summary: "Forgets the commands that took long.",
+        summary: "Clears the slow log.",
         complexity: "O(N) where N is the number of entries in the slowlog",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..SUBCOMMAND
@@ -116,14 +116,15 @@ const HELP: Command<NodeHandler> = help(|call| {
         &[
             "SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
             "GET [<count>]",
-            "    The last commands that took long, newest first (default: 10, -1: all). Of each:",
+            "    The most recent slow commands, newest first (default: 10, -1: all). Each \
+             entry has:",
             "    id, Unix time, microseconds, arguments, address and name of the client.",
             "LEN",
-            "    How many there are.",
+            "    Count the entries.",
             "RESET",
-            "    Forget them.",
+            "    Clear the slow log.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     )
 });

@@ -30,7 +30,7 @@ const WAIT: Command<NodeHandler> = Command::new(
         name: "wait",
         arity: 3,
         since: "3.0.0",
-        summary: "Waits until followers have what was written.",
+        summary: "Waits until followers have received earlier writes.",
         args: &[
             Arg::required("numreplicas", ArgKind::Integer),
             Arg::required("timeout", ArgKind::Integer),
@@ -65,7 +65,7 @@ const WAITAOF: Command<NodeHandler> = Command::new(
         name: "waitaof",
         arity: 4,
         since: "7.2.0",
-        summary: "Waits until what was written is on disk here, and on followers.",
+        summary: "Waits until earlier writes are on disk locally and on followers.",
         args: &[
             Arg::required("numlocal", ArgKind::Integer),
             Arg::required("numreplicas", ArgKind::Integer),

@@ -9,7 +9,7 @@ const FOLLOWER: &[&str] = &["node", "address"];
 const FOLLOWER_STATE: &[&str] = &["node", "address", "state"];
 
 pub(super) const OF_FOLLOWERS: &[Metric] = &[
-    gauge("trefoil_follower_state", "1 for what the follower does.", |seen, out| {
+    gauge("trefoil_follower_state", "1 for the follower's current state.", |seen, out| {
         for row in &*seen.followers {
             let (node, address) = labels(row);
             out.put_state(&[&node, &address], &follower_states(), row.state.name())?;
@@ -17,94 +17,108 @@ pub(super) const OF_FOLLOWERS: &[Metric] = &[
         Ok(())
     })
     .labels(FOLLOWER_STATE),
-    gauge("trefoil_follower_member", "1 if its acknowledgements count.", |seen, out| {
-        each(seen, out, |row| Some(row.is_member.into()))
-    })
+    gauge(
+        "trefoil_follower_member",
+        "1 if the follower's acknowledgements count towards commits.",
+        |seen, out| each(seen, out, |row| Some(row.is_member.into())),
+    )
     .labels(FOLLOWER),
-    gauge("trefoil_follower_sent_lsn", "The last record sent to it.", |seen, out| {
+    gauge("trefoil_follower_sent_lsn", "Highest LSN sent to the follower.", |seen, out| {
         each(seen, out, |row| Some(row.sent.0.into()))
     })
     .labels(FOLLOWER),
     gauge(
         "trefoil_follower_received_lsn",
-        "The last record that its operating system has.",
+        "Highest LSN that the follower has written to its operating system.",
         |seen, out| each(seen, out, |row| Some(row.received.0.into())),
     )
     .labels(FOLLOWER),
     gauge(
         "trefoil_follower_flushed_lsn",
-        "The last record that survives its power loss.",
+        "Highest LSN that the follower has synced to disk.",
         |seen, out| each(seen, out, |row| Some(row.flushed.0.into())),
     )
     .labels(FOLLOWER),
-    gauge("trefoil_follower_applied_lsn", "The last record that its readers see.", |seen, out| {
-        each(seen, out, |row| Some(row.applied.0.into()))
-    })
+    gauge(
+        "trefoil_follower_applied_lsn",
+        "Highest LSN that the follower has applied.",
+        |seen, out| each(seen, out, |row| Some(row.applied.0.into())),
+    )
     .labels(FOLLOWER),
-    gauge("trefoil_follower_lag_records", "Records that it has not applied.", |seen, out| {
+    gauge("trefoil_follower_lag_records", "Replication lag in records.", |seen, out| {
         each(seen, out, |row| Some(row.lag_records.into()))
     })
     .labels(FOLLOWER),
-    gauge(
-        "trefoil_follower_lag",
-        "About how many bytes of log it has not applied.",
-        |seen, out| each(seen, out, |row| Some(row.lag_bytes.into())),
-    )
+    gauge("trefoil_follower_lag", "Approximate replication lag in bytes.", |seen, out| {
+        each(seen, out, |row| Some(row.lag_bytes.into()))
+    })
     .bytes()
     .labels(FOLLOWER),
     gauge(
         "trefoil_follower_lag",
-        "How old what its readers see may be; not shown while it is not attached.",
+        "Upper bound on the staleness of the follower's data; absent while it is disconnected.",
         |seen, out| each(seen, out, |row| row.lag_ms.map(|millis| seconds(millis).into())),
     )
     .seconds()
     .labels(FOLLOWER),
     gauge(
         "trefoil_follower_lagging",
-        "1 while its lag is beyond max-lag-records, max-lag-bytes or max-lag-ms.",
+        "1 while the follower exceeds max-lag-records, max-lag-bytes or max-lag-ms.",
         |seen, out| each(seen, out, |row| Some(row.is_lagging.into())),
     )
     .labels(FOLLOWER),
-    gauge("trefoil_follower_silent", "Time since its last message.", |seen, out| {
+    gauge("trefoil_follower_silent", "Time since the follower's last message.", |seen, out| {
         each(seen, out, |row| Some(seconds(row.silent_ms).into()))
     })
     .seconds()
     .labels(FOLLOWER),
-    gauge("trefoil_follower_snapshot_sent", "How much of its snapshot it has.", |seen, out| {
-        each(seen, out, |row| match row.state {
-            FollowerState::Snapshot { sent, .. } => Some(sent.into()),
-            _ => None,
-        })
-    })
+    gauge(
+        "trefoil_follower_snapshot_sent",
+        "Snapshot bytes transferred to the follower in the current full sync.",
+        |seen, out| {
+            each(seen, out, |row| match row.state {
+                FollowerState::Snapshot { sent, .. } => Some(sent.into()),
+                _ => None,
+            })
+        },
+    )
     .bytes()
     .labels(FOLLOWER),
-    gauge("trefoil_follower_snapshot_size", "How long its snapshot is.", |seen, out| {
-        each(seen, out, |row| match row.state {
-            FollowerState::Snapshot { bytes, .. } => Some(bytes.into()),
-            _ => None,
-        })
-    })
+    gauge(
+        "trefoil_follower_snapshot_size",
+        "Size of the snapshot in the current full sync.",
+        |seen, out| {
+            each(seen, out, |row| match row.state {
+                FollowerState::Snapshot { bytes, .. } => Some(bytes.into()),
+                _ => None,
+            })
+        },
+    )
     .bytes()
     .labels(FOLLOWER),
 ];
 
 pub(super) const OF_LEADER: &[Metric] = &[
-    gauge("trefoil_leader_link_state", "1 for how the link to the leader stands.", |seen, out| {
-        let all = ["connecting", "loading", "streaming", "down"];
-        seen.leader.as_ref().map_or(Ok(()), |leader| {
-            let now = match leader.state {
-                LinkState::Connecting => all[0],
-                LinkState::Loading { .. } => all[1],
-                LinkState::Streaming => all[2],
-                LinkState::Down => all[3],
-            };
-            out.put_state(&[], &all, now)
-        })
-    })
+    gauge(
+        "trefoil_leader_link_state",
+        "1 for the current state of the link to the leader.",
+        |seen, out| {
+            let all = ["connecting", "loading", "streaming", "down"];
+            seen.leader.as_ref().map_or(Ok(()), |leader| {
+                let now = match leader.state {
+                    LinkState::Connecting => all[0],
+                    LinkState::Loading { .. } => all[1],
+                    LinkState::Streaming => all[2],
+                    LinkState::Down => all[3],
+                };
+                out.put_state(&[], &all, now)
+            })
+        },
+    )
     .labels(&["state"]),
     gauge(
         "trefoil_leader_end_lsn",
-        "The last record that the leader is known to have.",
+        "Highest LSN that the leader is known to have.",
         |seen, out| of_leader(seen, out, |leader| Some(leader.end.0.into())),
     ),
     gauge(
@@ -117,19 +131,27 @@ pub(super) const OF_LEADER: &[Metric] = &[
         },
     )
     .seconds(),
-    gauge("trefoil_leader_snapshot_received", "How much of the snapshot came.", |seen, out| {
-        of_leader(seen, out, |leader| match leader.state {
-            LinkState::Loading { received, .. } => Some(received.into()),
-            _ => None,
-        })
-    })
+    gauge(
+        "trefoil_leader_snapshot_received",
+        "Snapshot bytes received in the current full sync.",
+        |seen, out| {
+            of_leader(seen, out, |leader| match leader.state {
+                LinkState::Loading { received, .. } => Some(received.into()),
+                _ => None,
+            })
+        },
+    )
     .bytes(),
-    gauge("trefoil_leader_snapshot_size", "How long the snapshot is.", |seen, out| {
-        of_leader(seen, out, |leader| match leader.state {
-            LinkState::Loading { bytes, .. } => Some(bytes.into()),
-            _ => None,
-        })
-    })
+    gauge(
+        "trefoil_leader_snapshot_size",
+        "Size of the snapshot in the current full sync.",
+        |seen, out| {
+            of_leader(seen, out, |leader| match leader.state {
+                LinkState::Loading { bytes, .. } => Some(bytes.into()),
+                _ => None,
+            })
+        },
+    )
     .bytes(),
 ];
 

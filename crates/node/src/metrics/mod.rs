@@ -33,8 +33,8 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("Clients and commands", server::METRICS),
     ("Data, log and snapshots", data::METRICS),
     ("Replication", replication::METRICS),
-    ("Followers, as their leader sees them", links::OF_FOLLOWERS),
-    ("The leader, as its follower sees it", links::OF_LEADER),
+    ("Followers (reported by the leader)", links::OF_FOLLOWERS),
+    ("Leader link (reported by followers)", links::OF_LEADER),
     ("Other regions", regions::METRICS),
 ];
 

@@ -17,33 +17,27 @@ const fn always(name: &'static str, help: &'static str, kind: Kind, read: Read) 
 pub(super) const METRICS: &[Metric] = &[
     always(
         "trefoil_ready",
-        "1 if clients are served, 0 while data is loaded or what it holds is not known to be committed.",
+        "1 if the node is ready to serve clients, otherwise 0.",
         Kind::Gauge,
         |seen, out| out.put(seen.is_some_and(|seen| readiness(seen.node).is_ok())),
     ),
-    always(
-        "process_cpu",
-        "Processor time used, in the process and in the kernel.",
-        Kind::Counter,
-        |_, out| {
-            let cpu = host::cpu();
-            out.put(cpu.user + cpu.system)
-        },
-    )
+    always("process_cpu", "User and system CPU time.", Kind::Counter, |_, out| {
+        let cpu = host::cpu();
+        out.put(cpu.user + cpu.system)
+    })
     .seconds(),
-    always(
-        "process_resident_memory",
-        "Memory of the process that is in RAM.",
-        Kind::Gauge,
-        |_, out| out.put(host::resident_bytes()),
-    )
+    always("process_resident_memory", "Resident memory of the process.", Kind::Gauge, |_, out| {
+        out.put(host::resident_bytes())
+    })
     .bytes(),
-    always("process_open_fds", "Files and sockets that are open.", Kind::Gauge, |_, out| {
+    always("process_open_fds", "Open file descriptors.", Kind::Gauge, |_, out| {
         let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         out.put(open)
     }),
-    info("trefoil", "Which version runs, and which one of Redis it is like.", |_, out| {
-        out.put_for(&[release::TREFOIL_VERSION, release::REDIS_VERSION], 1u64)
-    })
+    info(
+        "trefoil",
+        "The Trefoil version and the Redis version that it reports to clients.",
+        |_, out| out.put_for(&[release::TREFOIL_VERSION, release::REDIS_VERSION], 1u64),
+    )
     .labels(&["version", "redis_version"]),
 ];

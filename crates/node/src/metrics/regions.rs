@@ -8,23 +8,25 @@ use crate::regions::Link;
 const REGION: &[&str] = &["region"];
 
 pub(super) const METRICS: &[Metric] = &[
-    gauge("trefoil_region_up", "1 while the leader of the region is heard.", |seen, out| {
-        each(seen, out, |link| Some(u64::from(link.is_up).into()))
-    })
+    gauge(
+        "trefoil_region_up",
+        "1 while the replication link from the region is up.",
+        |seen, out| each(seen, out, |link| Some(u64::from(link.is_up).into())),
+    )
     .labels(REGION),
-    counter("trefoil_region_heard_records", "Records that came from there.", |seen, out| {
+    counter("trefoil_region_heard_records", "Records received from the region.", |seen, out| {
         each(seen, out, |link| Some(link.records.into()))
     })
     .labels(REGION),
     gauge(
         "trefoil_region_lag_records",
-        "Records of this region's log that it is still to be told of; not shown while it does not listen.",
+        "Local records not yet sent to the region; absent while it is disconnected.",
         |seen, out| each(seen, out, |link| link.untold.map(Number::from)),
     )
     .labels(REGION),
     counter(
         "trefoil_region_conflicts",
-        "Values that gave way to others that were written at once.",
+        "Values that lost a conflict with a concurrent write.",
         |seen, out| match seen.node.keyspace.conflicts() {
             Some(conflicts) => out.put(conflicts.total()),
             None => Ok(()),
@@ -32,7 +34,7 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     gauge(
         "trefoil_region_unsettled_keys",
-        "Keys of which it is remembered who wrote them.",
+        "Keys that currently carry CRDT metadata.",
         |seen, out| match &seen.node.regions {
             Some(_) => out.put(seen.node.keyspace.unsettled() as u64),
             None => Ok(()),

@@ -12,43 +12,43 @@ const ROLES: [Role; 5] =
     [Role::Leading, Role::Recovering, Role::Following, Role::Loading, Role::Deposed];
 
 pub(super) const METRICS: &[Metric] = &[
-    gauge("trefoil_replication_role", "1 for what the node is.", |seen, out| {
+    gauge("trefoil_replication_role", "1 for the node's current role.", |seen, out| {
         out.put_state(&[], &ROLES.map(Role::name), seen.node.replication.role().name())
     })
     .labels(&["role"]),
-    gauge("trefoil_replication_epoch", "The last epoch that began.", |seen, out| {
+    gauge("trefoil_replication_epoch", "The current leader epoch.", |seen, out| {
         out.put(seen.node.replication.epoch().0)
     }),
     gauge(
         "trefoil_replication_commit_lsn",
-        "The last record that as many nodes hold as the keyspace's acks ask for.",
+        "Highest LSN stored on as many nodes as the acks policy requires.",
         |seen, out| out.put(seen.node.replication.commit().min(end(seen.node)).0),
     ),
     gauge(
         "trefoil_replication_released_lsn",
-        "The last record that replies may depend on.",
+        "Highest LSN that may be acknowledged to clients.",
         |seen, out| out.put(seen.node.released().min(end(seen.node)).0),
     ),
     gauge(
         "trefoil_replication_end_lsn",
-        "The last record that this node has, numbered here or sent by its leader.",
+        "Highest LSN on this node, written locally or received from the leader.",
         |seen, out| out.put(end(seen.node).0),
     ),
     gauge(
         "trefoil_replication_applied_lsn",
-        "The last record that readers of this follower see; not shown by a leader.",
+        "Highest LSN applied on this follower; absent on a leader.",
         |seen, out| {
             if seen.leader.is_none() { Ok(()) } else { out.put(seen.node.applier.applied().0) }
         },
     ),
     gauge(
         "trefoil_replication_log_floor_lsn",
-        "The record before the first one that the log still holds.",
+        "The LSN just before the oldest record retained in the log.",
         |seen, out| out.put(seen.node.replication.log_floor().0),
     ),
     gauge(
         "trefoil_replication_readable",
-        "1 if what this node holds is known to be committed, so that it may be read.",
+        "1 if this node's data is known to be committed and can be read.",
         |seen, out| out.put(seen.node.replication.is_ready()),
     ),
     gauge(
@@ -56,39 +56,38 @@ pub(super) const METRICS: &[Metric] = &[
         "Nodes whose acknowledgements count, besides the leader.",
         |seen, out| out.put(seen.node.replication.members().len()),
     ),
-    gauge(
-        "trefoil_replication_followers",
-        "Followers that are known, attached or not.",
-        |seen, out| out.put(seen.followers.len()),
-    ),
+    gauge("trefoil_replication_followers", "Known followers, connected or not.", |seen, out| {
+        out.put(seen.followers.len())
+    }),
     gauge(
         "trefoil_replication_blocked",
-        "1 while writes are refused because too few followers are attached.",
+        "1 while writes are refused because too few followers are connected.",
         |seen, out| out.put(seen.node.replication.is_blocked()),
     ),
     gauge(
         "trefoil_replication_degraded",
-        "1 while the leader's own log is enough because too few followers are attached.",
+        "1 while replication is degraded to asynchronous because too few followers are connected.",
         |seen, out| out.put(seen.node.replication.is_degraded()),
     ),
     counter(
         "trefoil_replication_degraded_acks",
-        "Writes acknowledged while degraded: without the followers that were asked for.",
+        "Writes acknowledged without the required followers while degraded.",
         |seen, out| out.put(seen.node.replication.degraded_acks.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_unknown_replies",
-        "Replies -UNKNOWN: writes that were not acknowledged in time, and may or may not last.",
+        "-UNKNOWN replies: writes that were not acknowledged in time and may or may not take \
+         effect.",
         |seen, out| out.put(seen.node.replication.unknown.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_full_syncs",
-        "Times that a follower had to load a snapshot.",
+        "Full syncs, in which a follower loaded a snapshot.",
         |seen, out| out.put(seen.node.replication.full_syncs.load(Relaxed)),
     ),
     counter(
         "trefoil_replication_partial_syncs",
-        "Times that a follower went on from its log.",
+        "Partial syncs, in which a follower resumed from its log position.",
         |seen, out| out.put(seen.node.replication.partial_syncs.load(Relaxed)),
     ),
     counter(

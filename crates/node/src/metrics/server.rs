@@ -11,20 +11,18 @@ use crate::pubsub::hub::Kind as Channels;
 use crate::table::TABLE;
 
 pub(super) const METRICS: &[Metric] = &[
-    gauge(
-        "trefoil_start_time",
-        "When the node began to serve, seconds since 1970.",
-        |seen, out| out.put(seconds(seen.node.counters.started_ms())),
-    )
+    gauge("trefoil_start_time", "Unix time at which the node started serving.", |seen, out| {
+        out.put(seconds(seen.node.counters.started_ms()))
+    })
     .seconds(),
     gauge("trefoil_workers", "Threads that run commands.", |seen, out| out.put(seen.node.workers)),
-    gauge("trefoil_connected_clients", "Connections of clients that are open.", |seen, out| {
+    gauge("trefoil_connected_clients", "Open client connections.", |seen, out| {
         out.put(seen.node.client_counts.open())
     }),
-    gauge("trefoil_max_clients", "Connections at most (maxclients).", |seen, out| {
+    gauge("trefoil_max_clients", "The maxclients limit.", |seen, out| {
         out.put(seen.node.settings.maxclients.load(Relaxed))
     }),
-    gauge("trefoil_blocked_clients", "Clients whose command waits for something.", |seen, out| {
+    gauge("trefoil_blocked_clients", "Clients waiting in a blocked command.", |seen, out| {
         out.put(seen.node.counters.waiting.load(Relaxed) + seen.node.held_clients() as u64)
     }),
     counter("trefoil_connections_received", "Connections accepted.", |seen, out| {
@@ -32,7 +30,7 @@ pub(super) const METRICS: &[Metric] = &[
     }),
     counter(
         "trefoil_connections_rejected",
-        "Connections refused because there were too many.",
+        "Connections refused because of maxclients.",
         |seen, out| out.put(seen.node.client_counts.refused()),
     ),
     counter("trefoil_net_input", "Bytes received from clients.", |seen, out| {
@@ -43,18 +41,20 @@ pub(super) const METRICS: &[Metric] = &[
         out.put(seen.totals.output_bytes)
     })
     .bytes(),
-    counter("trefoil_commands_processed", "Commands that ran, well or not.", |seen, out| {
-        out.put(seen.totals.commands)
-    }),
+    counter(
+        "trefoil_commands_processed",
+        "Commands executed, including those that failed.",
+        |seen, out| out.put(seen.totals.commands),
+    ),
     counter(
         "trefoil_command_calls",
-        "Commands that ran, by name; one that never ran is not shown.",
+        "Calls per command; unused commands are omitted.",
         |seen, out| by_command(seen, out, |calls| &calls.run),
     )
     .labels(&["command"]),
     counter(
         "trefoil_command_duration",
-        "Time that commands ran, by name; what their replies waited for is not in it.",
+        "Execution time per command, excluding waits for fsync and replication.",
         |seen, out| {
             for_commands(
                 seen,
@@ -67,34 +67,30 @@ pub(super) const METRICS: &[Metric] = &[
     .labels(&["command"]),
     counter(
         "trefoil_command_failures",
-        "Commands that ran and answered an error, by name.",
+        "Calls that ran and returned an error, per command.",
         |seen, out| by_command(seen, out, |calls| &calls.failed),
     )
     .labels(&["command"]),
     counter(
         "trefoil_command_rejections",
-        "Commands that were refused before they ran, by name.",
+        "Calls rejected before execution, per command.",
         |seen, out| by_command(seen, out, |calls| &calls.rejected),
     )
     .labels(&["command"]),
-    counter(
-        "trefoil_error_replies",
-        "Error replies, by the word that they begin with.",
-        |seen, out| {
-            for (code, count) in seen.node.counters.errors() {
-                out.put_for(&[&code], count)?;
-            }
-            Ok(())
-        },
-    )
+    counter("trefoil_error_replies", "Error replies, by error code.", |seen, out| {
+        for (code, count) in seen.node.counters.errors() {
+            out.put_for(&[&code], count)?;
+        }
+        Ok(())
+    })
     .labels(&["error"]),
-    gauge("trefoil_pubsub_channels", "Channels that somebody listens to.", |seen, out| {
+    gauge("trefoil_pubsub_channels", "Channels with at least one subscriber.", |seen, out| {
         let hub = &seen.node.hub;
         out.put_for(&["plain"], hub.channels(Channels::Plain, None).len())?;
         out.put_for(&["shard"], hub.channels(Channels::Shard, None).len())
     })
     .labels(&["kind"]),
-    gauge("trefoil_pubsub_patterns", "Patterns that somebody listens to.", |seen, out| {
+    gauge("trefoil_pubsub_patterns", "Patterns with at least one subscriber.", |seen, out| {
         out.put(seen.node.hub.patterns())
     }),
 ];

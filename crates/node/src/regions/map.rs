@@ -48,12 +48,12 @@ impl RegionMap {
         let number = names.iter().position(|name| *name == own);
         let Some(number) = number.filter(|&at| !nodes[at].is_empty()) else {
             return Err(format!(
-                "--region {own:?} is none of --regions {all}, or has no node there"
+                "--region {own:?} is not listed with an address in --regions {all}"
             ));
         };
         let copies = settings.copies();
         if let Some(copies) = copies.filter(|copies| *copies > nodes.len()) {
-            return Err(format!("--n {copies} needs as many regions, and --regions has {all}"));
+            return Err(format!("--n {copies} exceeds the number of entries in --regions ({all})"));
         }
         let joins = settings.region_joins.load(Relaxed);
         let map = RegionMap::new((names, nodes), RegionId(number as u32), copies);
@@ -193,8 +193,8 @@ impl RegionMap {
 
 /// The parameter `regions`.
 pub(crate) fn check(text: &[u8]) -> Result<Vec<u8>, &'static str> {
-    const WRONG: &str = "argument must be names of regions with addresses of their nodes for other nodes, in the same order \
-                         everywhere: us=host:port,eu=host:port";
+    const WRONG: &str = "argument must list names and peer addresses, in the same order on every node: \
+         us=host:port,eu=host:port";
     let text = std::str::from_utf8(text).map_err(|_| WRONG)?;
     match parse(text) {
         Some(_) => Ok(text.into()),

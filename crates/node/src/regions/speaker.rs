@@ -70,7 +70,8 @@ impl<D: Disk> Speaker<D> {
     /// # Errors
     /// He can't be told anything: why, for people.
     pub fn new(node: &Node, disk: D, listen: &Listen<'_>) -> Result<Speaker<D>, &'static str> {
-        let holds = clock_of_bytes(listen.clock).map_err(|_| "what it holds makes no sense")?;
+        let holds = clock_of_bytes(listen.clock)
+            .map_err(|_| "the receiver sent an invalid version vector")?;
         let regions = node.regions.as_ref().expect("a node of several regions");
         regions.on_listens(listen);
         let (shards, takes) = (Shards::of_bits(listen.shards), Shards::of_bits(listen.takes));
@@ -83,8 +84,9 @@ impl<D: Disk> Speaker<D> {
         if node.keyspace.clock_within(serves).ends().any(is_reused) {
             // What it writes would be taken for what others have heard of it.
             return Err(
-                "this region has lost data, others have records of it that it does not have itself: its disk is another one, or was \
-                        set back; add it anew under another name, see docs/regions.md",
+                "the sending region has lost data: its peers have records from it that it \
+                 lacks, so its disk was replaced or restored from an old copy; add it again \
+                 under a new name (see docs/regions.md)",
             );
         }
         // Whoever has nothing yet has lost nothing.
@@ -94,8 +96,8 @@ impl<D: Disk> Speaker<D> {
         if !is_new && !holds.includes(&known) {
             // Others rely on it, and take what it writes for written by somebody who knows that.
             return Err(
-                "this region has lost data that it had told others it holds; if that is gone for good it has to be added \
-                        anew, see docs/regions.md",
+                "the sending region has lost data that it had acknowledged; if the data cannot \
+                 be restored, it must be added again (see docs/regions.md)",
             );
         }
         let wants_state =
@@ -358,9 +360,9 @@ fn is_less_than_log(node: &Node, holds: &VersionVector, shards: Shards) -> bool 
 /// Why the log can't be read from where a region stands.
 #[derive(Debug, Error)]
 enum Trouble {
-    #[error("the log does not reach back to there any more")]
+    #[error("the requested records are no longer in the log")]
     Gone,
-    #[error("the log can't be read for it: {0}")]
+    #[error("cannot read the write-ahead log: {0}")]
     Other(String),
 }
 

@@ -151,7 +151,9 @@ impl<D: Disk> Snapshot<D> {
             return self.finish(end).map(Step::Done);
         }
         if log.health() != LogHealth::Writing {
-            return Err(io::Error::other("the log can't be written, so it does not reach its end"));
+            return Err(io::Error::other(
+                "the write-ahead log cannot be written up to the end of the snapshot",
+            ));
         }
         log.want_sync();
         Ok(Step::Syncing)

@@ -53,29 +53,32 @@ impl Event {
     #[must_use]
     pub fn advice(self) -> &'static str {
         match self {
-            Event::Command => "SLOWLOG GET shows which commands those were, and from whom.",
+            Event::Command => "SLOWLOG GET shows the slow commands and their clients.",
             Event::FastCommand => {
-                "A command that does little took long: other programs want the processor, or memory is \
-                 swapped. Compare the load of the host with its cores."
+                "A cheap command was slow, which suggests CPU contention or swapping. Compare \
+                 the host's load with its number of cores."
             }
             Event::Exclusive => {
-                "Nobody else could run commands meanwhile. That is how FLUSHALL, SWAPDB, SORT with BY or GET, \
-                 and commands and transactions with more than 64 keys work: make them smaller."
+                "An exclusive command blocked all other clients. FLUSHALL, SWAPDB, SORT with \
+                 BY or GET, and commands or transactions with more than 64 keys run \
+                 exclusively: use smaller ones."
             }
             Event::EventLoop => {
-                "Clients of a thread waited for its other clients: look for slow commands, and for long \
-                 pipelines."
+                "Clients waited for other clients on the same thread: look for slow commands \
+                 and long pipelines."
             }
-            Event::ExpireCycle => "Many keys expire at once: spread their deadlines.",
+            Event::ExpireCycle => "Many keys expire at once: spread out their expiry times.",
             Event::EvictionCycle => {
-                "Memory is full and keys have to go before each write: raise maxmemory, or let keys expire."
+                "Memory is full, so writes wait for evictions: raise maxmemory or set expiry \
+                 times."
             }
             Event::SnapshotPiece => {
-                "A snapshot held a part of the keys for so long: the processor was wanted elsewhere."
+                "A snapshot held a lock on some keys for a long time, which suggests CPU \
+                 contention."
             }
             Event::Fsync => {
-                "The disk is slow to sync. With `fsync always` every write waits for it; with `everysec` only \
-                 the loss that a power cut may bring grows."
+                "The disk is slow to sync. With `fsync always` every write waits for it; with \
+                 `everysec` a power failure can lose more writes."
             }
         }
     }

@@ -11,11 +11,11 @@ use crate::table::{Entry, TABLE};
 use super::{Ran, Worker};
 
 pub(crate) const PANICKED: CommandError = CommandError::Other(
-    "ERR the command failed inside the server; what it had done by then is logged",
+    "ERR internal error; any changes that the command had already made are kept",
 );
 
-pub(super) const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or fails. Writes are \
-                       refused until it can be written again, reads are served";
+pub(super) const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or failing. Writes are refused until \
+     it recovers; reads still work";
 
 pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 

@@ -25,8 +25,9 @@ use super::quorum::WATCH;
 use super::role::Kind;
 use super::{Ran, Worker};
 
-const APART: &str = "CROSSSLOT Keys in request don't lie on one node: give them one {tag}, or ask for each by itself";
-const AWAY: &str = "NOQUORUM no replica of this can be reached; nothing was done";
+const APART: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
+     use separate commands";
+const AWAY: &str = "NOQUORUM no replica of this key is reachable; nothing was done";
 
 impl Worker {
     /// What came of the command already, if it can't be run here or not yet.

@@ -16,7 +16,8 @@ use crate::table::Entry;
 use super::role::Kind;
 use super::{Ran, Worker};
 
-pub(super) const WATCH: &str = "ERR WATCH can't keep others from writing where no node leads; do what has to happen once in a cluster with a leader";
+pub(super) const WATCH: &str =
+    "ERR WATCH is not supported in leaderless mode; use a single-leader cluster for check-and-set";
 
 impl Worker {
     /// What came of the command already, if other replicas have a say in it.
@@ -109,7 +110,7 @@ impl Worker {
         session.on_received();
         let quorum = &self.node.regions.as_ref()?.quorum;
         let text = format!(
-            "NOQUORUM {} to read, and did not all answer in time; nothing was done",
+            "NOQUORUM {} to read, but too few responded in time; nothing was done",
             quorum.need(reads),
         );
         Some(self.turn_down_or_abort(session, entry, &text, out))

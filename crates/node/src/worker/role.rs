@@ -36,29 +36,31 @@ pub use peer::NOT_DONE;
 
 const NOREPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 const LOADING: &str = "LOADING Redis is loading the dataset in memory";
-const RECOVERING: &str = "LOADING this node led and was not stopped cleanly: it asks its followers what \
-                          they hold before it leads again";
-const DEPOSED: &str = "MASTERDOWN this node led until another one began to: it serves nothing until \
-                       REPLICAOF tells it whom to follow";
+const RECOVERING: &str = "LOADING this leader did not shut down cleanly and is checking its followers for newer \
+     records";
+const DEPOSED: &str =
+    "MASTERDOWN this node was replaced as leader; point it at the new leader with REPLICAOF";
 const NO_LEADER: &str = "MASTERDOWN this follower does not know its leader yet; nothing was done";
 const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 const READONLY: &str = "READONLY You can't write against a read only replica.";
 /// For sessions that have seen what is no part of the history.
-pub(crate) const LOST: &str = "LOSTBRANCH what this session has seen is no part of the data any more; SESSION \
-                    RESUME, RESET or a new connection begins anew";
-const SCAN_BEHIND: &str = "MASTERDOWN this follower is behind what the session has seen, and a SCAN \
-                           can't go on at another node; nothing was done";
-const LAPSED: &str = "MASTERDOWN this node has lost contact with the majority of the cluster, so it serves \
-                      nothing; nothing was done";
-const WITNESS: &str = "ERR this node is a witness: it votes and holds no data; connect to a member that does \
-                       (CLUSTER NODES lists them)";
-const UNLED: &str = "MASTERDOWN nobody leads now; nothing was done";
+pub(crate) const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
+     session with SESSION RESUME, RESET or a new connection";
+const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
+     node; nothing was done";
+const LAPSED: &str =
+    "MASTERDOWN this node has lost contact with the majority of the cluster; nothing was done";
+const WITNESS: &str =
+    "ERR this node is a witness and holds no data; connect to a data node (see CLUSTER NODES)";
+const UNLED: &str = "MASTERDOWN there is currently no leader; nothing was done";
 /// For those that wait when the role changes.
 pub(crate) const UNBLOCKED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
                                     (master -> replica?)";
-const NOT_EXECUTED: &str = "EXECABORT Transaction discarded because of: MASTERDOWN nobody is known to lead; nothing was done";
-const NOT_QUEUED: &str = "ERR on a follower this command is not allowed within MULTI: it is about the node or the connection";
+const NOT_EXECUTED: &str =
+    "EXECABORT Transaction discarded because of: MASTERDOWN no leader is known; nothing was done";
+const NOT_QUEUED: &str = "ERR on a follower this command is not allowed within MULTI, because it acts on the local \
+     node or connection";
 
 /// Commands of one connection that may be at the leader at the same time.
 const IN_FLIGHT_MAX: u32 = 1_024;

@@ -21,8 +21,8 @@ use crate::waiters::{Answer, Request, State, Waiter};
 use super::{Ran, UNDER_LEASE, Worker};
 
 pub(crate) const UNBLOCKED_BY_CLIENT: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-const UNKNOWN: &str = "UNKNOWN another node leads since the command was carried out; what it took out may be \
-                       there again, or be lost";
+const UNKNOWN: &str = "UNKNOWN the leader changed after the command ran; the element may or may not have been \
+     removed";
 
 /// A command has found nothing, and its session waits from now on. The transaction still holds its keys.
 #[cold]

@@ -148,7 +148,7 @@ impl Leader {
         }
         let held = self.followers.get(&node).is_some_and(|known| known.flaps.is_held(now_ms));
         if held {
-            let text = "this link came and went too often; try again in a few seconds";
+            let text = "too many reconnects; try again in a few seconds";
             refuse(link, RefuseReason::Busy, text, out);
             out.push(LeaderAction::Close { link, reason: CloseReason::Flapping });
             return;

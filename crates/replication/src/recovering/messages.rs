@@ -53,7 +53,7 @@ impl Recovering {
         let node = self.links.get(&link).map(|waiting| waiting.node);
         let member = node.is_some_and(|node| self.options.members.contains(&node));
         if !member || fence.cluster != self.options.cluster || self.stage == Stage::Superseded {
-            let text = "this node recovers and hears its members first";
+            let text = "this node is recovering and must contact its members first";
             let message = Message::Refuse(Refuse { reason: RefuseReason::Busy, text });
             out.push(RecoveringAction::Send { link, message });
             return self.close(now_ms, link, out);

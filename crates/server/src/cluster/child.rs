@@ -27,7 +27,7 @@ impl NodeProcess {
     /// Starts a node in a process group of its own: Ctrl-C is for us alone, we pass it on.
     pub(super) fn start(mut command: Command, output: &Path) -> Result<NodeProcess> {
         let dir = output.parent().unwrap_or(Path::new("."));
-        fs::create_dir_all(dir).with_context(|| format!("can't make {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let file = File::options()
             .create(true)
             .append(true)

@@ -89,10 +89,10 @@ pub(super) fn greeting(layout: &Layout, nodes: &[(u16, u32, Readiness)]) -> Stri
     }
     let writer = nodes.iter().find(|(_, _, state)| *state == Readiness::Writes);
     let (reader, promise) = if layout.is_leaderless() {
-        (nodes.last(), "More than half of the nodes have a part in each command".to_owned())
+        (nodes.last(), "Reads and writes use a majority quorum".to_owned())
     } else {
         let follower = nodes.iter().find(|(_, _, state)| *state == Readiness::CaughtUp);
-        (follower, format!("A write is acknowledged as `{}` says", layout.acks()))
+        (follower, format!("The acknowledgement policy is `{}`", layout.acks()))
     };
     text.push_str("\nEach node's output is in output.log in its directory.");
     if let (Some((writer, ..)), Some((reader, ..))) = (writer, reader) {

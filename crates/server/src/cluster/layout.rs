@@ -43,11 +43,12 @@ impl Layout {
         let count = u16::try_from(regions.len())?;
         let nodes = options.nodes.unwrap_or(if regions.is_empty() { 3 } else { count });
         if options.leaderless && nodes < 2 {
-            bail!("one node can't do without a leader: --nodes 2 or more");
+            bail!("leaderless mode needs --nodes 2 or more");
         }
         if count == 1 || count > nodes {
             bail!(
-                "--regions takes two names or more, and each needs a node: {nodes} are too few for {count}"
+                "--regions needs at least two names and a node for each: got {nodes} nodes for \
+                 {count} regions"
             );
         }
         let default = if nodes / count.max(1) >= 3 { "semi-sync:1" } else { "async" };
@@ -157,8 +158,8 @@ impl Layout {
             return Ok(());
         }
         bail!(
-            "nothing was started, these ports can't be used:\n{}\n\
-             Is another cluster running? --base-port takes others, for example --base-port {}",
+            "nothing was started because these ports can't be used:\n{}\nIs another cluster \
+             running? Choose other ports, for example --base-port {}",
             taken.join("\n"),
             if self.base_port < 20_000 { 26_379 } else { 6379 }
         );

@@ -56,7 +56,7 @@ impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Readiness::Started => write!(f, "started"),
-            Readiness::Busy(word) => write!(f, "answers, not ready yet ({word})"),
+            Readiness::Busy(word) => write!(f, "running, not ready yet ({word})"),
             Readiness::Alone => write!(f, "ready, waiting for the others"),
             Readiness::Writes => write!(f, "takes writes"),
             Readiness::CatchingUp(state) => match state.as_str() {

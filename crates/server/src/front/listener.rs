@@ -43,7 +43,7 @@ pub(crate) fn bind(settings: &Settings) -> Result<Vec<Listener>> {
             listener.tls = true;
         }
     }
-    ensure!(!listeners.is_empty(), "this host has none of the addresses of `bind`");
+    ensure!(!listeners.is_empty(), "none of the `bind` addresses exists on this host");
     Ok(listeners)
 }
 
@@ -107,16 +107,15 @@ fn places(text: &str) -> Result<Vec<Place>> {
         places.push(Place { ip, optional });
     }
     if places.is_empty() {
-        bail!("`bind` names no address; use 127.0.0.1 for this host only, * for every network");
+        bail!("`bind` is empty; use 127.0.0.1 for this host only, or * for all interfaces");
     }
     Ok(places)
 }
 
 fn resolve(name: &str) -> Result<IpAddr> {
     let found = (name, 0).to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
-    let address = found.with_context(|| {
-        format!("`bind {name}`: that is neither an address nor a name that is known here")
-    })?;
+    let address = found
+        .with_context(|| format!("`bind {name}`: not an IP address or a resolvable host name"))?;
     Ok(address.ip())
 }
 
@@ -130,7 +129,7 @@ fn advice(error: &io::Error, ip: IpAddr, port: u16) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => advice_in_use(ip, port),
         io::ErrorKind::AddrNotAvailable => {
-            format!("this host has no address {ip}; see --bind (`ip address` lists what it has)")
+            format!("this host has no address {ip}; check --bind against `ip address`")
         }
         io::ErrorKind::PermissionDenied => {
             format!("port {port} is not allowed for this user; choose one above 1023 with --port")
@@ -141,7 +140,8 @@ fn advice(error: &io::Error, ip: IpAddr, port: u16) -> String {
 
 fn advice_in_use(ip: IpAddr, port: u16) -> String {
     format!(
-        "port {port} of {ip} is taken; stop who has it (`ss -ltnp sport = :{port}` tells) or choose another with --port"
+        "port {port} on {ip} is in use; stop the process using it (see `ss -ltnp sport = \
+         :{port}`) or choose another with --port"
     )
 }
 

@@ -33,16 +33,14 @@ pub(crate) fn server_config(settings: &Settings) -> Result<Arc<ServerConfig>> {
     };
     let config = builder
         .with_single_cert(chain, key)
-        .context("tls-cert-file and tls-key-file do not belong together")?;
+        .context("tls-key-file does not match tls-cert-file")?;
     Ok(Arc::new(config))
 }
 
 fn authorities(settings: &Settings) -> Result<RootCertStore> {
     let given =
         file("tls-ca-cert-file", &settings.tls_ca_cert_file).and_then(|file| file.authorities());
-    given.context(
-        "clients' certificates can't be checked; give tls-ca-cert-file, or set tls-auth-clients no",
-    )
+    given.context("cannot verify client certificates; set tls-ca-cert-file, or tls-auth-clients no")
 }
 
 fn file(parameter: &'static str, setting: &RwLock<Vec<u8>>) -> Result<NamedFile> {

@@ -30,10 +30,8 @@ pub(super) enum AskError {
 impl From<io::Error> for AskError {
     fn from(error: io::Error) -> AskError {
         AskError::Unreachable(match error.kind() {
-            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-                "it did not answer in time".into()
-            }
-            io::ErrorKind::ConnectionRefused => "nobody listens there".into(),
+            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => "timed out".into(),
+            io::ErrorKind::ConnectionRefused => "connection refused".into(),
             _ => error.to_string(),
         })
     }
@@ -92,9 +90,7 @@ impl Door {
             None => Stream::Plain(stream),
             Some(config) => {
                 let name = ServerName::try_from(host.to_owned()).map_err(|_| {
-                    AskError::Unreachable(format!(
-                        "'{host}' is no name that a certificate can have"
-                    ))
+                    AskError::Unreachable(format!("'{host}' is not a valid TLS server name"))
                 })?;
                 let session = ClientConnection::new(Arc::clone(config), name)
                     .map_err(|error| AskError::Unreachable(error.to_string()))?;
@@ -114,7 +110,7 @@ impl Door {
 }
 
 fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut failed = io::Error::other("that host has no address");
+    let mut failed = io::Error::other("the host name does not resolve");
     for address in (host, port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, PATIENCE) {
             Ok(stream) => return Ok(stream),
@@ -165,7 +161,7 @@ impl Connection {
 
     fn next_reply(&mut self) -> Result<Option<Value>, AskError> {
         let decoded = decode(&self.bytes)
-            .map_err(|error| AskError::Unreachable(format!("it does not speak RESP: {error}")))?;
+            .map_err(|error| AskError::Unreachable(format!("invalid RESP reply: {error}")))?;
         Ok(decoded.map(|(value, bytes)| {
             self.bytes.drain(..bytes);
             value
@@ -186,7 +182,7 @@ impl Connection {
             Err(error) => return Err(error.into()),
         };
         if self.bytes.len() + count > ANSWER_BYTES_MAX {
-            return Err(AskError::Unreachable("its answer has no end".into()));
+            return Err(AskError::Unreachable("the reply is too long".into()));
         }
         self.bytes.extend_from_slice(&piece[..count]);
         Ok(())
@@ -235,6 +231,6 @@ mod tests {
         let port = refused.local_addr().expect("bound").port();
         drop(refused);
         let error = DOOR.open("127.0.0.1", port).err().expect("nobody there");
-        assert_eq!(error, AskError::Unreachable("nobody listens there".into()));
+        assert_eq!(error, AskError::Unreachable("connection refused".into()));
     }
 }

@@ -20,37 +20,37 @@ use super::{Reader, print};
 /// A failover may wait for a lease, for reports and for the new leader's first record.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Another node leads.
+/// Options of `trefoil failover`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
 pub(crate) struct FailoverOptions {
     #[command(flatten)]
     target: Target,
-    /// Who is to lead: the beginning of a node's name, its address, or its port. [default: whoever is fit]
+    /// The new leader, as a node ID prefix, client address or client port. [default: the best
+    /// eligible node]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
-    /// Also if the leader can't hand over, if the node is in another region, or if acknowledged writes
-    /// may be lost by it; these are archived once the old leader is back.
+    /// Proceed even if the leader cannot hand over, the target is in another region, or
+    /// acknowledged writes may be lost. Lost writes are archived when the old leader rejoins.
     #[arg(long)]
     force: bool,
-    /// Change nothing: tell what a failover would do, and for each node what it lacks and whether it may
-    /// be elected.
+    /// Dry run: show the expected result, and each node's lag and eligibility.
     #[arg(long, conflicts_with_all = ["to", "force"])]
     plan: bool,
-    /// For programs: the answer as JSON.
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
 }
 
 const EXAMPLES: &str = "\
-While leadership is handed over clients wait, they get no errors; nothing that was acknowledged is lost.
-Without --force a failover that could lose something is refused, with the reason.
+During a planned failover clients wait briefly instead of getting errors, and no acknowledged write
+is lost. A failover that could lose writes is refused unless you pass --force.
 
 Examples:
-  trefoil failover --plan              who could lead, and why others could not
-  trefoil failover                     before this machine is shut down
-  trefoil failover --to 6381           the node with that port for clients
-  trefoil failover --to 3fa8 --force   though it may lack what was acknowledged last";
+  trefoil failover --plan              show which nodes are eligible, and why
+  trefoil failover                     hand over to the best follower
+  trefoil failover --to 6381           hand over to the node with this client port
+  trefoil failover --to 3fa8 --force   promote this node even if it lacks recent writes";
 
 /// Does it, or tells what it would do.
 pub(crate) fn run(options: &FailoverOptions) -> Result<ExitCode> {
@@ -66,9 +66,9 @@ pub(crate) fn run(options: &FailoverOptions) -> Result<ExitCode> {
     let before = view(&mut connection, target)?;
     if !before.managed {
         bail!(
-            "the node at {} belongs to no cluster that decides who leads; nothing was done\n\
-             Nodes that follow by hand are made leaders by hand: redis-cli -p PORT REPLICAOF NO ONE.\n\
-             A node joins a cluster when it is started with --join HOST:PEERPORT.",
+            "the node at {} is not in a cluster with leader election; nothing was done\nTo \
+             promote a follower set up with REPLICAOF, run: redis-cli -p PORT REPLICAOF NO \
+             ONE.\nTo form a cluster, start nodes with --join HOST:PEERPORT.",
             target.address()
         );
     }
@@ -94,7 +94,7 @@ pub(crate) fn run(options: &FailoverOptions) -> Result<ExitCode> {
 
 fn done(reply: &Value, before: &View, took_ms: u64, look: Look) -> String {
     let record = Record::new(reply);
-    let Some(node) = record.said("node") else { return "it is so already\n".into() };
+    let Some(node) = record.said("node") else { return "nothing to change\n".into() };
     let took_ms = record.number("took-ms").unwrap_or(took_ms);
     let epoch = record.number("epoch").unwrap_or(0);
     let leads = format!("node {} leads in epoch {epoch}", short(&node));
@@ -130,15 +130,15 @@ fn plan(reply: &Value, look: Look) -> String {
         (Some(_), false) => Tone::Warning,
         (None, _) => Tone::Bad,
     };
-    let outcome = format!("If the leader were gone: {}", shortened(&record.text("outcome")));
+    let outcome = format!("If the leader failed now: {}", shortened(&record.text("outcome")));
     let doing = match (record.said("stage-detail"), record.text("stage").as_str()) {
         (Some(detail), _) => format!("; {}", shortened(&detail)),
         (None, "watching") => String::new(),
         (None, stage) => format!("; {stage}"),
     };
     format!(
-        "{}\nNow node {} leads in epoch {}; its log ended at {} when it was last heard{doing}.\n\
-         {} of the electable nodes have to report before one is elected.\n\n{}",
+        "{}\nNode {} leads in epoch {}; its last known log position is {}{doing}.\n{} of the \
+         electable nodes must report their log positions before an election.\n\n{}",
         look.paint(tone, &outcome),
         short(&record.text("leader")),
         record.number("epoch").unwrap_or(0),
@@ -182,19 +182,19 @@ mod tests {
                 Value::Array(vec![
                     candidate("a1", 0, "leads"),
                     candidate("b2", 2, "may be elected"),
-                    candidate("c3", 9, "not now: it is not heard"),
+                    candidate("c3", 9, "not now: it is unreachable"),
                 ]),
             ),
         ]);
         let expected = "\
-If the leader were gone: node b2000000 would lead
-Now node a1000000 leads in epoch 4; its log ended at 4:12 when it was last heard.
-2 of the electable nodes have to report before one is elected.
+If the leader failed now: node b2000000 would lead
+Node a1000000 leads in epoch 4; its last known log position is 4:12.
+2 of the electable nodes must report their log positions before an election.
 
 node      clients      log ends at  lacks  heard      verdict
 a1000000  127.0.0.1:1  4:10         0      12 ms ago  leads
 b2000000  127.0.0.1:1  4:10         2      12 ms ago  may be elected
-c3000000  127.0.0.1:1  4:10         9      12 ms ago  not now: it is not heard
+c3000000  127.0.0.1:1  4:10         9      12 ms ago  not now: it is unreachable
 ";
         assert_eq!(plan(&reply, Look::Plain), expected);
     }
@@ -217,6 +217,6 @@ c3000000  127.0.0.1:1  4:10         9      12 ms ago  not now: it is not heard
         let line =
             "node b2000000 leads in epoch 5, after node a1000000 in epoch 4; it took 83 ms\n";
         assert_eq!(done(&reply, &before, 99, Look::Plain), line);
-        assert_eq!(done(&map([]), &before, 99, Look::Plain), "it is so already\n");
+        assert_eq!(done(&map([]), &before, 99, Look::Plain), "nothing to change\n");
     }
 }

@@ -32,20 +32,20 @@ enum KeyspaceCommand {
     List(AskOptions),
     /// Show all policies and sizes of a keyspace.
     Show(ShowOptions),
-    /// Change policies: all that are given, or none.
+    /// Change one or more policies atomically.
     #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
     Alter(AlterOptions),
 }
 
 const EXAMPLES: &str = "\
 Policies:
-  fsync          always (each write is on disk before its answer), everysec, no
-  acks           async (nobody is waited for), semi-sync:K (K followers), sync (all in-sync followers)
-  ack-level      received, flushed (on their disks), applied (their readers see it)
-  on-lost-acks   block (refuse writes while too few followers are there) or degrade
-  degrade-after  milliseconds until that
-  failover       automatic, or manual: a person decides who leads next
-  max-loss       records that an automatic failover may lose with acks async; none: any number
+  fsync          always (sync before replying), everysec or no
+  acks           followers to wait for: async (none), semi-sync:K, or sync (all in-sync followers)
+  ack-level      received, flushed (on the follower's disk) or applied (visible to its readers)
+  on-lost-acks   with too few followers: block (refuse writes) or degrade (fall back to async)
+  degrade-after  milliseconds to wait before degrading
+  failover       automatic, or manual (an operator starts each failover)
+  max-loss       records that an automatic failover may lose with acks=async; none means no limit
 
 Examples:
   trefoil keyspace alter default acks=semi-sync:1 ack-level=flushed
@@ -54,7 +54,7 @@ Examples:
 
 #[derive(Args, Debug)]
 struct ShowOptions {
-    /// Its name.
+    /// Name of the keyspace.
     #[arg(value_name = "KEYSPACE", default_value = "default")]
     name: String,
     #[command(flatten)]
@@ -63,7 +63,7 @@ struct ShowOptions {
 
 #[derive(Args, Debug)]
 struct AlterOptions {
-    /// Its name.
+    /// Name of the keyspace.
     #[arg(value_name = "KEYSPACE")]
     name: String,
     /// Policies and their values.
@@ -135,7 +135,8 @@ fn policies(words: &[String]) -> Result<Vec<(&str, &str)>> {
         match word.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty()) {
             Some(found) => pairs.push(found),
             None => bail!(
-                "'{word}' is no POLICY=VALUE, for example acks=semi-sync:1; nothing was changed"
+                "expected POLICY=VALUE, such as acks=semi-sync:1, but got '{word}'; nothing \
+                 was changed"
             ),
         }
     }
@@ -154,7 +155,7 @@ fn difference(before: &Value, after: &Value, look: Look) -> String {
             text.push_str(&format!("{name}: {was} -> {}\n", look.paint(Tone::Strong, &value)));
         }
     }
-    if text.is_empty() { "it was so already\n".into() } else { text }
+    if text.is_empty() { "nothing to change\n".into() } else { text }
 }
 
 #[cfg(test)]
@@ -174,7 +175,7 @@ mod tests {
     fn what_was_changed_is_shown_and_sizes_are_not() {
         let (before, after) = (info_of("async", 1), info_of("sync", 2));
         assert_eq!(difference(&before, &after, Look::Plain), "acks: async -> sync\n");
-        assert_eq!(difference(&after, &after, Look::Plain), "it was so already\n");
+        assert_eq!(difference(&after, &after, Look::Plain), "nothing to change\n");
         assert_eq!(
             shown(&before),
             "name      default\nacks      async\nkeys      1\nmax-loss  none\n"

@@ -22,34 +22,34 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MembersCommand {
-    /// List the members of a running cluster, and who votes.
+    /// List the members and voters of a running cluster.
     #[command(after_help = ADDING, after_long_help = ADDING)]
     Members(ListOptions),
-    /// Let a member vote; one change at a time.
+    /// Make a member a voter.
     ///
-    /// Up to three members vote by themselves. A fourth voter makes nothing safer, five survive the loss
-    /// of two.
+    /// Up to three members become voters automatically. Four voters tolerate one failure, like
+    /// three; five tolerate two.
     PromoteVoter(OneOptions),
-    /// Let a member vote no more; it stays a member, with its data.
+    /// Make a member a non-voter. It keeps its data and stays in the cluster.
     DemoteVoter(OneOptions),
-    /// Take a node out of the cluster that is gone for good, or will be.
+    /// Permanently remove a node from the cluster.
     ///
-    /// Stop it first; if it leads, let another one lead before that (`trefoil failover`). Refused, with the
-    /// reason, if the voters that are left would be no majority.
+    /// Stop the node first. If it is the leader, run `trefoil failover` before stopping it. The
+    /// removal is refused if the remaining reachable voters would not form a majority.
     Remove(OneOptions),
 }
 
 const ADDING: &str = "\
-A node becomes a member when it is started with the address of another one for nodes:
+To add a member, start it with the peer address of an existing one:
   trefoil server --join HOST:PEERPORT
-It loads the data and follows by itself. One that only votes: trefoil witness --help";
+It copies the data and becomes a follower. For a voter without data, see `trefoil witness --help`.";
 
-/// A question.
+/// Options of `trefoil cluster members`.
 #[derive(Args, Debug)]
 pub(crate) struct ListOptions {
     #[command(flatten)]
     target: Target,
-    /// For programs: the answer as JSON.
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -57,7 +57,7 @@ pub(crate) struct ListOptions {
 /// A change of one member.
 #[derive(Args, Debug)]
 pub(crate) struct OneOptions {
-    /// The beginning of the node's name, its address for clients, or that address's port.
+    /// Node ID prefix, client address or client port.
     #[arg(value_name = "NODE")]
     node: String,
     #[command(flatten)]
@@ -104,9 +104,11 @@ pub(crate) fn run(command: &MembersCommand) -> Result<ExitCode> {
     match command {
         MembersCommand::Members(options) => list(options)?,
         MembersCommand::PromoteVoter(options) => {
-            change(options, "PROMOTE-VOTER", "votes from now on")?;
+            change(options, "PROMOTE-VOTER", "is now a voter")?;
         }
-        MembersCommand::DemoteVoter(options) => change(options, "DEMOTE-VOTER", "votes no more")?,
+        MembersCommand::DemoteVoter(options) => {
+            change(options, "DEMOTE-VOTER", "is no longer a voter")?
+        }
         MembersCommand::Remove(options) => remove(options)?,
     }
     Ok(ExitCode::SUCCESS)
@@ -133,7 +135,7 @@ fn listed(view: &View, members: &Value, look: Look) -> String {
         if node == leader {
             vote.push_str(", leads the control plane");
         } else if barred.contains(&node) {
-            vote.push_str(", is not to vote");
+            vote.push_str(", excluded from voting");
         }
         let place = [member.text("region"), member.text("zone")].join("/");
         let leads = view.leader.as_ref() == Some(&node);
@@ -161,7 +163,7 @@ fn state(member: Record<'_>) -> (Tone, String) {
         "down" | "left" => Tone::Bad,
         _ => Tone::Usual,
     };
-    let heard = member.number("silent-ms").map(|ms| format!(", heard {} ago", span(ms)));
+    let heard = member.number("silent-ms").map(|ms| format!(", seen {} ago", span(ms)));
     (tone, state + &heard.unwrap_or_default())
 }
 
@@ -192,7 +194,7 @@ fn remove(options: &OneOptions) -> Result<()> {
     let (mut connection, view, node) = found(options)?;
     if view.leader.as_ref() == Some(&node) {
         bail!(
-            "node {} leads: let another one lead first (trefoil failover), stop this one, then remove it",
+            "node {} is the leader: run `trefoil failover`, stop the node, then remove it",
             short(&node)
         );
     }
@@ -200,9 +202,7 @@ fn remove(options: &OneOptions) -> Result<()> {
         let address = view.names().into_iter().find(|(name, _)| Some(name) == view.leader.as_ref());
         let address = address.map(|(_, address)| address).unwrap_or_default();
         let Some((host, port)) = split_address(&address) else {
-            bail!(
-                "nobody leads now: a node is removed once somebody does; `trefoil status` tells why"
-            )
+            bail!("cannot remove a node while there is no leader; see `trefoil status`")
         };
         let door = options.target.door()?;
         let forgotten = door
@@ -212,7 +212,7 @@ fn remove(options: &OneOptions) -> Result<()> {
     }
     let reply = connection.ask_within(PATIENCE, &["CLUSTER", "FORGET", &node]);
     reply.map_err(|error| options.explain(error))?;
-    print(&format!("node {} is no member any more\n", short(&node)))?;
+    print(&format!("node {} was removed from the cluster\n", short(&node)))?;
     Ok(())
 }
 
@@ -251,7 +251,7 @@ mod tests {
         let text = listed(&view, &members, Look::Plain);
         let lines: Vec<&str> = text.lines().collect();
         assert!(
-            lines[1].contains("leader") && lines[1].ends_with("alive, heard 1.5 s ago"),
+            lines[1].contains("leader") && lines[1].ends_with("alive, seen 1.5 s ago"),
             "{text}"
         );
         assert!(lines[2].contains("witness  voter, leads the control plane"), "{text}");

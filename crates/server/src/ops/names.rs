@@ -45,13 +45,10 @@ pub(super) fn find(wanted: &str, nodes: &[(String, String)]) -> Result<String> {
     });
     match (exact, named(&wanted).as_slice()) {
         (Some((node, _)), _) | (None, [(node, _)]) => Ok(node.clone()),
-        (None, []) => bail!("no member is called '{wanted}'; the members are:\n{}", listed(nodes)),
+        (None, []) => bail!("no member matches '{wanted}'; the members are:\n{}", listed(nodes)),
         (None, several) => {
             let several: Vec<_> = several.iter().map(|it| (*it).clone()).collect();
-            bail!(
-                "several members are called '{wanted}'; say more of its name:\n{}",
-                listed(&several)
-            )
+            bail!("several members match '{wanted}'; use a longer ID prefix:\n{}", listed(&several))
         }
     }
 }

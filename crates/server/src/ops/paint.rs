@@ -5,6 +5,8 @@ use std::io::IsTerminal as _;
 use comfy_table::{Attribute, Cell, Color, ContentArrangement, Table, presets};
 use owo_colors::{OwoColorize as _, Style};
 
+use crate::terminal::escape;
+
 /// See the module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Look {
@@ -38,10 +40,11 @@ impl Look {
         }
     }
 
-    /// The text in that tone.
+    /// Colors one line of text and escapes its control characters.
     pub(super) fn paint(self, tone: Tone, text: &str) -> String {
+        let text = escape(text);
         if self != Look::Colours || tone == Tone::Usual {
-            return text.to_owned();
+            return text;
         }
         let style = match tone {
             Tone::Good => Style::new().green().bold(),
@@ -85,7 +88,7 @@ impl Look {
     }
 
     fn cell(self, tone: Tone, text: &str) -> Cell {
-        let cell = Cell::new(text);
+        let cell = Cell::new(escape(text));
         if self != Look::Colours {
             return cell;
         }

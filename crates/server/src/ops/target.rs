@@ -15,40 +15,41 @@ const PASSWORD_VARIABLES: [&str; 2] = ["TREFOIL_PASSWORD", "REDISCLI_AUTH"];
 
 /// Any node of the cluster, and how it is reached.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Which node to ask")]
+#[command(next_help_heading = "Connection")]
 pub(crate) struct Target {
-    /// Host of a node: any one of the cluster.
+    /// Host of any node in the cluster.
     #[arg(long, value_name = "HOST", default_value = "127.0.0.1")]
     pub(super) host: String,
-    /// Its port for clients.
+    /// Client port of that node.
     #[arg(long, short, value_name = "PORT", default_value_t = 6379)]
     pub(super) port: u16,
     /// The user to log in as. [default: `default`]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// The password; better in the variable TREFOIL_PASSWORD (or REDISCLI_AUTH), which others do not see.
+    /// Password. Prefer the TREFOIL_PASSWORD or REDISCLI_AUTH environment variable, which is not
+    /// visible in the process list.
     #[arg(long, value_name = "PASSWORD")]
     password: Option<String>,
     /// Connect with TLS; needs --tls-ca-cert-file.
     #[arg(long)]
     tls: bool,
-    /// The authorities that the node's certificate is checked against, PEM.
+    /// PEM file with the CA certificates used to verify the node.
     #[arg(long, value_name = "FILE", requires = "tls")]
     tls_ca_cert_file: Option<PathBuf>,
-    /// The certificate to show, PEM, if the node asks for one.
+    /// PEM file with the client certificate, if the node requires one.
     #[arg(long, value_name = "FILE", requires = "tls_key_file")]
     tls_cert_file: Option<PathBuf>,
-    /// The key of that certificate, PEM.
+    /// PEM file with the private key for --tls-cert-file.
     #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
     tls_key_file: Option<PathBuf>,
 }
 
-/// A question to the cluster.
+/// Options shared by read-only commands.
 #[derive(Args, Debug)]
 pub(super) struct AskOptions {
     #[command(flatten)]
     pub(super) target: Target,
-    /// For programs: the answer as JSON.
+    /// Print the result as JSON.
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -77,12 +78,12 @@ impl Target {
         let address = self.address();
         match error {
             AskError::Unreachable(why) => anyhow::anyhow!(
-                "no answer from {address}: {why}\nIs the node running there? --host and --port name \
-                 another one; any node of the cluster will do."
+                "cannot reach {address}: {why}\nIs the node running? Use --host and --port to \
+                 query any other member."
             ),
             AskError::Refused(text) => match advice(&text) {
-                Some(advice) => anyhow::anyhow!("{address} says: {text}\n{advice}"),
-                None => anyhow::anyhow!("{address} says: {text}"),
+                Some(advice) => anyhow::anyhow!("{address} replied: {text}\n{advice}"),
+                None => anyhow::anyhow!("{address} replied: {text}"),
             },
         }
     }
@@ -92,7 +93,7 @@ impl Target {
             return Ok(None);
         }
         let Some(authorities) = &self.tls_ca_cert_file else {
-            bail!("--tls needs --tls-ca-cert-file FILE: who vouches for the node's certificate?");
+            bail!("--tls needs --tls-ca-cert-file FILE to verify the node's certificate");
         };
         let roots = NamedFile::at("--tls-ca-cert-file", authorities).authorities()?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -125,17 +126,20 @@ pub(super) fn split_address(address: &str) -> Option<(&str, u16)> {
 /// What to do about an error that a node has answered with.
 fn advice(text: &str) -> Option<&'static str> {
     const ADVICE: [(&str, &str); 8] = [
-        ("NOAUTH", "Give the password in the variable TREFOIL_PASSWORD, or with --password."),
+        ("NOAUTH", "Set the environment variable TREFOIL_PASSWORD, or pass --password."),
+        ("WRONGPASS", "Check the password (TREFOIL_PASSWORD, REDISCLI_AUTH or --password)."),
+        ("NOPERM", "This user lacks the permission; choose another with --user."),
+        ("LOADING", "The node is still starting; try again in a moment."),
+        ("MASTERDOWN", "There is no leader; see `trefoil status`."),
+        ("UNKNOWN", "The request may still take effect: check `trefoil status` before retrying."),
         (
-            "WRONGPASS",
-            "The password (TREFOIL_PASSWORD, REDISCLI_AUTH or --password) is another one there.",
+            "unknown command",
+            "Check that the server is Trefoil, and not an older release than this program.",
         ),
-        ("NOPERM", "This user may not do that; --user names another one."),
-        ("LOADING", "It has just started; try again in a moment."),
-        ("MASTERDOWN", "Nobody leads now; `trefoil status` tells why."),
-        ("UNKNOWN", "It may still happen: look with `trefoil status` before you try again."),
-        ("unknown command", "Is that a Trefoil node, and as new as this program?"),
-        ("unknown subcommand", "Is that a Trefoil node, and as new as this program?"),
+        (
+            "unknown subcommand",
+            "Check that the server is Trefoil, and not an older release than this program.",
+        ),
     ];
     let of_code = |(code, advice): (&str, &'static str)| text.contains(code).then_some(advice);
     ADVICE.into_iter().find_map(of_code)

@@ -179,7 +179,7 @@ pub enum DecodeError {
     #[error("the snapshot holds an effect that is not a value")]
     NotAPut,
     /// The elements of a collection are not whole, or not of its kind.
-    #[error("the record holds a collection that makes no sense")]
+    #[error("the record holds a malformed collection")]
     NotAValue,
     /// As an unknown opcode, within a change of a collection.
     #[error(

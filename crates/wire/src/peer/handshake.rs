@@ -118,7 +118,7 @@ pub enum GreetingError {
     #[error("the other side does not speak the peer protocol")]
     NotAPeer,
     /// It began like a node, then it did not go on like one.
-    #[error("the other side's greeting is malformed")]
+    #[error("the peer's handshake is malformed")]
     Malformed,
     /// Too far apart in age.
     #[error("no common protocol version: this node speaks {own}, the other one {other}")]
@@ -153,7 +153,7 @@ pub enum GreetingError {
         node: NodeId,
     },
     /// It found one of these.
-    #[error("the other side refuses: {text}")]
+    #[error("the peer refused the connection: {text}")]
     Refused {
         /// In its words.
         text: String,

@@ -17,7 +17,7 @@ pub(super) const BITOP: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(2, Access::Overwrite), KeySpec::to_end(3, 1, Access::Read)],
         group: Group::Bitmap,
         since: "2.6.0",
-        summary: "Joins strings bit by bit and stores the result.",
+        summary: "Combines strings with a bitwise operation and stores the result.",
         complexity: "O(N) in the length of the strings",
         args: &[
             Arg::required(

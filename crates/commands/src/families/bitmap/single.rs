@@ -18,7 +18,7 @@ pub(super) const SETBIT: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadUpdate)],
         group: Group::Bitmap,
         since: "2.2.0",
-        summary: "Sets or clears a bit of a string and tells what it was.",
+        summary: "Sets or clears one bit and returns its previous value.",
         args: &[
             KEY,
             Arg::required("offset", ArgKind::Integer),
@@ -62,7 +62,7 @@ pub(super) const GETBIT: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::Read)],
         group: Group::Bitmap,
         since: "2.2.0",
-        summary: "Shows a bit of a string.",
+        summary: "Returns one bit of a string.",
         args: &[KEY, Arg::required("offset", ArgKind::Integer)],
         ..Spec::BASE
     },

@@ -15,7 +15,7 @@ pub(super) const RENAME: Command<DataHandler> = Command::new(
         arity: 3,
         flags: WRITES,
         keys: &[KeySpec::one(1, Access::ReadDelete), KeySpec::one(2, Access::Overwrite)],
-        summary: "Gives a value another key; what that one held is gone.",
+        summary: "Renames a key, replacing any key with the new name.",
         args: &[KEY, NEW_KEY],
         ..Spec::BASE
     },
@@ -42,7 +42,7 @@ pub(super) const RENAMENX: Command<DataHandler> = Command::new(
         arity: 3,
         flags: WRITES_FAST,
         keys: &[KeySpec::one(1, Access::ReadDelete), KeySpec::one(2, Access::Insert)],
-        summary: "Gives a value another key unless that one holds something.",
+        summary: "Renames a key unless the new name is in use.",
         args: &[KEY, NEW_KEY],
         ..Spec::BASE
     },
@@ -71,7 +71,7 @@ pub(super) const COPY: Command<DataHandler> = Command::new(
         forms: &[Form { without: &["DB"], flags: STORES }],
         keys: &[KeySpec::one(1, Access::Read), KeySpec::one(2, Access::Overwrite)],
         since: "6.2.0",
-        summary: "Makes another key hold the same value.",
+        summary: "Copies a value to another key.",
         complexity: "O(1) for strings",
         args: &[
             Arg::required("source", ArgKind::Key(0)),
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn what_no_record_takes_is_refused_and_nothing_changes() {
-        const REFUSED: &str = "-ERR the command would write more than a record of the log takes";
+        const REFUSED: &str = "-ERR the command's writes exceed the maximum size of a log record";
         let mut server = Server::new();
         let [a, b, c] = ["a", "b", "c"].map(|letter| letter.repeat(400));
         server.run(&format!("RPUSH l {a} {b} {c}"));

@@ -30,7 +30,7 @@ pub(super) const UNLINK: Command<DataHandler> = Command::new(
         flags: WRITES_FAST,
         keys: &[KeySpec::to_end(1, 1, Access::Delete)],
         since: "4.0.0",
-        summary: "Deletes keys; large values are given back to memory later.",
+        summary: "Deletes keys, freeing large values in the background.",
         complexity: "O(N) in the number of keys",
         args: &[KEYS],
         tips: TIPS,

@@ -23,7 +23,7 @@ pub(super) const DUMP: Command<DataHandler> = Command::new(
         flags: READS,
         keys: &[KeySpec::one(1, Access::Read)],
         since: "2.6.0",
-        summary: "Shows a value as bytes that RESTORE makes it from again.",
+        summary: "Serializes a value for RESTORE.",
         complexity: "O(N) in the length of the value",
         args: &[KEY],
         tips: &["nondeterministic_output"],
@@ -101,7 +101,7 @@ pub(super) const RESTORE: Command<DataHandler> = Command::new(
         flags: STORES.with(Flags::DANGEROUS),
         keys: &[KeySpec::one(1, Access::Overwrite)],
         since: "2.6.0",
-        summary: "Makes a key hold the value that DUMP has shown.",
+        summary: "Creates a key from a DUMP payload.",
         complexity: "O(N) in the length of the value, O(N*log(N)) for sorted sets",
         args: &[
             KEY,

@@ -14,7 +14,7 @@ const EXPIRES: Spec =
 pub(super) const EXPIRE: Command<DataHandler> = Command::new(
     Spec {
         name: "expire",
-        summary: "Lets a key live for some seconds more.",
+        summary: "Sets a key's time to live in seconds.",
         args: &[KEY, Arg::required("seconds", ArgKind::Integer), CONDITION],
         ..EXPIRES
     },
@@ -25,7 +25,7 @@ pub(super) const PEXPIRE: Command<DataHandler> = Command::new(
     Spec {
         name: "pexpire",
         since: "2.6.0",
-        summary: "Lets a key live for some milliseconds more.",
+        summary: "Sets a key's time to live in milliseconds.",
         args: &[KEY, Arg::required("milliseconds", ArgKind::Integer), CONDITION],
         ..EXPIRES
     },
@@ -36,7 +36,7 @@ pub(super) const EXPIREAT: Command<DataHandler> = Command::new(
     Spec {
         name: "expireat",
         since: "1.2.0",
-        summary: "Lets a key live until a Unix time in seconds.",
+        summary: "Makes a key expire at a Unix time in seconds.",
         args: &[KEY, Arg::required("unix-time-seconds", ArgKind::UnixTime), CONDITION],
         ..EXPIRES
     },
@@ -47,7 +47,7 @@ pub(super) const PEXPIREAT: Command<DataHandler> = Command::new(
     Spec {
         name: "pexpireat",
         since: "2.6.0",
-        summary: "Lets a key live until a Unix time in milliseconds.",
+        summary: "Makes a key expire at a Unix time in milliseconds.",
         args: &[KEY, Arg::required("unix-time-milliseconds", ArgKind::UnixTime), CONDITION],
         ..EXPIRES
     },
@@ -84,7 +84,7 @@ pub(super) const PERSIST: Command<DataHandler> = Command::new(
         name: "persist",
         arity: 2,
         since: "2.2.0",
-        summary: "Lets a key live for ever.",
+        summary: "Removes a key's time to live.",
         args: &[KEY],
         ..EXPIRES
     },

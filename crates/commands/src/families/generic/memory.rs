@@ -12,7 +12,7 @@ pub(super) const MEMORY: Command<DataHandler> = Command {
         arity: -2,
         group: Group::Server,
         since: "4.0.0",
-        summary: "Groups the commands about memory.",
+        summary: "Memory inspection commands.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
     },
@@ -28,7 +28,7 @@ const USAGE: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(2, Access::Inspect)],
         group: Group::Server,
         since: "4.0.0",
-        summary: "Tells how many bytes a key and its value take.",
+        summary: "Returns the bytes used by a key and its value.",
         args: &[KEY, Arg::optional("count", "SAMPLES", ArgKind::Integer)],
         ..Spec::BASE
     },
@@ -74,10 +74,10 @@ fn help(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         &[
             "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
             "USAGE <key> [SAMPLES <count>]",
-            "    Bytes of memory that the key and its value take. Samples are accepted, but nothing",
-            "    has to be estimated.",
+            "    Return the bytes used by the key and its value. SAMPLES is ignored, because the",
+            "    size is not estimated.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     );
     Ok(())

@@ -23,7 +23,7 @@ pub(super) const OBJECT: Command<DataHandler> = Command {
         name: "object",
         arity: -2,
         since: "2.2.3",
-        summary: "Groups the commands that tell how values are kept.",
+        summary: "Commands that inspect stored values.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
     },
@@ -43,7 +43,7 @@ const ABOUT_KEY: Spec = Spec {
 };
 
 const ENCODING: Command<DataHandler> = Command::new(
-    Spec { name: "encoding", summary: "Tells how a value is laid out in memory.", ..ABOUT_KEY },
+    Spec { name: "encoding", summary: "Returns the name of a value's encoding.", ..ABOUT_KEY },
     encoding,
 );
 
@@ -94,7 +94,7 @@ const FREQ: Command<DataHandler> = Command::new(
     Spec {
         name: "freq",
         since: "4.0.0",
-        summary: "Tells how often a key was used, on a logarithmic scale.",
+        summary: "Returns a key's logarithmic LFU counter.",
         ..ABOUT_KEY
     },
     freq,
@@ -121,7 +121,7 @@ fn freq(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
 const IDLETIME: Command<DataHandler> = Command::new(
     Spec {
         name: "idletime",
-        summary: "Tells how long a key was not used, in seconds.",
+        summary: "Returns the seconds since a key was last accessed.",
         ..ABOUT_KEY
     },
     idletime,
@@ -145,7 +145,11 @@ fn idletime(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
 }
 
 const REFCOUNT: Command<DataHandler> = Command::new(
-    Spec { name: "refcount", summary: "Tells how many hold a value: one, the key.", ..ABOUT_KEY },
+    Spec {
+        name: "refcount",
+        summary: "Returns a value's reference count, which is always 1.",
+        ..ABOUT_KEY
+    },
     refcount,
 );
 
@@ -176,15 +180,15 @@ fn help(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         &[
             "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
             "ENCODING <key>",
-            "    How the value is laid out: int, embstr or raw for strings.",
+            "    The value's encoding, such as int, embstr or raw for strings.",
             "FREQ <key>",
             "    How often the key was used, if the maxmemory policy counts it (LFU).",
             "IDLETIME <key>",
             "    Seconds since the key was used, if the maxmemory policy is not LFU.",
             "REFCOUNT <key>",
-            "    How many hold the value; always 1.",
+            "    The value's reference count; always 1.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     );
     Ok(())

@@ -19,7 +19,7 @@ const SHOWS: Spec = Spec {
 pub(super) const TTL: Command<DataHandler> = Command::new(
     Spec {
         name: "ttl",
-        summary: "Tells how many seconds a key has left.",
+        summary: "Returns a key's time to live in seconds.",
         tips: &["nondeterministic_output"],
         ..SHOWS
     },
@@ -30,7 +30,7 @@ pub(super) const PTTL: Command<DataHandler> = Command::new(
     Spec {
         name: "pttl",
         since: "2.6.0",
-        summary: "Tells how many milliseconds a key has left.",
+        summary: "Returns a key's time to live in milliseconds.",
         tips: &["nondeterministic_output"],
         ..SHOWS
     },
@@ -41,7 +41,7 @@ pub(super) const EXPIRETIME: Command<DataHandler> = Command::new(
     Spec {
         name: "expiretime",
         since: "7.0.0",
-        summary: "Tells when a key expires, as a Unix time in seconds.",
+        summary: "Returns a key's expiry as a Unix time in seconds.",
         ..SHOWS
     },
     |call| show(call, |deadline, _| seconds(deadline)),
@@ -51,7 +51,7 @@ pub(super) const PEXPIRETIME: Command<DataHandler> = Command::new(
     Spec {
         name: "pexpiretime",
         since: "7.0.0",
-        summary: "Tells when a key expires, as a Unix time in milliseconds.",
+        summary: "Returns a key's expiry as a Unix time in milliseconds.",
         ..SHOWS
     },
     |call| show(call, |deadline, _| deadline),

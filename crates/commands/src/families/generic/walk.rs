@@ -20,7 +20,7 @@ pub(super) const SCAN: Command<DataHandler> = Command::new(
         arity: -2,
         flags: READS.with(Flags::WALKS),
         since: "2.8.0",
-        summary: "Shows some keys, and the cursor to go on with.",
+        summary: "Returns a batch of keys and the next cursor.",
         complexity: "O(1) for a step, O(N) for all keys of the database",
         args: &[
             Arg::required("cursor", ArgKind::Integer),
@@ -105,7 +105,7 @@ pub(super) const KEYS: Command<DataHandler> = Command::new(
         name: "keys",
         arity: 2,
         flags: READS.with(Flags::WALKS).with(Flags::DANGEROUS),
-        summary: "Shows all keys that match a pattern.",
+        summary: "Returns all keys that match a pattern.",
         complexity: "O(N) in the number of keys of the database",
         args: &[Arg::required("pattern", ArgKind::Pattern)],
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
@@ -133,7 +133,7 @@ pub(super) const RANDOMKEY: Command<DataHandler> = Command::new(
         name: "randomkey",
         arity: 1,
         flags: READS.with(Flags::WALKS),
-        summary: "Shows any key.",
+        summary: "Returns a random key.",
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         ..Spec::BASE
     },

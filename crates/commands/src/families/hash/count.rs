@@ -17,7 +17,7 @@ pub(super) const HINCRBY: Command<DataHandler> = Command::new(
         event: "hincrby",
         arity: 4,
         flags: STORES_FAST,
-        summary: "Adds to the integer that a field holds; one that is not there counts as 0.",
+        summary: "Adds an integer to a hash field; a missing field counts as 0.",
         args: &[KEY, FIELD, Arg::required("increment", ArgKind::Integer)],
         ..about(&[KeySpec::one(1, Access::ReadUpdate)])
     },
@@ -47,7 +47,7 @@ pub(super) const HINCRBYFLOAT: Command<DataHandler> = Command::new(
         name: "hincrbyfloat",
         event: "hincrbyfloat",
         since: "2.6.0",
-        summary: "Adds to the number that a field holds; one that is not there counts as 0.",
+        summary: "Adds a floating-point number to a hash field; a missing field counts as 0.",
         args: &[KEY, FIELD, Arg::required("increment", ArgKind::Double)],
         ..HINCRBY.spec
     },

@@ -71,24 +71,36 @@ const EXPIRES: Spec = Spec {
 };
 
 pub(super) const HEXPIRE: Command<DataHandler> = Command::new(
-    Spec { name: "hexpire", summary: "Lets fields expire after so many seconds.", ..EXPIRES },
+    Spec {
+        name: "hexpire",
+        summary: "Sets the time to live of hash fields in seconds.",
+        ..EXPIRES
+    },
     |call| expire(call, Timing::InSeconds, "hexpire"),
 );
 
 pub(super) const HPEXPIRE: Command<DataHandler> = Command::new(
-    Spec { name: "hpexpire", summary: "Lets fields expire after so many milliseconds.", ..EXPIRES },
+    Spec {
+        name: "hpexpire",
+        summary: "Sets the time to live of hash fields in milliseconds.",
+        ..EXPIRES
+    },
     |call| expire(call, Timing::InMillis, "hpexpire"),
 );
 
 pub(super) const HEXPIREAT: Command<DataHandler> = Command::new(
-    Spec { name: "hexpireat", summary: "Lets fields expire at a moment in seconds.", ..EXPIRES },
+    Spec {
+        name: "hexpireat",
+        summary: "Makes hash fields expire at a Unix time in seconds.",
+        ..EXPIRES
+    },
     |call| expire(call, Timing::AtSeconds, "hexpireat"),
 );
 
 pub(super) const HPEXPIREAT: Command<DataHandler> = Command::new(
     Spec {
         name: "hpexpireat",
-        summary: "Lets fields expire at a moment in milliseconds.",
+        summary: "Makes hash fields expire at a Unix time in milliseconds.",
         ..EXPIRES
     },
     |call| expire(call, Timing::AtMillis, "hpexpireat"),
@@ -129,7 +141,7 @@ pub(super) const HPERSIST: Command<DataHandler> = Command::new(
         event: "hpersist",
         events: None,
         arity: -5,
-        summary: "Lets fields last.",
+        summary: "Removes the time to live of hash fields.",
         args: &[KEY, COUNTED_FIELDS],
         ..EXPIRES
     },
@@ -166,22 +178,34 @@ const TELLS: Spec = Spec {
 };
 
 pub(super) const HTTL: Command<DataHandler> = Command::new(
-    Spec { name: "httl", summary: "Tells in how many seconds fields expire.", ..TELLS },
+    Spec { name: "httl", summary: "Returns the time to live of hash fields in seconds.", ..TELLS },
     |call| tell(call, |deadline, now_ms| seconds(deadline - now_ms)),
 );
 
 pub(super) const HPTTL: Command<DataHandler> = Command::new(
-    Spec { name: "hpttl", summary: "Tells in how many milliseconds fields expire.", ..TELLS },
+    Spec {
+        name: "hpttl",
+        summary: "Returns the time to live of hash fields in milliseconds.",
+        ..TELLS
+    },
     |call| tell(call, |deadline, now_ms| deadline - now_ms),
 );
 
 pub(super) const HEXPIRETIME: Command<DataHandler> = Command::new(
-    Spec { name: "hexpiretime", summary: "Tells at which second fields expire.", ..TELLS },
+    Spec {
+        name: "hexpiretime",
+        summary: "Returns the expiry of hash fields as Unix times in seconds.",
+        ..TELLS
+    },
     |call| tell(call, |deadline, _| seconds(deadline)),
 );
 
 pub(super) const HPEXPIRETIME: Command<DataHandler> = Command::new(
-    Spec { name: "hpexpiretime", summary: "Tells at which millisecond fields expire.", ..TELLS },
+    Spec {
+        name: "hpexpiretime",
+        summary: "Returns the expiry of hash fields as Unix times in milliseconds.",
+        ..TELLS
+    },
     |call| tell(call, |deadline, _| deadline),
 );
 

@@ -14,7 +14,7 @@ pub(super) const HGET: Command<DataHandler> = Command::new(
         name: "hget",
         arity: 3,
         flags: READS_FAST,
-        summary: "Shows the value of a field.",
+        summary: "Returns the value of a field.",
         args: &[KEY, FIELD],
         ..READ
     },
@@ -35,7 +35,7 @@ pub(super) const HMGET: Command<DataHandler> = Command::new(
         name: "hmget",
         arity: -3,
         flags: READS_FAST,
-        summary: "Shows the values of several fields.",
+        summary: "Returns the values of several fields.",
         complexity: "O(N) in the number of fields asked for",
         args: &[KEY, FIELDS],
         ..READ
@@ -63,7 +63,7 @@ pub(super) const HEXISTS: Command<DataHandler> = Command::new(
         name: "hexists",
         arity: 3,
         flags: READS_FAST,
-        summary: "Tells whether a hash has a field.",
+        summary: "Checks whether a hash has a field.",
         args: &[KEY, FIELD],
         ..INSPECT
     },
@@ -82,7 +82,7 @@ pub(super) const HLEN: Command<DataHandler> = Command::new(
         name: "hlen",
         arity: 2,
         flags: READS_FAST,
-        summary: "Tells how many fields a hash has.",
+        summary: "Counts the fields of a hash.",
         args: &[KEY],
         ..INSPECT
     },
@@ -109,7 +109,7 @@ pub(super) const HSTRLEN: Command<DataHandler> = Command::new(
         arity: 3,
         flags: READS_FAST,
         since: "3.2.0",
-        summary: "Tells how many bytes the value of a field has.",
+        summary: "Returns the length in bytes of a field's value.",
         args: &[KEY, FIELD],
         ..INSPECT
     },
@@ -134,7 +134,7 @@ const ALL: Spec = Spec {
 };
 
 pub(super) const HGETALL: Command<DataHandler> = Command::new(
-    Spec { name: "hgetall", summary: "Shows all fields with their values.", ..ALL },
+    Spec { name: "hgetall", summary: "Returns all fields with their values.", ..ALL },
     hgetall,
 );
 
@@ -154,12 +154,12 @@ fn hgetall(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
 }
 
 pub(super) const HKEYS: Command<DataHandler> = Command::new(
-    Spec { name: "hkeys", summary: "Shows the names of all fields.", ..ALL },
+    Spec { name: "hkeys", summary: "Returns the names of all fields.", ..ALL },
     |call| show_all(call, |field| field.name),
 );
 
 pub(super) const HVALS: Command<DataHandler> = Command::new(
-    Spec { name: "hvals", summary: "Shows the values of all fields.", ..ALL },
+    Spec { name: "hvals", summary: "Returns the values of all fields.", ..ALL },
     |call| show_all(call, |field| field.value),
 );
 

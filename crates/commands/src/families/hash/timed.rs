@@ -68,7 +68,7 @@ pub(super) const HGETDEL: Command<DataHandler> = Command::new(
         name: "hgetdel",
         event: "hdel",
         since: "9.1.0",
-        summary: "Shows the values of fields and deletes them.",
+        summary: "Returns the values of fields and deletes them.",
         args: &[KEY, COUNTED_FIELDS],
         ..GETS
     },
@@ -102,7 +102,7 @@ pub(super) const HGETEX: Command<DataHandler> = Command::new(
             removal: "hexpired",
         }),
         since: "9.0.0",
-        summary: "Shows the values of fields and changes or removes their deadlines.",
+        summary: "Returns hash fields and sets or removes their time to live.",
         args: &[
             KEY,
             Arg::optional(
@@ -173,7 +173,7 @@ pub(super) const HSETEX: Command<DataHandler> = Command::new(
         arity: -6,
         flags: STORES_FAST,
         since: "9.0.0",
-        summary: "Gives fields values and deadlines, all of them or none.",
+        summary: "Atomically sets hash fields and their time to live.",
         complexity: "O(N) in the number of fields",
         args: &[
             KEY,
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn deadlines_that_no_record_takes_are_refused_whole() {
-        const REFUSED: &str = "-ERR the command would write more than a record of the log takes";
+        const REFUSED: &str = "-ERR the command's writes exceed the maximum size of a log record";
         let mut server = Server::new();
         server.limit_records(10_000);
         let set = format!("HSET h f {}", "v".repeat(3_000));

@@ -18,7 +18,7 @@ pub(super) const HSCAN: Command<DataHandler> = Command::new(
         arity: -3,
         flags: READS,
         since: "2.8.0",
-        summary: "Shows some fields, and the cursor to go on with.",
+        summary: "Returns a batch of hash fields and the next cursor.",
         complexity: "O(1) for a step, O(N) for all fields",
         args: SCAN_ARGS,
         tips: &["nondeterministic_output"],
@@ -53,7 +53,7 @@ pub(super) const HRANDFIELD: Command<DataHandler> = Command::new(
         arity: -2,
         flags: READS,
         since: "6.2.0",
-        summary: "Shows any fields.",
+        summary: "Returns random fields of a hash.",
         complexity: "O(N) in the number of fields returned",
         args: &[
             KEY,

@@ -14,7 +14,7 @@ pub(super) const HSET: Command<DataHandler> = Command::new(
         name: "hset",
         arity: -4,
         flags: STORES_FAST,
-        summary: "Gives fields values; a hash that is not there is made.",
+        summary: "Sets hash fields, creating the hash if needed.",
         complexity: "O(1) for each field",
         args: &[KEY, PAIRS],
         ..about(&[KeySpec::one(1, Access::Update)])
@@ -27,7 +27,7 @@ pub(super) const HSET: Command<DataHandler> = Command::new(
 );
 
 pub(super) const HMSET: Command<DataHandler> = Command::new(
-    Spec { name: "hmset", summary: "As HSET, which answers more.", ..HSET.spec },
+    Spec { name: "hmset", summary: "Like HSET, but replies OK.", ..HSET.spec },
     |call| {
         set_pairs(call, "hmset")?;
         call.out.ok();
@@ -54,7 +54,7 @@ pub(super) const HSETNX: Command<DataHandler> = Command::new(
         name: "hsetnx",
         arity: 4,
         flags: STORES_FAST,
-        summary: "Gives a field a value unless it has one.",
+        summary: "Sets a hash field unless it exists.",
         args: &[KEY, FIELD, VALUE],
         ..about(&[KeySpec::one(1, Access::Extend)])
     },
@@ -78,7 +78,7 @@ pub(super) const HDEL: Command<DataHandler> = Command::new(
         event: "hdel",
         arity: -3,
         flags: WRITES_FAST,
-        summary: "Deletes fields; a hash without any is deleted.",
+        summary: "Deletes hash fields, and the key once it is empty.",
         complexity: "O(N) in the number of fields to delete",
         args: &[KEY, FIELDS],
         ..about(&[KeySpec::one(1, Access::Remove)])

@@ -32,7 +32,7 @@ pub(super) const BLPOP: Command<DataHandler> = Command::new(
         arity: -3,
         flags: WRITES.with(Flags::BLOCKING),
         since: "2.0.0",
-        summary: "Takes the first value out of the first list that has one, or waits for it.",
+        summary: "Pops from the head of the first non-empty list, blocking if all are empty.",
         complexity: "O(N) in the number of keys",
         args: &[Arg::several("key", ArgKind::Key(0)), TIMEOUT],
         ..about(&[KeySpec::up_to(1, 2, Access::ReadDelete)])
@@ -44,7 +44,7 @@ pub(super) const BRPOP: Command<DataHandler> = Command::new(
     Spec {
         name: "brpop",
         event: "rpop",
-        summary: "Takes the last value out of the first list that has one, or waits for it.",
+        summary: "Pops from the tail of the first non-empty list, blocking if all are empty.",
         ..BLPOP.spec
     },
     |call| pop(call, End::Right),
@@ -74,7 +74,7 @@ pub(super) const BLMPOP: Command<DataHandler> = Command::new(
         arity: -5,
         flags: LMPOP.spec.flags.with(Flags::BLOCKING),
         keys: &[KeySpec::counted(2, Access::ReadDelete)],
-        summary: "Takes values out of the first list that has some, or waits for them.",
+        summary: "Blocking form of LMPOP.",
         args: &BLMPOP_ARGS,
         ..LMPOP.spec
     },
@@ -93,7 +93,7 @@ pub(super) const BLMOVE: Command<DataHandler> = Command::new(
         name: "blmove",
         arity: 6,
         flags: LMOVE.spec.flags.with(Flags::BLOCKING),
-        summary: "Moves a value from an end of a list to an end of another, or waits for it.",
+        summary: "Blocking form of LMOVE.",
         args: &BLMOVE_ARGS,
         ..LMOVE.spec
     },
@@ -109,7 +109,7 @@ pub(super) const BRPOPLPUSH: Command<DataHandler> = Command::new(
         arity: 4,
         flags: RPOPLPUSH.spec.flags.with(Flags::BLOCKING),
         since: "2.2.0",
-        summary: "As BLMOVE from the right to the left.",
+        summary: "Same as BLMOVE with RIGHT LEFT.",
         args: &BRPOPLPUSH_ARGS,
         ..RPOPLPUSH.spec
     },

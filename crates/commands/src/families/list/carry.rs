@@ -18,7 +18,7 @@ pub(super) const LMOVE: Command<DataHandler> = Command::new(
         flags: STORES,
         keys: &[KeySpec::one(1, Access::ReadDelete), KeySpec::one(2, Access::Extend)],
         since: "6.2.0",
-        summary: "Takes a value from an end of a list and puts it at an end of another.",
+        summary: "Moves an element from one end of a list to one end of another.",
         args: &[
             SOURCE,
             DESTINATION,
@@ -40,7 +40,7 @@ pub(super) const RPOPLPUSH: Command<DataHandler> = Command::new(
         events: Some(|_| End::popped(b"RIGHT")),
         arity: 3,
         since: "1.2.0",
-        summary: "As LMOVE from the right to the left.",
+        summary: "Same as LMOVE with RIGHT LEFT.",
         args: &[SOURCE, DESTINATION],
         ..LMOVE.spec
     },

@@ -16,7 +16,7 @@ pub(super) const LSET: Command<DataHandler> = Command::new(
         name: "lset",
         arity: 4,
         flags: STORES,
-        summary: "Puts another value in the place of the one at an index.",
+        summary: "Replaces the list element at an index.",
         complexity: "O(log(N))",
         args: &[KEY, INDEX, ELEMENT],
         ..UPDATE
@@ -42,7 +42,7 @@ pub(super) const LINSERT: Command<DataHandler> = Command::new(
         arity: 5,
         flags: STORES,
         since: "2.2.0",
-        summary: "Puts a value before or behind another one.",
+        summary: "Inserts a list element before or after a pivot.",
         complexity: "O(N) in the number of values before it",
         args: &[
             KEY,
@@ -92,8 +92,8 @@ pub(super) const LTRIM: Command<DataHandler> = Command::new(
         event: "ltrim",
         arity: 4,
         flags: WRITES,
-        summary: "Takes out all values but those from one index to another.",
-        complexity: "O(N) in the number of values that go",
+        summary: "Trims a list to a range of indexes.",
+        complexity: "O(N) in the number of elements removed",
         args: &[
             KEY,
             Arg::required("start", ArgKind::Integer),

@@ -19,7 +19,7 @@ pub(super) const LPUSH: Command<DataHandler> = Command::new(
         event: "lpush",
         arity: -3,
         flags: STORES_FAST,
-        summary: "Puts values before the first one; a list that is not there is made.",
+        summary: "Pushes elements onto the head of a list, creating it if needed.",
         complexity: "O(1) for each value",
         args: &[KEY, Arg::several("element", ArgKind::String)],
         ..about(&[KeySpec::one(1, Access::Extend)])
@@ -31,7 +31,7 @@ pub(super) const RPUSH: Command<DataHandler> = Command::new(
     Spec {
         name: "rpush",
         event: "rpush",
-        summary: "Puts values behind the last one; a list that is not there is made.",
+        summary: "Pushes elements onto the tail of a list, creating it if needed.",
         ..LPUSH.spec
     },
     |call| push(call, End::Right, false),
@@ -42,7 +42,7 @@ pub(super) const LPUSHX: Command<DataHandler> = Command::new(
         name: "lpushx",
         event: "lpush",
         since: "2.2.0",
-        summary: "Puts values before the first one of a list that is there.",
+        summary: "Pushes elements onto the head of an existing list.",
         ..LPUSH.spec
     },
     |call| push(call, End::Left, true),
@@ -53,7 +53,7 @@ pub(super) const RPUSHX: Command<DataHandler> = Command::new(
         name: "rpushx",
         event: "rpush",
         since: "2.2.0",
-        summary: "Puts values behind the last one of a list that is there.",
+        summary: "Pushes elements onto the tail of an existing list.",
         ..LPUSH.spec
     },
     |call| push(call, End::Right, true),
@@ -77,7 +77,7 @@ pub(super) const LPOP: Command<DataHandler> = Command::new(
         event: "lpop",
         arity: -2,
         flags: WRITES_FAST,
-        summary: "Shows the first value, or some, and takes them out.",
+        summary: "Pops elements from the head of a list.",
         complexity: "O(N) in the number of values returned",
         args: &[KEY, Arg::optional("count", "", ArgKind::Integer)],
         ..about(&[KeySpec::one(1, Access::ReadDelete)])
@@ -89,7 +89,7 @@ pub(super) const RPOP: Command<DataHandler> = Command::new(
     Spec {
         name: "rpop",
         event: "rpop",
-        summary: "Shows the last value, or some from the end, and takes them out.",
+        summary: "Pops elements from the tail of a list.",
         ..LPOP.spec
     },
     |call| pop(call, End::Right, "rpop"),
@@ -169,7 +169,7 @@ pub(super) const LMPOP: Command<DataHandler> = Command::new(
         arity: -4,
         flags: WRITES.with(Flags::MOVABLE_KEYS),
         since: "7.0.0",
-        summary: "Takes values out of the first list that has some.",
+        summary: "Pops elements from the first non-empty list.",
         complexity: "O(N+M) in the numbers of keys and of values returned",
         args: &[
             Arg::required("numkeys", ArgKind::Integer),

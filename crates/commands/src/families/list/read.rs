@@ -16,7 +16,7 @@ pub(super) const LLEN: Command<DataHandler> = Command::new(
         name: "llen",
         arity: 2,
         flags: READS_FAST,
-        summary: "Tells how many values a list has.",
+        summary: "Counts the elements of a list.",
         args: &[KEY],
         ..about(&[KeySpec::one(1, Access::Inspect)])
     },
@@ -35,7 +35,7 @@ pub(super) const LRANGE: Command<DataHandler> = Command::new(
         name: "lrange",
         arity: 4,
         flags: READS,
-        summary: "Shows the values from one index to another.",
+        summary: "Returns the list elements in a range of indexes.",
         complexity: "O(log(N)+M) for M values of a list of N",
         args: &[
             KEY,
@@ -72,7 +72,7 @@ pub(super) const LINDEX: Command<DataHandler> = Command::new(
         name: "lindex",
         arity: 3,
         flags: READS,
-        summary: "Shows the value at an index.",
+        summary: "Returns the value at an index.",
         complexity: "O(log(N))",
         args: &[KEY, INDEX],
         ..READ

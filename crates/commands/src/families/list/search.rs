@@ -62,7 +62,7 @@ pub(super) const LPOS: Command<DataHandler> = Command::new(
         arity: -3,
         flags: READS,
         since: "6.0.6",
-        summary: "Tells at which indexes a list has a value.",
+        summary: "Finds the indexes of a value in a list.",
         complexity: "O(N) in the number of values looked at",
         args: &[
             KEY,
@@ -138,7 +138,7 @@ pub(super) const LREM: Command<DataHandler> = Command::new(
         event: "lrem",
         arity: 4,
         flags: WRITES,
-        summary: "Takes out values that are equal to one.",
+        summary: "Removes list elements equal to a value.",
         complexity: "O(N+M*log(N)) for M of N values",
         args: &[KEY, Arg::required("count", ArgKind::Integer), ELEMENT],
         ..about(&[KeySpec::one(1, Access::Remove)])

@@ -32,14 +32,14 @@ const SHOWS: Spec = Spec {
 };
 
 pub(super) const SINTER: Command<DataHandler> = Command::new(
-    Spec { name: "sinter", summary: "Shows the members that all sets have.", ..SHOWS },
+    Spec { name: "sinter", summary: "Computes the intersection of sets.", ..SHOWS },
     |call| show(call, How::Intersection),
 );
 
 pub(super) const SUNION: Command<DataHandler> = Command::new(
     Spec {
         name: "sunion",
-        summary: "Shows the members that any of the sets has.",
+        summary: "Computes the union of sets.",
         complexity: "O(N) in the number of members of all sets",
         ..SHOWS
     },
@@ -49,7 +49,7 @@ pub(super) const SUNION: Command<DataHandler> = Command::new(
 pub(super) const SDIFF: Command<DataHandler> = Command::new(
     Spec {
         name: "sdiff",
-        summary: "Shows the members that the first set has and no other.",
+        summary: "Subtracts the other sets from the first.",
         complexity: "O(N) in the number of members of all sets",
         ..SHOWS
     },
@@ -69,7 +69,7 @@ pub(super) const SINTERSTORE: Command<DataHandler> = Command::new(
     Spec {
         name: "sinterstore",
         event: "sinterstore",
-        summary: "Keeps the members that all sets have.",
+        summary: "Stores the result of SINTER.",
         ..KEEPS
     },
     |call| store(call, How::Intersection),
@@ -79,7 +79,7 @@ pub(super) const SUNIONSTORE: Command<DataHandler> = Command::new(
     Spec {
         name: "sunionstore",
         event: "sunionstore",
-        summary: "Keeps the members that any of the sets has.",
+        summary: "Stores the result of SUNION.",
         ..KEEPS
     },
     |call| store(call, How::Union),
@@ -89,7 +89,7 @@ pub(super) const SDIFFSTORE: Command<DataHandler> = Command::new(
     Spec {
         name: "sdiffstore",
         event: "sdiffstore",
-        summary: "Keeps the members that the first set has and no other.",
+        summary: "Stores the result of SDIFF.",
         ..KEEPS
     },
     |call| store(call, How::Difference),
@@ -101,7 +101,7 @@ pub(super) const SINTERCARD: Command<DataHandler> = Command::new(
         arity: -3,
         flags: READS.with(Flags::MOVABLE_KEYS),
         since: "7.0.0",
-        summary: "Tells how many members all sets have in common.",
+        summary: "Counts the members in the intersection of sets.",
         args: &[
             Arg::required("numkeys", ArgKind::Integer),
             KEYS,

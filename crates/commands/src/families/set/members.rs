@@ -14,7 +14,7 @@ pub(super) const SADD: Command<DataHandler> = Command::new(
         name: "sadd",
         arity: -3,
         flags: STORES_FAST.with(Flags::ADDS_BLINDLY),
-        summary: "Adds members; a set that is not there is made.",
+        summary: "Adds members to a set, creating it if needed.",
         complexity: "O(1) for each member",
         args: &[KEY, MEMBERS],
         ..about(&[KeySpec::one(1, Access::Extend)])
@@ -36,8 +36,8 @@ pub(super) const SREM: Command<DataHandler> = Command::new(
         event: "srem",
         arity: -3,
         flags: WRITES_FAST,
-        summary: "Takes members out; a set without any is deleted.",
-        complexity: "O(N) in the number of members to take out",
+        summary: "Removes set members, and the key once it is empty.",
+        complexity: "O(N) in the number of members to remove",
         args: &[KEY, MEMBERS],
         ..about(&[KeySpec::one(1, Access::Remove)])
     },
@@ -59,7 +59,7 @@ pub(super) const SMOVE: Command<DataHandler> = Command::new(
         arity: 4,
         flags: WRITES_FAST,
         keys: &[KeySpec::one(1, Access::ReadDelete), KeySpec::one(2, Access::Extend)],
-        summary: "Takes a member out of a set and adds it to another.",
+        summary: "Moves a member between sets.",
         args: &[
             Arg::required("source", ArgKind::Key(0)),
             Arg::required("destination", ArgKind::Key(1)),
@@ -92,7 +92,7 @@ pub(super) const SCARD: Command<DataHandler> = Command::new(
         name: "scard",
         arity: 2,
         flags: READS_FAST,
-        summary: "Tells how many members a set has.",
+        summary: "Counts the members of a set.",
         args: &[KEY],
         ..INSPECT
     },
@@ -111,7 +111,7 @@ pub(super) const SISMEMBER: Command<DataHandler> = Command::new(
         name: "sismember",
         arity: 3,
         flags: READS_FAST,
-        summary: "Tells whether something is a member.",
+        summary: "Checks whether a set contains a member.",
         args: &[KEY, MEMBER],
         ..INSPECT
     },
@@ -131,7 +131,7 @@ pub(super) const SMISMEMBER: Command<DataHandler> = Command::new(
         arity: -3,
         flags: READS_FAST,
         since: "6.2.0",
-        summary: "Tells of several whether they are members.",
+        summary: "Checks whether a set contains each of several members.",
         complexity: "O(N) in the number of members asked for",
         args: &[KEY, MEMBERS],
         ..READ
@@ -155,7 +155,7 @@ pub(super) const SMEMBERS: Command<DataHandler> = Command::new(
         name: "smembers",
         arity: 2,
         flags: READS,
-        summary: "Shows all members.",
+        summary: "Returns all members.",
         complexity: "O(N) in the number of members",
         args: &[KEY],
         tips: &["nondeterministic_output_order"],
@@ -182,7 +182,7 @@ pub(super) const SSCAN: Command<DataHandler> = Command::new(
         arity: -3,
         flags: READS,
         since: "2.8.0",
-        summary: "Shows some members, and the cursor to go on with.",
+        summary: "Returns a batch of set members and the next cursor.",
         complexity: "O(1) for a step, O(N) for all members",
         args: SCAN_ARGS,
         tips: &["nondeterministic_output"],

@@ -22,7 +22,7 @@ pub(super) const ZADD: Command<DataHandler> = Command::new(
         }),
         arity: -4,
         flags: STORES_FAST,
-        summary: "Gives members scores; a sorted set that is not there is made.",
+        summary: "Adds sorted set members or updates their scores.",
         complexity: "O(log(N)) for each member",
         args: &[
             KEY,
@@ -160,7 +160,7 @@ pub(super) const ZINCRBY: Command<DataHandler> = Command::new(
         event: "zincr",
         arity: 4,
         flags: STORES_FAST,
-        summary: "Adds to the score of a member; one that is not there counts as 0.",
+        summary: "Adds to a member's score; a missing member counts as 0.",
         complexity: "O(log(N))",
         args: &[KEY, Arg::required("increment", ArgKind::Integer), MEMBER],
         ..about(&[KeySpec::one(1, Access::ReadUpdate)])

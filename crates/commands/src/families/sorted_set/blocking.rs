@@ -25,7 +25,7 @@ pub(super) const BZPOPMIN: Command<DataHandler> = Command::new(
         arity: -3,
         flags: WRITES_FAST.with(Flags::BLOCKING),
         since: "5.0.0",
-        summary: "Takes the lowest member out of the first sorted set that has one, or waits for it.",
+        summary: "Pops the lowest-scored member of the first non-empty sorted set, blocking if needed.",
         complexity: "O(log(N)) for N members",
         args: &[Arg::several("key", ArgKind::Key(0)), TIMEOUT],
         ..about(&[KeySpec::up_to(1, 2, Access::ReadDelete)])
@@ -37,7 +37,8 @@ pub(super) const BZPOPMAX: Command<DataHandler> = Command::new(
     Spec {
         name: "bzpopmax",
         event: "zpopmax",
-        summary: "Takes the highest member out of the first sorted set that has one, or waits for it.",
+        summary: "Pops the highest-scored member of the first non-empty sorted set, blocking if \
+             needed.",
         ..BZPOPMIN.spec
     },
     |call| pop(call, Direction::Backward),
@@ -69,7 +70,7 @@ pub(super) const BZMPOP: Command<DataHandler> = Command::new(
         arity: -5,
         flags: ZMPOP.spec.flags.with(Flags::BLOCKING),
         keys: &[KeySpec::counted(2, Access::ReadDelete)],
-        summary: "Takes members out of the first sorted set that has some, or waits for them.",
+        summary: "Blocking form of ZMPOP.",
         args: &BZMPOP_ARGS,
         ..ZMPOP.spec
     },

@@ -63,19 +63,19 @@ const SHOWS: Spec = Spec {
 };
 
 pub(super) const ZUNION: Command<DataHandler> = Command::new(
-    Spec { name: "zunion", summary: "Shows the members that any sorted set has.", ..SHOWS },
+    Spec { name: "zunion", summary: "Computes the union of sorted sets.", ..SHOWS },
     |call| show(call, How::Union, "zunion"),
 );
 
 pub(super) const ZINTER: Command<DataHandler> = Command::new(
-    Spec { name: "zinter", summary: "Shows the members that all sorted sets have.", ..SHOWS },
+    Spec { name: "zinter", summary: "Computes the intersection of sorted sets.", ..SHOWS },
     |call| show(call, How::Intersection, "zinter"),
 );
 
 pub(super) const ZDIFF: Command<DataHandler> = Command::new(
     Spec {
         name: "zdiff",
-        summary: "Shows the members that the first sorted set has and no other.",
+        summary: "Subtracts the other sorted sets from the first.",
         args: &[NUMKEYS, KEYS, WITHSCORES],
         ..SHOWS
     },
@@ -101,7 +101,7 @@ pub(super) const ZUNIONSTORE: Command<DataHandler> = Command::new(
     Spec {
         name: "zunionstore",
         event: "zunionstore",
-        summary: "Keeps the members that any sorted set has.",
+        summary: "Stores the result of ZUNION.",
         ..KEEPS
     },
     |call| store(call, How::Union, "zunionstore"),
@@ -111,7 +111,7 @@ pub(super) const ZINTERSTORE: Command<DataHandler> = Command::new(
     Spec {
         name: "zinterstore",
         event: "zinterstore",
-        summary: "Keeps the members that all sorted sets have.",
+        summary: "Stores the result of ZINTER.",
         ..KEEPS
     },
     |call| store(call, How::Intersection, "zinterstore"),
@@ -122,7 +122,7 @@ pub(super) const ZDIFFSTORE: Command<DataHandler> = Command::new(
         name: "zdiffstore",
         event: "zdiffstore",
         since: "6.2.0",
-        summary: "Keeps the members that the first sorted set has and no other.",
+        summary: "Stores the result of ZDIFF.",
         args: &[
             Arg::required("destination", ArgKind::Key(0)),
             NUMKEYS,
@@ -137,7 +137,7 @@ pub(super) const ZINTERCARD: Command<DataHandler> = Command::new(
     Spec {
         name: "zintercard",
         since: "7.0.0",
-        summary: "Tells how many members all sorted sets have in common.",
+        summary: "Counts the members in the intersection of sorted sets.",
         args: &[NUMKEYS, KEYS, Arg::optional("limit", "LIMIT", ArgKind::Integer)],
         ..SHOWS
     },

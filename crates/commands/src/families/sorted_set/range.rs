@@ -41,7 +41,7 @@ const SHOWS: Spec = Spec {
 pub(super) const ZRANGE: Command<DataHandler> = Command::new(
     Spec {
         name: "zrange",
-        summary: "Shows members by rank, by score or by their bytes.",
+        summary: "Returns members in a rank, score or lexicographic range.",
         args: &[KEY, START, STOP, SORT_BY, REV, LIMIT, WITHSCORES],
         ..SHOWS
     },
@@ -49,12 +49,21 @@ pub(super) const ZRANGE: Command<DataHandler> = Command::new(
 );
 
 pub(super) const ZREVRANGE: Command<DataHandler> = Command::new(
-    Spec { name: "zrevrange", summary: "Shows members by rank, from the last one on.", ..SHOWS },
+    Spec {
+        name: "zrevrange",
+        summary: "Returns members in a rank range, in descending order.",
+        ..SHOWS
+    },
     |call| show(call, Some(By::Rank), Some(Direction::Backward)),
 );
 
 pub(super) const ZRANGEBYSCORE: Command<DataHandler> = Command::new(
-    Spec { name: "zrangebyscore", since: "1.0.5", summary: "Shows members by score.", ..SHOWS },
+    Spec {
+        name: "zrangebyscore",
+        since: "1.0.5",
+        summary: "Returns members in a score range.",
+        ..SHOWS
+    },
     |call| show(call, Some(By::Score), Some(Direction::Forward)),
 );
 
@@ -62,7 +71,7 @@ pub(super) const ZREVRANGEBYSCORE: Command<DataHandler> = Command::new(
     Spec {
         name: "zrevrangebyscore",
         since: "2.2.0",
-        summary: "Shows members by score, from the highest one on.",
+        summary: "Returns members in a score range, in descending order.",
         ..SHOWS
     },
     |call| show(call, Some(By::Score), Some(Direction::Backward)),
@@ -72,7 +81,7 @@ pub(super) const ZRANGEBYLEX: Command<DataHandler> = Command::new(
     Spec {
         name: "zrangebylex",
         since: "2.8.9",
-        summary: "Shows members of one score by their bytes.",
+        summary: "Returns members in a lexicographic range.",
         ..SHOWS
     },
     |call| show(call, Some(By::Lex), Some(Direction::Forward)),
@@ -82,7 +91,7 @@ pub(super) const ZREVRANGEBYLEX: Command<DataHandler> = Command::new(
     Spec {
         name: "zrevrangebylex",
         since: "2.8.9",
-        summary: "Shows members of one score by their bytes, from the last one on.",
+        summary: "Returns members in a lexicographic range, in descending order.",
         ..SHOWS
     },
     |call| show(call, Some(By::Lex), Some(Direction::Backward)),
@@ -96,7 +105,7 @@ pub(super) const ZRANGESTORE: Command<DataHandler> = Command::new(
         flags: STORES,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::one(2, Access::Read)],
         since: "6.2.0",
-        summary: "Keeps what ZRANGE shows.",
+        summary: "Stores the result of ZRANGE.",
         args: &[
             Arg::required("dst", ArgKind::Key(0)),
             Arg::required("src", ArgKind::Key(1)),

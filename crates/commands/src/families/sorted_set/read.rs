@@ -14,7 +14,7 @@ pub(super) const ZCARD: Command<DataHandler> = Command::new(
         name: "zcard",
         arity: 2,
         flags: READS_FAST,
-        summary: "Tells how many members a sorted set has.",
+        summary: "Counts the members of a sorted set.",
         args: &[KEY],
         ..about(&[KeySpec::one(1, Access::Inspect)])
     },
@@ -33,7 +33,7 @@ pub(super) const ZSCORE: Command<DataHandler> = Command::new(
         name: "zscore",
         arity: 3,
         flags: READS_FAST,
-        summary: "Shows the score of a member.",
+        summary: "Returns the score of a member.",
         args: &[KEY, MEMBER],
         ..READ
     },
@@ -55,7 +55,7 @@ pub(super) const ZMSCORE: Command<DataHandler> = Command::new(
         arity: -3,
         flags: READS_FAST,
         since: "6.2.0",
-        summary: "Shows the scores of several members.",
+        summary: "Returns the scores of several members.",
         complexity: "O(N) in the number of members asked for",
         args: &[KEY, MEMBERS],
         ..READ
@@ -82,7 +82,7 @@ pub(super) const ZRANK: Command<DataHandler> = Command::new(
         arity: -3,
         flags: READS_FAST,
         since: "2.0.0",
-        summary: "Tells how many members come before one.",
+        summary: "Returns a member's rank in ascending order.",
         complexity: "O(log(N))",
         args: &[KEY, MEMBER, Arg::optional("withscore", "WITHSCORE", ArgKind::PureToken)],
         ..READ
@@ -91,7 +91,11 @@ pub(super) const ZRANK: Command<DataHandler> = Command::new(
 );
 
 pub(super) const ZREVRANK: Command<DataHandler> = Command::new(
-    Spec { name: "zrevrank", summary: "Tells how many members come after one.", ..ZRANK.spec },
+    Spec {
+        name: "zrevrank",
+        summary: "Returns a member's rank in descending order.",
+        ..ZRANK.spec
+    },
     |call| rank(call, Direction::Backward, "zrevrank"),
 );
 
@@ -139,7 +143,7 @@ pub(super) const ZCOUNT: Command<DataHandler> = Command::new(
         arity: 4,
         flags: READS_FAST,
         since: "2.0.0",
-        summary: "Tells how many members have scores in a range.",
+        summary: "Counts the members in a score range.",
         complexity: "O(log(N))",
         args: &[KEY, Arg::required("min", ArgKind::Double), Arg::required("max", ArgKind::Double)],
         ..READ
@@ -151,7 +155,7 @@ pub(super) const ZLEXCOUNT: Command<DataHandler> = Command::new(
     Spec {
         name: "zlexcount",
         since: "2.8.9",
-        summary: "Tells how many members of one score lie in a range of bytes.",
+        summary: "Counts the members in a lexicographic range.",
         args: &[KEY, Arg::required("min", ArgKind::String), Arg::required("max", ArgKind::String)],
         ..ZCOUNT.spec
     },

@@ -23,7 +23,7 @@ pub(super) const ZREM: Command<DataHandler> = Command::new(
         event: "zrem",
         arity: -3,
         flags: WRITES_FAST,
-        summary: "Takes members out; a sorted set without any is deleted.",
+        summary: "Removes sorted set members, and the key once it is empty.",
         complexity: "O(M*log(N)) for M of N members",
         args: &[KEY, MEMBERS],
         ..REMOVES
@@ -46,7 +46,7 @@ pub(super) const ZREMRANGEBYRANK: Command<DataHandler> = Command::new(
         arity: 4,
         flags: WRITES,
         since: "2.0.0",
-        summary: "Takes out the members from one rank to another.",
+        summary: "Removes the members in a rank range.",
         complexity: "O(log(N)+M) for M of N members",
         args: &[
             KEY,
@@ -63,7 +63,7 @@ pub(super) const ZREMRANGEBYSCORE: Command<DataHandler> = Command::new(
         name: "zremrangebyscore",
         event: "zremrangebyscore",
         since: "1.2.0",
-        summary: "Takes out the members with scores in a range.",
+        summary: "Removes the members in a score range.",
         args: &[KEY, Arg::required("min", ArgKind::Double), Arg::required("max", ArgKind::Double)],
         ..ZREMRANGEBYRANK.spec
     },
@@ -75,7 +75,7 @@ pub(super) const ZREMRANGEBYLEX: Command<DataHandler> = Command::new(
         name: "zremrangebylex",
         event: "zremrangebylex",
         since: "2.8.9",
-        summary: "Takes out members of one score that lie in a range of bytes.",
+        summary: "Removes the members in a lexicographic range.",
         args: &[KEY, Arg::required("min", ArgKind::String), Arg::required("max", ArgKind::String)],
         ..ZREMRANGEBYRANK.spec
     },
@@ -124,7 +124,7 @@ pub(super) const ZPOPMIN: Command<DataHandler> = Command::new(
         arity: -2,
         flags: WRITES_FAST,
         since: "5.0.0",
-        summary: "Shows the member with the lowest score, or some, and takes them out.",
+        summary: "Pops the members with the lowest scores.",
         complexity: "O(M*log(N)) for M of N members",
         args: &[KEY, Arg::optional("count", "", ArgKind::Integer)],
         ..about(&[KeySpec::one(1, Access::ReadDelete)])
@@ -136,7 +136,7 @@ pub(super) const ZPOPMAX: Command<DataHandler> = Command::new(
     Spec {
         name: "zpopmax",
         event: "zpopmax",
-        summary: "Shows the member with the highest score, or some, and takes them out.",
+        summary: "Pops the members with the highest scores.",
         ..ZPOPMIN.spec
     },
     |call| pop(call, Direction::Backward),
@@ -170,7 +170,7 @@ pub(super) const ZMPOP: Command<DataHandler> = Command::new(
         arity: -4,
         flags: WRITES.with(Flags::MOVABLE_KEYS),
         since: "7.0.0",
-        summary: "Takes members out of the first sorted set that has some.",
+        summary: "Pops members from the first non-empty sorted set.",
         complexity: "O(K)+O(M*log(N)) for K keys, M of N members",
         args: &[
             Arg::required("numkeys", ArgKind::Integer),

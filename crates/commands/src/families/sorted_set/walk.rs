@@ -17,7 +17,7 @@ pub(super) const ZSCAN: Command<DataHandler> = Command::new(
         arity: -3,
         flags: READS,
         since: "2.8.0",
-        summary: "Shows some members with their scores, and the cursor to go on with.",
+        summary: "Returns a batch of members with their scores, and the next cursor.",
         complexity: "O(1) for a step, O(N) for all members",
         args: SCAN_ARGS,
         tips: &["nondeterministic_output"],
@@ -54,7 +54,7 @@ pub(super) const ZRANDMEMBER: Command<DataHandler> = Command::new(
         arity: -2,
         flags: READS,
         since: "6.2.0",
-        summary: "Shows any members.",
+        summary: "Returns random members of a sorted set.",
         complexity: "O(N) in the number of members returned",
         args: &[
             KEY,

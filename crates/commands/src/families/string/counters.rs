@@ -91,7 +91,7 @@ pub(super) const INCRBYFLOAT: Command<DataHandler> = Command::new(
         event: "incrbyfloat",
         arity: 3,
         since: "2.6.0",
-        summary: "Adds a number to a number with a fraction; a missing one counts as 0.",
+        summary: "Adds a floating-point number to a value; a missing key counts as 0.",
         args: &[KEY, Arg::required("increment", ArgKind::Double)],
         ..COUNTER
     },

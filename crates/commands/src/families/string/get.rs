@@ -16,7 +16,7 @@ pub(super) const GET: Command<DataHandler> = Command::new(
         flags: READS_FAST,
         keys: &[KeySpec::one(1, Access::Read)],
         group: Group::String,
-        summary: "Shows the string that a key holds.",
+        summary: "Returns the string stored at a key.",
         args: &[KEY],
         ..Spec::BASE
     },
@@ -37,7 +37,7 @@ pub(super) const STRLEN: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::Inspect)],
         group: Group::String,
         since: "2.2.0",
-        summary: "Tells how many bytes a string has.",
+        summary: "Returns the length of a string in bytes.",
         args: &[KEY],
         ..Spec::BASE
     },
@@ -59,7 +59,7 @@ pub(super) const GETDEL: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadDelete)],
         group: Group::String,
         since: "6.2.0",
-        summary: "Shows a string and deletes its key.",
+        summary: "Returns a string and deletes its key.",
         args: &[KEY],
         ..Spec::BASE
     },
@@ -106,7 +106,7 @@ pub(super) const GETEX: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::ReadUpdate)],
         group: Group::String,
         since: "6.2.0",
-        summary: "Shows a string and changes or removes its deadline.",
+        summary: "Returns a string and sets or removes its time to live.",
         args: &[
             KEY,
             Arg::optional(

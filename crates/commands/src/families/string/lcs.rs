@@ -16,7 +16,7 @@ pub(super) const LCS: Command<DataHandler> = Command::new(
         keys: &[KeySpec { first: 1, counted: false, last: 2, step: 1, access: Access::Read }],
         group: Group::String,
         since: "7.0.0",
-        summary: "Finds the longest sequence of bytes that is within both strings.",
+        summary: "Finds the longest common subsequence of two strings.",
         complexity: "O(N*M) in the lengths of the strings",
         args: &[
             Arg::required("key1", ArgKind::Key(0)),

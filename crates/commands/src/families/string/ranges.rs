@@ -52,7 +52,7 @@ const GETRANGE_SPEC: Spec = Spec {
     keys: &[KeySpec::one(1, Access::Read)],
     group: Group::String,
     since: "2.4.0",
-    summary: "Shows the bytes of a string from one position to another.",
+    summary: "Returns a byte range of a string.",
     complexity: "O(N) in the number of bytes shown",
     args: &[KEY, Arg::required("start", ArgKind::Integer), Arg::required("end", ArgKind::Integer)],
     ..Spec::BASE
@@ -90,7 +90,7 @@ pub(super) const SETRANGE: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::Update)],
         group: Group::String,
         since: "2.2.0",
-        summary: "Overwrites bytes of a string from a position on, padding with zero bytes.",
+        summary: "Overwrites a string at an offset, padding with zero bytes if needed.",
         complexity: "O(M) in the number of bytes written",
         args: &[KEY, Arg::required("offset", ArgKind::Integer), VALUE],
         ..Spec::BASE

@@ -19,7 +19,7 @@ pub(super) const SET: Command<DataHandler> = Command::new(
         flags: STORES,
         keys: &[KeySpec::one(1, Access::Variable)],
         group: Group::String,
-        summary: "Makes a key hold a string, whatever it held before.",
+        summary: "Stores a string, replacing any existing value.",
         args: &[
             KEY,
             VALUE,
@@ -172,7 +172,7 @@ pub(super) const SETNX: Command<DataHandler> = Command::new(
         flags: STORES_FAST,
         keys: &[KeySpec::one(1, Access::Insert)],
         group: Group::String,
-        summary: "Makes a key hold a string unless it holds something already.",
+        summary: "Stores a string unless the key exists.",
         args: &[KEY, VALUE],
         ..Spec::BASE
     },
@@ -197,7 +197,7 @@ pub(super) const SETEX: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::Overwrite)],
         group: Group::String,
         since: "2.0.0",
-        summary: "Makes a key hold a string for some seconds.",
+        summary: "Stores a string with a time to live in seconds.",
         args: &[KEY, Arg::required("seconds", ArgKind::Integer), VALUE],
         ..Spec::BASE
     },
@@ -212,7 +212,7 @@ pub(super) const PSETEX: Command<DataHandler> = Command::new(
         keys: &[KeySpec::one(1, Access::Overwrite)],
         group: Group::String,
         since: "2.6.0",
-        summary: "Makes a key hold a string for some milliseconds.",
+        summary: "Stores a string with a time to live in milliseconds.",
         args: &[KEY, Arg::required("milliseconds", ArgKind::Integer), VALUE],
         ..Spec::BASE
     },
@@ -238,7 +238,7 @@ pub(super) const GETSET: Command<DataHandler> = Command::new(
         flags: STORES_FAST,
         keys: &[KeySpec::one(1, Access::ReadUpdate)],
         group: Group::String,
-        summary: "Makes a key hold a string and shows the one it held before.",
+        summary: "Stores a string and returns the previous one.",
         args: &[KEY, VALUE],
         ..Spec::BASE
     },

@@ -15,83 +15,82 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Checked(acks),
         Place::Text(|s| &s.replication.acks),
         "async",
-        "How many followers acknowledge a write before its client hears of it: async (none), \
-         semi-sync:k, or sync (all members).",
+        "Followers that must acknowledge a write before the client gets its reply: `async` \
+         (none), `semi-sync:K`, or `sync` (all in-sync followers).",
     ),
     parameter(
         "ack-level",
         Shape::Word(AckLevel::NAMES),
         Place::Word(|s| &s.replication.ack_level),
         "received",
-        "What they acknowledge: that they have it, that it is on disk, or that their readers see it \
-         as well.",
+        "When a follower acknowledges a write: on receipt, once it is flushed to disk, or once \
+         it is also applied and visible to readers.",
     ),
     parameter(
         "on-lost-acks",
         Shape::Word(OnLost::NAMES),
         Place::Word(|s| &s.replication.on_lost_acks),
         "block",
-        "While too few followers are attached writes are refused (block), or after a while the own \
-         log is enough (degrade).",
+        "With too few followers for `acks`, refuse writes (`block`) or fall back to \
+         asynchronous replication (`degrade`).",
     ),
     parameter(
         "degrade-after",
         COUNT,
         Place::Number(|s| &s.replication.degrade_after_ms),
         "2000",
-        "Milliseconds of too few followers after which `on-lost-acks degrade` begins.",
+        "Milliseconds without enough followers before `on-lost-acks degrade` takes effect.",
     ),
     parameter(
         "failover-per-minute-max",
         COUNT,
         Place::Number(|s| &s.replication.failover_per_minute_max),
         "3",
-        "After so many automatic failovers within a minute the next one waits, 5 seconds at first and \
-         longer each time, so that a leader that comes and goes does not drag the cluster along; 0: none \
-         waits. Of the node that leads the control plane: set it on all.",
+        "Automatic failovers allowed per minute before further ones are delayed, by 5 seconds \
+         at first and longer each time; 0 disables the delay. Set the same value on all nodes.",
     ),
     parameter(
         "max-lag-records",
         Shape::Integer(0, ANY),
         Place::Number(|s| &s.replication.max_lag_records),
         "0",
-        "A follower that has not applied so many records raises an alert; 0: none.",
+        "Raise an alert when a follower lags by this many records; 0 disables the alert.",
     ),
     parameter(
         "max-lag-bytes",
         Shape::Memory(0, ANY),
         Place::Number(|s| &s.replication.max_lag_bytes),
         "0",
-        "A follower that has not applied so many bytes of log raises an alert; 0: none.",
+        "Raise an alert when a follower lags by this many bytes of log; 0 disables the alert.",
     ),
     parameter(
         "max-lag-ms",
         COUNT,
         Place::Number(|s| &s.replication.max_lag_ms),
         "0",
-        "A follower whose readers see what is older than so many milliseconds raises an alert; 0: \
-         none.",
+        "Raise an alert when a follower lags by this many milliseconds; 0 disables the alert.",
     ),
     parameter(
         "max-retained-log",
         Shape::Memory(1 << 20, ANY),
         Place::Number(|s| &s.replication.max_retained_log),
         "1073741824",
-        "Bytes of log kept for followers that are behind; who needs more loads a snapshot.",
+        "Bytes of log retained for lagging followers. A follower that is further behind needs \
+         a full sync.",
     ),
     parameter(
         "repl-timeout",
         Shape::Integer(1, i32::MAX as i64),
         Place::Number(|s| &s.replication.repl_timeout_seconds),
         "10",
-        "Seconds of silence after which a link between nodes is given up.",
+        "Close a link between nodes after this many seconds without a message.",
     ),
     parameter(
         "repl-ping-replica-period",
         Shape::Integer(1, i32::MAX as i64),
         Place::Remembered,
         "10",
-        "Accepted and remembered; links carry a heartbeat ten times a second, so that lag is known.",
+        "Heartbeats are always sent ten times a second.",
     )
     .also(&["repl-ping-slave-period"]),
     parameter(
@@ -99,8 +98,9 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Checked(address_or_off),
         Place::Text(|s| &s.replication.peer),
         "127.0.0.1:7379",
-        "Address and port where other nodes connect, or off. The default gives way if it is taken. \
-         From other hosts they are let in only with peer-secret or peer-tls-cert-file.",
+        "Listen address (host:port, TCP and UDP) for other nodes, or `off`. If the default \
+         address is in use, the node starts without it. Remote nodes need `peer-secret` or \
+         peer TLS.",
     )
     .at_start(),
     parameter(
@@ -108,8 +108,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.peer_announce),
         "",
-        "Host and port, TCP and UDP, where other nodes are told to reach this one; empty: the address of \
-         peer, or, if that is every address, the one from which the node that is joined is reached.",
+        "Peer address (host:port) advertised to other nodes. Defaults to `peer` or, if that is \
+         a wildcard, to the local address used to reach the `join` node.",
     )
     .at_start(),
     parameter(
@@ -117,8 +117,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.peer_secret),
         "",
-        "What nodes of a cluster prove to each other that they know; empty: nothing. It keeps \
-         strangers out, it does not encrypt.",
+        "Shared secret that nodes use to authenticate each other. It does not encrypt traffic.",
     )
     .at_start(),
     parameter(
@@ -126,8 +125,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.peer_tls_cert_file),
         "",
-        "This node's certificate for links between nodes, PEM, good for both ends and for the host \
-         by which followers call it. With it links are TLS 1.3, and both ends show one.",
+        "PEM certificate that enables mutual TLS 1.3 on replication links. It must be valid \
+         for client and server use, and for the host name that other nodes connect to.",
     )
     .at_start(),
     parameter(
@@ -135,7 +134,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.peer_tls_key_file),
         "",
-        "The key of that certificate, PEM.",
+        "PEM file with the private key for `peer-tls-cert-file`.",
     )
     .at_start(),
     parameter(
@@ -143,7 +142,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.peer_tls_ca_cert_file),
         "",
-        "The authorities that other nodes' certificates are checked against, PEM.",
+        "PEM file with the CA certificates used to verify other nodes.",
     )
     .at_start(),
     parameter(
@@ -151,7 +150,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.join),
         "",
-        "Peer addresses of a cluster that this node joins as a follower, separated by spaces.",
+        "Peer addresses (host:port) of members of the cluster to join, separated by spaces.",
     )
     .at_start(),
     parameter(
@@ -159,8 +158,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Checked(leader),
         Place::Text(|s| &s.replication.replicaof),
         "",
-        "Host and port (for clients) of the leader to follow from the start; its data takes the place \
-         of this node's own.",
+        "Host and client port of a leader to replicate from, without automatic failover. The \
+         leader's data replaces this node's data.",
     )
     .also(&["slaveof"])
     .at_start(),
@@ -169,7 +168,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.masterauth),
         "",
-        "The password that a follower shows its leader when it forwards what clients send.",
+        "Password that this node uses on the leader's client port, for example to forward \
+         commands.",
     )
     .also(&["primaryauth"]),
     parameter(
@@ -177,7 +177,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.masteruser),
         "",
-        "The user that goes with masterauth; empty: `default`.",
+        "User name for `masterauth`; empty means `default`.",
     )
     .also(&["primaryuser"]),
     parameter(
@@ -185,8 +185,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         COUNT,
         Place::Number(|s| &s.replication.min_replicas_to_write),
         "0",
-        "Writes are refused while fewer followers than this are attached; 0: never. `acks` promises \
-         more.",
+        "Refuse writes while fewer followers are connected; 0 disables the check. `acks` gives \
+         a stronger guarantee.",
     )
     .also(&["min-slaves-to-write"]),
     parameter(
@@ -194,16 +194,16 @@ pub(super) const REPLICATION: &[Parameter] = &[
         COUNT,
         Place::Number(|s| &s.replication.min_replicas_max_lag_seconds),
         "10",
-        "Seconds within which a follower must have been heard of to count for \
-         min-replicas-to-write; 0: writes are not refused.",
+        "A follower counts for `min-replicas-to-write` if it has responded within this many \
+         seconds; 0 disables the check.",
     )
     .also(&["min-slaves-max-lag"]),
     parameter(
         "replica-read-only",
         YES_NO,
-        Place::Fixed("a follower has its leader's data only; writes are sent on to the leader"),
+        Place::Fixed("followers never write locally; see `follower-writes`"),
         "yes",
-        "Always yes: a follower changes nothing by itself.",
+        "Always yes: followers never write locally.",
     )
     .also(&["slave-read-only"]),
     parameter(
@@ -211,7 +211,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         YES_NO,
         Place::Flag(|s| &s.replication.serve_stale_data),
         "yes",
-        "Whether a follower answers reads while it has no link to its leader.",
+        "Whether a follower serves reads while its link to the leader is down.",
     )
     .also(&["slave-serve-stale-data"]),
     parameter(
@@ -219,7 +219,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         COUNT,
         Place::Number(|s| &s.replication.replica_priority),
         "100",
-        "Shown in INFO for tools that choose a new leader by it.",
+        "Reported by INFO for external failover tools.",
     )
     .also(&["slave-priority"]),
     parameter(
@@ -227,7 +227,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Remembered,
         "",
-        "Accepted and remembered; a follower's clients find it at the address of its link.",
+        "A follower is advertised at the address of its replication link.",
     )
     .also(&["slave-announce-ip"]),
     parameter(
@@ -235,7 +235,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Integer(0, 65_535),
         Place::Number(|s| &s.replication.announce_port),
         "0",
-        "The port that a follower's clients use, for ROLE and INFO; 0: the one that it listens on.",
+        "Client port advertised in ROLE and INFO; 0 means the listening port.",
     )
     .also(&["slave-announce-port"])
     .at_start(),
@@ -244,7 +244,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.region),
         "",
-        "Where this node is: a label, and with `regions` the one of them that it belongs to.",
+        "This node's region label. With `regions`, the name of its own entry in that list.",
     )
     .at_start(),
     parameter(
@@ -252,14 +252,15 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Memory(0, ANY),
         Place::Number(|s| &s.replication.region_bandwidth),
         "0",
-        "Bytes per second that each other region is told at most; 0: as many as the link takes.",
+        "Replication bandwidth limit to each other region, in bytes per second; 0 means no limit.",
     ),
     parameter(
         "region-joins",
         YES_NO,
         Place::Flag(|s| &s.replication.region_joins),
         "no",
-        "Whether this is a new region, which serves nobody until it has the data of the others.",
+        "Start as a new region or replica, which refuses commands until it has copied the \
+         existing data.",
     )
     .at_start(),
     parameter(
@@ -267,15 +268,16 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Memory(0, ANY),
         Place::Number(|s| &s.replication.move_bandwidth),
         "4194304",
-        "Bytes per second in which shards are copied to a node that takes them over; 0: as fast as it goes.",
+        "Bandwidth limit for moving shards between replicas, in bytes per second; 0 means no \
+         limit.",
     ),
     parameter(
         "n",
         Shape::Word(COPIES),
         Place::Word(|s| &s.replication.copies),
         "all",
-        "Where several regions write: so many of them have each key, the same everywhere; all: each has everything. \
-         Only with an empty data directory.",
+        "Replication factor: the number of replicas that store each key. It must be the same \
+         on all nodes and is fixed when the data directory is created.",
     )
     .at_start(),
     parameter(
@@ -283,34 +285,36 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Word(QUORUMS),
         Place::Word(|s| &s.replication.read_quorum),
         "1",
-        "Where several regions write: so many of them tell what they hold before a command reads, this one included; \
-         quorum: more than half; local_quorum: more than half of those in the same zone. CONSISTENCY says it for a connection.",
+        "Read quorum: replicas that must respond to a read, including this node. `quorum` is a \
+         majority and `local_quorum` a majority in this zone. CONSISTENCY overrides it per \
+         connection.",
     ),
     parameter(
         "w",
         Shape::Word(QUORUMS),
         Place::Word(|s| &s.replication.write_quorum),
         "1",
-        "Where several regions write: so many of them hold a write before it is acknowledged, this one included; \
-         the same words.",
+        "Write quorum: replicas that must store a write before it is acknowledged, including \
+         this node. Takes the same values as `r`.",
     ),
     parameter(
         "sloppy",
         YES_NO,
         Place::Flag(|s| &s.replication.sloppy),
         "no",
-        "Where each key lies on `n` regions: whether others stand in for those that are away, and keep what is written for them. Commands \
-         go on then with few of the n, and a read may miss a write for a moment. The same everywhere.",
+        "Sloppy quorums with hinted handoff: other nodes stand in for unreachable replicas. \
+         This improves availability, but a read may briefly miss an acknowledged write. Set \
+         the same value on all nodes.",
     ),
     parameter(
         "regions",
         Shape::Checked(regions::check),
         Place::Text(|s| &s.replication.regions),
         "",
-        "All regions that write the keyspace, in the same order everywhere, with addresses of \
-         their nodes for other nodes: us=10.0.0.1:7379,eu=10.1.0.1:7379. Each is a cluster of its \
-         own; they merge what each writes. A name may begin with a zone, east/a: with n, replicas are \
-         spread over zones. Empty: this one alone. Only with an empty data directory.",
+        "Names and peer addresses of all regions (multi-leader) or replicas (leaderless), in \
+         the same order on every node: `us=10.0.0.1:7379,eu=10.1.0.1:7379`. A zone prefix, as \
+         in `east/a`, spreads the `n` replicas over zones. The mode is fixed when the data \
+         directory is created.",
     )
     .at_start(),
     parameter(
@@ -318,7 +322,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.zone),
         "",
-        "Where it is within its region: a label.",
+        "This node's zone label within its region.",
     )
     .at_start(),
     parameter(
@@ -326,8 +330,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Word(MEMBER_KINDS),
         Place::Word(|s| &s.replication.member_kind),
         "data",
-        "What this node does for its cluster: it holds data and may vote (data), or it votes only \
-         (witness); `trefoil witness` starts one.",
+        "Whether this node stores data or only votes. `trefoil witness` sets this to `witness`.",
     )
     .at_start(),
     parameter(
@@ -335,22 +338,22 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Checked(names),
         Place::Text(|s| &s.replication.sentinel_name),
         "mymaster",
-        "What clients of Sentinel call the leader: names, separated by spaces. The keyspace's own name is \
-         answered as well.",
+        "Master names reported to Sentinel clients, separated by spaces. The keyspace name \
+         also works.",
     ),
     parameter(
         "repl-backlog-size",
         Shape::Memory(1, ANY),
         Place::Remembered,
         "1048576",
-        "Accepted and remembered; there is no backlog beside the log, see max-retained-log.",
+        "Followers catch up from the write-ahead log; see `max-retained-log`.",
     ),
     parameter(
         "repl-backlog-ttl",
         Shape::Integer(0, ANY),
         Place::Remembered,
         "3600",
-        "Accepted and remembered; there is no backlog beside the log.",
+        "Followers catch up from the write-ahead log; see `max-retained-log`.",
     ),
     parameter("repl-diskless-sync", YES_NO, Place::Remembered, "yes", TRANSFER),
     parameter("repl-diskless-sync-delay", COUNT, Place::Remembered, "5", TRANSFER),
@@ -367,34 +370,34 @@ pub(super) const REPLICATION: &[Parameter] = &[
         YES_NO,
         Place::Remembered,
         "no",
-        "Accepted and remembered; links never wait to fill a packet.",
+        "Replication links always use TCP_NODELAY.",
     ),
     parameter(
         "replica-lazy-flush",
         YES_NO,
         Place::Remembered,
         "no",
-        "Accepted and remembered; data that gives way to a leader's is freed before it is replaced.",
+        "A full sync always frees the old data before loading the new.",
     )
     .also(&["slave-lazy-flush"]),
     parameter(
         "replica-ignore-maxmemory",
         YES_NO,
-        Place::Fixed("a follower evicts what its leader evicts, and nothing by itself"),
+        Place::Fixed("followers only replay the leader's evictions"),
         "yes",
-        "Always yes: a follower evicts nothing by itself.",
+        "Always yes: followers only replay the leader's evictions.",
     )
     .also(&["slave-ignore-maxmemory"]),
     parameter(
         "replica-announced",
         YES_NO,
-        Place::Fixed("every follower is shown"),
+        Place::Fixed("every follower is listed in ROLE and INFO"),
         "yes",
         "Always yes: every follower is shown in ROLE and INFO.",
     ),
 ];
 
-const TRANSFER: &str = "Accepted and remembered; a new follower gets the leader's snapshot file.";
+const TRANSFER: &str = "A full sync always transfers the leader's snapshot file.";
 
 fn acks(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     let acks = std::str::from_utf8(text).ok().and_then(Acks::parse);

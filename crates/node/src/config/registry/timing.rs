@@ -8,28 +8,30 @@ pub(super) const TIMING: &[Parameter] = &[
         Shape::Integer(-1, ANY),
         Place::Number(|s| &s.timing.slow_log_from_micros),
         "10000",
-        "Microseconds from which on SLOWLOG keeps a command; 0: all, -1: none.",
+        "Record commands that take at least this many microseconds in SLOWLOG; 0 records all \
+         and -1 none.",
     ),
     parameter(
         "slowlog-max-len",
         Shape::Integer(0, ANY),
         Place::Number(|s| &s.timing.slow_log_len_max),
         "128",
-        "Commands that SLOWLOG keeps, the last ones.",
+        "Maximum number of SLOWLOG entries.",
     ),
     parameter(
         "latency-monitor-threshold",
         Shape::Integer(0, ANY),
         Place::Number(|s| &s.timing.latency_from_ms),
         "0",
-        "Milliseconds from which on LATENCY keeps an event; 0: it keeps none.",
+        "Record events that take at least this many milliseconds for LATENCY; 0 disables the \
+         monitor.",
     ),
     parameter(
         "latency-tracking",
         YES_NO,
         Place::Flag(|s| &s.timing.tracks_latency),
         "yes",
-        "Whether LATENCY HISTOGRAM and INFO latencystats count how long commands take.",
+        "Collect per-command latencies for LATENCY HISTOGRAM and INFO latencystats.",
     ),
     parameter(
         "latency-tracking-info-percentiles",

@@ -9,12 +9,7 @@ use crate::session::Session;
 const TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 pub(super) const ID: Command<NodeHandler> = Command::new(
-    Spec {
-        name: "id",
-        since: "5.0.0",
-        summary: "Tells the number of the connection.",
-        ..AT_ANY_TIME
-    },
+    Spec { name: "id", since: "5.0.0", summary: "Returns the connection's ID.", ..AT_ANY_TIME },
     |call| {
         let id = call.session.address.id as i64;
         call.reply().integer(id);
@@ -26,7 +21,7 @@ pub(super) const GETNAME: Command<NodeHandler> = Command::new(
     Spec {
         name: "getname",
         since: "2.6.9",
-        summary: "Tells the name of the connection.",
+        summary: "Returns the name of the connection.",
         ..AT_ANY_TIME
     },
     getname,
@@ -84,7 +79,7 @@ pub(super) const SETINFO: Command<NodeHandler> = Command::new(
         name: "setinfo",
         arity: 4,
         since: "7.2.0",
-        summary: "Tells which client library the connection is from.",
+        summary: "Records the client library's name or version.",
         args: &[Arg::required(
             "attr",
             ArgKind::OneOf(&[

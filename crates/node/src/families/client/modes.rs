@@ -16,7 +16,7 @@ pub(super) const REPLY: Command<NodeHandler> = Command::new(
         arity: 3,
         flags: AT_ANY_TIME.flags.with(Flags::NO_MULTI),
         since: "3.2.0",
-        summary: "Drops the replies to the connection, or the next one.",
+        summary: "Turns replies on or off, or skips the next one.",
         args: &[Arg::required(
             "action",
             ArgKind::OneOf(&[
@@ -58,7 +58,7 @@ pub(super) const NO_EVICT: Command<NodeHandler> = Command::new(
         arity: 3,
         flags: ADMIN.with(Flags::ALLOW_BUSY),
         since: "7.0.0",
-        summary: "Remembers that the connection is not to be evicted; none is.",
+        summary: "Accepted for compatibility; connections are never evicted.",
         args: ON_OR_OFF,
         ..SUBCOMMAND
     },
@@ -74,7 +74,7 @@ pub(super) const NO_TOUCH: Command<NodeHandler> = Command::new(
         name: "no-touch",
         arity: 3,
         since: "7.2.0",
-        summary: "Decides whether what the connection reads counts as used.",
+        summary: "Sets whether the connection's reads update LRU and LFU data.",
         args: ON_OR_OFF,
         ..AT_ANY_TIME
     },

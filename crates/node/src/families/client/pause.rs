@@ -15,7 +15,7 @@ pub(super) const PAUSE: Command<NodeHandler> = Command::new(
         arity: -3,
         flags: ADMIN.with(Flags::EXCLUSIVE),
         since: "3.0.0",
-        summary: "Lets the commands of all connections wait, or those that write.",
+        summary: "Pauses all client commands, or only writes.",
         args: &[
             Arg::required("timeout", ArgKind::Integer),
             Arg {

@@ -11,7 +11,7 @@ pub(super) const FAILOVER: Command<NodeHandler> = Command::new(
     Spec {
         name: "failover",
         arity: -2,
-        summary: "Makes this node lead.",
+        summary: "Promotes this node to leader.",
         args: &[Arg {
             optional: true,
             ..Arg::required(
@@ -30,7 +30,7 @@ fn run(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         3 if call.args.get(2).eq_ignore_ascii_case(b"FORCE") => Force::Yes,
         3 if call.args.get(2).eq_ignore_ascii_case(b"TAKEOVER") => {
             return Err(CommandError::Other(
-                "ERR nobody leads here without the agreement of a majority; use FORCE",
+                "ERR TAKEOVER is not supported because a leader needs a majority; use FORCE",
             ));
         }
         _ => return Err(CommandError::Syntax),

@@ -14,7 +14,7 @@ const LOOKS: Spec = Spec { arity: 3, flags: Flags::STALE, complexity: "O(1)", ti
 pub(super) const KEYSLOT: Command<NodeHandler> = Command::new(
     Spec {
         name: "keyslot",
-        summary: "Tells the slot of a key.",
+        summary: "Returns the slot of a key.",
         complexity: "O(N) in the length of the key",
         args: &[Arg::required("key", ArgKind::String)],
         ..LOOKS
@@ -55,7 +55,7 @@ pub(super) const GETKEYSINSLOT: Command<NodeHandler> = Command::new(
     Spec {
         name: "getkeysinslot",
         arity: 4,
-        summary: "Shows some of this node's keys in a slot.",
+        summary: "Returns some of this node's keys in a slot.",
         complexity: "O(N) in the number of keys that are asked for",
         args: &[Arg::required("slot", ArgKind::Integer), Arg::required("count", ArgKind::Integer)],
         tips: &["nondeterministic_output"],

@@ -17,7 +17,7 @@ pub(super) const MEMBERS: Command<NodeHandler> = Command::new(
     Spec {
         name: "members",
         since: "7.2.0",
-        summary: "Lists who belongs to the cluster, and how each of them is.",
+        summary: "Lists the cluster's members and their states.",
         complexity: "O(N) in the number of members",
         ..TELLS
     },

@@ -35,7 +35,7 @@ pub(super) const REPLICAS: Command<NodeHandler> = Command::new(
 );
 
 pub(super) const SLAVES: Command<NodeHandler> = Command::new(
-    Spec { name: "slaves", summary: "Lists a leader's followers, by its old name.", ..OF_NODE },
+    Spec { name: "slaves", summary: "Older name of CLUSTER REPLICAS.", ..OF_NODE },
     replicas,
 );
 
@@ -62,7 +62,7 @@ fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 pub(super) const COUNT_FAILURE_REPORTS: Command<NodeHandler> = Command::new(
     Spec {
         name: "count-failure-reports",
-        summary: "1 if a node does not answer, as far as this one knows.",
+        summary: "Returns 1 if this node considers the given node unreachable.",
         ..OF_NODE
     },
     |call| {
@@ -79,7 +79,7 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
         name: "links",
         flags: Flags::STALE,
         since: "7.0.0",
-        summary: "Lists links of a cluster's bus: none, it sends datagrams.",
+        summary: "Returns an empty list: the control plane uses UDP.",
         ..TELLS
     },
     |call| {

@@ -18,7 +18,7 @@ const RANGES: &[Arg] = &[Arg {
 }];
 
 fn slots(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    Err(CommandError::Other("ERR slots are not assigned by hand: the leader has all of them"))
+    Err(CommandError::Other("ERR slots cannot be assigned manually"))
 }
 
 fn epochs(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
@@ -27,20 +27,20 @@ fn epochs(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 fn joining(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Err(CommandError::Other(
-        "ERR a node joins a cluster when it is started with --join HOST:PORT, the port for nodes of any \
-         member",
+        "ERR to add a node, start it with --join HOST:PORT, using the peer port of any member",
     ))
 }
 
 fn leaving(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Err(CommandError::Other(
-        "ERR a node does not forget its cluster; stop it and tell another member CLUSTER FORGET",
+        "ERR a node cannot leave its cluster by itself; stop it and run CLUSTER FORGET on \
+         another member",
     ))
 }
 
 fn following(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Err(CommandError::Other(
-        "ERR the cluster agrees on who follows whom; FAILOVER asks for another leader",
+        "ERR roles are assigned by the cluster; use FAILOVER to change the leader",
     ))
 }
 
@@ -48,7 +48,7 @@ pub(super) const ADDSLOTS: Command<NodeHandler> = Command::new(
     Spec {
         name: "addslots",
         arity: -3,
-        summary: "Refused: the leader has all slots.",
+        summary: "Not supported: slots cannot be assigned manually.",
         args: SLOT,
         ..CHANGES
     },
@@ -60,7 +60,7 @@ pub(super) const ADDSLOTSRANGE: Command<NodeHandler> = Command::new(
         name: "addslotsrange",
         arity: -4,
         since: "7.0.0",
-        summary: "Refused: the leader has all slots.",
+        summary: "Not supported: slots cannot be assigned manually.",
         args: RANGES,
         ..CHANGES
     },
@@ -96,7 +96,7 @@ pub(super) const BUMPEPOCH: Command<NodeHandler> = Command::new(
     Spec {
         name: "bumpepoch",
         arity: 2,
-        summary: "Refused: epochs are granted by the cluster.",
+        summary: "Not supported: the cluster assigns epochs.",
         tips: &["nondeterministic_output"],
         ..CHANGES
     },
@@ -117,7 +117,7 @@ pub(super) const MEET: Command<NodeHandler> = Command::new(
     Spec {
         name: "meet",
         arity: -4,
-        summary: "Refused: a node joins when it is started.",
+        summary: "Not supported: start the node with --join.",
         args: &[
             Arg::required("ip", ArgKind::String),
             Arg::required("port", ArgKind::Integer),
@@ -132,7 +132,7 @@ pub(super) const REPLICATE: Command<NodeHandler> = Command::new(
     Spec {
         name: "replicate",
         arity: -3,
-        summary: "Refused: the cluster agrees on who follows whom.",
+        summary: "Not supported: the cluster assigns roles.",
         args: &[Arg::several("node-id", ArgKind::String)],
         ..CHANGES
     },
@@ -144,7 +144,7 @@ pub(super) const RESET: Command<NodeHandler> = Command::new(
         name: "reset",
         arity: -2,
         flags: Flags::ADMIN.with(Flags::STALE).with(Flags::NOSCRIPT),
-        summary: "Refused: a node does not forget its cluster.",
+        summary: "Not supported: use CLUSTER FORGET on another member.",
         args: &[Arg {
             optional: true,
             ..Arg::required(

@@ -7,8 +7,10 @@ use super::{LAST_SLOT, TELLS, topology};
 use crate::handler::{Flow, NodeCall, NodeHandler};
 use crate::topology::{Seat, Topology, long_id};
 
-pub(super) const SLOTS: Command<NodeHandler> =
-    Command::new(Spec { name: "slots", summary: "Tells who has which slots.", ..TELLS }, slots);
+pub(super) const SLOTS: Command<NodeHandler> = Command::new(
+    Spec { name: "slots", summary: "Lists slot ranges and their nodes.", ..TELLS },
+    slots,
+);
 
 /// Whoever does not answer is no use to who asks; a leader that does not is shown until there is another.
 fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
@@ -38,7 +40,7 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
     Spec {
         name: "shards",
         since: "7.0.0",
-        summary: "Tells who has which slots, and how each node is.",
+        summary: "Lists shards with their slots, nodes and health.",
         ..TELLS
     },
     |call| {

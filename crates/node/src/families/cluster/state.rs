@@ -13,7 +13,7 @@ use crate::topology::long_id;
 pub(super) const INFO: Command<NodeHandler> = Command::new(
     Spec {
         name: "info",
-        summary: "Tells how the cluster is.",
+        summary: "Summarizes the cluster's state.",
         complexity: "O(N) in the number of nodes",
         ..TELLS
     },
@@ -54,7 +54,7 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 pub(super) const MYID: Command<NodeHandler> = Command::new(
     Spec {
         name: "myid",
-        summary: "Tells this node's name.",
+        summary: "Returns this node's ID.",
         complexity: "O(1)",
         tips: &[],
         ..TELLS
@@ -70,7 +70,7 @@ pub(super) const MYSHARDID: Command<NodeHandler> = Command::new(
     Spec {
         name: "myshardid",
         since: "7.2.0",
-        summary: "Tells the name of this node's shard.",
+        summary: "Returns the ID of this node's shard.",
         complexity: "O(1)",
         ..TELLS
     },
@@ -85,7 +85,7 @@ pub(super) const SAVECONFIG: Command<NodeHandler> = Command::new(
     Spec {
         name: "saveconfig",
         arity: 2,
-        summary: "Accepted: what is agreed upon is on disk already.",
+        summary: "No effect: the cluster state is always saved.",
         ..CHANGES
     },
     |call| {

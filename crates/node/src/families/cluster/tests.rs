@@ -140,7 +140,7 @@ fn members_are_asked_to_vote_and_taken_out() {
             format!("-ERR without node {two} the reachable voters would not form a majority");
         node.check(&mut client, &[(&line, &refused)]);
     }
-    let allowed = "-ERR 1, 3, 5 or 7 members may vote: others survive no more";
+    let allowed = "-ERR the number of voters must be 1, 3, 5 or 7";
     node.check(
         &mut client,
         &[
@@ -175,13 +175,13 @@ fn a_follower_is_made_leader() {
 fn what_is_done_by_itself_is_refused_with_the_reason() {
     let (mut node, mut client) = node_of_three();
     for (line, start) in [
-        ("CLUSTER ADDSLOTS 1 2", "-ERR slots are not assigned by hand"),
-        ("CLUSTER SETSLOT 1 STABLE", "-ERR slots are not assigned by hand"),
-        ("CLUSTER MEET 127.0.0.1 1", "-ERR a node joins a cluster when it is started"),
-        ("CLUSTER RESET HARD", "-ERR a node does not forget its cluster"),
-        ("CLUSTER REPLICATE x", "-ERR the cluster agrees on who follows whom"),
+        ("CLUSTER ADDSLOTS 1 2", "-ERR slots cannot be assigned manually"),
+        ("CLUSTER SETSLOT 1 STABLE", "-ERR slots cannot be assigned manually"),
+        ("CLUSTER MEET 127.0.0.1 1", "-ERR to add a node, start it with --join"),
+        ("CLUSTER RESET HARD", "-ERR a node cannot leave its cluster"),
+        ("CLUSTER REPLICATE x", "-ERR roles are assigned by the cluster"),
         ("CLUSTER BUMPEPOCH", "-ERR epochs are granted by the cluster"),
-        ("CLUSTER FAILOVER TAKEOVER", "-ERR nobody leads here without the agreement"),
+        ("CLUSTER FAILOVER TAKEOVER", "-ERR TAKEOVER is not supported"),
     ] {
         let answer = node.run(&mut client, line);
         assert!(answer.starts_with(start), "{line}: {answer}");

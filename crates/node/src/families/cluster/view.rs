@@ -20,7 +20,7 @@ pub(super) const VIEW: Command<NodeHandler> = Command::new(
         name: "view",
         flags: TELLS.flags.with(Flags::ADMIN).with(Flags::NOSCRIPT),
         since: "7.2.0",
-        summary: "Tells what the cluster has agreed upon, as this node knows it.",
+        summary: "Returns this node's view of the control plane state.",
         complexity: "O(N) in the number of members",
         ..TELLS
     },
@@ -127,7 +127,7 @@ mod tests {
         let id = |node: u128| NodeId(node).to_string();
         for part in [
             format!("$11 raft-leader $32 {}", id(2)),
-            "$5 stage $6 damped $12 stage-detail $45 the next failover waits 500 ms, after so many"
+            "$5 stage $6 damped $12 stage-detail $68 the next failover is delayed by 500 ms because of repeated failovers"
                 .into(),
             format!(
                 "$9 electable *2 $32 {} $32 {} $4 acks $4 sync $14 reports-needed :1",

@@ -17,7 +17,7 @@ pub(super) const PROMOTE_VOTER: Command<NodeHandler> = Command::new(
     Spec {
         name: "promote-voter",
         since: "7.2.0",
-        summary: "Makes a member vote on who leads.",
+        summary: "Makes a member a voter.",
         args: NODE,
         ..CHANGES
     },
@@ -25,14 +25,14 @@ pub(super) const PROMOTE_VOTER: Command<NodeHandler> = Command::new(
 );
 
 pub(super) const DEMOTE_VOTER: Command<NodeHandler> = Command::new(
-    Spec { name: "demote-voter", summary: "Makes a member not vote.", ..PROMOTE_VOTER.spec },
+    Spec { name: "demote-voter", summary: "Makes a member a non-voter.", ..PROMOTE_VOTER.spec },
     |call| ask_about(call, Request::RemoveVoter),
 );
 
 pub(super) const FORGET: Command<NodeHandler> = Command::new(
     Spec {
         name: "forget",
-        summary: "Makes a node that is gone for good no member any more.",
+        summary: "Permanently removes a node from the cluster.",
         args: NODE,
         ..CHANGES
     },
@@ -56,15 +56,15 @@ pub(super) const VOTERS: Command<NodeHandler> = Command::new(
     Spec {
         name: "voters",
         since: "7.2.0",
-        summary: "Says how many members are to vote on who leads.",
+        summary: "Sets the target number of voters.",
         args: &[Arg::required("count", ArgKind::Integer)],
         ..CHANGES
     },
     |call| {
         let count = parse_i64(call.args.get(2)).and_then(|count| u8::try_from(count).ok());
-        let count = count.filter(|count| VOTERS_ALLOWED.contains(count)).ok_or(
-            CommandError::Other("ERR 1, 3, 5 or 7 members may vote: others survive no more"),
-        )?;
+        let count = count
+            .filter(|count| VOTERS_ALLOWED.contains(count))
+            .ok_or(CommandError::Other("ERR the number of voters must be 1, 3, 5 or 7"))?;
         answer(call, Some(Request::SetVoters(count)))
     },
 );

@@ -16,8 +16,7 @@ const QUORUM_OR_COUNT: ArgKind = ArgKind::String;
 pub(super) const CONSISTENCY: Command<NodeHandler> = Command::new(
     Spec {
         name: "consistency",
-        summary: "Says how fresh this connection's reads are to be and, where several regions write, how many replicas take \
-                  part in its commands; or tells it.",
+        summary: "Sets or returns the connection's read consistency and quorums.",
         args: &[
             Arg {
                 optional: true,
@@ -81,7 +80,8 @@ fn consistency(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 fn read(node: &Node, args: Args<'_>) -> Result<Said, CommandError> {
     const LEADERLESS: CommandError = CommandError::Other(
-        "ERR no node leads here: CONSISTENCY QUORUM is what sees all that was acknowledged",
+        "ERR this level needs a leader; in leaderless mode use CONSISTENCY QUORUM to read all \
+         acknowledged writes",
     );
     let mut said = Said::default();
     let mut words = args.skip(1).iter();
@@ -125,7 +125,8 @@ fn once<T>(place: &mut Option<T>, new: T) -> Result<(), CommandError> {
 fn count(node: &Node, word: &[u8]) -> Result<u8, CommandError> {
     let Some(regions) = &node.regions else {
         return Err(CommandError::Other(
-            "ERR R and W are for keyspaces that several regions write, and 'default' has a single leader; see docs/leaderless.md",
+            "ERR R and W apply to multi-leader and leaderless modes, but 'default' has a \
+             single leader; see docs/leaderless.md",
         ));
     };
     let replicas = regions.quorum.replicas();

@@ -26,7 +26,7 @@ const DEBUG: Command<NodeHandler> = Command {
         arity: -2,
         flags: TESTS_ONLY.flags,
         group: Group::Server,
-        summary: "Groups what only tests need.",
+        summary: "Commands for testing and debugging.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
     },
@@ -56,7 +56,7 @@ const TESTS_ONLY: Spec = Spec {
 const SET_ACTIVE_EXPIRE: Command<NodeHandler> = Command::new(
     Spec {
         name: "set-active-expire",
-        summary: "Switches the search for expired keys off (0) or on (1).",
+        summary: "Turns background expiry off (0) or on (1).",
         args: &[Arg::required("switch", ArgKind::Integer)],
         ..TESTS_ONLY
     },
@@ -78,7 +78,7 @@ const DIGEST: Command<NodeHandler> = Command::new(
     Spec {
         name: "digest",
         arity: 2,
-        summary: "Shows a digest of all data, by the same rules as Valkey.",
+        summary: "Returns a digest of all data, by the same rules as Valkey.",
         complexity: "O(N) in the number of elements of all keys",
         ..TESTS_ONLY
     },
@@ -96,7 +96,7 @@ const DIGEST_VALUE: Command<NodeHandler> = Command::new(
     Spec {
         name: "digest-value",
         arity: -2,
-        summary: "Shows digests of values.",
+        summary: "Returns digests of values.",
         complexity: "O(N) in the number of elements",
         args: &[Arg::several("key", ArgKind::String)],
         ..TESTS_ONLY
@@ -121,7 +121,7 @@ fn digest_value(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 const ERROR: Command<NodeHandler> = Command::new(
     Spec {
         name: "error",
-        summary: "Answers with an error, for tests of clients.",
+        summary: "Replies with the given error, for testing clients.",
         args: &[Arg::required("message", ArgKind::String)],
         ..TESTS_ONLY
     },
@@ -134,7 +134,7 @@ const ERROR: Command<NodeHandler> = Command::new(
 const OBJECT: Command<NodeHandler> = Command::new(
     Spec {
         name: "object",
-        summary: "Tells how a value is kept.",
+        summary: "Returns storage details of a value.",
         args: &[Arg::required("key", ArgKind::String)],
         ..TESTS_ONLY
     },
@@ -167,7 +167,7 @@ fn object(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 const PROTOCOL: Command<NodeHandler> = Command::new(
     Spec {
         name: "protocol",
-        summary: "Answers with a reply of a type, for tests of clients.",
+        summary: "Replies with the given RESP type, for testing clients.",
         args: &[Arg::required("type", ArgKind::String)],
         ..TESTS_ONLY
     },
@@ -237,7 +237,7 @@ const RELOAD: Command<NodeHandler> = Command::new(
         name: "reload",
         arity: -2,
         flags: TESTS_ONLY.flags.with(Flags::NO_MULTI),
-        summary: "The same as SAVE. What is in memory stays there.",
+        summary: "Same as SAVE; the data is not reloaded.",
         ..TESTS_ONLY
     },
     reload,
@@ -257,7 +257,7 @@ const LOADAOF: Command<NodeHandler> =
 const QUICKLIST_PACKED_THRESHOLD: Command<NodeHandler> = Command::new(
     Spec {
         name: "quicklist-packed-threshold",
-        summary: "Accepted; how lists lie in memory does not depend on it.",
+        summary: "No effect; accepted for compatibility.",
         args: &[Arg::required("size", ArgKind::String)],
         ..TESTS_ONLY
     },
@@ -292,7 +292,7 @@ const HELP: Command<NodeHandler> = help(|call| {
         &[
             "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
             "DIGEST",
-            "    Forty hexadecimal digits that are the same wherever the data is, on Valkey, too.",
+            "    A 40-digit hexadecimal digest of all data, comparable with Valkey's.",
             "DIGEST-VALUE <key> [<key> ...]",
             "    The same for single values.",
             "ERROR <message>",
@@ -300,18 +300,18 @@ const HELP: Command<NodeHandler> = help(|call| {
             "LOADAOF | RELOAD [<option> ...]",
             "    Take a snapshot and answer when it is durable.",
             "OBJECT <key>",
-            "    How a value is kept.",
+            "    Storage details of a value.",
             "PROTOCOL <type>",
             "    Answer with a reply of this type: string, integer, double, bignum, null, array, set, map,",
             "    attrib, push, verbatim, true or false.",
             "QUICKLIST-PACKED-THRESHOLD <size>",
-            "    Accepted; it decides nothing here.",
+            "    No effect; accepted for compatibility.",
             "SET-ACTIVE-EXPIRE <0|1>",
             "    Switch the search for expired keys off or on.",
             "SLEEP <seconds>",
             "    Stop the worker of this connection for a while. Decimals allowed.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     )
 });

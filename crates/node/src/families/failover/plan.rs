@@ -16,7 +16,7 @@ pub(super) fn plan(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let view = asked::view_of_cluster(call)?;
     let Some(done) = asked::ask(call, || Request::Plan)? else { return Ok(Flow::Retry) };
     let Done::Plan(plan) = done else {
-        return Err(CommandError::Other("ERR another answer came than that to FAILOVER PLAN"));
+        return Err(CommandError::Other("ERR unexpected control plane reply to FAILOVER PLAN"));
     };
     let now_ms = call.worker.node.agreement.lease.now_ms();
     described(&plan, &view, now_ms).write(&mut call.reply());
@@ -62,16 +62,24 @@ fn candidate(row: &PlanRow, view: &ControlView) -> Fields {
 pub(in crate::families) fn said(stage: Stage, now_ms: u64) -> (&'static str, String) {
     let left = |until_ms: u64| until_ms.saturating_sub(now_ms);
     match stage {
-        Stage::Learning => ("learning", "it learns what was agreed upon before".into()),
-        Stage::Watching => ("watching", String::new()),
-        Stage::Manual => ("manual", "the leader is silent; a person decides who leads".into()),
-        Stage::Damped { until_ms } => {
-            ("damped", format!("the next failover waits {} ms, after so many", left(until_ms)))
+        Stage::Learning => {
+            ("learning", "the controller is catching up with the control log".into())
         }
+        Stage::Watching => ("watching", String::new()),
+        Stage::Manual => {
+            ("manual", "the leader is unreachable; waiting for a manual failover".into())
+        }
+        Stage::Damped { until_ms } => (
+            "damped",
+            format!(
+                "the next failover is delayed by {} ms because of repeated failovers",
+                left(until_ms)
+            ),
+        ),
         Stage::HandingOver { to } => ("handing-over", format!("to node {to}")),
         Stage::Revoking => ("revoking", "the leader's epoch is being revoked".into()),
         Stage::LeaseRuns { until_ms } => {
-            ("lease-runs", format!("the old lease may run for {} ms more", left(until_ms)))
+            ("lease-runs", format!("waiting {} ms for the old lease to expire", left(until_ms)))
         }
         Stage::Electing(lack) => ("electing", lack.to_string()),
         Stage::Granting { to } => ("granting", format!("node {to} is elected")),

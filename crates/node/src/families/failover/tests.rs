@@ -94,7 +94,7 @@ fn refusals_come_with_their_reasons() {
             ("FAILOVER PLAN none", "-ERR there is no keyspace 'none'"),
             ("MULTI", "+OK"),
             ("FAILOVER", "+QUEUED"),
-            ("EXEC", "*1 -ERR the cluster's answer can't be waited for within MULTI"),
+            ("EXEC", "*1 -ERR this command waits for the cluster and is not allowed within MULTI"),
         ],
     );
     assert!(node.node.agreement.requests.take().is_none());

@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
         arity: -1,
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::DANGEROUS),
         group: Group::Server,
-        summary: "Tells about the node: counters, memory, persistence.",
+        summary: "Returns the node's state and statistics.",
         args: &[Arg { multiple: true, ..Arg::optional("section", "", ArgKind::String) }],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         ..Spec::BASE

@@ -12,7 +12,11 @@ pub(super) fn find(name: &[u8]) -> Option<Event> {
 }
 
 pub(super) const LATEST: Command<NodeHandler> = Command::new(
-    Spec { name: "latest", summary: "Tells of each event when it took long last.", ..SUBCOMMAND },
+    Spec {
+        name: "latest",
+        summary: "Returns the most recent latency spike of each event.",
+        ..SUBCOMMAND
+    },
     latest,
 );
 
@@ -39,7 +43,7 @@ pub(super) const HISTORY: Command<NodeHandler> = Command::new(
     Spec {
         name: "history",
         arity: 3,
-        summary: "Tells when an event took long, and how long.",
+        summary: "Returns the latency spikes of one event.",
         args: &[Arg::required("event", ArgKind::String)],
         ..SUBCOMMAND
     },
@@ -64,7 +68,7 @@ pub(super) const RESET: Command<NodeHandler> = Command::new(
     Spec {
         name: "reset",
         arity: -2,
-        summary: "Forgets when events took long.",
+        summary: "Clears recorded latency spikes.",
         args: &[Arg { optional: true, multiple: true, ..Arg::required("event", ArgKind::String) }],
         tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
         ..SUBCOMMAND

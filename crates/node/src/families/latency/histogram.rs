@@ -13,7 +13,7 @@ pub(super) const HISTOGRAM: Command<NodeHandler> = Command::new(
         name: "histogram",
         arity: -2,
         since: "7.0.0",
-        summary: "Tells how often commands took less than which time.",
+        summary: "Returns cumulative latency histograms per command.",
         complexity: "O(N) where N is the number of commands with latency information being retrieved.",
         args: &[Arg {
             optional: true,

@@ -18,7 +18,7 @@ pub(super) const GRAPH: Command<NodeHandler> = Command::new(
     Spec {
         name: "graph",
         arity: 3,
-        summary: "Draws how long an event took.",
+        summary: "Plots the latency spikes of one event.",
         args: &[Arg::required("event", ArgKind::String)],
         ..SUBCOMMAND
     },
@@ -80,7 +80,11 @@ fn age(seconds: u64) -> String {
 }
 
 pub(super) const DOCTOR: Command<NodeHandler> = Command::new(
-    Spec { name: "doctor", summary: "Says what took long and what may help.", ..SUBCOMMAND },
+    Spec {
+        name: "doctor",
+        summary: "Summarizes latency spikes and suggests remedies.",
+        ..SUBCOMMAND
+    },
     doctor,
 );
 
@@ -93,11 +97,11 @@ fn doctor(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         .collect();
     let text = match seen.is_empty() {
         true if !timing.is_on() => {
-            "Nothing is watched: `CONFIG SET latency-monitor-threshold <milliseconds>` says from when \
-             on an event is worth to be remembered.\n"
+            "The latency monitor is off. Enable it with `CONFIG SET latency-monitor-threshold \
+             <milliseconds>`.\n"
                 .to_owned()
         }
-        true => "Nothing took long.\n".to_owned(),
+        true => "No latency spikes were recorded.\n".to_owned(),
         false => diagnosis(&seen),
     };
     call.reply().verbatim(*b"txt", text.as_bytes());
@@ -105,7 +109,7 @@ fn doctor(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn diagnosis(seen: &[(Event, Summary)]) -> String {
-    let mut text = String::from("Some things took long.\n\n");
+    let mut text = String::from("Latency spikes were recorded.\n\n");
     for (at, (event, it)) in seen.iter().enumerate() {
         let every = it.span_s as f64 / it.samples as f64;
         writeln!(
@@ -122,7 +126,7 @@ fn diagnosis(seen: &[(Event, Summary)]) -> String {
         )
         .expect("a string takes any text");
     }
-    text.push_str("\nWhat may help:\n\n");
+    text.push_str("\nSuggestions:\n\n");
     for (event, _) in seen {
         writeln!(text, "- {}: {}", event.name(), event.advice()).expect("a string takes any text");
     }
@@ -152,9 +156,9 @@ mod tests {
     fn the_doctor_speaks_of_what_was_seen() {
         let mut node = TestNode::new();
         let mut client = node.client();
-        assert!(node.run(&mut client, "LATENCY DOCTOR").contains("Nothing is watched"));
+        assert!(node.run(&mut client, "LATENCY DOCTOR").contains("The latency monitor is off"));
         node.check(&mut client, &[("CONFIG SET latency-monitor-threshold 100000", "+OK")]);
-        assert!(node.run(&mut client, "LATENCY DOCTOR").contains("Nothing took long."));
+        assert!(node.run(&mut client, "LATENCY DOCTOR").contains("No latency spikes"));
         let none = "-ERR No samples available for event 'fsync'";
         node.check(&mut client, &[("LATENCY GRAPH fsync", none)]);
         node.node.timing.on_event(Event::Fsync, Duration::from_secs(200));

@@ -32,15 +32,15 @@ pub(super) fn fetch(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 /// `STORE <file> <offset> <bytes>`: the next piece; `STORE <file> <length> END`: that was all.
 pub(super) fn store(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let archive = DivergedName::parse(&wanted(call))
-        .ok_or(CommandError::Other("ERR that is no archive's file name"))?;
+        .ok_or(CommandError::Other("ERR invalid archive file name"))?;
     let (offset, piece) = (number(call.args.get(4))?, call.args.get(5));
     let disk = disk(call)?;
     let is_there = diverged::find(&disk, &diverged::id(&archive.name)).is_ok();
     if is_there {
-        return Err(CommandError::Other("ERR there is such an archive already"));
+        return Err(CommandError::Other("ERR the archive already exists"));
     }
     if piece.len() > PIECE_BYTES_MAX {
-        return Err(CommandError::Other("ERR a piece is at most 1 MB"));
+        return Err(CommandError::Other("ERR a chunk must not exceed 1 MB"));
     }
     let stored = match piece.eq_ignore_ascii_case(b"END") {
         true => finish(&disk, &archive, offset),
@@ -66,7 +66,7 @@ fn add(disk: &impl Disk, offset: u64, piece: &[u8]) -> io::Result<()> {
     }
     let file = disk.open(PART)?;
     if file.size()? != offset {
-        return Err(io::Error::other("that is not the next piece; begin with the first one"));
+        return Err(io::Error::other("chunk out of sequence; restart from offset 0"));
     }
     write_all_at(&file, piece, offset).map_err(|partial| partial.source)
 }
@@ -74,7 +74,7 @@ fn add(disk: &impl Disk, offset: u64, piece: &[u8]) -> io::Result<()> {
 fn finish<D: Disk>(disk: &D, archive: &DivergedName, len: u64) -> Result<(), DivergedError> {
     let file = disk.open(PART)?;
     if file.size()? != len {
-        return Err(io::Error::other("pieces of it are missing").into());
+        return Err(io::Error::other("the archive is incomplete").into());
     }
     file.sync_data()?;
     // Whether it is an archive at all; its records are checked when they are read.
@@ -116,11 +116,11 @@ mod tests {
             (store(0, b"x"), "+OK"),
             (store(0, &bytes[..half]), "+OK"),
             (store(0, &bytes[..half]), "+OK"),
-            (store(7, &bytes[half..]), "-ERR that is not the next piece; begin with the first one"),
-            (store(bytes.len(), b"END"), "-ERR pieces of it are missing"),
+            (store(7, &bytes[half..]), "-ERR chunk out of sequence; restart from offset 0"),
+            (store(bytes.len(), b"END"), "-ERR the archive is incomplete"),
             (store(half, &bytes[half..]), "+OK"),
             (store(bytes.len(), b"END"), "+OK"),
-            (store(0, &bytes), "-ERR there is such an archive already"),
+            (store(0, &bytes), "-ERR the archive already exists"),
         ] {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             let reply = new.run_words(&mut client, &words);
@@ -128,7 +128,7 @@ mod tests {
         }
         new.check(
             &mut client,
-            &[("REPLICATION DIVERGED STORE ../x 0 y", "-ERR that is no archive's file name")],
+            &[("REPLICATION DIVERGED STORE ../x 0 y", "-ERR invalid archive file name")],
         );
         loop {
             let reply = new.run(&mut client, "REPLICATION DIVERGED APPLY 3-3-4");

@@ -19,7 +19,7 @@ pub(super) const DIVERGED: Command<NodeHandler> = Command::new(
         name: "diverged",
         arity: -3,
         flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE).with(Flags::NO_MULTI),
-        summary: "Lists, shows, writes again or drops tails that were cut off from the log.",
+        summary: "Lists, shows, reapplies or deletes archives of diverged writes.",
         complexity: "O(N) in the size of the archive",
         args: &[Arg::required(
             "verb",
@@ -171,11 +171,12 @@ fn apply(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 fn refusal(node: &Node) -> Option<&'static str> {
     if !node.replication.is_leading() {
         return Some(
-            "only a leader writes: `trefoil diverged apply` copies the archive to it and applies it there",
+            "only a leader can apply an archive; `trefoil diverged apply` copies it to the \
+             leader first",
         );
     }
     if node.replication.is_blocked() {
-        return Some("too few followers are attached");
+        return Some("too few followers are connected");
     }
     (node.log.health() != LogHealth::Writing).then_some("the log can't be written")
 }
@@ -184,7 +185,7 @@ pub(super) const RECEIPTS: Command<NodeHandler> = Command::new(
     Spec {
         name: "receipts",
         arity: 2,
-        summary: "Tells what was cut off from this node's log, dropped archives included.",
+        summary: "Lists past truncations of this node's log, including deleted archives.",
         complexity: "O(N) in the number of receipts",
         ..ABOUT
     },
@@ -308,7 +309,7 @@ mod tests {
         let mut client = node.client();
         node.node.replication.set_role(Role::Following);
         let refused = answer(&mut node, &mut client, "REPLICATION DIVERGED APPLY 3-1-1");
-        assert!(refused.starts_with("-ERR only a leader writes"), "{refused}");
+        assert!(refused.starts_with("-ERR only a leader can apply"), "{refused}");
         assert!(refused.ends_with("0 changes were applied before"), "{refused}");
     }
 }

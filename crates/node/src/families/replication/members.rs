@@ -42,7 +42,7 @@ pub(super) const FORGET: Command<NodeHandler> = Command::new(
         name: "forget",
         arity: 3,
         flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE),
-        summary: "Makes a follower that is gone for good count no more.",
+        summary: "Permanently removes a follower.",
         args: &[Arg::required("node", ArgKind::String)],
         ..ABOUT
     },
@@ -51,17 +51,17 @@ pub(super) const FORGET: Command<NodeHandler> = Command::new(
 
 fn forget(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = parse(call.args.get(2))
-        .ok_or(CommandError::Other("ERR a node is named by 32 hexadecimal digits"))?;
+        .ok_or(CommandError::Other("ERR a node ID must be 32 hexadecimal digits"))?;
     let replication = &call.worker.node.replication;
     if !replication.is_leading() {
-        return Err(CommandError::Other("ERR only a leader forgets followers"));
+        return Err(CommandError::Other("ERR only a leader can remove followers"));
     }
     if call.session.waiting.is_none() {
         let rows = replication.followers();
         let row = rows.iter().find(|row| row.node == node);
         if row.is_some_and(|row| row.state.is_attached()) {
             return Err(CommandError::Other(
-                "ERR the follower is attached and would be back at once; stop it first",
+                "ERR the follower is still attached and would rejoin; stop it first",
             ));
         }
         if row.is_none() && !replication.members().contains(&node) {
@@ -98,13 +98,13 @@ mod tests {
             "*2 *6 $4 node $32 {one} $7 address $14 127.0.0.1:7001 $5 state $9 streaming \
              *6 $4 node $32 {two} $7 address $0  $5 state $8 detached"
         );
-        let attached = "-ERR the follower is attached and would be back at once; stop it first";
+        let attached = "-ERR the follower is still attached and would rejoin; stop it first";
         let forget = format!("REPLICATION FORGET {two}");
         node.check(
             &mut client,
             &[
                 ("REPLICATION MEMBERS", &listed),
-                ("REPLICATION FORGET x", "-ERR a node is named by 32 hexadecimal digits"),
+                ("REPLICATION FORGET x", "-ERR a node ID must be 32 hexadecimal digits"),
                 (&format!("REPLICATION FORGET {one}"), attached),
                 (&format!("REPLICATION FORGET {}", NodeId(3)), "-ERR there is no such follower"),
                 (&forget, ""),

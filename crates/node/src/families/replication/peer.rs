@@ -12,7 +12,7 @@ pub(super) const PEER: Command<NodeHandler> = Command::new(
     Spec {
         name: "peer",
         arity: 2,
-        summary: "Tells the port for other nodes; 0: there is none.",
+        summary: "Returns the peer port, or 0 if it is disabled.",
         ..ABOUT
     },
     |call| {

@@ -14,7 +14,7 @@ pub(super) const VERIFY: Command<NodeHandler> = Command::new(
     Spec {
         name: "verify",
         arity: 2,
-        summary: "Compares what this region holds with what others do, while all go on writing.",
+        summary: "Compares this region's data with the other regions without pausing writes.",
         complexity: "O(N) where N is the number of keys",
         ..ABOUT
     },
@@ -24,10 +24,11 @@ pub(super) const VERIFY: Command<NodeHandler> = Command::new(
 fn verify(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = Arc::clone(&call.worker.node);
     let regions = node.regions.as_ref().ok_or(CommandError::Other(
-        "ERR this keyspace is written by one region only; `DEBUG DIGEST` compares its nodes",
+        "ERR VERIFY needs multi-leader or leaderless mode; compare single-leader nodes with \
+         `DEBUG DIGEST`",
     ))?;
     if !node.replication.is_leading() {
-        return Err(CommandError::Other("READONLY who leads this region compares it with others"));
+        return Err(CommandError::Other("READONLY run VERIFY on this region's leader"));
     }
     call.worker.expect_change();
     let Some(rows) = regions.verify(&node, call.worker.writer.now_ms) else {

@@ -13,7 +13,7 @@ use crate::topology::long_id;
 pub(super) const CKQUORUM: Command<NodeHandler> = Command::new(
     Spec {
         name: "ckquorum",
-        summary: "Tells whether enough nodes answer to agree on another leader.",
+        summary: "Checks whether enough voters are reachable for a failover.",
         ..OF_SERVICE
     },
     ckquorum,
@@ -36,7 +36,12 @@ fn ckquorum(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 pub(super) const FAILOVER: Command<NodeHandler> = Command::new(
-    Spec { name: "failover", arity: -3, summary: "Makes another node lead.", ..OF_SERVICE },
+    Spec {
+        name: "failover",
+        arity: -3,
+        summary: "Transfers leadership to another node.",
+        ..OF_SERVICE
+    },
     |call| {
         if call.args.len() > 4 {
             return Err(CommandError::Syntax);
@@ -54,7 +59,7 @@ pub(super) const IS_MASTER_DOWN_BY_ADDR: Command<NodeHandler> = Command::new(
     Spec {
         name: "is-master-down-by-addr",
         arity: 6,
-        summary: "Tells whether the leader at this address does not answer.",
+        summary: "Checks whether the leader at an address is unreachable.",
         args: &[
             Arg::required("ip", ArgKind::String),
             Arg::required("port", ArgKind::Integer),
@@ -90,7 +95,7 @@ pub(super) const MYID: Command<NodeHandler> = Command::new(
     Spec {
         name: "myid",
         since: "6.2.0",
-        summary: "Tells this node's name.",
+        summary: "Returns this node's ID.",
         complexity: "O(1)",
         ..ABOUT
     },
@@ -104,7 +109,7 @@ pub(super) const MYID: Command<NodeHandler> = Command::new(
 pub(super) const PENDING_SCRIPTS: Command<NodeHandler> = Command::new(
     Spec {
         name: "pending-scripts",
-        summary: "Lists scripts to be run: there are none.",
+        summary: "Returns an empty list: Sentinel scripts are not supported.",
         complexity: "O(1)",
         ..ABOUT
     },

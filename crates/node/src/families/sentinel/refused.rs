@@ -7,17 +7,17 @@ use crate::handler::{Flow, NodeCall, NodeHandler};
 
 const WORDS: &[Arg] = &[Arg { multiple: true, ..Arg::optional("argument", "", ArgKind::String) }];
 
-const OTHERS: &str = "Refused: a node watches its own cluster only.";
+const OTHERS: &str = "Not supported: a node monitors only its own cluster.";
 
 fn others(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Err(CommandError::Other(
-        "ERR a node watches its own cluster only; the parameter sentinel-name says what it is called",
+        "ERR a node monitors only its own cluster; set its name with sentinel-name",
     ))
 }
 
 fn options(_: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Err(CommandError::Other(
-        "ERR there are no options of Sentinel here; KEYSPACE ALTER says how failovers are done",
+        "ERR Sentinel options are not supported; configure failover with KEYSPACE ALTER",
     ))
 }
 
@@ -44,19 +44,19 @@ pub(super) const RESET: Command<NodeHandler> = Command::new(
     Spec {
         name: "reset",
         arity: 3,
-        summary: "Refused: who belongs to the cluster is agreed upon.",
+        summary: "Not supported: the cluster manages its membership.",
         args: &[Arg::required("pattern", ArgKind::Pattern)],
         ..ABOUT
     },
     |_| {
         Err(CommandError::Other(
-            "ERR who belongs to the cluster is agreed upon; CLUSTER FORGET takes a node out",
+            "ERR the cluster manages its membership; remove a node with CLUSTER FORGET",
         ))
     },
 );
 
 const OPTIONS: Spec =
-    Spec { arity: -2, summary: "Refused: there are no options of Sentinel.", args: WORDS, ..ABOUT };
+    Spec { arity: -2, summary: "Not supported: use KEYSPACE ALTER.", args: WORDS, ..ABOUT };
 
 pub(super) const SET: Command<NodeHandler> =
     Command::new(Spec { name: "set", arity: -5, ..OPTIONS }, options);
@@ -68,11 +68,7 @@ pub(super) const DEBUG: Command<NodeHandler> =
     Command::new(Spec { name: "debug", since: "7.0.0", ..OPTIONS }, options);
 
 pub(super) const FLUSHCONFIG: Command<NodeHandler> = Command::new(
-    Spec {
-        name: "flushconfig",
-        summary: "Accepted: what is agreed upon is on disk already.",
-        ..ABOUT
-    },
+    Spec { name: "flushconfig", summary: "No effect: the cluster state is always saved.", ..ABOUT },
     |call| {
         call.reply().ok();
         Ok(Flow::Continue)
@@ -84,9 +80,9 @@ pub(super) const SIMULATE_FAILURE: Command<NodeHandler> = Command::new(
         name: "simulate-failure",
         arity: -3,
         since: "3.2.0",
-        summary: "Refused: failures are simulated by killing a node.",
+        summary: "Not supported: kill a node to simulate a failure.",
         args: WORDS,
         ..ABOUT
     },
-    |_| Err(CommandError::Other("ERR nodes do not fail on purpose; kill one")),
+    |_| Err(CommandError::Other("ERR failure simulation is not supported; kill a node instead")),
 );

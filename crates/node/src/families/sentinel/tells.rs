@@ -10,7 +10,7 @@ use crate::handler::{Flow, NodeCall, NodeHandler};
 pub(super) const GET_MASTER_ADDR_BY_NAME: Command<NodeHandler> = Command::new(
     Spec {
         name: "get-master-addr-by-name",
-        summary: "Tells where clients reach the leader.",
+        summary: "Returns the leader's client address.",
         ..OF_SERVICE
     },
     address,
@@ -73,7 +73,7 @@ pub(super) const REPLICAS: Command<NodeHandler> = Command::new(
 );
 
 pub(super) const SLAVES: Command<NodeHandler> = Command::new(
-    Spec { name: "slaves", summary: "Describes the followers, by its old name.", ..OF_SERVICE },
+    Spec { name: "slaves", summary: "Older name of SENTINEL REPLICAS.", ..OF_SERVICE },
     replicas,
 );
 
@@ -86,7 +86,7 @@ fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 pub(super) const SENTINELS: Command<NodeHandler> = Command::new(
-    Spec { name: "sentinels", summary: "Describes the nodes but this one.", ..OF_SERVICE },
+    Spec { name: "sentinels", summary: "Describes the other nodes.", ..OF_SERVICE },
     sentinels,
 );
 

@@ -129,9 +129,9 @@ fn what_has_no_meaning_here_is_refused_with_the_reason() {
         ("SENTINEL SENTINELS x", "-ERR No such master with that name"),
         ("SENTINEL CKQUORUM x", "-ERR No such master with that name"),
         ("SENTINEL FAILOVER x", "-ERR No such master with that name"),
-        ("SENTINEL MONITOR a 127.0.0.1 1 2", "-ERR a node watches its own cluster only"),
-        ("SENTINEL SET mymaster quorum 1", "-ERR there are no options of Sentinel here"),
-        ("SENTINEL RESET *", "-ERR who belongs to the cluster is agreed upon"),
+        ("SENTINEL MONITOR a 127.0.0.1 1 2", "-ERR a node monitors only its own cluster"),
+        ("SENTINEL SET mymaster quorum 1", "-ERR Sentinel options are not supported"),
+        ("SENTINEL RESET *", "-ERR the cluster manages its membership"),
         ("SENTINEL NIX", "-ERR unknown subcommand 'NIX'. Try SENTINEL HELP."),
     ] {
         let answer = node.run(&mut client, line);

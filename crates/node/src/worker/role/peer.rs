@@ -16,7 +16,8 @@ use crate::worker::{Ran, Worker};
 /// session token may follow: all that was answered before is part of the history up to there.
 pub const NOT_DONE: &str = "NOTDONE";
 
-const STOPPED: &str = "UNKNOWN this node stops; the command may or may not have been carried out";
+const STOPPED: &str =
+    "UNKNOWN this node is shutting down; the command may or may not have been executed";
 
 /// Without contact to a majority, forwarded commands wait here for so long, milliseconds. By then somebody
 /// else may be about to lead.
@@ -70,7 +71,7 @@ impl Worker {
         }
         let replication = &self.node.replication;
         let text = match replication.parted_at(reign) {
-            Lsn::ZERO => format!("{NOT_DONE} this node does not lead any more"),
+            Lsn::ZERO => format!("{NOT_DONE} this node is no longer the leader"),
             last => {
                 let position: Position = replication.epochs().position(last);
                 let token = Token::new(replication.cluster(), position);

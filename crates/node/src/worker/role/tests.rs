@@ -501,7 +501,9 @@ fn while_nobody_leads_commands_wait_for_a_while() {
     node.pass_ms(4_999);
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Retry);
     node.pass_ms(1);
-    assert!(node.run(&mut client, "SET k v").starts_with("-MASTERDOWN nobody leads"));
+    assert!(
+        node.run(&mut client, "SET k v").starts_with("-MASTERDOWN there is currently no leader")
+    );
     assert!(node.run(&mut queueing, "EXEC").starts_with("-EXECABORT"));
     node.check(&mut queueing, &[("EXEC", "-ERR EXEC without MULTI"), ("MULTI", "+OK")]);
     // The next leader does what waits.

@@ -22,7 +22,7 @@ use super::reply_json::{self, lines};
 use super::target::{AskOptions, Target, split_address};
 use crate::ops::status::nodes;
 
-/// Archives of writes that were cut off.
+/// Options of `trefoil diverged`.
 #[derive(Args, Debug)]
 pub(crate) struct DivergedOptions {
     #[command(subcommand)]
@@ -34,53 +34,53 @@ enum DivergedCommand {
     /// List the archives of all members.
     #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
     List(AskOptions),
-    /// Show an archive: for each key what was lost, what is there now, and what `apply` would do.
+    /// Show each key's archived value, its current value, and what `apply` would do.
     Show(ShowOptions),
-    /// Write an archive again, on the leader, where nobody has changed the key since.
+    /// Reapply an archive's writes on the leader.
     ///
-    /// A key that was written since the fork stays as it is; whole databases (FLUSHDB) are left alone.
-    /// The archive stays until it is dropped.
+    /// Keys written since the histories diverged are skipped, as are changes to whole databases
+    /// (FLUSHDB). The archive is kept until you drop it.
     Apply(OneOptions),
-    /// Delete an archive for good. Its receipt stays.
+    /// Permanently delete an archive. Its receipt is kept.
     Drop(OneOptions),
 }
 
 const EXAMPLES: &str = "\
-After a failover with acks async the old leader may hold writes that the new one never had. When it comes
-back it archives them, cuts them off, and follows. Nothing is lost without a receipt.
+After a failover with asynchronous replication, the old leader may have writes that the new leader
+never received. When it rejoins, it moves them from its log to an archive and records a receipt.
 
 Examples:
-  trefoil diverged list               is there anything?
-  trefoil diverged show 3-120-140     what was lost, beside what is there now
-  trefoil diverged apply 3-120-140    write again what nobody has changed since
-  trefoil diverged drop 3-120-140     it is not wanted any more
-  trefoil receipts                    what was ever cut off";
+  trefoil diverged list               list the archives
+  trefoil diverged show 3-120-140     compare archived writes with the current values
+  trefoil diverged apply 3-120-140    reapply writes to keys that have not changed since
+  trefoil diverged drop 3-120-140     delete the archive
+  trefoil receipts                    list all past truncations";
 
 #[derive(Args, Debug)]
 struct ShowOptions {
     #[command(flatten)]
     one: OneOptions,
-    /// Keys at most, or with --commands lines.
+    /// Maximum number of keys, or of lines with --commands.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
-    /// The changes one by one, as commands, in their order.
+    /// Print the changes in order, as commands.
     #[arg(long)]
     commands: bool,
 }
 
 #[derive(Args, Debug)]
 struct OneOptions {
-    /// Its id, as `trefoil diverged list` shows it.
+    /// Archive ID from `trefoil diverged list`.
     #[arg(value_name = "ID")]
     id: String,
-    /// The address of the node that has it, if several have one of this id.
+    /// Address of the node that holds the archive, if several have one with this ID.
     #[arg(long, value_name = "HOST:PORT")]
     on: Option<String>,
     #[command(flatten)]
     ask: AskOptions,
 }
 
-/// What was ever cut off.
+/// Options of `trefoil receipts`.
 #[derive(Args, Debug)]
 pub(crate) struct ReceiptsOptions {
     #[command(flatten)]
@@ -119,7 +119,7 @@ fn ask_members(target: &Target, words: &[&str]) -> Result<Told> {
     let ask = |address: String| {
         let opened = match split_address(&address) {
             Some((host, port)) => door.open(host, port),
-            None => Err(AskError::Unreachable("that is no address".into())),
+            None => Err(AskError::Unreachable("invalid address".into())),
         };
         let told = opened.and_then(|mut connection| connection.ask(words));
         (address, told)
@@ -159,7 +159,7 @@ impl OneOptions {
     }
 
     fn connect(&self, address: &str) -> Result<Connection> {
-        let Some((host, port)) = split_address(address) else { bail!("{address} is no address") };
+        let Some((host, port)) = split_address(address) else { bail!("invalid address {address}") };
         self.target().door()?.open(host, port).map_err(|error| self.target().explain(error))
     }
 }
@@ -176,15 +176,15 @@ fn holder(all: &Told, id: &str, on: Option<&str>) -> Result<Holder> {
     match (found.pop(), found.last()) {
         (Some(one), None) => Ok(one),
         (Some(one), Some(other)) => bail!(
-            "{} and {} both have an archive {id}: say which one with --on HOST:PORT",
+            "{} and {} both have an archive {id}: choose one with --on HOST:PORT",
             other.address,
             one.address
         ),
         (None, _) if silent > 0 => bail!(
-            "no node that answers has an archive {id}, and {silent} do not answer; \
-             `trefoil diverged list` shows who has what"
+            "no reachable node has an archive {id} ({silent} unreachable); see `trefoil \
+             diverged list`"
         ),
-        (None, _) => bail!("there is no archive {id}; `trefoil diverged list` shows what there is"),
+        (None, _) => bail!("there is no archive {id}; see `trefoil diverged list`"),
     }
 }
 
@@ -208,7 +208,7 @@ fn drop_one(options: &OneOptions) -> Result<String> {
     let words = ["REPLICATION", "DIVERGED", "DROP", &options.id];
     let dropped = options.connect(&holder.address)?.ask(&words);
     dropped.map_err(|error| options.target().explain(error))?;
-    Ok(format!("archive {} is gone from {}; its receipt stays\n", options.id, holder.address))
+    Ok(format!("deleted archive {} from {}; its receipt is kept\n", options.id, holder.address))
 }
 
 #[cfg(test)]
@@ -221,7 +221,7 @@ mod tests {
         vec![
             ("a:1".into(), Ok(Value::Array(vec![row("3-5-6"), row("4-1-1")]))),
             ("b:1".into(), Ok(Value::Array(vec![row("3-5-6")]))),
-            ("c:1".into(), Err(AskError::Unreachable("nobody listens there".into()))),
+            ("c:1".into(), Err(AskError::Unreachable("connection refused".into()))),
         ]
     }
 
@@ -233,6 +233,6 @@ mod tests {
         let two = holder(&all(), "3-5-6", None).err().expect("two have it").to_string();
         assert!(two.contains("--on"), "{two}");
         let none = holder(&all(), "9-9-9", None).err().expect("nobody").to_string();
-        assert!(none.contains("1 do not answer"), "{none}");
+        assert!(none.contains("(1 unreachable)"), "{none}");
     }
 }

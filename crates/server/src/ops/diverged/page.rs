@@ -13,7 +13,7 @@ fn troubles(all: &Told, look: Look) -> String {
     let mut lines = String::new();
     for (address, told) in all {
         if let Err(AskError::Unreachable(why) | AskError::Refused(why)) = told {
-            let line = format!("{address} does not answer: {why}");
+            let line = format!("{address} is unreachable: {why}");
             lines.push_str(&look.paint(Tone::Warning, &line));
             lines.push('\n');
         }
@@ -61,9 +61,9 @@ pub(super) fn archives(all: &Told, look: Look) -> String {
     };
     let rows: Vec<_> = answered(all).map(row).collect();
     let names =
-        ["id", "on", "cut off", "epoch", "records", "acknowledged", "keys", "bytes", "acks"];
+        ["id", "on", "truncated", "epoch", "records", "acknowledged", "keys", "bytes", "acks"];
     let table = match rows.is_empty() {
-        true => "nothing was cut off that is still kept\n".to_owned(),
+        true => "no diverged archives\n".to_owned(),
         false => look.table(names, &rows),
     };
     table + &troubles(all, look)
@@ -90,10 +90,19 @@ pub(super) fn receipts(all: &Told, look: Look) -> String {
         ]
     };
     let rows: Vec<_> = answered(all).map(row).collect();
-    let names =
-        ["id", "on", "cut off", "records", "acknowledged", "acks", "keys", "among them", "dropped"];
+    let names = [
+        "id",
+        "on",
+        "truncated",
+        "records",
+        "acknowledged",
+        "acks",
+        "keys",
+        "sample keys",
+        "dropped",
+    ];
     let table = match rows.is_empty() {
-        true => "nothing was ever cut off\n".to_owned(),
+        true => "no receipts: no diverged writes have been truncated\n".to_owned(),
         false => look.table(names, &rows),
     };
     table + &troubles(all, look)
@@ -131,12 +140,12 @@ pub(super) fn diff(reply: &Value, id: &str, address: &str, look: Look) -> String
     let (whole, left_off) = (record.number("whole-databases"), record.number("changes-left-off"));
     if let Some(whole) = whole.filter(|&count| count > 0) {
         out.push_str(&format!(
-            "\n{whole} changes of whole databases (FLUSHDB, SWAPDB): never written again\n"
+            "\n{whole} changes affect whole databases (FLUSHDB, SWAPDB) and are never reapplied\n"
         ));
     }
     if let Some(left) = left_off.filter(|&count| count > 0) {
         out.push_str(&format!(
-            "\n{left} changes of more keys are not shown: --limit N shows more\n"
+            "\n{left} changes to other keys are not shown; raise --limit to see them\n"
         ));
     }
     out
@@ -145,9 +154,9 @@ pub(super) fn diff(reply: &Value, id: &str, address: &str, look: Look) -> String
 fn of_key(row: Record<'_>, look: Look) -> String {
     let (tone, verdict) = match row.text("apply").as_str() {
         "writes" => (Tone::Good, "apply would write it"),
-        "changed" => (Tone::Warning, "changed since: it stays as it is"),
-        "same" => (Tone::Faint, "the same is there"),
-        _ => (Tone::Faint, "it had expired, was evicted or is gone: nothing is done"),
+        "changed" => (Tone::Warning, "changed since: apply would skip it"),
+        "same" => (Tone::Faint, "already has this value"),
+        _ => (Tone::Faint, "expired, evicted or deleted: apply would skip it"),
     };
     let db = row.number("db").filter(|&db| db > 0).map_or(String::new(), |db| format!("db {db} "));
     let times = match row.number("changes") {
@@ -171,7 +180,7 @@ fn of_key(row: Record<'_>, look: Look) -> String {
         out.push_str(&format!("    {}\n", lost.unwrap_or_default()));
         return out;
     }
-    let now = now.unwrap_or_else(|| "(not there)".into());
+    let now = now.unwrap_or_else(|| "(missing)".into());
     out.push_str(&format!("{}\n", look.paint(Tone::Bad, &format!("  - {now}"))));
     let lost = match (lost, parts.is_empty()) {
         (Some(lost), _) => vec![lost],
@@ -222,17 +231,17 @@ mod tests {
 archive 3-5-7 on h:1: 3 keys; apply would write 1, 1 were changed since, 1 are the same
 
 \"a\"  apply would write it  (2 times, last in record 7, -)
-  - (not there)
+  - (missing)
   + \"1\"
 
-\"b\"  changed since: it stays as it is  (2 times, last in record 7, -)
+\"b\"  changed since: apply would skip it  (2 times, last in record 7, -)
   - \"2\"
   + (deleted)
 
-\"c\"  the same is there  (2 times, last in record 7, -)
+\"c\"  already has this value  (2 times, last in record 7, -)
     \"3\"
 
-1 changes of whole databases (FLUSHDB, SWAPDB): never written again
+1 changes affect whole databases (FLUSHDB, SWAPDB) and are never reapplied
 ";
         assert_eq!(text, expected);
     }
@@ -241,12 +250,14 @@ archive 3-5-7 on h:1: 3 keys; apply would write 1, 1 were changed since, 1 are t
     fn nothing_is_said_as_such_and_silence_too() {
         let all: Told = vec![
             ("a:1".into(), Ok(Value::Array(vec![]))),
-            ("b:1".into(), Err(AskError::Unreachable("nobody listens there".into()))),
+            ("b:1".into(), Err(AskError::Unreachable("connection refused".into()))),
         ];
-        let expected =
-            "nothing was cut off that is still kept\nb:1 does not answer: nobody listens there\n";
+        let expected = "no diverged archives\nb:1 is unreachable: connection refused\n";
         assert_eq!(archives(&all, Look::Plain), expected);
-        assert!(receipts(&all, Look::Plain).starts_with("nothing was ever cut off\n"));
+        assert!(
+            receipts(&all, Look::Plain)
+                .starts_with("no receipts: no diverged writes have been truncated\n")
+        );
     }
 
     #[test]

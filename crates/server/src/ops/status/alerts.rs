@@ -21,9 +21,9 @@ pub(super) fn alerts(status: &Status) -> Vec<Alert> {
         about_member(status, member, &mut found);
     }
     for region in status.regions.iter().filter(|region| region.state != "streaming") {
-        let why = region.trouble.as_deref().unwrap_or("it was not tried yet");
-        let text = format!("{} is not heard: {why}", region.name);
-        found.add(Health::Degraded, text, "what is written meanwhile is merged once it is");
+        let why = region.trouble.as_deref().unwrap_or("no connection attempt yet");
+        let text = format!("the replication link to {} is down: {why}", region.name);
+        found.add(Health::Degraded, text, "writes will be merged when the link is restored");
     }
     versions(status, &mut found);
     found.0.sort_by_key(|alert| std::cmp::Reverse(alert.health));
@@ -43,21 +43,23 @@ fn leadership(status: &Status, keyspace: &Keyspace, found: &mut Found) {
     let name = &keyspace.name;
     let Some(leader) = &keyspace.leader else {
         let text = match &status.control.stage_detail {
-            Some(detail) => format!("nobody leads {name}: {detail}"),
-            None => format!("nobody leads {name}"),
+            Some(detail) => format!("keyspace {name} has no leader: {detail}"),
+            None => format!("keyspace {name} has no leader"),
         };
         let advice = match status.managed {
-            true => "trefoil failover --plan tells who could",
-            false => "REPLICAOF NO ONE makes a node lead; choose the one that has most",
+            true => "trefoil failover --plan shows the eligible nodes",
+            false => "promote the most up-to-date node with REPLICAOF NO ONE",
         };
         return found.add(Health::Down, text, advice);
     };
     let row = status.members.iter().find(|member| member.node == *leader);
     if let Some(why) = row.and_then(|row| row.trouble.as_ref()) {
-        let text = format!("the leader of {name}, node {leader}, does not answer: {why}");
+        let text = format!("the leader of {name}, node {leader}, is unreachable: {why}");
         let advice = match status.managed {
-            true => "it is replaced by itself if a majority of the voters miss it, too",
-            false => "if it is gone for good, REPLICAOF NO ONE makes a follower lead",
+            true => {
+                "it is replaced automatically if a majority of the voters cannot reach it either"
+            }
+            false => "if it is permanently lost, promote a follower with REPLICAOF NO ONE",
         };
         found.add(Health::Down, text, advice);
     }
@@ -66,13 +68,14 @@ fn leadership(status: &Status, keyspace: &Keyspace, found: &mut Found) {
         let detail = status.control.stage_detail.as_deref().unwrap_or(stage);
         found.add(
             Health::Degraded,
-            format!("a failover of {name} is under way: {detail}"),
+            format!("a failover of {name} is in progress: {detail}"),
             "trefoil failover --plan",
         );
     }
     if keyspace.rule != keyspace.acks && status.managed {
         let text = format!(
-            "{name} is to have acks {}; in force for elections is {} until enough followers have caught up",
+            "{name} is configured with acks {}, but elections assume {} until enough followers \
+             have caught up",
             keyspace.acks, keyspace.rule
         );
         found.add(Health::Healthy, text, "");
@@ -84,18 +87,23 @@ fn writes(status: &Status, found: &mut Found) {
     if promise.writes.starts_with("refused") {
         let advice = match status.regions.is_empty() {
             true => {
-                "attach followers (the members below tell why they are not), or trefoil keyspace alter"
+                "reconnect the followers listed below, or change the policy with trefoil \
+                 keyspace alter"
             }
-            false => "start the replicas that are missing",
+            false => "start the missing replicas",
         };
         found.add(Health::Down, format!("writes are {}", promise.writes), advice);
     }
     if promise.acknowledgements.starts_with("degraded") {
         let text = format!(
-            "writes are acknowledged with less than was asked for: {}",
+            "writes are acknowledged with a weaker guarantee than configured: {}",
             promise.acknowledgements
         );
-        found.add(Health::Degraded, text, "once enough followers are attached it ends by itself");
+        found.add(
+            Health::Degraded,
+            text,
+            "this ends automatically when enough followers are connected",
+        );
     }
 }
 
@@ -105,30 +113,23 @@ fn control_plane(status: &Status, found: &mut Found) {
     let answering =
         status.members.iter().filter(|it| it.vote == "voter" && it.trouble.is_none()).count();
     if control.leader.is_none() {
-        let text =
-            format!("the control plane has no leader; {answering} of {voters} voters answer");
-        let advice =
-            format!("{} of its voters are needed: start those that are missing", voters / 2 + 1);
+        let text = format!(
+            "the control plane has no leader; {answering} of {voters} voters are reachable"
+        );
+        let advice = format!("{} voters are needed: start the missing ones", voters / 2 + 1);
         found.add(Health::Down, text, advice);
     } else if answering * 2 <= voters && voters > 0 {
-        let text = format!("only {answering} of {voters} voters answer here");
-        found.add(
-            Health::Degraded,
-            text,
-            "from where they can't be reached nothing can be changed",
-        );
+        let text = format!("only {answering} of {voters} voters are reachable from here");
+        found.add(Health::Degraded, text, "cluster changes need a majority of the voters");
     }
     if let Some(ms) = control.damped_ms {
-        let text = format!("after so many failovers the next one waits {}", span(ms));
-        found.add(Health::Degraded, text, "look into the nodes' logs why leaders go away");
+        let text =
+            format!("the next failover is delayed by {} because of repeated failovers", span(ms));
+        found.add(Health::Degraded, text, "check the server logs for the cause of the failovers");
     }
     if voters == 2 {
-        let text = "of two voters neither may go away: nobody could be elected".to_owned();
-        found.add(
-            Health::Healthy,
-            text,
-            "add a third node, or one that only votes: trefoil witness --help",
-        );
+        let text = "with two voters, losing either one prevents an election".to_owned();
+        found.add(Health::Healthy, text, "add a third node or a witness: trefoil witness --help");
     }
 }
 
@@ -138,15 +139,15 @@ fn about_member(status: &Status, member: &Member, found: &mut Found) {
     match (&member.trouble, silent_ms) {
         (_, Some(ms)) => {
             let advice =
-                format!("start it again; if it is gone for good: trefoil cluster remove {name}");
+                format!("restart it, or if it is permanently lost: trefoil cluster remove {name}");
             found.add(
                 Health::Degraded,
-                format!("node {name} was not heard for {}", span(ms)),
+                format!("node {name} has been unreachable for {}", span(ms)),
                 advice,
             );
         }
         (Some(why), None) if !member.leads && !member.address.is_empty() => {
-            let text = format!("node {name} at {} does not answer: {why}", member.address);
+            let text = format!("node {name} at {} is unreachable: {why}", member.address);
             found.add(Health::Degraded, text, "is it running, and can it be reached from here?");
         }
         _ => {}
@@ -155,21 +156,21 @@ fn about_member(status: &Status, member: &Member, found: &mut Found) {
         && member.trouble.is_none()
         && silent_ms.is_none()
     {
-        let text = format!("node {name} answers here, but other members do not reach it");
-        found.add(Health::Degraded, text, "look at the network between it and the other nodes");
+        let text = format!("node {name} is reachable from here, but not from the other members");
+        found.add(Health::Degraded, text, "check the network between it and the other nodes");
     }
     if let Some(ms) = member.lapsed_ms {
         let text = format!(
-            "node {name} has had no contact with a majority for {}: it serves nothing",
+            "node {name} has had no contact with a majority for {} and is not serving",
             span(ms)
         );
-        found.add(Health::Degraded, text, "look at the network between it and the other nodes");
+        found.add(Health::Degraded, text, "check the network between it and the other nodes");
     }
     if member.log_ok == Some(false) {
         found.add(
             Health::Degraded,
             format!("node {name} can't write its log"),
-            "look at its disk and its output",
+            "check its disk and its server log",
         );
     }
     if member.trouble.is_none() && silent_ms.is_none() {
@@ -177,20 +178,20 @@ fn about_member(status: &Status, member: &Member, found: &mut Found) {
     }
     if member.diverged > 0 {
         let (text, address) = (
-            format!("node {name} keeps {} that were cut off from its log", tails(member.diverged)),
+            format!("node {name} has {} of diverged writes", tails(member.diverged)),
             &member.address,
         );
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);
         found.add(
             Health::Degraded,
             text,
-            format!("trefoil diverged list --port {port}: apply what is wanted, drop the rest"),
+            format!("trefoil diverged list --port {port}, then apply or drop each archive"),
         );
     }
 }
 
 fn tails(count: u64) -> String {
-    if count == 1 { "a tail of writes".into() } else { format!("{count} tails of writes") }
+    if count == 1 { "an archive".into() } else { format!("{count} archives") }
 }
 
 fn following(status: &Status, member: &Member, found: &mut Found) {
@@ -199,12 +200,17 @@ fn following(status: &Status, member: &Member, found: &mut Found) {
         return;
     }
     if member.role.as_deref() == Some("leader") {
-        let text = format!("node {name} says that it leads, too");
-        let advice = "one of them is to follow the other: REPLICAOF; what only it has is archived";
+        let text = format!("node {name} also claims to be the leader");
+        let advice =
+            "make one follow the other with REPLICAOF; its diverged writes will be archived";
         found.add(
             Health::Degraded,
             text,
-            if status.managed { "it will be told who does" } else { advice },
+            if status.managed {
+                "it will step down when it learns of the current leader"
+            } else {
+                advice
+            },
         );
         return;
     }
@@ -213,30 +219,26 @@ fn following(status: &Status, member: &Member, found: &mut Found) {
     match &member.lag {
         None if !leader_answers => {}
         None => {
-            let text = format!("node {name} is not attached to the leader");
-            found.add(Health::Degraded, text, "its output tells why");
+            let text = format!("node {name} is not connected to the leader");
+            found.add(Health::Degraded, text, "check its server log");
         }
         Some(lag) if lag.state != "streaming" => {
             let percent = lag.snapshot_percent.map_or(String::new(), |it| format!(", {it} %"));
-            let text = format!("node {name} does not follow yet: {}{percent}", lag.state);
+            let text = format!("node {name} is still syncing: {}{percent}", lag.state);
             found.add(
                 Health::Degraded,
                 text,
-                "it catches up by itself; its output tells what it does",
+                "it catches up automatically; its server log shows the progress",
             );
         }
         Some(lag) if lag.over => {
             let text =
-                format!("node {name} is {} records behind, more than is allowed", lag.records);
+                format!("node {name} is {} records behind, which exceeds a lag limit", lag.records);
             found.add(Health::Degraded, text, "see max-lag-records, max-lag-bytes and max-lag-ms");
         }
         Some(_) if status.managed && !member.electable => {
             let text = format!("node {name} follows and is not electable yet");
-            found.add(
-                Health::Degraded,
-                text,
-                "it is, once it has caught up and that is agreed upon",
-            );
+            found.add(Health::Degraded, text, "it becomes electable once it has caught up");
         }
         Some(_) => {}
     }
@@ -248,7 +250,7 @@ fn versions(status: &Status, found: &mut Found) {
     versions.sort_unstable();
     versions.dedup();
     if versions.len() > 1 {
-        let text = format!("the nodes are of different releases: {}", versions.join(", "));
+        let text = format!("the nodes run different releases: {}", versions.join(", "));
         found.add(Health::Healthy, text, "finish the upgrade");
     }
 }

@@ -118,7 +118,7 @@ fn named(answers: &[Answer]) -> Vec<String> {
 fn visit(door: &Door, address: String) -> Answer {
     let opened = match split_address(&address) {
         Some((host, port)) => door.open(host, port),
-        None => Err(AskError::Unreachable("that is no address".into())),
+        None => Err(AskError::Unreachable("invalid address".into())),
     };
     match opened {
         Ok(mut connection) => ask_all(&mut connection, address),

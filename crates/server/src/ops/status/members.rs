@@ -49,9 +49,9 @@ pub(super) fn members(
         match answers.iter().find(is_its) {
             Some(answer) => put_answer(member, answer),
             None if member.address.is_empty() => {
-                member.trouble = Some("it serves no clients".into());
+                member.trouble = Some("it has no client address".into());
             }
-            None => member.trouble = Some("it was not asked".into()),
+            None => member.trouble = Some("it was not queried".into()),
         }
     }
     members

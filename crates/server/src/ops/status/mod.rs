@@ -25,17 +25,17 @@ use gather::gather;
 pub(in crate::ops) use gather::nodes;
 use model::{Health, Status};
 
-/// A page about a cluster.
+/// Options of `trefoil status`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
 pub(crate) struct StatusOptions {
     #[command(flatten)]
     target: Target,
-    /// Show it again every so many seconds, until Ctrl-C.
+    /// Refresh at this interval in seconds, until Ctrl-C.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2",
           value_parser = clap::value_parser!(u64).range(1..=86_400))]
     watch: Option<u64>,
-    /// For programs: all of it as JSON.
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -74,7 +74,10 @@ pub(crate) fn run(options: &StatusOptions) -> Result<ExitCode> {
     loop {
         let (code, text) = match look_once(options, look) {
             Ok((health, text)) => (health.code(), text),
-            Err(error) => (UNKNOWN, format!("{}\n", look.paint(Tone::Bad, &format!("{error:#}")))),
+            Err(error) => {
+                let paint = |line: &str| look.paint(Tone::Bad, line) + "\n";
+                (UNKNOWN, format!("{error:#}").lines().map(paint).collect())
+            }
         };
         if print(&framed(look, &text))? == Reader::Gone {
             return Ok(ExitCode::from(code));

@@ -12,13 +12,13 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     heading(look, "MEMBERS", &mut text);
     text.push_str(&members(status, look));
     if !status.regions.is_empty() {
-        heading(look, "OTHERS THAT WRITE", &mut text);
+        heading(look, "OTHER REGIONS OR REPLICAS", &mut text);
         text.push_str(&regions(status, look));
     }
     heading(look, "KEYSPACES", &mut text);
     text.push_str(&keyspaces(status, look));
     if let Some(promise) = &status.promise {
-        heading(look, "PROMISE IN FORCE", &mut text);
+        heading(look, "CURRENT GUARANTEES", &mut text);
         text.push_str(&said(promise));
     }
     text
@@ -47,13 +47,13 @@ fn headline(status: &Status, look: Look) -> String {
     let all = status.members.len();
     let about = format!(
         "cluster {}, seen from {}, {}",
-        if status.cluster.is_empty() { "of an unknown name" } else { short(&status.cluster) },
+        if status.cluster.is_empty() { "(unknown ID)" } else { short(&status.cluster) },
         status.asked,
         utc(status.at_ms)
     );
     let decides = decides(status);
     format!(
-        "{word}  {answering} of {all} nodes answer; {decides}\n{}\n",
+        "{word}  {answering} of {all} nodes reachable; {decides}\n{}\n",
         look.paint(Tone::Faint, &about)
     )
 }
@@ -61,8 +61,8 @@ fn headline(status: &Status, look: Look) -> String {
 fn decides(status: &Status) -> String {
     let control = &status.control;
     match (&control.leader, status.managed) {
-        (_, false) if status.members.len() > 1 => "leaders are made by hand (REPLICAOF)".into(),
-        (_, false) => "it is alone".into(),
+        (_, false) if status.members.len() > 1 => "manual failover (REPLICAOF)".into(),
+        (_, false) => "no other members".into(),
         (None, true) => "the control plane has no leader".into(),
         (Some(leader), true) => {
             let voters = control.voters.len();
@@ -88,7 +88,7 @@ fn alerts(status: &Status, look: Look, text: &mut String) {
         };
         let tone = if alert.health == Health::Healthy { Tone::Strong } else { tone(alert.health) };
         let word = look.paint(tone, &format!("{word:<8}"));
-        text.push_str(&format!("{word}  {}\n", alert.text));
+        text.push_str(&format!("{word}  {}\n", look.paint(Tone::Usual, &alert.text)));
         if !alert.advice.is_empty() {
             text.push_str(&look.paint(Tone::Faint, &format!("          {}", alert.advice)));
             text.push('\n');
@@ -126,8 +126,8 @@ fn role(member: &Member) -> (Tone, String) {
 fn state(member: &Member) -> (Tone, String) {
     if member.trouble.is_some() {
         return match member.silent_ms {
-            Some(ms) => (Tone::Bad, format!("away for {}", span(ms))),
-            None => (Tone::Bad, "no answer".into()),
+            Some(ms) => (Tone::Bad, format!("down for {}", span(ms))),
+            None => (Tone::Bad, "unreachable".into()),
         };
     }
     if member.lapsed_ms.is_some() {
@@ -162,14 +162,14 @@ fn regions(status: &Status, look: Look) -> String {
         [usual(&region.name), (tone, region.state.clone()), usual(untold)]
     };
     let rows: Vec<_> = status.regions.iter().map(row).collect();
-    look.table(["name", "state", "records to tell"], &rows)
+    look.table(["name", "state", "unsent records"], &rows)
 }
 
 fn keyspaces(status: &Status, look: Look) -> String {
     let row = |keyspace: &Keyspace| {
         let leader = match &keyspace.leader {
             Some(leader) => (Tone::Strong, short(leader).to_owned()),
-            None => (Tone::Bad, "nobody".into()),
+            None => (Tone::Bad, "none".into()),
         };
         let epoch = match keyspace.since_ms {
             Some(ms) => format!("{}, {} old", keyspace.epoch, span(ms)),
@@ -186,8 +186,8 @@ fn keyspaces(status: &Status, look: Look) -> String {
         };
         let failover = match (&keyspace.failover, keyspace.max_loss) {
             _ if status.members.len() < 2 => "-".to_owned(),
-            (None, _) => "by hand".to_owned(),
-            (Some(_), _) if !status.managed => "by hand".to_owned(),
+            (None, _) => "manual".to_owned(),
+            (Some(_), _) if !status.managed => "manual".to_owned(),
             (Some(failover), None) => failover.clone(),
             (Some(failover), Some(max_loss)) => format!("{failover}, max-loss {max_loss}"),
         };
@@ -215,19 +215,19 @@ fn said(promise: &Promise) -> String {
     let loss = |records: Option<u64>, ms: Option<u64>| match (records, ms) {
         (None, _) => None,
         (Some(0), _) => Some("nothing".to_owned()),
-        (Some(records), Some(ms)) => Some(format!("{records} records, of the last {}", span(ms))),
+        (Some(records), Some(ms)) => Some(format!("{records} records from the last {}", span(ms))),
         (Some(records), None) => Some(format!("{records} records")),
     };
     let power =
         loss(promise.may_be_lost_on_power_loss_records, promise.may_be_lost_on_power_loss_ms);
     let failover =
         loss(promise.may_be_lost_on_failover_records, promise.may_be_lost_on_failover_ms);
-    let parts: Vec<String> = [("the leader's power loss", power), ("a failover", failover)]
+    let parts: Vec<String> = [("power loss on the leader", power), ("a failover", failover)]
         .into_iter()
         .filter_map(|(what, lost)| Some(format!("{what}: {}", lost?)))
         .collect();
     if !parts.is_empty() {
-        text.push_str(&format!("could be lost now by {}\n", parts.join("; by ")));
+        text.push_str(&format!("currently at risk from {}\n", parts.join("; by ")));
     }
     text
 }

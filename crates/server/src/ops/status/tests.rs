@@ -37,10 +37,7 @@ fn view(own: &str, granted: i64, members: Vec<Value>) -> Value {
         ("voters-wanted", number(3)),
         ("voters", texts([&name("11"), &name("22"), &name("33")])),
         ("stage", text(if granted == 1 { "watching" } else { "electing" })),
-        (
-            "stage-detail",
-            text(if granted == 1 { "" } else { "no node that may be elected is heard" }),
-        ),
+        ("stage-detail", text(if granted == 1 { "" } else { "no electable node is reachable" })),
         ("members", Value::Array(members)),
         (
             "keyspaces",
@@ -141,7 +138,7 @@ fn a_cluster_that_is_well_fits_on_a_page() {
     let status = Status::of(&well(), 0);
     assert_eq!((status.health, status.alerts.len()), (Health::Healthy, 0), "{:?}", status.alerts);
     let expected = "\
-HEALTHY  3 of 3 nodes answer; node 11000000 leads the control plane of 3 voters, term 3
+HEALTHY  3 of 3 nodes reachable; node 11000000 leads the control plane of 3 voters, term 3
 cluster cc000000, seen from 127.0.0.1:7022, 1970-01-01 00:00:00 UTC
 
 MEMBERS
@@ -154,10 +151,10 @@ KEYSPACES
 name      leader     epoch       electable                       acks                               failover    fsync      keys
 default   11000000   4, 61 s old   11000000 22000000 (1 to elect)   semi-sync:1 received, else block   automatic   everysec   5
 
-PROMISE IN FORCE
+CURRENT GUARANTEES
 writes are accepted; acknowledged by the own log and followers
 - P4: an acknowledged write survives the loss of the leader
-could be lost now by the leader's power loss: 7 records, of the last 1.0 s; by a failover: nothing
+currently at risk from power loss on the leader: 7 records from the last 1.0 s; by a failover: nothing
 ";
     let squeezed = |page: &str| {
         page.lines()
@@ -189,26 +186,22 @@ fn check(answers: &[Answer], health: Health, part: &str) {
 #[test]
 fn what_is_wrong_is_said_the_worst_first() {
     let mut answers = well();
-    answers[1].trouble = Some("nobody listens there".into());
-    check(
-        &answers,
-        Health::Down,
-        "critical  the leader of default, node 11000000, does not answer",
-    );
+    answers[1].trouble = Some("connection refused".into());
+    check(&answers, Health::Down, "critical  the leader of default, node 11000000, is unreachable");
 
     let mut answers = well();
     for (answer, digits) in answers.iter_mut().zip(["22", "11", "33"]) {
         answer.view = Some(view(digits, 0, three()));
     }
-    check(&answers, Health::Down, "nobody leads default: no node that may be elected is heard");
+    check(&answers, Health::Down, "keyspace default has no leader: no electable node is reachable");
 
     let mut answers = well();
     answers[1].lag = Some(Value::Array(vec![row("22", "snapshot")]));
-    check(&answers, Health::Degraded, "warning   node 22000000 does not follow yet: snapshot");
+    check(&answers, Health::Degraded, "warning   node 22000000 is still syncing: snapshot");
 
     let mut answers = well();
     answers[1].lag = None;
-    check(&answers, Health::Degraded, "node 22000000 is not attached to the leader");
+    check(&answers, Health::Degraded, "node 22000000 is not connected to the leader");
 
     let mut answers = well();
     answers.pop();
@@ -218,7 +211,7 @@ fn what_is_wrong_is_said_the_worst_first() {
         member("33", "witness", Some(5_000)),
     ];
     answers[1].view = Some(view("11", 1, members));
-    check(&answers, Health::Degraded, "node 33000000 was not heard for 5.0 s");
+    check(&answers, Health::Degraded, "node 33000000 has been unreachable for 5.0 s");
 
     let mut answers = well();
     answers[0].diverged = 2;
@@ -236,12 +229,16 @@ fn nodes_that_are_led_by_hand_have_a_page_too() {
     };
     let lag = Some(Value::Array(vec![row("22", "streaming")]));
     let leader = Answer { lag, ..solo("11", "leader") };
-    check(&[leader.clone(), solo("22", "follower")], Health::Healthy, "leaders are made by hand");
-    check(&[solo("11", "leader")], Health::Healthy, "it is alone");
+    check(
+        &[leader.clone(), solo("22", "follower")],
+        Health::Healthy,
+        "manual failover (REPLICAOF)",
+    );
+    check(&[solo("11", "leader")], Health::Healthy, "no other members");
     check(
         &[leader, solo("22", "leader")],
         Health::Degraded,
-        "node 22000000 says that it leads, too",
+        "node 22000000 also claims to be the leader",
     );
-    check(&[solo("22", "follower")], Health::Down, "nobody leads default");
+    check(&[solo("22", "follower")], Health::Down, "keyspace default has no leader");
 }

@@ -8,10 +8,10 @@ use crate::resp::count::strict_i64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
     /// No type begins with this byte.
-    #[error("no reply begins with byte {0:#04x}")]
+    #[error("invalid reply type byte {0:#04x}")]
     UnknownType(u8),
     /// A length or count is no number or out of range.
-    #[error("a reply's length is no number or out of range")]
+    #[error("a reply's length is not a number or out of range")]
     InvalidLength,
     /// An integer, double or boolean cannot be read.
     #[error("a reply's number cannot be read")]

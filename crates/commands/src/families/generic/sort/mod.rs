@@ -62,7 +62,7 @@ pub(super) const SORT: Command<DataHandler> = Command::new(
         flags: STORES.with(SHOWN).with(Flags::EXCLUSIVE),
         unknown_keys: &[Access::Read, Access::Overwrite],
         forms: &[OF_ONE_KEY, READING],
-        summary: "Shows or stores the elements of a list, a set or a sorted set in an order.",
+        summary: "Sorts a list, set or sorted set, and returns or stores the result.",
         args: &[
             KEY,
             BY,
@@ -84,7 +84,7 @@ pub(super) const SORT_RO: Command<DataHandler> = Command::new(
         unknown_keys: &[Access::Read],
         forms: &[OF_ONE_KEY],
         since: "7.0.0",
-        summary: "Shows the elements of a list, a set or a sorted set in an order.",
+        summary: "Read-only form of SORT.",
         args: &[KEY, BY, LIMIT, GET, ORDER, ALPHA],
         ..BASE
     },
