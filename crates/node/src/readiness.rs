@@ -1,56 +1,100 @@
-//! Whether clients are served as they expect, and if not, why.
+//! Whether client commands work on this node, judged by the node's own state.
+//!
+//! The HTTP endpoint additionally probes the nodes that commands would be forwarded to.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Shards;
+use trefoil_replication::Consistency;
 
 use crate::log::LogHealth;
 use crate::node::Node;
 use crate::regions::Lack;
-use crate::replication::Role;
+use crate::replication::{LinkState, Role};
+use crate::settings::FollowerWrites;
 
 /// Why a node should get no clients now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotReady {
-    /// Data comes from disk or from a leader.
+    /// Data is being loaded from disk or from the leader.
     #[error("loading")]
     Loading,
-    /// It led, was not stopped cleanly, and asks its followers what they hold.
-    #[error("recovering: followers are asked what they hold")]
+    /// A leader restarted after a crash.
+    #[error("recovering: waiting for the followers to report their log positions")]
     Recovering,
-    /// Another node leads, and nobody has said whom to follow.
-    #[error("deposed: there is a newer epoch, and it is not told whom to follow")]
+    /// The node neither leads nor knows which node to follow.
+    #[error("deposed: this node is not the leader and doesn't know the current one")]
     Deposed,
-    /// A follower that may hold what was never committed.
-    #[error("following: what is here is not known to be committed yet")]
+    /// A follower that may hold uncommitted records.
+    #[error("following: the leader has not yet confirmed that the local data is committed")]
     NotCaughtUp,
-    /// Writes are refused.
+    /// A follower that can neither forward commands nor check that its data is fresh.
+    #[error("following: the link to the leader is down")]
+    NoLeader,
+    /// A leader whose lease has expired.
+    #[error("the leader has lost contact with the majority of the cluster")]
+    NoMajority,
+    /// Writes get NOREPLICAS.
+    #[error("too few followers are attached to acknowledge writes")]
+    TooFewFollowers,
+    /// Writes get MISCONF.
     #[error("the log can't be written")]
     LogFailed,
-    /// Commands need more replicas than can be reached.
+    /// Commands on some or all keys get NOQUORUM.
     #[error("{0}")]
     NoQuorum(Lack),
 }
 
-/// The role in which a node serves.
+/// Returns the role in which the node serves clients.
 ///
 /// # Errors
-/// Why it does not.
+/// Reads or writes with the default settings would fail.
 pub fn readiness(node: &Node) -> Result<Role, NotReady> {
+    let role = match replication_readiness(node) {
+        Err(NotReady::NoLeader) if works_without_leader(node) => Role::Following,
+        other => other?,
+    };
+    if node.log.health() != LogHealth::Writing {
+        return Err(NotReady::LogFailed);
+    }
+    if role == Role::Leading && node.replication.is_blocked() {
+        return Err(NotReady::TooFewFollowers);
+    }
+    Ok(role)
+}
+
+/// The part of readiness that says whether this node keeps up with writes made elsewhere.
+pub(crate) fn replication_readiness(node: &Node) -> Result<Role, NotReady> {
     let replication = &node.replication;
+    let is_linked = || replication.leader().is_some_and(|it| it.state == LinkState::Streaming);
     match replication.role() {
         Role::Loading => Err(NotReady::Loading),
         Role::Recovering => Err(NotReady::Recovering),
         Role::Deposed => Err(NotReady::Deposed),
         role @ Role::Following if node.settings.replication.is_witness() => Ok(role),
         Role::Following if !replication.is_ready() => Err(NotReady::NotCaughtUp),
-        _ if node.log.health() != LogHealth::Writing => Err(NotReady::LogFailed),
-        Role::Leading => has_quorum(node).map(|()| Role::Leading),
+        Role::Following if !is_linked() => Err(NotReady::NoLeader),
         Role::Following => Ok(Role::Following),
+        Role::Leading if !node.agreement.lease.holds() => Err(NotReady::NoMajority),
+        Role::Leading => has_quorum(node).map(|()| Role::Leading),
     }
+}
+
+/// Whether this follower is configured as a read-only replica that may serve stale data.
+#[must_use]
+pub fn works_without_leader(node: &Node) -> bool {
+    let settings = &node.settings;
+    settings.freshness.follower_writes() != FollowerWrites::Forward
+        && settings.freshness.consistency() == Consistency::Eventual
+        && settings.replication.serve_stale_data.load(Relaxed)
 }
 
 fn has_quorum(node: &Node) -> Result<(), NotReady> {
     let Some(regions) = &node.regions else { return Ok(()) };
-    let lack = regions.quorum.lacks(node.quorums(), Shards::COMMON);
+    let (quorum, quorums) = (&regions.quorum, node.quorums());
+    let lack = quorum
+        .lacks(quorums, quorum.here().with(Shards::COMMON))
+        .or_else(|| quorum.lacks_elsewhere(quorums));
     lack.map_or(Ok(()), |lack| Err(NotReady::NoQuorum(lack)))
 }
 
@@ -67,6 +111,16 @@ mod tests {
         node.replication.set_ready(false);
         assert_eq!(readiness(&node), Err(NotReady::NotCaughtUp));
         node.replication.set_ready(true);
+        assert_eq!(readiness(&node), Err(NotReady::NoLeader));
+        node.replication.set_leader(Some(crate::replication::LeaderLink {
+            host: "leader".into(),
+            port: 6379,
+            state: LinkState::Streaming,
+            node: Some(trefoil_clock::NodeId(2)),
+            end: trefoil_clock::Lsn::ZERO,
+            heard_ms: 1,
+            trouble: None,
+        }));
         assert_eq!(readiness(&node), Ok(Role::Following));
         for (role, reason) in [
             (Role::Loading, NotReady::Loading),

@@ -12,6 +12,7 @@ mod http;
 mod identity;
 mod log_tool;
 mod logging;
+mod node_client;
 mod node_link;
 mod ops;
 mod options;

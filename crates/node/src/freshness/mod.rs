@@ -8,6 +8,7 @@
 //! Invariants: a clock never goes back; an answer that came from the leader is shown to a client only
 //! when the clock covers it; what a new connection reads first is not older than the connection.
 
+mod cancel;
 mod clock;
 mod errand;
 mod probes;

@@ -324,7 +324,8 @@ impl Session {
     }
 
     /// Whether the other end is a node that forwards what its clients send.
-    pub(crate) fn is_peer(&self) -> bool {
+    #[must_use]
+    pub fn is_peer(&self) -> bool {
         self.freshness.as_ref().is_some_and(|freshness| freshness.peer_of_reign.is_some())
     }
 

@@ -39,6 +39,17 @@ impl Regions {
         lock(&self.homes.0).insert(region, Arc::new(home));
     }
 
+    /// The reachable nodes that commands may be forwarded to. Empty unless the data is sharded.
+    #[must_use]
+    pub fn forwarding_targets(&self) -> Vec<Arc<Home>> {
+        if self.map.copies().is_none() {
+            return Vec::new();
+        }
+        let homes = lock(&self.homes.0).clone();
+        let up = self.map.others().filter(|region| self.link(*region).is_up);
+        up.filter_map(|region| homes.get(&region).cloned()).collect()
+    }
+
     /// Nodes that have all of these shards together, as few as that takes in this zone, each with those that it is to
     /// answer for. None: somebody has to be there for it.
     pub(crate) fn spread(&self, mut shards: Shards) -> Option<Vec<(Arc<Home>, Shards)>> {

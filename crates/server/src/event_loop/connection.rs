@@ -72,13 +72,27 @@ const _: () = assert!(size_of::<Connection>() <= 512, "an idle connection must b
 #[derive(Clone, Copy)]
 pub(super) struct Released<'n> {
     usual: Lsn,
+    /// The leader's lease holds, or none is needed. Replies that depend on no record wait for this.
+    has_lease: bool,
     /// Who tells it for other numbers of replicas, in this reign.
     node: Option<(&'n Node, u64)>,
 }
 
 impl<'n> Released<'n> {
     pub(super) fn of(node: &'n Node, reign: u64, usual: Lsn) -> Released<'n> {
-        Released { usual, node: Some((node, reign)) }
+        // In this order: a node that has stopped leading needs no lease.
+        let has_lease = usual > Lsn::ZERO
+            || (node.agreement.lease.holds() && node.replication.reign() == reign);
+        Released { usual, has_lease, node: Some((node, reign)) }
+    }
+
+    /// Whether more replies may leave by now.
+    pub(super) fn is_outdated(self, node: &Node) -> bool {
+        node.released() > self.usual || (!self.has_lease && node.agreement.lease.holds())
+    }
+
+    fn covers(self, wait: &Wait) -> bool {
+        if wait.lsn == Lsn::ZERO { self.has_lease } else { wait.lsn <= self.by(wait.holders) }
     }
 
     /// The same where others have to hold it, see [`Session::holders`].
@@ -217,7 +231,8 @@ impl Connection {
     /// The same for all that waits, however short, for what was not committed when the reign ended: it
     /// will not come.
     pub(super) fn give_replies_of_reign_up(&mut self, committed: Lsn) -> u64 {
-        self.forget_released(Released { usual: committed, node: None });
+        let has_lease = committed > Lsn::ZERO;
+        self.forget_released(Released { usual: committed, has_lease, node: None });
         let Some(first) = self.waits.front() else { return 0 };
         self.out.truncate_to(first.position);
         let unknown = self.waits.drain(..).map(|wait| u64::from(wait.replies)).sum();
@@ -228,7 +243,7 @@ impl Connection {
     }
 
     fn forget_released(&mut self, released: Released<'_>) {
-        while self.waits.front().is_some_and(|wait| wait.lsn <= released.by(wait.holders)) {
+        while self.waits.front().is_some_and(|wait| released.covers(wait)) {
             self.waits.pop_front();
         }
     }

@@ -217,7 +217,9 @@ impl EventLoop {
             self.ready.push(key);
         }
         if connection.peer_ended {
-            // Nobody is there any more to wait.
+            // Before any command of this turn can hand it an element.
+            connection.session.interrupt_wait();
+            connection.cancel_forwarded(wall_ms());
             self.rouse(key);
         }
     }
@@ -288,8 +290,11 @@ impl EventLoop {
                     // What it sent is run when its peer has read, see `on_pending`.
                     continue;
                 }
-                if connection.peer_ended && connection.session.waiting.is_some() {
-                    self.abort(key);
+                // A forwarding node half-closes to cancel a wait, and still reads the reply.
+                let session = &connection.session;
+                if connection.peer_ended && session.waiting.is_some() && !session.is_peer() {
+                    connection.closing = true;
+                    connection.enlist(key, &mut self.flush);
                     continue;
                 }
                 self.turn.parse_again(key, connection);

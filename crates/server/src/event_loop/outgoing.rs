@@ -53,7 +53,7 @@ impl EventLoop {
         if !self.waiting.is_empty() || !self.parked.is_empty() {
             let mailbox = self.mailboxes.of(self.worker.index);
             mailbox.expect_durable();
-            if node.released() > usual
+            if released.is_outdated(&node)
                 || node.releases() != releases
                 || self.worker.has_seen_less_than_applied()
                 || self.worker.has_missed_a_change()

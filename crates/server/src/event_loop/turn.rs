@@ -85,15 +85,38 @@ pub(super) struct Lists<'a> {
 }
 
 impl Lists<'_> {
+    /// Sets a connection aside until its command can run again. A blocking command whose client
+    /// has gone is ended instead, or it would later pop an element that nobody receives.
+    fn park(&mut self, key: usize, connection: &mut Connection, flow: Flow, worker: &Worker) {
+        if connection.peer_ended && connection.session.is_about_to_block() {
+            worker.dismiss_peer(&mut connection.session, &mut connection.out);
+            connection.closing = true;
+            return;
+        }
+        connection.parked = true;
+        connection.parser = Parser::new();
+        let is_interrupted = connection.peer_ended && connection.session.interrupt_wait();
+        *self.impatient |= is_interrupted;
+        if flow == Flow::Wait && !is_interrupted {
+            self.sleepers.add(key, &connection.session);
+        } else {
+            self.parked.push(key);
+        }
+    }
+
     /// Replies from `position` on wait for a record.
     fn wait(
         &mut self,
         key: usize,
         connection: &mut Connection,
         (position, lsn): (u64, Lsn),
-        now_ms: u64,
+        worker: &Worker,
     ) {
-        connection.wait_for(position, lsn, (connection.session.holders(), now_ms));
+        // Under a lease every reply depends on record 1 at least. An empty log has no such record,
+        // so the reply waits for the lease alone.
+        let lsn =
+            if lsn == Lsn(1) { lsn.min(worker.node.keyspace.sequencer().last_lsn()) } else { lsn };
+        connection.wait_for(position, lsn, (connection.session.holders(), worker.writer.now_ms));
         if !connection.in_waiting_list {
             connection.in_waiting_list = true;
             self.waiting.push(key);
@@ -289,29 +312,22 @@ impl Turn {
                     Flow::Forward => {
                         let (session, upstream) =
                             (&mut connection.session, &mut connection.upstream);
-                        if forward(session, upstream, args, worker.writer.now_ms) {
+                        if forward(session, upstream, args, worker) {
                             lists.forwards.push(source.connection);
                         }
                     }
                     Flow::Retry | Flow::Wait => {
-                        connection.parked = true;
-                        connection.parser = Parser::new();
                         source.consumed = command.frame as usize;
-                        if ran.flow == Flow::Wait {
-                            lists.sleepers.add(source.connection, &connection.session);
-                        } else {
-                            lists.parked.push(source.connection);
-                        }
+                        lists.park(source.connection, connection, ran.flow, worker);
                     }
                 }
                 if worker.gated && connection.out.position() > position {
                     if connection.waits(ran.depends_on, released) {
-                        let now_ms = worker.writer.now_ms;
                         lists.wait(
                             source.connection,
                             connection,
                             (position, ran.depends_on),
-                            now_ms,
+                            worker,
                         );
                     }
                     connection.count_reply();

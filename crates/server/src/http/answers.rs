@@ -10,10 +10,12 @@ use trefoil_node::metrics;
 use trefoil_node::node::Node;
 use trefoil_node::readiness::readiness;
 
+use super::probe::ForwardingProbe;
+
 const INDEX: &str = "Trefoil\n\n\
     /metrics  numbers for Prometheus\n\
-    /healthz  200 if clients are served as they expect, else 503 and why\n\
-    /readyz   the same\n\
+    /readyz   200 if client commands work, otherwise 503 and the reason\n\
+    /healthz  the same, but also 200 on a witness and during CLIENT PAUSE\n\
     /livez    200 while the process runs\n";
 
 /// How far the process is.
@@ -32,6 +34,7 @@ pub(super) enum Stage {
 #[derive(Default)]
 pub(super) struct Answers {
     stage: RwLock<Stage>,
+    probe: ForwardingProbe,
 }
 
 impl Answers {
@@ -57,7 +60,8 @@ impl Answers {
         match path {
             "/" => text(StatusCode::OK, INDEX.into()),
             "/metrics" => self.metrics(now_ms),
-            "/healthz" | "/readyz" => self.health(),
+            "/healthz" => verdict(self.health()),
+            "/readyz" => verdict(self.readiness(now_ms)),
             "/livez" => text(StatusCode::OK, "ok\n".into()),
             _ => text(StatusCode::NOT_FOUND, "there is nothing; / tells what there is\n".into()),
         }
@@ -71,14 +75,33 @@ impl Answers {
         response
     }
 
-    fn health(&self) -> Response<Full<Bytes>> {
-        let state = self.node().map_err(str::to_string).and_then(|node| {
-            readiness(&node).map(|role| role.name()).map_err(|reason| reason.to_string())
-        });
-        match state {
-            Ok(role) => text(StatusCode::OK, format!("ok: {role}\n")),
-            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    /// The node's role if it does its job, otherwise the reason why it doesn't.
+    fn health(&self) -> Result<&'static str, String> {
+        let node = self.node()?;
+        let role = readiness(&node).map_err(|reason| reason.to_string())?;
+        if !node.settings.replication.is_witness() {
+            self.probe.check(&node)?;
         }
+        Ok(role.name())
+    }
+
+    /// Like [`Answers::health`], but also fails if the node deliberately serves no commands.
+    fn readiness(&self, now_ms: u64) -> Result<&'static str, String> {
+        let node = self.node()?;
+        if node.settings.replication.is_witness() {
+            return Err("a witness holds no data and serves no clients".into());
+        }
+        if node.pause_left(now_ms).is_some() {
+            return Err("clients are paused".into());
+        }
+        self.health()
+    }
+}
+
+fn verdict(state: Result<&str, String>) -> Response<Full<Bytes>> {
+    match state {
+        Ok(role) => text(StatusCode::OK, format!("ok: {role}\n")),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 

@@ -8,6 +8,7 @@
 
 mod answers;
 mod door;
+mod probe;
 mod serving;
 
 use std::net::SocketAddr;

@@ -78,8 +78,11 @@ async fn accept(listener: TcpListener, answers: Arc<Answers>) {
 
 async fn serve(stream: TcpStream, answers: Arc<Answers>) -> hyper::Result<()> {
     let service = service_fn(move |request: hyper::Request<Incoming>| {
-        let answer = answers.answer(request.method(), request.uri().path(), wall_ms());
-        async move { Ok::<_, Infallible>(answer) }
+        let answers = Arc::clone(&answers);
+        // A health check may wait for another node, which must not delay other requests.
+        tokio::task::spawn_blocking(move || {
+            answers.answer(request.method(), request.uri().path(), wall_ms())
+        })
     });
     http1::Builder::new()
         .timer(TokioTimer::new())

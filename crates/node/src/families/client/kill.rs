@@ -12,6 +12,7 @@ use super::{ADMIN, SUBCOMMAND};
 use crate::clients::Mark;
 use crate::handler::{Flow, NodeCall, NodeHandler};
 use crate::mail::{Address, Mail};
+use crate::waiters::State;
 
 pub(super) const KILL: Command<NodeHandler> = Command::new(
     Spec {
@@ -63,6 +64,12 @@ fn kill_those(call: &mut NodeCall<'_>, filter: &Filter<'_>) -> (i64, Flow) {
             record.mark(Mark::CLOSING);
             flow = Flow::Close;
         } else if node.clients.remove(record.address.id).is_some() {
+            // Its worker closes it later. Nothing may be popped for it in the meantime.
+            if record.is_marked(Mark::BLOCKED)
+                && let Some(waiter) = node.waiters.find(record.address.id)
+            {
+                waiter.claim(State::TimedOut);
+            }
             mail.entry(record.address.worker).or_default().push(record.address);
         } else {
             // Somebody else was faster.

@@ -1,7 +1,6 @@
-//! REPLICATION PROMISE: what holds for acknowledged writes now.
+//! REPLICATION PROMISE: the durability and consistency guarantees currently in force.
 //!
-//! The sentences are those of the table of promises, P1 to P5, and each is said only while it is in
-//! force; what can be lost is counted, not promised.
+//! A guarantee is listed only while it holds. The amount of data at risk is a measurement.
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Command, CommandError, Spec};
@@ -20,7 +19,7 @@ use crate::settings::{FollowerWrites, LOCAL, Quorums};
 pub(super) const PROMISE: Command<NodeHandler> = Command::new(
     Spec {
         name: "promise",
-        summary: "Tells what holds for acknowledged writes now, and what could be lost.",
+        summary: "Returns the guarantees currently in force and how much data a failure could lose.",
         complexity: "O(N) in the number of followers",
         args: &[keyspace::NAME],
         ..ABOUT
@@ -59,10 +58,14 @@ fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         fields.list("reads-offered", reads_of_leader(node));
         what_can_be_lost(node, &mut fields);
     } else {
-        fields.list("acknowledged-writes-survive", vec!["what the leader promises: ask it".into()]);
+        fields.list(
+            "acknowledged-writes-survive",
+            vec!["run REPLICATION PROMISE on the leader".into()],
+        );
         fields.list("reads-offered", reads_of_follower(node, now_ms));
         behind_the_leader(node, &mut fields);
     }
+    fields.text("linearizable-scope", linearizable_scope(node));
     fields.write(&mut call.reply());
     Ok(Flow::Continue)
 }
@@ -70,34 +73,39 @@ fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 fn acknowledgements(node: &Node, policy: AckPolicy) -> &'static str {
     match policy.acks {
         _ if !role::is_master(&node.replication) => "by the leader",
-        Acks::Async if node.quorums().writes > 1 => "by the own log and other replicas, w in all",
-        Acks::Async => "by the own log",
+        Acks::Async if node.quorums().writes > 1 => "by w replicas, including this one",
+        Acks::Async => "by the local log",
         _ if node.replication.is_degraded() => {
-            "degraded: by the own log, too few followers are attached"
+            "degraded: by the local log only, because too few followers are attached"
         }
         _ if node.replication.is_blocked() => "blocked: too few followers are attached",
-        Acks::SemiSync(_) => "by the own log and followers",
-        Acks::Sync => "by the own log and all members",
+        Acks::SemiSync(_) => "by the local log and followers",
+        Acks::Sync => "by the local log and all members",
     }
 }
 
 fn writes(node: &Node) -> &'static str {
     match node.replication.role() {
         Role::Following => match node.settings.freshness.follower_writes() {
-            FollowerWrites::Forward => "sent on to the leader",
-            FollowerWrites::Readonly | FollowerWrites::Moved => "refused: the leader takes them",
+            FollowerWrites::Forward => "forwarded to the leader",
+            FollowerWrites::Readonly | FollowerWrites::Moved => {
+                "refused: send writes to the leader"
+            }
         },
         Role::Loading => "refused: data is being loaded",
-        Role::Deposed => "refused: a newer epoch has begun elsewhere",
+        Role::Deposed => "refused: this node is no longer the leader",
         Role::Recovering => {
-            "refused: followers are asked what they hold, then this node leads again"
+            "refused: recovering from a crash and waiting for the followers' log positions"
         }
         Role::Leading if node.log.health() != LogHealth::Writing => {
             "refused: the log can't be written"
         }
+        Role::Leading if !node.agreement.lease.holds() => {
+            "refused: the leader has lost contact with the majority of the cluster"
+        }
         Role::Leading if node.replication.is_blocked() => "refused: too few followers are attached",
         Role::Leading if lacks_replicas(node) => {
-            "refused: fewer replicas can be reached than r and w ask for"
+            "refused: fewer replicas are reachable than r and w require"
         }
         Role::Leading => "accepted",
     }
@@ -112,7 +120,7 @@ fn lacks_replicas(node: &Node) -> bool {
 fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
     let mut sentences = vec![of_the_log(node.log.fsync()).to_string()];
     if node.replication.is_degraded() && policy.acks != Acks::Async {
-        sentences.push(format!("degraded: {FAILOVER} until enough followers are attached again"));
+        sentences.push(format!("degraded: until enough followers are attached again, {FAILOVER}"));
         return sentences;
     }
     if let Some(regions) = node.regions.as_ref().filter(|_| Mode::of(node) == Mode::Leaderless) {
@@ -122,22 +130,29 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
     // A received record is lost with the power of the follower that has it.
     let power = match policy.level {
         AckLevel::Received => {
-            "; not the power loss of those that acknowledged it (ack-level flushed)"
+            ", unless the followers that acknowledged it lose power (ack-level flushed covers that)"
         }
-        AckLevel::Flushed | AckLevel::Applied => ", their power loss included",
+        AckLevel::Flushed | AckLevel::Applied => ", even if the followers lose power",
     };
     sentences.push(match policy.acks {
         Acks::Async => format!("P5: {FAILOVER}"),
         Acks::SemiSync(k) => format!(
-            "P4: an acknowledged write survives the loss of the leader{}{power}; otherwise writes \
-             block, or are degraded visibly",
+            "P4: an acknowledged write survives the loss of the leader{}{power}; with too few \
+             followers, on-lost-acks decides whether writes are refused or degraded",
             and_followers(k - 1)
         ),
         Acks::Sync => format!(
-            "P3: while one in-sync replica survives, no acknowledged write is lost{power}; nobody ever \
-             reads a write that is lost later"
+            "P3: while one in-sync replica survives, no acknowledged write is lost{power}; clients \
+             never read a write that is later lost"
         ),
     });
+    if node.regions.is_some() {
+        sentences.push(
+            "other regions receive writes asynchronously: losing this whole region loses the \
+             writes that they haven't received"
+                .into(),
+        );
+    }
     sentences
 }
 
@@ -157,13 +172,13 @@ fn of_quorums(node: &Node, regions: &Regions) -> Vec<String> {
     }
     sentences.push(if [reads, writes] == [LOCAL; 2] {
         "P14 within a zone: a read that starts after an acknowledged write sees it or something newer, on any replica of that zone; \
-         others may miss it until they have heard of it"
+         reads in other zones may miss it until it is replicated there"
             .into()
     } else if anywhere(reads) + anywhere(writes) > replicas {
         "P14: a read that starts after an acknowledged write sees it or something newer, on any replica".into()
     } else {
         format!(
-            "r + w is not more than {replicas}: a read on another replica may miss an acknowledged write until that has heard of it"
+            "r + w does not exceed the {replicas} replicas: a read on another replica may miss an acknowledged write until it is replicated there"
         )
     });
     sentences
@@ -177,38 +192,62 @@ fn and_followers(count: u32) -> String {
     }
 }
 
-const FAILOVER: &str = "what a failover loses is a suffix of the leader's order; once the old leader's \
-                        disk is back, every lost write is in a diverged archive with a receipt";
+const FAILOVER: &str = "a failover can lose the most recent writes; when the old leader rejoins, \
+                        it saves them in a diverged archive (REPLICATION DIVERGED LIST)";
 
 fn of_the_log(fsync: Fsync) -> &'static str {
     match fsync {
         Fsync::Always => {
             "P1: an acknowledged write survives kill -9 and power loss of the node (unless a failover \
-             under P5 cuts it, with a receipt)"
+             under P5 moves it to a diverged archive)"
         }
         Fsync::Everysec => {
-            "P2: at most the last second is lost, always a clean suffix, never a hole, never a half \
-             transaction"
+            "P2: at most the last second is lost in a crash or power loss; recovery leaves no gaps \
+             and no partial transactions"
         }
         Fsync::No => {
-            "no promise about power loss: what the operating system had not written is lost, always a \
-             clean suffix, never a hole, never a half transaction"
+            "a power loss loses the writes that the operating system had not flushed; recovery \
+             leaves no gaps and no partial transactions"
         }
+    }
+}
+
+const NOT_LINEARIZABLE: &str = "not linearizable, even with CONSISTENCY linearizable: concurrent \
+                                writes on different replicas all succeed and are merged";
+
+/// Whose writes `CONSISTENCY linearizable` orders a read against.
+fn linearizable_scope(node: &Node) -> &'static str {
+    match Mode::of(node) {
+        Mode::SingleLeader => "cluster",
+        Mode::MultiLeader => "region",
+        Mode::Leaderless => "none",
+    }
+}
+
+fn linearizable(node: &Node, with_single_leader: &'static str) -> &'static str {
+    match Mode::of(node) {
+        Mode::SingleLeader => with_single_leader,
+        Mode::MultiLeader => {
+            "linearizable within this region only: a read may return a value that another region \
+             has already overwritten"
+        }
+        Mode::Leaderless => NOT_LINEARIZABLE,
     }
 }
 
 fn reads_of_leader(node: &Node) -> Vec<String> {
     if Mode::of(node) == Mode::Leaderless {
         return vec![
-            "r 1: what is here".into(),
-            "r more: what so many replicas held when the read came".into(),
+            "r = 1: this replica's data, which may be stale".into(),
+            "r > 1: includes every write that the r replicas held when the read began".into(),
+            NOT_LINEARIZABLE.into(),
         ];
     }
     [
         "eventual",
         "session",
         "bounded",
-        "linearizable, while nobody made another node leader by hand",
+        linearizable(node, "linearizable, unless an operator forces another node to become leader"),
     ]
     .map(str::to_string)
     .to_vec()
@@ -218,7 +257,7 @@ fn reads_of_follower(node: &Node, now_ms: u64) -> Vec<String> {
     let replication = &node.replication;
     let link = replication.leader().map_or(LinkState::Down, |link| link.state);
     if !replication.is_ready() || replication.role() != Role::Following {
-        return vec!["by the leader only: the data here is not known to be committed".into()];
+        return vec!["by the leader only: the local data is not yet confirmed as committed".into()];
     }
     let mut reads = vec!["eventual".to_string(), "session".to_string()];
     let fresh_at_ms = replication.fresh_at_ms();
@@ -226,7 +265,7 @@ fn reads_of_follower(node: &Node, now_ms: u64) -> Vec<String> {
         reads.push(format!("bounded {}", now_ms.saturating_sub(fresh_at_ms)));
     }
     if link == LinkState::Streaming {
-        reads.push("linearizable, by the leader".to_string());
+        reads.push(linearizable(node, "linearizable, by the leader").to_string());
     }
     reads
 }
@@ -318,7 +357,7 @@ mod tests {
             "$4 mode $13 single-leader $4 role $6 leader",
             "$5 fsync $8 everysec $4 acks $5 async",
             "P2: at most the last second is lost",
-            "P5: what a failover loses is a suffix",
+            "P5: a failover can lose the most recent writes",
             "$33 may-be-lost-on-power-loss-records :1",
             "$28 may-be-lost-on-power-loss-ms :1000",
             "$31 may-be-lost-on-failover-records $-1",
@@ -364,7 +403,7 @@ mod tests {
         node.check(&mut client, &[("KEYSPACE ALTER default acks semi-sync:1", "+OK")]);
         node.node.replication.set_remote(Some(Lsn(2)));
         let parts = [
-            "P4: an acknowledged write survives the loss of the leader; not the power loss",
+            "P4: an acknowledged write survives the loss of the leader, unless the followers",
             "$31 may-be-lost-on-failover-records :0",
             "$26 may-be-lost-on-failover-ms :0",
         ];
@@ -380,12 +419,12 @@ mod tests {
         check(
             &mut node,
             &mut client,
-            &["P3: while one in-sync replica survives", "power loss included"],
+            &["P3: while one in-sync replica survives", "even if the followers lose power"],
         );
         node.node.replication.set_restrained(false, true);
         let promise = node.run(&mut client, "REPLICATION PROMISE");
         assert!(
-            !promise.contains("P3:") && promise.contains("degraded: what a failover"),
+            !promise.contains("P3:") && promise.contains("degraded: until enough followers"),
             "{promise}"
         );
         node.node.replication.set_restrained(true, false);
@@ -399,7 +438,7 @@ mod tests {
         node.node.replication.set_role(Role::Following);
         node.node.replication.set_fresh_at_ms(START_MS - 40);
         let parts =
-            ["$4 role $8 follower", "sent on to the leader", "$10 bounded 40", "$4 link $4 down"];
+            ["$4 role $8 follower", "forwarded to the leader", "$10 bounded 40", "$4 link $4 down"];
         check(&mut node, &mut client, &parts);
         node.node.replication.set_ready(false);
         check(&mut node, &mut client, &["by the leader only"]);

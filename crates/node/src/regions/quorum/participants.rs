@@ -119,6 +119,17 @@ impl Quorum {
         })
     }
 
+    /// Like [`Quorum::lacks`], for the shards whose commands this node forwards.
+    pub(crate) fn lacks_elsewhere(&self, quorums: Quorums) -> Option<Lack> {
+        self.copies?;
+        // A zone-local quorum is counted in the zone of whichever replica gets the command.
+        let count = |replicas| if replicas == LOCAL { 1 } else { replicas };
+        let need = self.need(count(quorums.reads).max(count(quorums.writes)));
+        let elsewhere = Shards::DATA.without(self.here());
+        let reachable = elsewhere.iter().map(|shard| self.heard(1, shard)).min()?;
+        (reachable < need.needed).then_some(Lack { need, reachable })
+    }
+
     /// Whether a replica is one of the first that have one of these shards, can be heard and count, as many as are needed: these are asked
     /// first, those nearby before others, each one by others; last who takes over shards.
     pub(crate) fn is_needed(&self, region: RegionId, replicas: usize, shards: Shards) -> bool {

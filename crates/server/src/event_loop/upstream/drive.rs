@@ -177,6 +177,7 @@ impl EventLoop {
                 State::Greeting(_) | State::Up => match upstream.write() {
                     Ok(()) => {
                         upstream.tell(&mut connection.session);
+                        connection.cancel_forwarded(now_ms);
                         // It may wait for this.
                         self.impatient |= connection.parked;
                     }
@@ -285,12 +286,14 @@ impl EventLoop {
         waiting.dedup();
         for key in waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
+            connection.cancel_forwarded(now_ms);
             let Some(upstream) = &mut connection.upstream else { continue };
             let Some(first) = upstream.expected.front() else {
                 upstream.listed = false;
                 continue;
             };
             let due = timeout_ms != 0 && now_ms >= first.since_ms.saturating_add(timeout_ms);
+            let due = due || upstream.is_cancel_overdue(now_ms);
             let is_former = upstream.home.is_none()
                 && leads.is_some()
                 && upstream.to.is_some()

@@ -146,6 +146,7 @@ impl Connection {
         }
         let tries_again = !matches!(loss, Loss::Hopeless(_))
             && !self.closing
+            && upstream.cancelled().is_none()
             && upstream.to.is_none_or(|to| self.session.put_off(node, to, now_ms));
         let stages: Vec<_> =
             commands.iter().map(|(stage, errand, _)| (*stage, errand.writes)).collect();
@@ -155,6 +156,11 @@ impl Connection {
         };
         let (mut given_up, mut frames) = (GivenUp::default(), Vec::new());
         for (fate, (_, errand, frame)) in fates(&stages, tries_again).into_iter().zip(commands) {
+            let cancel = upstream.cancelled().filter(|_| errand.patient && fate != Fate::Unknown);
+            if let Some(cancel) = cancel {
+                self.answer_cancelled(&errand, cancel);
+                continue;
+            }
             match fate {
                 Fate::Again => self.put_back(errand, &frame, &mut frames),
                 Fate::Unknown => {

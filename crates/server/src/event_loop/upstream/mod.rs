@@ -8,6 +8,7 @@
 //! back until the clock covers them; commands are kept until their replies are shown; what was not sent
 //! entirely was not done.
 
+mod cancel;
 mod drive;
 mod loss;
 mod names;
@@ -26,10 +27,12 @@ use trefoil_node::freshness::{Errand, Part, Spread};
 use trefoil_node::node::Node;
 use trefoil_node::regions::Home;
 use trefoil_node::session::Session;
+use trefoil_node::worker::Worker;
 use trefoil_wire::Args;
 use trefoil_wire::resp::Protocol;
 use trefoil_wire::resp::client::encode_command;
 
+use cancel::Blocked;
 use scan::ReplyScan;
 
 pub(super) use drive::Upstreams;
@@ -56,6 +59,8 @@ pub(super) struct Upstream {
     identity: Identity,
     /// A command that goes to several nodes, one after the other.
     running: Option<Running>,
+    /// The last command sent is a blocking one.
+    blocked: Option<Blocked>,
     /// Commands that are not settled, from byte `base` of the stream on; the first `head` bytes are
     /// sent.
     output: Vec<u8>,
@@ -174,6 +179,7 @@ impl Default for Upstream {
             spares: Vec::new(),
             identity: Identity::default(),
             running: None,
+            blocked: None,
             output: Vec::new(),
             head: 0,
             base: 0,
@@ -201,8 +207,9 @@ pub(super) fn forward(
     session: &mut Session,
     upstream: &mut Option<Box<Upstream>>,
     args: Args<'_>,
-    now_ms: u64,
+    worker: &Worker,
 ) -> bool {
+    let now_ms = worker.writer.now_ms;
     let Some(mut errand) = session.take_errand() else { return false };
     let upstream = upstream.get_or_insert_default();
     upstream.follow_login(session, &errand);
@@ -225,6 +232,9 @@ pub(super) fn forward(
     let quorums = if errand.home.is_some() { session.quorums_said() } else { [None; 2] };
     let (db, protocol, within) = (session.db, session.protocol, Shards::NONE);
     let like = Like { db, protocol, quorums, within };
+    if errand.patient {
+        upstream.blocked = Some(Blocked::new(session.block_remotely(&worker.node)));
+    }
     upstream.push(args, errand, like, now_ms);
     upstream.tell(session);
     !std::mem::replace(&mut upstream.touched, true)
@@ -240,7 +250,10 @@ impl Upstream {
     /// Tells the session what is under way.
     fn tell(&self, session: &mut Session) {
         let running = usize::from(self.running.is_some());
-        session.set_in_flight(self.expected.len().max(running), self.output.len() - self.settled());
+        // A blocking command fills the window, so the commands after it wait on this node.
+        let kept_bytes =
+            if self.blocked.is_some() { usize::MAX } else { self.output.len() - self.settled() };
+        session.set_in_flight(self.expected.len().max(running), kept_bytes);
     }
 
     /// Sends the next part of a command that goes to several nodes. Whether there was one.
@@ -260,7 +273,8 @@ impl Upstream {
     }
 
     fn push(&mut self, args: Args<'_>, errand: Errand, like: Like, now_ms: u64) {
-        if self.unasked >= BATCH_MAX {
+        // Earlier replies must not be held back for as long as a command blocks.
+        if self.unasked >= BATCH_MAX || errand.patient {
             self.ask(now_ms);
         }
         self.become_like(like, now_ms);

@@ -11,6 +11,7 @@ use super::super::connection::Connection;
 use super::loss::Loss;
 use super::scan::Outcome;
 use super::{Held, Running, State, Upstream, What};
+use crate::clock::wall_ms;
 
 /// Replies for ourselves are short, and so are errors.
 const OWN_BYTES_MAX: usize = 64 << 10;
@@ -52,6 +53,7 @@ impl Upstream {
                 _ => return Err(hopeless("it answers what it was not asked")),
             }
         }
+        self.end_blocking(&mut client.session);
         self.tell(&mut client.session);
         Ok(())
     }
@@ -76,6 +78,8 @@ impl Upstream {
             if heard {
                 self.pass_on(&whole, true, client);
             }
+        } else if outcome.is_some_and(|it| begins && self.on_cancelled_reply(it, client)) {
+            // The client was answered here.
         } else if heard {
             self.pass_on(piece, outcome.is_some(), client);
         }
@@ -88,6 +92,10 @@ impl Upstream {
     fn on_replied(&mut self, outcome: Outcome, client: &mut Connection) {
         client.session.on_carried_out();
         let Some(expected) = self.expected.pop_front() else { return };
+        if let Some(next) = self.expected.front_mut().filter(|_| expected.since_ms == u64::MAX) {
+            // The time spent blocking doesn't count against the forwarding timeout.
+            next.since_ms = wall_ms();
+        }
         let What::Reply(errand) = &expected.what else { return };
         if let (Outcome::Value, Some(db)) = (outcome, errand.selects) {
             client.session.select(db);
@@ -95,7 +103,7 @@ impl Upstream {
         }
         if self.home.is_some() {
             self.forget_settled();
-        } else if errand.heard {
+        } else if errand.heard && self.held.is_some() {
             self.answered.push_back(expected);
         }
     }

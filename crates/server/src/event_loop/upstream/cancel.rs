@@ -1,0 +1,125 @@
+//! Cancels a forwarded blocking command when its client disconnects or CLIENT UNBLOCK names it.
+//!
+//! The forwarding connection is half-closed. The other node then ends the wait as if it had timed
+//! out, and still replies. So an element that was popped just before is delivered, not lost.
+//!
+//! Invariant: no command is forwarded after a blocking one until that one has been answered.
+
+use std::net::Shutdown;
+
+use trefoil_node::clients::Wait;
+use trefoil_node::freshness::Errand;
+use trefoil_node::session::{Session, Waiting};
+use trefoil_wire::resp::Reply;
+
+use super::super::connection::Connection;
+use super::scan::Outcome;
+use super::{State, Upstream, What};
+
+const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+/// A cancelled command that can't be sent within this time is dropped. It isn't dropped at once,
+/// because a client that has closed only its sending side still expects data that is available.
+const UNSENT_MS_MAX: u64 = 250;
+
+/// A forwarded blocking command that has not been answered.
+pub(super) struct Blocked {
+    /// Shows the client as blocked.
+    _guard: Waiting,
+    /// Why it was cancelled and when, in Unix milliseconds.
+    cancelled: Option<(Cancel, u64)>,
+    is_half_closed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cancel {
+    Disconnected,
+    /// CLIENT UNBLOCK ... TIMEOUT.
+    Timeout,
+    /// CLIENT UNBLOCK ... ERROR.
+    Error,
+}
+
+impl Blocked {
+    pub(super) fn new(guard: Waiting) -> Blocked {
+        Blocked { _guard: guard, cancelled: None, is_half_closed: false }
+    }
+}
+
+impl Upstream {
+    pub(super) fn cancelled(&self) -> Option<Cancel> {
+        Some(self.blocked.as_ref()?.cancelled?.0)
+    }
+
+    /// Whether a cancelled command is stuck behind a connection that doesn't come up.
+    pub(super) fn is_cancel_overdue(&self, now_ms: u64) -> bool {
+        let cancelled = self.blocked.as_ref().and_then(|blocked| blocked.cancelled);
+        self.state != State::Up && cancelled.is_some_and(|(_, at)| now_ms >= at + UNSENT_MS_MAX)
+    }
+
+    /// Handles a reply that arrived in one piece. Returns true if it only reports the cancellation
+    /// and must not be passed on.
+    pub(super) fn on_cancelled_reply(&self, outcome: Outcome, client: &mut Connection) -> bool {
+        let (Some(cancel), Some(first)) = (self.cancelled(), self.expected.front()) else {
+            return false;
+        };
+        let What::Reply(errand) = &first.what else { return false };
+        let is_replaced = errand.patient
+            && match cancel {
+                Cancel::Timeout => false,
+                Cancel::Disconnected => outcome == Outcome::Null,
+                Cancel::Error => outcome == Outcome::Null || !errand.writes,
+            };
+        if is_replaced {
+            client.answer_cancelled(errand, cancel);
+        }
+        is_replaced
+    }
+
+    /// Unblocks the client once all replies have arrived. A half-closed connection is dropped.
+    pub(super) fn end_blocking(&mut self, session: &mut Session) {
+        if self.expected.is_empty() && self.blocked.take().is_some_and(|it| it.is_half_closed) {
+            self.disconnect();
+            session.on_leader_lost();
+        }
+    }
+}
+
+impl Connection {
+    /// Cancels the forwarded blocking command, if there is one and it is no longer wanted.
+    pub(in crate::event_loop) fn cancel_forwarded(&mut self, now_ms: u64) {
+        let Some(upstream) = self.upstream.as_deref_mut() else { return };
+        let Some(blocked) = &mut upstream.blocked else { return };
+        if blocked.cancelled.is_none() {
+            let cancel = match self.session.take_unblock() {
+                _ if self.peer_ended || self.closing => Cancel::Disconnected,
+                Some(Wait::Refused) => Cancel::Error,
+                Some(_) => Cancel::Timeout,
+                None => return,
+            };
+            blocked.cancelled = Some((cancel, now_ms));
+            // The forwarding timeout applies from now on.
+            upstream.expected.iter_mut().for_each(|expected| expected.since_ms = now_ms);
+        }
+        let is_sent = upstream.state == State::Up && upstream.head == upstream.output.len();
+        if let Some(stream) = upstream.stream.as_ref().filter(|_| is_sent)
+            && !std::mem::replace(&mut blocked.is_half_closed, true)
+        {
+            // If this fails, the connection is broken, which the next read reports.
+            let _ = stream.shutdown(Shutdown::Write);
+        }
+    }
+
+    /// Answers a cancelled command that has changed nothing.
+    pub(super) fn answer_cancelled(&mut self, errand: &Errand, cancel: Cancel) {
+        let mut reply = Reply::new(&mut self.out, self.session.protocol);
+        match cancel {
+            // As on a single node, the commands pipelined after it are dropped too.
+            Cancel::Disconnected => self.closing = true,
+            _ if !errand.heard => {}
+            Cancel::Timeout if errand.writes => reply.null_array(),
+            // Only the leader knows the count that WAIT would have returned.
+            Cancel::Timeout | Cancel::Error => reply.error(UNBLOCKED),
+        }
+    }
+}
