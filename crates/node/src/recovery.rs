@@ -152,7 +152,14 @@ pub fn load_into<D: Disk>(
     disk: D,
     options: &StartOptions,
 ) -> Result<Loaded<D>, StartError> {
-    let (snapshot, log, rejected) = Attempts::new(keyspace, &disk, options).run()?;
+    let load = || Attempts::new(keyspace, &disk, options).run();
+    let (snapshot, log, rejected) = match keyspace.standing() {
+        None => load(),
+        // Other threads free the replayed CRDT metadata later. The allocator can release its pages
+        // only if the thread that allocated them keeps allocating or has ended.
+        Some(_) => std::thread::scope(|scope| scope.spawn(load).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+    }?;
     let end = log.end.positions.get(stream());
     keyspace.sequencer().resume(end, log.end.last_hlc.max(snapshot.end.1));
     let seed_end = if snapshot.is_seed { snapshot.end.0 } else { Lsn::ZERO };

@@ -93,7 +93,7 @@ impl Node {
     fn load(&self) -> Load {
         let at_most = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
         let percent =
-            (self.keyspace.memory() * 100).checked_div(self.settings.maxmemory.load(Relaxed));
+            (self.keyspace.used_memory() * 100).checked_div(self.settings.maxmemory.load(Relaxed));
         Load {
             commands_per_second: at_most(self.counters.rates().commands),
             connections: at_most(self.client_counts.open()),

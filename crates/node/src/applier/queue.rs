@@ -21,6 +21,8 @@ use super::share::{Cursor, Share};
 
 /// Bytes that may wait before nothing more is to be received.
 const BYTES_MAX: usize = 64 << 20;
+/// The lowest limit that a small `maxmemory` leads to.
+const BYTES_MAX_FLOOR: u64 = 4 << 20;
 
 /// See the module.
 pub struct ApplyQueue {
@@ -30,6 +32,8 @@ pub struct ApplyQueue {
     /// Those who pause it wait here.
     idle: Condvar,
     bytes: AtomicUsize,
+    /// The queue is full above this. At most [`BYTES_MAX`].
+    bytes_max: AtomicUsize,
     applied: AtomicU64,
 }
 
@@ -90,6 +94,7 @@ impl ApplyQueue {
             bell: Condvar::new(),
             idle: Condvar::new(),
             bytes: AtomicUsize::new(0),
+            bytes_max: AtomicUsize::new(BYTES_MAX),
             applied: AtomicU64::new(applied.0),
         }
     }
@@ -115,7 +120,17 @@ impl ApplyQueue {
     /// is not known to be committed: that is only heard of by receiving more.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.bytes() > BYTES_MAX && self.lock().is_committed()
+        self.bytes() > self.bytes_max.load(Ordering::Relaxed) && self.lock().is_committed()
+    }
+
+    /// Limits the queue to an eighth of `maxmemory`, so that a follower that applies slowly stays
+    /// close to it. The backlog waits in the leader's log instead.
+    pub(crate) fn fit_to(&self, maxmemory: u64) {
+        let bytes = match maxmemory {
+            0 => BYTES_MAX,
+            _ => (maxmemory / 8).clamp(BYTES_MAX_FLOOR, BYTES_MAX as u64) as usize,
+        };
+        self.bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Adds the records that follow what was pushed before.

@@ -32,12 +32,18 @@ pub(super) const METRICS: &[Metric] = &[
     counter("trefoil_keyspace_misses", "Look-ups that found nothing.", |seen, out| {
         out.put(seen.node.keyspace.sum(|tally| &tally.misses))
     }),
-    gauge("trefoil_memory_used", "Memory of data: what maxmemory bounds.", |seen, out| {
-        out.put(seen.node.keyspace.memory())
+    gauge(
+        "trefoil_memory_used",
+        "Memory of data and CRDT metadata, limited by maxmemory.",
+        |seen, out| out.put(seen.node.keyspace.used_memory()),
+    )
+    .bytes(),
+    gauge("trefoil_memory_crdt_metadata", "Memory of CRDT metadata.", |seen, out| {
+        out.put(seen.node.keyspace.metadata_memory())
     })
     .bytes(),
-    gauge("trefoil_memory_used_peak", "The most memory of data so far.", |seen, out| {
-        out.put(seen.node.counters.memory_peak().max(seen.node.keyspace.memory()))
+    gauge("trefoil_memory_used_peak", "Peak memory of data and CRDT metadata.", |seen, out| {
+        out.put(seen.node.counters.memory_peak().max(seen.node.keyspace.used_memory()))
     })
     .bytes(),
     gauge("trefoil_memory_max", "Memory of data at most (maxmemory); 0: no limit.", |seen, out| {

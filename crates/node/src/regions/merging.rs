@@ -45,7 +45,7 @@ pub(super) struct Merging {
     /// An emptied batch for the next records.
     pub(super) spare: LogBatch,
     pub(super) pass: Pass,
-    horizon: Horizon,
+    pub(super) horizon: Horizon,
     /// The first record of this reign.
     begun: Option<Dot>,
     /// Regions that have not heard of it. What a crash has taken from here may still come back from them, so nothing is

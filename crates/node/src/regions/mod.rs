@@ -17,6 +17,7 @@ mod merging;
 mod moves;
 mod packed;
 mod placement;
+mod pressure;
 mod questions;
 mod quorum;
 mod round;
@@ -60,6 +61,8 @@ pub use map::{Address, RegionMap};
 use merging::{Counts, Merging, is_held_up};
 pub(crate) use packed::pack;
 pub use packed::unpack;
+pub(crate) use pressure::Metadata;
+use pressure::Pressure;
 pub use quorum::{Lack, Need, Quorum, Says};
 use quorum::{Now, Told};
 pub(crate) use round::{Asked, Due, Round};
@@ -96,6 +99,7 @@ pub struct Regions {
     verify: Mutex<Option<Verify>>,
     /// How many of them hold and tell what.
     pub quorum: Quorum,
+    pub(crate) pressure: Pressure,
     /// This node's clock is wrong: nothing is written.
     is_fenced: AtomicBool,
 }
@@ -155,6 +159,7 @@ impl Regions {
             clocks,
             verify,
             quorum,
+            pressure: Pressure::default(),
             is_fenced,
             map,
         }
@@ -503,6 +508,7 @@ impl Regions {
         if self.quorum.end_promises(node.agreement.lease.now_ms()) {
             node.post.wake_waiting();
         }
+        self.relieve_pressure(node, wall_ms);
         let mut merging = self.merging();
         let is_due = merging.is_due(wall_ms);
         if !(is_due || merging.strays.is_due(wall_ms)) || merging.is_reserved(Some(self.map.own()))
@@ -519,6 +525,7 @@ impl Regions {
                 merging.give_up(node, &self.map, wall_ms);
                 merging.arrange(node, self, wall_ms);
                 *lock(&self.needed) = merging.needed(&node.keyspace);
+                self.note_lagging(node, &merging.horizon, wall_ms);
             }
             publish(node, &mut merging);
             node.log.pass_on();

@@ -19,7 +19,7 @@ use crate::session::Session;
 use crate::table::{Entry, Locking, Run, TABLE};
 use crate::waiters::Request;
 
-use super::errors::{MISCONF, OUT_OF_MEMORY, PANICKED, unknown_command, wrong_arity};
+use super::errors::{MISCONF, PANICKED, unknown_command, wrong_arity};
 use super::locks::Locks;
 use super::memory::Room;
 use super::serve::{Served, serve};
@@ -106,12 +106,15 @@ impl Worker {
                     }
                 }
                 let limit = self.node.settings.maxmemory.load(Relaxed);
-                if limit != 0
-                    && self.pass.is_inside()
-                    && self.make_room(limit) == Room::None
-                    && entry.spec.flags.has(Flags::DENYOOM)
-                {
-                    return self.deny(entry, session, OUT_OF_MEMORY, out);
+                if limit != 0 && self.pass.is_inside() {
+                    match self.make_room(limit) {
+                        Room::Enough => {}
+                        _ if !entry.spec.flags.has(Flags::DENYOOM) => {}
+                        Room::Soon => return Ran::independent(Flow::Retry),
+                        Room::None => {
+                            return self.deny(entry, session, &self.out_of_memory_error(), out);
+                        }
+                    }
                 }
                 self.run_data(session, args, (entry, handler, locking), prepared.hash, out)
             }

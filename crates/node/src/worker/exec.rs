@@ -28,7 +28,7 @@ use crate::transaction::{Queue, Transaction};
 
 use super::memory::Room;
 use super::serve::serve;
-use super::{MISCONF, OUT_OF_MEMORY, PANICKED, Ran, Worker};
+use super::{MISCONF, PANICKED, Ran, Worker};
 
 /// More stripes than this are not locked one by one.
 pub(super) const STRIPES_MAX: usize = 64;
@@ -64,8 +64,8 @@ impl Worker {
             return self.reject(session, MISCONF, out);
         }
         // Queueing needs memory, too, whatever the command.
-        if self.is_out_of_memory() {
-            return self.reject(session, OUT_OF_MEMORY, out);
+        if self.room() == Room::None {
+            return self.reject(session, &self.out_of_memory_error(), out);
         }
         let bytes_max = self.node.settings.client_query_buffer_limit.load(Relaxed);
         if let Some(queue) = session.queue_mut() {
@@ -111,9 +111,13 @@ impl Worker {
                 return Err(aborted(MISCONF));
             }
         }
-        if denies_oom && self.is_out_of_memory() {
-            session.reset_transaction();
-            return Err(aborted(OUT_OF_MEMORY));
+        match if denies_oom { self.room() } else { Room::Enough } {
+            Room::Enough => {}
+            Room::Soon => return Ok(Ran::independent(Flow::Retry)),
+            Room::None => {
+                session.reset_transaction();
+                return Err(aborted(&self.out_of_memory_error()));
+            }
         }
         let alone = self.collect_stripes(session);
         let may_run = match alone {
@@ -141,10 +145,10 @@ impl Worker {
         Ok(ran)
     }
 
-    /// Whether there is no room, and none could be made by evicting.
-    fn is_out_of_memory(&mut self) -> bool {
+    /// Whether there is memory for a write, after evicting what the policy allows.
+    fn room(&mut self) -> Room {
         let limit = self.node.settings.maxmemory.load(Relaxed);
-        limit != 0 && self.pass.is_inside() && self.make_room(limit) == Room::None
+        if limit != 0 && self.pass.is_inside() { self.make_room(limit) } else { Room::Enough }
     }
 
     /// Puts the stripes that are needed into `self.stripes`. Whether EXEC has to be alone.

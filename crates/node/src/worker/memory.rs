@@ -2,16 +2,22 @@
 //!
 //! Work per command is bounded: what is still above the limit then is left to the next one, and the
 //! command runs, as in Redis.
+//!
+//! CRDT metadata counts too (see `regions::pressure`). Eviction can't free all of it, so it may
+//! displace data only down to half of `maxmemory`.
 
+use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_store::eviction::{Policy, Ranking};
 use trefoil_store::walk::Population;
 
 use crate::log::LogHealth;
+use crate::regions::Metadata;
 use crate::timing::Event;
 
 use super::Worker;
+use super::errors::OUT_OF_MEMORY;
 
 /// Keys evicted before one command at most.
 const EVICTIONS_MAX: usize = 64;
@@ -21,6 +27,8 @@ const EVICTIONS_MAX: usize = 64;
 pub(super) enum Room {
     /// There is, or there will be: keys are being evicted.
     Enough,
+    /// CRDT metadata is about to be dropped: a write should be retried in a later turn.
+    Soon,
     /// There is none, and nothing may be evicted.
     None,
 }
@@ -42,8 +50,43 @@ fn policy(index: u8) -> Option<Policy> {
 }
 
 impl Worker {
-    /// Evicts keys while there is more data than `limit`. Only outside of any transaction.
+    /// Evicts keys while more than `limit` bytes are in use. Only outside of any transaction.
     pub(super) fn make_room(&mut self, limit: u64) -> Room {
+        let data = self.memory();
+        let Some(regions) = &self.node.regions else { return self.shrink_data(limit) };
+        let (metadata, now_ms) = (self.node.keyspace.metadata_memory(), self.writer.now_ms);
+        if data + metadata <= limit || self.writer.following_ms.is_some() {
+            regions.pressure.on_room(now_ms);
+            return Room::Enough;
+        }
+        match regions.pressure.on_excess(metadata, limit, now_ms) {
+            Metadata::Tolerated => self.shrink_data(limit),
+            Metadata::Draining => match self.shrink_data(limit) {
+                Room::None => Room::None,
+                Room::Enough | Room::Soon => Room::Soon,
+            },
+            Metadata::Retained if self.node.keyspace.compact_metadata(0) => self.shrink_data(limit),
+            Metadata::Retained if metadata > limit / 2 => Room::None,
+            Metadata::Retained => self.shrink_data(limit - metadata),
+        }
+    }
+
+    /// The error for [`Room::None`]. If CRDT metadata is the cause, it names the replicas at fault.
+    #[cold]
+    pub(super) fn out_of_memory_error(&self) -> Cow<'static, str> {
+        let (keyspace, limit) = (&self.node.keyspace, self.node.settings.maxmemory.load(Relaxed));
+        let bytes = keyspace.metadata_memory();
+        match &self.node.regions {
+            Some(regions) if bytes > 0 && keyspace.memory() <= limit => {
+                let reason = regions.retention_reason();
+                format!("{OUT_OF_MEMORY} {bytes} bytes of CRDT metadata are kept {reason}").into()
+            }
+            _ => OUT_OF_MEMORY.into(),
+        }
+    }
+
+    /// Evicts keys while there is more data than `limit`.
+    fn shrink_data(&mut self, limit: u64) -> Room {
         if self.memory() <= limit {
             return Room::Enough;
         }

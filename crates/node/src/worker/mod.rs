@@ -50,7 +50,7 @@ use crate::timing::{Event, Lap, Stopwatch};
 
 use dispatch::serve_arrived;
 pub(crate) use errors::PANICKED;
-use errors::{MISCONF, OUT_OF_MEMORY};
+use errors::MISCONF;
 use publish::Publication;
 pub use role::NOT_DONE;
 pub(crate) use role::{LOST, UNBLOCKED};
@@ -213,7 +213,7 @@ impl Worker {
     #[cold]
     fn sample(&mut self, now_ms: u64) {
         self.next_sample_ms = now_ms + SAMPLE_EVERY_MS;
-        self.node.counters.sample(now_ms, self.node.keyspace.memory());
+        self.node.counters.sample(now_ms, self.node.keyspace.used_memory());
         self.node.timing.on_event(Event::Fsync, self.node.log.take_longest_sync());
     }
 

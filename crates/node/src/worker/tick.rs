@@ -56,6 +56,7 @@ impl Worker {
     /// A tick, about ten times a second.
     pub fn on_tick(&mut self) {
         let settings = &self.node.settings;
+        self.node.applier.fit_to(settings.maxmemory.load(Relaxed));
         let active = settings.active_expire.load(Relaxed);
         let effort = settings.active_expire_effort.load(Relaxed).clamp(1, EFFORT_MAX) as u32;
         let cursor = std::mem::take(&mut self.chores.cursor);

@@ -114,7 +114,9 @@ fn clients(seen: &Seen<'_>, lines: &mut Lines) {
 
 fn memory(seen: &Seen<'_>, lines: &mut Lines) {
     let settings = &seen.node.settings;
-    let used = seen.node.keyspace.memory();
+    let keyspace = &seen.node.keyspace;
+    let (data, metadata) = (keyspace.memory(), keyspace.metadata_memory());
+    let used = data + metadata;
     let resident = host::resident_bytes();
     lines.bytes("used_memory", used);
     lines.bytes("used_memory_rss", resident);
@@ -122,7 +124,8 @@ fn memory(seen: &Seen<'_>, lines: &mut Lines) {
     let percent = if peak == 0 { 100.0 } else { used as f64 * 100.0 / peak as f64 };
     lines.bytes("used_memory_peak", peak);
     lines.field("used_memory_peak_perc", format_args!("{percent:.2}%"));
-    lines.field("used_memory_dataset", used);
+    lines.field("used_memory_dataset", data);
+    lines.bytes("used_memory_crdt_metadata", metadata);
     lines.bytes("total_system_memory", host::total_bytes());
     lines.bytes("maxmemory", settings.maxmemory.load(Relaxed));
     let policy = config::POLICIES.get(usize::from(settings.maxmemory_policy.load(Relaxed)));
@@ -132,6 +135,8 @@ fn memory(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("mem_fragmentation_bytes", resident as i128 - i128::from(used));
     lines.field("mem_log_buffer", seen.node.log.bytes());
     lines.field("mem_aof_buffer", seen.node.log.bytes());
+    lines.field("mem_apply_queue", seen.node.applier.bytes());
+    lines.field("mem_conflict_log", keyspace.conflicts().map_or(0, |log| log.memory()));
     lines.field("mem_allocator", "mimalloc");
 }
 
