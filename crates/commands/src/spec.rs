@@ -1,6 +1,6 @@
 //! What is declared of a command.
 
-use std::ops::BitOr;
+use std::ops::{BitOr, Range};
 
 use trefoil_wire::Args;
 
@@ -277,6 +277,10 @@ pub enum Group {
     Hash,
     /// Members in the order of their scores.
     SortedSet,
+    /// Cardinality estimates.
+    HyperLogLog,
+    /// Geospatial indexes.
+    Geo,
     /// The connection itself.
     Connection,
     /// The server.
@@ -305,6 +309,8 @@ impl Group {
             Group::Set => "set",
             Group::Hash => "hash",
             Group::SortedSet => "sorted-set",
+            Group::HyperLogLog => "hyperloglog",
+            Group::Geo => "geo",
             Group::Connection => "connection",
             Group::Server => "server",
             Group::Pubsub => "pubsub",
@@ -341,6 +347,14 @@ pub enum Access {
     Remove,
     /// Deletes: `RM DELETE`.
     Delete,
+    /// Reads a value in which Redis, but not Trefoil, caches the result: `RW ACCESS`.
+    ReadCaching,
+    /// Reads and adds: `RW ACCESS INSERT`.
+    ReadExtend,
+    /// Overwrites if an option says so: `OW UPDATE VARIABLE_FLAGS`.
+    OptionalOverwrite,
+    /// Reads and deletes keys that a keyword search may miss: `RW ACCESS DELETE INCOMPLETE`.
+    ReadDeleteListed,
     /// It is no key but a channel, which has a slot like one: `not_key`.
     Channel,
 }
@@ -361,13 +375,17 @@ impl Access {
             Access::ReadDelete => &["RW", "access", "delete"],
             Access::Remove => &["RW", "delete"],
             Access::Delete => &["RM", "delete"],
+            Access::ReadCaching => &["RW", "access"],
+            Access::ReadExtend => &["RW", "access", "insert"],
+            Access::OptionalOverwrite => &["OW", "update", "variable_flags"],
+            Access::ReadDeleteListed => &["RW", "access", "delete", "incomplete"],
             Access::Channel => &["not_key"],
         }
     }
 }
 
 /// A run of keys among the arguments.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
     /// Index of the first key; the name is 0.
     pub first: u8,
@@ -379,25 +397,48 @@ pub struct KeySpec {
     pub step: u8,
     /// What is done with them.
     pub access: Access,
+    /// For COMMAND INFO: the keys follow this word, which clients search for from this index.
+    pub keyword: Option<(&'static str, i8)>,
+    /// Overrides `first` and `last` for keys whose positions depend on options.
+    pub locate: Option<LocateKeys>,
 }
+
+/// Returns the indexes of keys in a call. It must agree with the command's own parser.
+pub type LocateKeys = fn(Args<'_>) -> Range<usize>;
 
 impl KeySpec {
     /// One key at an index.
     #[must_use]
     pub const fn one(at: u8, access: Access) -> KeySpec {
-        KeySpec { first: at, counted: false, last: at as i8, step: 1, access }
+        KeySpec {
+            first: at,
+            counted: false,
+            last: at as i8,
+            step: 1,
+            access,
+            keyword: None,
+            locate: None,
+        }
     }
 
     /// Every `step`-th argument from `first` to the end.
     #[must_use]
     pub const fn to_end(first: u8, step: u8, access: Access) -> KeySpec {
-        KeySpec { first, counted: false, last: -1, step, access }
+        KeySpec { first, counted: false, last: -1, step, access, keyword: None, locate: None }
     }
 
     /// As many keys as the argument at an index says, right behind it.
     #[must_use]
     pub const fn counted(at: u8, access: Access) -> KeySpec {
-        KeySpec { first: at + 1, counted: true, last: 0, step: 1, access }
+        KeySpec {
+            first: at + 1,
+            counted: true,
+            last: 0,
+            step: 1,
+            access,
+            keyword: None,
+            locate: None,
+        }
     }
 
     /// The same where a value follows each key.
@@ -409,12 +450,38 @@ impl KeySpec {
     /// From an index to so many arguments before the end, 1 for the last one.
     #[must_use]
     pub const fn up_to(first: u8, from_end: i8, access: Access) -> KeySpec {
-        KeySpec { first, counted: false, last: -from_end, step: 1, access }
+        KeySpec {
+            first,
+            counted: false,
+            last: -from_end,
+            step: 1,
+            access,
+            keyword: None,
+            locate: None,
+        }
+    }
+
+    /// A key that follows a keyword.
+    #[must_use]
+    pub const fn after_keyword(
+        word: &'static str,
+        search_from: i8,
+        access: Access,
+        locate: LocateKeys,
+    ) -> KeySpec {
+        KeySpec {
+            keyword: Some((word, search_from)),
+            locate: Some(locate),
+            ..KeySpec::one(0, access)
+        }
     }
 
     /// The indexes of the keys in a call. A number of keys that is none, or more than there are arguments, means none:
     /// the command will say so.
     pub fn indexes(self, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
+        if let Some(locate) = self.locate {
+            return locate(args).step_by(usize::from(self.step));
+        }
         let (first, len) = (usize::from(self.first), args.len());
         let last = match self.last {
             _ if self.counted => {

@@ -143,6 +143,7 @@ fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
         Effect::PutCollection { .. } => vec![Event::new(GENERIC, own("restore"))],
         Effect::Append { .. } => vec![Event::new(class_of(Kind::String), own("append"))],
         Effect::SetRange { .. } => vec![Event::new(class_of(Kind::String), own("setrange"))],
+        Effect::RaiseRegisters { .. } => vec![Event::new(class_of(Kind::String), "pfadd")],
         // It belongs to what was made.
         Effect::SetDeadline { .. } if !change.is_empty() => Vec::new(),
         Effect::SetDeadline { deadline, .. } => {

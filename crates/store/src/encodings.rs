@@ -22,6 +22,7 @@ pub struct Encodings {
     sorted_set: Limits,
     intset_len_max: AtomicU32,
     list: AtomicI64,
+    sparse_len_max: AtomicU32,
 }
 
 #[derive(Debug)]
@@ -66,6 +67,7 @@ impl Clone for Encodings {
             sorted_set: self.sorted_set.clone(),
             intset_len_max: self.intset_len_max.load(Relaxed).into(),
             list: self.list.load(Relaxed).into(),
+            sparse_len_max: self.sparse_len_max.load(Relaxed).into(),
         }
     }
 }
@@ -78,6 +80,7 @@ impl Default for Encodings {
             sorted_set: Limits::new(128, 64),
             intset_len_max: AtomicU32::new(512),
             list: AtomicI64::new(-2),
+            sparse_len_max: AtomicU32::new(3_000),
         }
     }
 }
@@ -112,6 +115,16 @@ impl Encodings {
             limit @ 0.. => (limit.unsigned_abs().max(1), SIZES[1]),
             limit => (u64::MAX, SIZES[limit.unsigned_abs().min(5) as usize - 1]),
         }
+    }
+
+    /// Applies `hll-sparse-max-bytes`. Unlike the other limits, it affects how values are stored.
+    pub fn set_sparse_len_max(&self, bytes: u64) {
+        self.sparse_len_max.store(u32::try_from(bytes).unwrap_or(u32::MAX), Relaxed);
+    }
+
+    /// A HyperLogLog that grows beyond this many bytes becomes dense.
+    pub(crate) fn sparse_len_max(&self) -> usize {
+        self.sparse_len_max.load(Relaxed) as usize
     }
 
     /// Of hashes.

@@ -352,6 +352,18 @@ impl Entry {
         }
     }
 
+    /// The value for editing in place, if it is stored inside the entry.
+    ///
+    /// # Safety
+    /// The caller holds the stripe's lock, and no other reference to the value is in use.
+    pub(crate) unsafe fn inline_mut<'a>(self) -> Option<&'a mut [u8]> {
+        let Parts { payload_at, payload_len, .. } = self.parts();
+        (self.flags() & SHARED == 0).then(|| {
+            // SAFETY: the range is inside the entry, and the caller guarantees exclusive access.
+            unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(payload_at), payload_len) }
+        })
+    }
+
     /// The shared value of a string that has one, to be changed.
     ///
     /// # Safety

@@ -16,6 +16,7 @@ mod encodings;
 mod entry;
 pub mod eviction;
 pub mod expiry;
+pub mod hyperloglog;
 pub mod index;
 pub mod key;
 mod keyspace;

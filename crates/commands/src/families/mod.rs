@@ -2,7 +2,9 @@
 
 mod bitmap;
 mod generic;
+mod geo;
 mod hash;
+mod hyperloglog;
 mod list;
 mod set;
 mod sorted_set;
@@ -22,6 +24,8 @@ pub fn all() -> impl Iterator<Item = &'static Command<DataHandler>> {
         set::COMMANDS,
         hash::COMMANDS,
         sorted_set::COMMANDS,
+        hyperloglog::COMMANDS,
+        geo::COMMANDS,
         generic::COMMANDS,
     ]
     .into_iter()

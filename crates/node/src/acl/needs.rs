@@ -64,14 +64,19 @@ fn rights(access: Access, group: Group, args: Args<'_>) -> Rights {
     let has = |from, word: &[u8]| args.iter().skip(from).any(|arg| arg.eq_ignore_ascii_case(word));
     match access {
         Access::Inspect | Access::Channel => Rights::NONE,
-        Access::Read => Rights::READ,
+        Access::Read | Access::ReadCaching => Rights::READ,
         // SET returns the old value only with GET.
         Access::Variable if group == Group::String && !has(3, b"GET") => Rights::WRITE,
         Access::Variable if group == Group::Bitmap && !has(2, b"SET") && !has(2, b"INCRBY") => {
             Rights::READ
         }
-        Access::Variable | Access::ReadUpdate | Access::ReadDelete => Rights::BOTH,
+        Access::Variable
+        | Access::ReadUpdate
+        | Access::ReadDelete
+        | Access::ReadDeleteListed
+        | Access::ReadExtend => Rights::BOTH,
         Access::Overwrite
+        | Access::OptionalOverwrite
         | Access::Insert
         | Access::Update
         | Access::Extend

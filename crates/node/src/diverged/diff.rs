@@ -222,7 +222,10 @@ impl KeyDiff {
             }
             (Effect::PutCollection { .. }, lost) => *lost = Lost::Parts(vec![line(effect)]),
             (_, Lost::Parts(parts)) if parts.len() < PARTS_MAX => parts.push(line(effect)),
-            (Effect::Edit { .. }, lost @ (Lost::Value(_) | Lost::Deleted)) => {
+            (
+                Effect::RaiseRegisters { .. } | Effect::Edit { .. },
+                lost @ (Lost::Value(_) | Lost::Deleted),
+            ) => {
                 *lost = Lost::Parts(vec![line(effect)]);
             }
             _ => {}

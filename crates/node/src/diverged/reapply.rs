@@ -172,6 +172,11 @@ fn apply(
         Effect::SetDeadline { deadline, .. } => {
             txn.set_deadline(&key, deadline);
         }
+        Effect::RaiseRegisters { updates, encoding, .. } => {
+            if txn.raise_registers(&key, updates.iter(), encoding).is_err() {
+                return Fate::Changed;
+            }
+        }
         Effect::Append { suffix, .. } => txn.append(&key, suffix),
         Effect::SetRange { offset, bytes, .. } => txn.set_range(&key, offset as usize, bytes),
         Effect::Edit { .. } => return Fate::Changed,

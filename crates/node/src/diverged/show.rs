@@ -80,6 +80,10 @@ pub fn line(effect: &Effect<'_>) -> String {
         Effect::SetRange { table, key, offset, bytes } => {
             at(table, format!("SETRANGE {} {offset} {}", quoted(key), quoted(bytes)))
         }
+        Effect::RaiseRegisters { table, key, updates, .. } => at(
+            table,
+            format!("# PFADD {} raised {} registers", quoted(key), updates.iter().count()),
+        ),
         Effect::Flush { table } => at(table, "FLUSHDB".to_string()),
         Effect::Swap { a, b } => format!("SWAPDB {a} {b}"),
         Effect::Note(Note::Merged { dot, .. }) => {

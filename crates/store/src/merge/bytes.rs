@@ -14,6 +14,7 @@
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use super::cell::Cell;
+use super::sketch::PRESENCE;
 use super::{Amount, Place, Recent, Sum, Write};
 use crate::Kind;
 use crate::record::DecodeError;
@@ -21,6 +22,8 @@ use crate::record::codec::{encode_version, put_bytes, take_bytes, take_origin};
 
 /// The place that is in no value.
 const DEADLINE: u8 = u8::MAX;
+/// A register of a HyperLogLog; its name is a `u16` index.
+const REGISTER: u8 = u8::MAX - 1;
 
 /// A clock as [`Note::Merged`] has it.
 ///
@@ -53,6 +56,7 @@ impl Place {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         match self {
             Place::Deadline => vec![DEADLINE],
+            Place::Register(index) => [&[REGISTER][..], &index.to_le_bytes()].concat(),
             Place::In(kind, name) => [&[kind.number()], &**name].concat(),
         }
     }
@@ -61,6 +65,10 @@ impl Place {
         let (&kind, name) = bytes.split_first().ok_or(DecodeError::Truncated)?;
         match (kind, name) {
             (DEADLINE, []) => Ok(Place::Deadline),
+            (REGISTER, &[low, high]) => match u16::from_le_bytes([low, high]) {
+                index @ ..=PRESENCE => Ok(Place::Register(index)),
+                _ => Err(DecodeError::NotAValue),
+            },
             _ => {
                 let kind = Kind::of_number(kind).ok_or(DecodeError::NotAValue)?;
                 Ok(Place::In(kind, name.into()))
@@ -150,7 +158,9 @@ pub(super) fn preview_settle(
     }
     let mut drops_all = true;
     while !bytes.is_empty() {
-        let is_deadline = take_bytes(&mut bytes)? == [DEADLINE];
+        let place = take_bytes(&mut bytes)?;
+        let is_deadline = place == [DEADLINE];
+        let may_conflict = !matches!(place, [DEADLINE | REGISTER, ..]);
         let mut writes = take_bytes(&mut bytes)?;
         let sums = sums_of_bytes(take_bytes(&mut bytes)?)?;
         if sums.iter().any(|sum| settled.covers(Dot { stamp: sum.last, ..sum.first })) {
@@ -159,7 +169,7 @@ pub(super) fn preview_settle(
         let (mut stays, mut first_value) = (!sums.is_empty(), None);
         while !writes.is_empty() {
             let (dot, value) = (take_dot(&mut writes)?, take_bytes(&mut writes)?);
-            let is_sibling = !is_deadline && *first_value.get_or_insert(value) != value;
+            let is_sibling = may_conflict && *first_value.get_or_insert(value) != value;
             stays |= is_sibling || !settled.covers(dot);
         }
         keeps_all &= stays;

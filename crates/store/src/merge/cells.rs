@@ -119,7 +119,7 @@ fn entry_bytes(place: &Place, cell: &Cell) -> usize {
 
 fn place_bytes(place: &Place) -> usize {
     match place {
-        Place::Deadline => SLOT_BYTES,
+        Place::Deadline | Place::Register(_) => SLOT_BYTES,
         Place::In(_, name) => SLOT_BYTES + size_class(name.len()),
     }
 }

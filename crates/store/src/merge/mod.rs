@@ -29,6 +29,7 @@ mod lately;
 mod later;
 pub mod position;
 pub(crate) mod said;
+pub(crate) mod sketch;
 mod standing;
 mod stood;
 #[cfg(test)]
@@ -53,6 +54,7 @@ pub use handler::{Compile, Decide, Handler, Siblings};
 pub use lately::Written;
 pub(crate) use lately::{Keys, Lately};
 use said::Held;
+pub use sketch::Class;
 pub use standing::{Holdings, Standing};
 
 /// A part of a key that is written by itself.
@@ -62,6 +64,8 @@ pub enum Place {
     Deadline,
     /// A string (its name is empty), a field, a member, a position in a list.
     In(Kind, Box<[u8]>),
+    /// A register of a HyperLogLog.
+    Register(u16),
 }
 
 impl Place {
@@ -72,7 +76,7 @@ impl Place {
 
     pub(crate) fn kind(&self) -> Option<Kind> {
         match self {
-            Place::Deadline => None,
+            Place::Deadline | Place::Register(_) => None,
             Place::In(kind, _) => Some(*kind),
         }
     }
@@ -107,6 +111,11 @@ impl Delta {
 pub trait Shown {
     /// What it is. None: there is none.
     fn kind(&self) -> Option<Kind>;
+
+    /// Its type for merging.
+    fn class(&self) -> Option<Class> {
+        self.kind().map(Class::Plain)
+    }
 
     /// What a place of it holds.
     fn get(&self, place: &Place) -> Option<Box<[u8]>>;
@@ -155,7 +164,7 @@ impl Recent {
                 }
             }
         }
-        let before = shown.kind();
+        let before = shown.class();
         let after = if delta.is_whole { self.newest_kind() } else { self.kind_after(delta, shown) };
         let clears = delta.is_whole || after != before;
         if clears && !delta.is_whole && shown.get(&Place::Deadline).is_some() {
@@ -167,8 +176,9 @@ impl Recent {
             self.keep_until(clocks.own);
             self.keep_until(clocks.theirs);
         }
-        let is_shown =
-            |place: &&Place| after.is_some() && place.kind().is_none_or(|kind| Some(kind) == after);
+        let is_shown = |place: &&Place| {
+            after.is_some() && place.class().is_none_or(|kind| Some(kind) == after)
+        };
         let places = match clears {
             true => self.cells.keys().filter(is_shown).cloned().collect(),
             false => delta.places.keys().filter(is_shown).cloned().collect(),
@@ -200,7 +210,7 @@ impl Recent {
         self.cells = cells.filter(|(_, cell)| !cell.is_empty()).collect();
         let kind = self.newest_kind();
         let is_shown =
-            |place: &&Place| kind.is_some() && place.kind().is_none_or(|of| Some(of) == kind);
+            |place: &&Place| kind.is_some() && place.class().is_none_or(|of| Some(of) == kind);
         let places = self.cells.keys().filter(is_shown).cloned().collect();
         Changes { clears: true, places }
     }
@@ -212,7 +222,12 @@ impl Recent {
     /// What a place shows, if it was written lately. None: nothing.
     #[must_use]
     pub fn reading(&self, place: &Place) -> Option<Reading<'_>> {
-        self.cells.get(place)?.reading()
+        let cell = self.cells.get(place)?;
+        if let Place::Register(_) = place {
+            let highest = cell.writes().iter().map(|write| &*write.value).max()?;
+            return Some(Reading { value: Some(highest), added: None });
+        }
+        cell.reading()
     }
 
     /// The values that compete for a place, the latest one last, if any do.
@@ -271,9 +286,9 @@ impl Recent {
     }
 
     /// What the key is after a record that did not speak of all of it.
-    fn kind_after(&self, delta: &Delta, shown: &impl Shown) -> Option<Kind> {
-        let before = shown.kind();
-        let is_gone = |place: &&Place| place.kind().is_some() && self.reading(place).is_none();
+    fn kind_after(&self, delta: &Delta, shown: &impl Shown) -> Option<Class> {
+        let before = shown.class();
+        let is_gone = |place: &&Place| place.class().is_some() && self.reading(place).is_none();
         let mut gone = delta.places.keys().filter(is_gone).peekable();
         let is_emptied = gone.peek().is_some() && shown.has_only(&mut gone);
         let recent = self.kinds().0;
@@ -283,8 +298,8 @@ impl Recent {
 
     /// Places that are not shown because the key is of this kind.
     #[must_use]
-    pub fn hidden_by(&self, kind: Kind) -> Vec<Place> {
-        let is_hidden = |place: &&Place| place.kind().is_some_and(|of| of != kind);
+    pub fn hidden_by(&self, kind: Class) -> Vec<Place> {
+        let is_hidden = |place: &&Place| place.class().is_some_and(|of| of != kind);
         match self.is_contested() {
             true => self.cells.keys().filter(is_hidden).cloned().collect(),
             false => Vec::new(),
@@ -298,16 +313,16 @@ impl Recent {
     }
 
     /// The first and the last kind that places in cells are of.
-    fn kinds(&self) -> (Option<Kind>, Option<Kind>) {
+    fn kinds(&self) -> (Option<Class>, Option<Class>) {
         // Only the first place may be none of a value.
-        let first = self.cells.keys().take(2).find_map(Place::kind);
-        (first, self.cells.keys().next_back().and_then(Place::kind))
+        let first = self.cells.keys().take(2).find_map(Place::class);
+        (first, self.cells.keys().next_back().and_then(Place::class))
     }
 
     /// The kind of the latest value.
-    fn newest_kind(&self) -> Option<Kind> {
+    fn newest_kind(&self) -> Option<Class> {
         let cells = self.cells.iter();
-        let newest = cells.filter_map(|(place, cell)| Some((cell.newest()?, place.kind()?)));
+        let newest = cells.filter_map(|(place, cell)| Some((cell.newest()?, place.class()?)));
         newest.max().map(|(_, kind)| kind)
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use trefoil_clock::{Dot, VersionVector};
 
 use super::bytes::{clock_of_bytes, sums_of_bytes};
+use super::sketch::{places_of_string, places_of_updates};
 use super::{Amount, Delta, Place, Reading, Statement, Sum, Write};
 use crate::Kind;
 use crate::collection::Content;
@@ -33,8 +34,8 @@ impl Said {
     pub(crate) fn of(effect: &Effect<'_>) -> Said {
         match *effect {
             Effect::PutString { value, deadline, .. } => {
-                let value = (Place::string(), Some(value.into()));
-                let places = [value].into_iter().chain(until(deadline)).collect();
+                let mut places = places_of_string(value);
+                places.extend(until(deadline));
                 Said { is_whole: true, places, ..Said::default() }
             }
             Effect::PutCollection { content, deadline, .. } => {
@@ -46,6 +47,9 @@ impl Said {
                 let kind = edits.kind();
                 let places = edits.iter().filter_map(|edit| of_edit(&edit, kind)).collect();
                 Said { is_whole: creates, places, ..Said::default() }
+            }
+            Effect::RaiseRegisters { updates, .. } => {
+                Said { places: places_of_updates(updates.iter()), ..Said::default() }
             }
             Effect::SetDeadline { deadline, .. } => {
                 let ends = deadline.map_or(Box::default(), |ms| ms.to_le_bytes().into());

@@ -12,6 +12,7 @@ use super::note::MERGED;
 use super::note::Note;
 use super::varint;
 use crate::collection::Content;
+use crate::hyperloglog::{Encoding, Updates};
 use crate::{Kind, Marks};
 
 /// One of the sixteen tables of a keyspace. `SWAPDB` swaps names, tables stay.
@@ -144,6 +145,17 @@ pub enum Effect<'a> {
         /// What was written.
         bytes: &'a [u8],
     },
+    /// Registers of the HyperLogLog in a string were raised.
+    RaiseRegisters {
+        /// Where.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The registers and their new ranks.
+        updates: Updates<'a>,
+        /// The encoding afterwards, so that replay does not depend on the configuration.
+        encoding: Encoding,
+    },
     /// The table is empty.
     Flush {
         /// Which.
@@ -205,6 +217,8 @@ const EXTEND: u8 = 13;
 const EDIT: u8 = 14;
 const EDIT_NEW: u8 = 15;
 const PUT_STRING_NEW: u8 = 16;
+const RAISE_SPARSE: u8 = 48;
+const RAISE_DENSE: u8 = 49;
 
 const FLAG_DEADLINE: u8 = 1;
 const FLAG_RAW: u8 = 2;
@@ -229,6 +243,7 @@ impl<'a> Effect<'a> {
             | Effect::Delete { table, key, .. }
             | Effect::SetDeadline { table, key, .. }
             | Effect::Append { table, key, .. }
+            | Effect::RaiseRegisters { table, key, .. }
             | Effect::SetRange { table, key, .. } => Some((table, key)),
             Effect::Note(note) => note.key(),
             Effect::Flush { .. } | Effect::Swap { .. } => None,
@@ -297,6 +312,9 @@ impl<'a> Effect<'a> {
                 varint::put(out, offset);
                 put_bytes(out, key);
                 put_bytes(out, bytes);
+            }
+            Effect::RaiseRegisters { table, key, updates, encoding } => {
+                encode_raise(table, key, updates, encoding, out);
             }
             Effect::Flush { table } => out.extend_from_slice(&[FLUSH, table]),
             Effect::Swap { a, b } => out.extend_from_slice(&[SWAP, a, b]),
@@ -377,11 +395,36 @@ impl<'a> Effect<'a> {
                 }
                 Effect::SetRange { table, key, offset, bytes }
             }
+            RAISE_SPARSE => decode_raise(table, Encoding::Sparse, input)?,
+            RAISE_DENSE => decode_raise(table, Encoding::Dense, input)?,
             FLUSH => Effect::Flush { table },
             SWAP => Effect::Swap { a: table, b: take_table(input)? },
             other => Effect::Note(Note::decode(other, table, input)?),
         })
     }
+}
+
+fn encode_raise(
+    table: Table,
+    key: &[u8],
+    updates: Updates<'_>,
+    encoding: Encoding,
+    out: &mut Vec<u8>,
+) {
+    let opcode = if encoding == Encoding::Dense { RAISE_DENSE } else { RAISE_SPARSE };
+    out.extend_from_slice(&[opcode, table]);
+    put_bytes(out, key);
+    put_bytes(out, updates.0.as_flattened());
+}
+
+fn decode_raise<'a>(
+    table: Table,
+    encoding: Encoding,
+    input: &mut &'a [u8],
+) -> Result<Effect<'a>, DecodeError> {
+    let key = take_bytes(input)?;
+    let updates = Updates::decode(take_bytes(input)?).ok_or(DecodeError::NotAValue)?;
+    Ok(Effect::RaiseRegisters { table, key, updates, encoding })
 }
 
 /// Appends a version, as snapshots put it before the effect that rebuilds an entry.
@@ -526,6 +569,16 @@ mod tests {
             11, 1, 5, 1, 1, b'k', 1, b'v',
         ];
         assert_eq!(bytes, golden);
+    }
+
+    #[test]
+    fn raised_registers_keep_their_bytes() {
+        for (opcode, encoding) in [(48, Encoding::Sparse), (49, Encoding::Dense)] {
+            let updates = Updates(&[[1, 2, 7]]);
+            let effect = Effect::RaiseRegisters { table: 1, key: b"k", updates, encoding };
+            round_trip(effect);
+            assert_eq!(Effect::decode(&mut &[opcode, 1, 1, b'k', 3, 1, 2, 7][..]), Ok(effect));
+        }
     }
 
     proptest! {

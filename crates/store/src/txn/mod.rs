@@ -22,6 +22,7 @@ mod mutate;
 mod read;
 mod replay;
 mod room;
+mod sketch;
 #[cfg(test)]
 pub(crate) mod tests;
 mod walks;
@@ -52,6 +53,7 @@ pub use mutate::{Deadline, NewString};
 pub use read::{Meta, StringView, WrongType};
 pub(crate) use replay::Touch;
 pub use room::RecordTooLong;
+pub use sketch::SketchError;
 
 /// What a worker brings along to every transaction.
 pub struct Writer {

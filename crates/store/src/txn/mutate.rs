@@ -165,8 +165,8 @@ impl<'a> Txn<'a> {
         self.assert_may_change();
         mutation(|| {
             let found = self.find(key);
-            let is_narrow =
-                deadline == Deadline::Keep && found.is_some_and(|(_, entry)| entry.is_string());
+            let is_narrow = deadline == Deadline::Keep
+                && found.is_some_and(|(_, old)| self.stays_plain_string(old, new.value.bytes()));
             let deadline = deadline.resolve(found);
             let bytes = new.value.bytes();
             let stamp = self.begin(key.bytes().len() + bytes.len() + 24);

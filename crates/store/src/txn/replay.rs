@@ -103,6 +103,9 @@ impl<'a> Txn<'a> {
             (Effect::SetRange { offset, bytes, .. }, Some(found)) => {
                 self.edit(key, found, stamp, |value| write_range(value, offset as usize, bytes));
             }
+            (Effect::RaiseRegisters { updates, encoding, .. }, Some(found)) => {
+                self.replay_updates(key, found, updates, encoding, stamp);
+            }
             // No mistake: a record further on deletes the key, or made it.
             (_, None) => {}
             // Snapshots have it, not the log.

@@ -200,6 +200,14 @@ impl<'a> Reply<'a> {
         self.buf.extend(b"\r\n");
     }
 
+    /// A floating point number that the caller has formatted. RESP2: a string.
+    pub fn formatted_double(&mut self, digits: &str) {
+        match self.protocol {
+            Protocol::Resp2 => self.bulk(digits.as_bytes()),
+            Protocol::Resp3 => self.line(b',', digits.as_bytes()),
+        }
+    }
+
     /// True or false. RESP2: 1 or 0.
     #[inline]
     pub fn boolean(&mut self, value: bool) {

@@ -7,7 +7,7 @@ use trefoil_store::Kind;
 use trefoil_store::collection::TableView;
 use trefoil_store::txn::Kept;
 
-use super::{KEYS, about};
+use super::{IntsetOrder, KEYS, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, STORES};
@@ -203,13 +203,14 @@ fn members(
 fn show(call: &mut Call<'_, '_>, how: How) -> Result<(), CommandError> {
     let kept = pick_up(call, 1..call.args.len(), how)?;
     let sets: Vec<_> = kept.iter().map(|kept| kept.as_ref()?.table(call.txn)).collect();
-    let (array, mut count) = (call.out.begin_aggregate(), 0);
+    let mut members = Vec::new();
     combine(how, &sets, |member| {
-        call.out.bulk(member);
-        count += 1;
+        members.push(member);
         ControlFlow::Continue(())
     });
-    call.out.end_set(array, count);
+    IntsetOrder::new(call.txn).sort(&mut members);
+    call.out.set(members.len());
+    members.iter().for_each(|member| call.out.bulk(member));
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! SPOP and SRANDMEMBER.
 
-use super::{KEY, READ, about};
+use super::{IntsetOrder, KEY, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, WRITES_FAST};
@@ -31,7 +31,7 @@ fn spop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (key, mut dice) = (call.key(1), Dice::new(call.txn));
     let count = if call.len() == 3 { Some(call.unsigned(2)?) } else { None };
     let mut len = 0;
-    let drawn: Vec<Vec<u8>> = match call.txn.set(&key)? {
+    let mut drawn: Vec<Vec<u8>> = match call.txn.set(&key)? {
         Some(set) => {
             len = set.len();
             call.hold.writes(count.unwrap_or(1).min(len))?;
@@ -47,6 +47,8 @@ fn spop(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     // A set that is emptied is deleted, which takes no room.
     if (drawn.len() as u64) < len {
         call.txn.check_room(drawn.iter().map(Vec::len))?;
+    } else {
+        IntsetOrder::new(call.txn).sort(&mut drawn);
     }
     if !drawn.is_empty() {
         let mut set = call.txn.edit_set(&key)?;
@@ -92,11 +94,19 @@ fn srandmember(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         return Ok(());
     }
     let wish = Wish::of(call.negatable(2)?);
+    let order = IntsetOrder::new(call.txn);
     let Some(set) = call.txn.set(&key)? else {
         call.out.empty_array();
         return Ok(());
     };
     call.hold.reads(wish.count(set.len()))?;
+    if matches!(wish, Wish::Different(count) if count >= set.len())
+        && let Some(members) = order.ascending(set)
+    {
+        call.out.array(set.len() as usize);
+        members.for_each(|member| call.out.bulk(member));
+        return Ok(());
+    }
     let indexes = wish.indexes(&mut dice, set.len());
     call.out.array(indexes.count_left());
     for member in indexes.filter_map(|index| set.nth(index)) {

@@ -2,7 +2,7 @@
 
 use trefoil_store::Kind;
 
-use super::{INSPECT, KEY, MEMBER, MEMBERS, READ, about};
+use super::{INSPECT, IntsetOrder, KEY, MEMBER, MEMBERS, READ, about};
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, READS_FAST, STORES_FAST, WRITES_FAST};
@@ -165,13 +165,13 @@ pub(super) const SMEMBERS: Command<DataHandler> = Command::new(
 );
 
 fn smembers(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
-    let key = call.key(1);
+    let (key, order) = (call.key(1), IntsetOrder::new(call.txn));
     let set = call.txn.set(&key)?;
     let len = set.map_or(0, |set| set.len());
     call.hold.reads(len)?;
     call.out.set(len as usize);
     if let Some(set) = set {
-        set.for_each(|member| call.out.bulk(member.name));
+        order.for_each(set, |member| call.out.bulk(member));
     }
     Ok(())
 }
@@ -193,11 +193,15 @@ pub(super) const SSCAN: Command<DataHandler> = Command::new(
 
 fn sscan(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let Some(step) = Step::parse(call, Kind::Set)? else { return Ok(()) };
-    let key = call.key(1);
+    let (key, order) = (call.key(1), IntsetOrder::new(call.txn));
     let mut words = Vec::new();
     let set = call.txn.set(&key)?;
     call.hold.reads(set.map_or(0, |set| step.count.min(set.len())))?;
     let next = set.map_or(0, |set| {
+        if let Some(members) = order.ascending(set) {
+            words.extend(members.filter(|member| step.wants(member)).map(<[u8]>::to_vec));
+            return 0;
+        }
         set.scan(step.cursor, step.count, |member| {
             if step.wants(member.name) {
                 words.push(member.name.to_vec());

@@ -3,8 +3,10 @@
 mod combine;
 mod draw;
 mod members;
+mod order;
 
 pub(super) use combine::limit;
+pub(super) use order::IntsetOrder;
 
 use crate::call::DataHandler;
 use crate::spec::{Access, Arg, ArgKind, Command, Group, KeySpec, Spec};

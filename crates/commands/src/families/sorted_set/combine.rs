@@ -313,7 +313,7 @@ fn store(call: &mut Call<'_, '_>, how: How, name: &str) -> Result<(), CommandErr
 }
 
 /// Makes a key hold these members and nothing else.
-pub(super) fn keep(
+pub(in crate::families) fn keep(
     txn: &mut Txn<'_>,
     key: &Key<'_>,
     members: &[(Vec<u8>, Score)],

@@ -9,6 +9,8 @@ mod read;
 mod remove;
 mod walk;
 
+pub(super) use combine::keep;
+
 use trefoil_store::collection::Score;
 
 use crate::call::{Call, DataHandler};

@@ -13,7 +13,7 @@ pub(super) const LCS: Command<DataHandler> = Command::new(
         name: "lcs",
         arity: -3,
         flags: READS,
-        keys: &[KeySpec { first: 1, counted: false, last: 2, step: 1, access: Access::Read }],
+        keys: &[KeySpec { last: 2, ..KeySpec::one(1, Access::Read) }],
         group: Group::String,
         since: "7.0.0",
         summary: "Finds the longest common subsequence of two strings.",

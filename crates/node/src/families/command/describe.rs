@@ -48,7 +48,8 @@ fn statuses<'a>(reply: &mut Reply<'_>, names: impl Iterator<Item = &'a str>) {
 /// First key, last key, step, as Redis told them before there were key specifications: one range
 /// over all of them.
 fn range(keys: &[KeySpec]) -> (i64, i64, i64) {
-    let keys: Vec<&KeySpec> = keys.iter().filter(|keys| !keys.counted).collect();
+    let keys: Vec<&KeySpec> =
+        keys.iter().filter(|keys| !keys.counted && keys.keyword.is_none()).collect();
     let Some(first) = keys.iter().map(|keys| keys.first).min() else { return (0, 0, 0) };
     let last = keys.iter().map(|keys| i64::from(keys.last));
     let last = if keys.iter().any(|keys| keys.last < 0) { last.min() } else { last.max() };
@@ -63,11 +64,21 @@ fn describe_keys(reply: &mut Reply<'_>, keys: &KeySpec) {
     reply.bulk(b"begin_search");
     reply.map(2);
     reply.bulk(b"type");
-    reply.bulk(b"index");
-    reply.bulk(b"spec");
-    reply.map(1);
-    reply.bulk(b"index");
-    reply.integer(i64::from(keys.first) - i64::from(keys.counted));
+    if let Some((word, search_from)) = keys.keyword {
+        reply.bulk(b"keyword");
+        reply.bulk(b"spec");
+        reply.map(2);
+        reply.bulk(b"keyword");
+        reply.bulk(word.as_bytes());
+        reply.bulk(b"startfrom");
+        reply.integer(i64::from(search_from));
+    } else {
+        reply.bulk(b"index");
+        reply.bulk(b"spec");
+        reply.map(1);
+        reply.bulk(b"index");
+        reply.integer(i64::from(keys.first) - i64::from(keys.counted));
+    }
     reply.bulk(b"find_keys");
     reply.map(2);
     if keys.counted {
@@ -129,6 +140,8 @@ pub(crate) fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + 
         ("set", is_of(Group::Set) || has_elements),
         ("hash", is_of(Group::Hash)),
         ("sortedset", is_of(Group::SortedSet) || has_elements),
+        ("hyperloglog", is_of(Group::HyperLogLog)),
+        ("geo", is_of(Group::Geo)),
         ("pubsub", is_of(Group::Pubsub) || flags.has(Flags::PUBSUB)),
         ("admin", flags.has_any(Flags::ADMIN | Flags::REVEALS)),
         ("fast", flags.has(Flags::FAST)),

@@ -132,6 +132,8 @@ fn commands() -> String {
         Group::Set,
         Group::Hash,
         Group::SortedSet,
+        Group::HyperLogLog,
+        Group::Geo,
         Group::Generic,
         Group::Transactions,
         Group::Pubsub,

@@ -5,12 +5,15 @@ use trefoil_clock::{Dot, ShardId};
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
 use crate::merge::handler::shown;
-use crate::merge::{Changes, Compile, Conflict, Conflicts, Delta, Handler, Lately, Recent, Write};
+use crate::merge::{
+    Changes, Compile, Conflict, Conflicts, Delta, Handler, Lately, Recent, Shown, Write,
+};
 use crate::record::Note;
 use crate::sync::MutexGuard;
 use crate::txn::{Mode, Outcome, Txn, Writer};
 
 use super::catch_up;
+use super::show::Stored;
 
 impl Keyspace {
     /// The same, where handlers of conflicts are made so.
@@ -109,9 +112,9 @@ impl Txn<'_> {
                 drop(keys);
                 for (name, recent) in contested {
                     let key = self.keyspace.key(&name);
-                    let kind = self.look_up(&key).map(|(_, entry)| entry.kind());
+                    let class = Stored::new(self.look_up(&key), self.keyspace.hasher()).class();
                     let places = recent.siblings().map(|(place, _)| place.clone());
-                    let places = places.filter(|place| place.kind() == kind).collect();
+                    let places = places.filter(|place| place.class() == class).collect();
                     self.show(&key, &Changes { clears: false, places }, &recent);
                 }
                 self.let_go();

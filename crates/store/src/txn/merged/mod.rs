@@ -15,6 +15,7 @@ mod lists;
 mod memory;
 mod plain;
 mod show;
+mod sketch;
 mod standing;
 mod state;
 #[cfg(test)]
@@ -236,7 +237,7 @@ fn note(
         let cleared = cleared.into_iter();
         details.extend(cleared.map(|(place, sums)| (place, Scope::Key, sums)));
     }
-    if let Some(kind) = places.iter().find_map(|(place, _)| place.kind()).filter(|_| !is_whole) {
+    if let Some(kind) = places.iter().find_map(|(place, _)| place.class()).filter(|_| !is_whole) {
         // Who goes on with what is shown has decided for it.
         for place in recent.hidden_by(kind) {
             let sums = recent.hold(&place, None);

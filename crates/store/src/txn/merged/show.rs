@@ -2,10 +2,12 @@
 
 use crate::collection::{Field, ListView, Score};
 use crate::entry::{Entry, Kind};
+use crate::hyperloglog::Sketch;
 use crate::index::Found;
 use crate::key::{Key, KeyHasher};
 use crate::merge::said::{exact_score, field_of_bytes, field_to_bytes, score_of_bytes};
-use crate::merge::{Amount, Changes, Place, Reading, Recent, Shown};
+use crate::merge::sketch::held_by;
+use crate::merge::{Amount, Changes, Class, Place, Reading, Recent, Shown};
 use crate::txn::collections::{list_of, sorted_of, table_of};
 use crate::txn::edit::Editor;
 use crate::txn::{Deadline, Txn, WrongType};
@@ -16,10 +18,12 @@ impl Txn<'_> {
         let mut places = changes.places.iter().filter(|place| **place != Place::Deadline);
         let kind = places.clone().find_map(Place::kind);
         let deadline = if changes.clears { Deadline::None } else { Deadline::Keep };
-        if changes.clears && kind != Some(Kind::String) {
+        let is_sketch = places.clone().find_map(Place::class) == Some(Class::Sketch);
+        if changes.clears && kind != Some(Kind::String) && !is_sketch {
             self.delete(key);
         }
         match kind {
+            None if is_sketch => self.show_sketch(key, changes, recent),
             None => {}
             Some(Kind::String) => {
                 let text = places.find_map(|place| {
@@ -104,12 +108,16 @@ fn shown_score(reading: Reading<'_>) -> Score {
 /// A value as it lies in the store.
 pub(super) struct Stored<'v> {
     entry: Option<Entry>,
+    /// The value, if it is a HyperLogLog that merges by register.
+    sketch: Option<Sketch<'v>>,
     hasher: &'v KeyHasher,
 }
 
 impl<'v> Stored<'v> {
     pub(super) fn new(found: Option<(Found, Entry)>, hasher: &'v KeyHasher) -> Stored<'v> {
-        Stored { entry: found.map(|(_, entry)| entry), hasher }
+        let entry = found.map(|(_, entry)| entry);
+        let string = entry.filter(|entry| entry.is_string()).map(|entry| entry.value().bytes());
+        Stored { entry, sketch: string.and_then(Sketch::parse_canonical), hasher }
     }
 }
 
@@ -118,10 +126,16 @@ impl Shown for Stored<'_> {
         self.entry.map(Entry::kind)
     }
 
+    fn class(&self) -> Option<Class> {
+        self.sketch.map(|_| Class::Sketch).or(self.kind().map(Class::Plain))
+    }
+
     fn get(&self, place: &Place) -> Option<Box<[u8]>> {
         let entry = self.entry?;
-        let Place::In(kind, name) = place else {
-            return entry.deadline().map(|ms| ms.to_le_bytes().into());
+        let (kind, name) = match (place, self.sketch) {
+            (Place::Deadline, _) => return entry.deadline().map(|ms| ms.to_le_bytes().into()),
+            (Place::In(kind, name), None) => (kind, name),
+            (_, sketch) => return held_by(sketch?, place),
         };
         match kind {
             _ if *kind != entry.kind() => None,
@@ -143,7 +157,10 @@ impl Shown for Stored<'_> {
     fn has_only(&self, places: &mut dyn Iterator<Item = &Place>) -> bool {
         let Some(entry) = self.entry else { return true };
         let len = match entry.kind() {
-            Kind::String => 1,
+            Kind::String => {
+                let registers = self.sketch.and_then(|sketch| sketch.registers().ok());
+                1 + registers.map_or(0, |registers| registers.updates().count() as u64)
+            }
             Kind::List => list_of(entry).map_or(0, ListView::len),
             Kind::Set | Kind::Hash => table_of(entry, self.hasher, 0).map_or(0, |it| it.len()),
             Kind::SortedSet => sorted_of(entry, self.hasher).map_or(0, |it| it.len()),

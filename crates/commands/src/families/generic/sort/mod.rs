@@ -16,6 +16,7 @@ use trefoil_store::txn::{Kept, Txn};
 use super::KEY;
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
+use crate::families::set::IntsetOrder;
 use crate::families::{READS, STORES};
 use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, Form, KeySpec, Spec};
 use crate::words::Words;
@@ -129,7 +130,7 @@ fn elements(txn: &Txn<'_>, kept: &Kept) -> Words {
             ControlFlow::Continue(())
         });
     } else if let Some(set) = kept.table(txn) {
-        set.for_each(|member| elements.push(member.name));
+        IntsetOrder::new(txn).for_each(set, |member| elements.push(member));
     }
     elements
 }
