@@ -288,7 +288,7 @@ def test_a_token_carries_a_session_to_another_node(shared):
         assert int(follower.get("k")) == number
     follower.set("k", "f")
     assert leader.execute_command("SESSION", "RESUME", follower.execute_command("SESSION", "TOKEN")) == b"OK"
-    with pytest.raises(redis.ResponseError, match="no session token"):
+    with pytest.raises(redis.ResponseError, match="invalid session token"):
         follower.execute_command("SESSION", "RESUME", "nonsense")
     foreign = shared[2].client().execute_command("SESSION", "TOKEN")
     with pytest.raises(redis.ResponseError, match="LOSTBRANCH"):

@@ -8,6 +8,7 @@ mod configuration;
 mod control;
 mod event_loop;
 mod front;
+mod generate;
 mod http;
 mod identity;
 mod log_tool;
@@ -30,14 +31,13 @@ mod witness;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::Parser as _;
 use options::{Command, CommandLine, ServerOptions};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match run(CommandLine::parse().command) {
+    match run(CommandLine::parse_or_exit().command) {
         Ok(code) => code,
         Err(error) => {
             logging::report_fatal(&error);
@@ -60,5 +60,6 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Receipts(options)) => ops::receipts(&options),
         Some(Command::Bench(args)) => trefoil_bench::run(*args).map(done),
         Some(Command::Log(command)) => log_tool::run(command).map(done),
+        Some(Command::Generate(command)) => generate::run(&command).map(done),
     }
 }

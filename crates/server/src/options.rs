@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use trefoil_node::config::{self, Place};
+
+use crate::terminal::escape;
 
 /// An in-memory, durable, replicated data store that Redis clients use unchanged.
 ///
@@ -15,35 +16,49 @@ pub(crate) struct CommandLine {
     pub(crate) command: Option<Command>,
 }
 
+impl CommandLine {
+    /// Parses the process's arguments, or prints help or a usage error and exits.
+    pub(crate) fn parse_or_exit() -> CommandLine {
+        CommandLine::try_parse().unwrap_or_else(|error| {
+            // clap quotes a bad argument verbatim, so take the message from escaped arguments.
+            let escaped = std::env::args_os().map(|word| escape(&word.to_string_lossy()));
+            CommandLine::try_parse_from(escaped).err().unwrap_or(error).exit()
+        })
+    }
+}
+
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Start a node.
     ///
-    /// Every parameter of the configuration is an option here: `--name value`. The same names stand
-    /// in the configuration file, one `name value` a line, and in CONFIG GET and SET. The command
-    /// line wins over the file. One line `ready` with the addresses is printed when it serves.
+    /// Pass any configuration parameter as `--name value`. The configuration file (one `name value`
+    /// per line) and CONFIG GET and SET use the same names. The command line overrides the file.
+    /// Once the node is listening, it prints `ready` and its addresses on standard output.
     Server(ServerOptions),
-    /// Start a node that votes and holds no data, for sites with two nodes that do.
+    /// Start a witness: a voter without data that lets two data nodes fail over.
     Witness(crate::witness::WitnessOptions),
-    /// Start a local cluster of real processes, or change the members of a running one.
+    /// Start a local test cluster, or manage the members of a running cluster.
     ///
-    /// Without a subcommand: one leader and its followers on this machine, to try things with.
+    /// Without a subcommand, starts one server process per node on this machine.
     Cluster(crate::cluster::ClusterOptions),
-    /// Show one page about a running cluster; the exit code tells whether it is well.
+    /// Show a cluster's health, members, lag and guarantees.
     Status(crate::ops::StatusOptions),
-    /// Let another node lead, without an error for anybody, or tell what a failover would do.
+    /// Transfer leadership to another node, or preview a failover.
     Failover(crate::ops::FailoverOptions),
     /// List, show or change keyspaces and their policies.
     Keyspace(crate::ops::KeyspaceOptions),
-    /// Look at writes that were cut off from a log after a failover; write them again, or drop them.
+    /// Inspect, reapply or delete writes that were archived after a failover.
     Diverged(crate::ops::DivergedOptions),
-    /// Tell what was ever cut off from the logs of a cluster, and what had been promised about it.
+    /// List past truncations of diverged writes and the acknowledgement policy at the time.
     Receipts(crate::ops::ReceiptsOptions),
     /// Put load on a RESP server and report throughput and latency.
     Bench(Box<trefoil_bench::BenchArgs>),
-    /// Look at the log of a node that is stopped, or repair it.
+    /// Inspect or repair the write-ahead log of a stopped node.
     #[command(subcommand)]
     Log(crate::log_tool::LogCommand),
+    /// Generate shell completions, man pages or the configuration reference.
+    #[command(subcommand)]
+    Generate(crate::generate::GenerateCommand),
 }
 
 /// How a node starts.
@@ -67,23 +82,18 @@ pub(crate) struct ServerOptions {
     pub(crate) words: Vec<String>,
 }
 
-/// All parameters for the help text.
+pub(crate) const SERVER_EXAMPLES: &str = "\
+Examples:
+  trefoil server --port 7000 --data-dir /var/lib/trefoil
+  trefoil server --maxmemory 2gb --maxmemory-policy allkeys-lru
+  trefoil server --config trefoil.conf --fsync always
+  trefoil server --bind 127.0.0.1 192.0.2.7 --requirepass secret
+
+Many other Redis parameters are accepted without effect; see `trefoil generate config-reference`.";
+
+/// The end of the help text: examples, then all parameters.
 fn parameters() -> String {
-    let mut text = String::from(
-        "Examples:\n  \
-           trefoil server --port 7000 --data-dir /var/lib/trefoil\n  \
-           trefoil server --maxmemory 2gb --maxmemory-policy allkeys-lru\n  \
-           trefoil server --config trefoil.conf --fsync always\n  \
-           trefoil server --bind 127.0.0.1 192.0.2.7 --requirepass secret\n\n\
-         Parameters (default in brackets); those of Redis that decide nothing here are accepted, too:\n",
-    );
-    let decides =
-        |it: &&config::Parameter| !matches!(it.place, Place::Remembered | Place::Fixed(_));
-    for parameter in config::all().filter(decides) {
-        let default = if parameter.default.is_empty() { "\"\"" } else { parameter.default };
-        text.push_str(&format!("  --{} [{default}]\n      {}\n", parameter.name, parameter.doc));
-    }
-    text
+    format!("{SERVER_EXAMPLES}\n{}", crate::generate::parameters::help())
 }
 
 /// Prints what `trefoil server --help` does.

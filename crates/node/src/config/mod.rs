@@ -18,7 +18,7 @@ pub use effect::take_effect;
 pub use file::{Line, LineError, RewriteError, parse_line, rewrite};
 pub use place::Place;
 pub(crate) use registry::is_host;
-pub use registry::{Change, FSYNC, POLICIES, Parameter, all, find, is_secret};
+pub use registry::{Change, FSYNC, POLICIES, Parameter, SECTIONS, all, find, is_secret};
 pub use shape::{OUTPUT_CLASSES, OutputLimit, SavePoint, Shape, Value};
 
 /// Why nothing was changed.

@@ -78,9 +78,24 @@ pub fn is_secret(name: &[u8]) -> bool {
 
 /// All parameters, in the order of the documentation.
 pub fn all() -> impl Iterator<Item = &'static Parameter> {
-    let others = [REPLICATION, FRESHNESS, ENCODINGS, TIMING, LOGGING, OTHERS, FOREIGN];
-    [NETWORK, CLIENTS, MEMORY, EXPIRY, DURABILITY].into_iter().chain(others).flatten()
+    SECTIONS.iter().flat_map(|(_, parameters)| *parameters)
 }
+
+/// The parameters by topic, with the headings used in the help text and the reference.
+pub const SECTIONS: &[(&str, &[Parameter])] = &[
+    ("Network", NETWORK),
+    ("Clients", CLIENTS),
+    ("Memory", MEMORY),
+    ("Expiry", EXPIRY),
+    ("Durability", DURABILITY),
+    ("Replication", REPLICATION),
+    ("Read consistency and forwarding", FRESHNESS),
+    ("Encodings", ENCODINGS),
+    ("Slow log and latency", TIMING),
+    ("Server log", LOGGING),
+    ("Other", OTHERS),
+    ("Redis compatibility", FOREIGN),
+];
 
 const fn parameter(
     name: &'static str,
@@ -134,7 +149,8 @@ const NETWORK: &[Parameter] = &[
         Shape::Integer(0, 65_535),
         Place::Number(|s| &s.port),
         "6379",
-        "Port for Redis clients; 0: a free one, or none if there is a tls-port.",
+        "TCP port for Redis clients. 0 picks a free port, or disables plaintext if `tls-port` \
+         is set.",
     )
     .at_start(),
     parameter(
@@ -142,7 +158,7 @@ const NETWORK: &[Parameter] = &[
         Shape::Integer(0, i32::MAX as i64),
         Place::Number(|s| &s.tcp_backlog),
         "511",
-        "Connections that may wait to be accepted.",
+        "Length of the queue of connections waiting to be accepted.",
     )
     .at_start(),
     parameter(
@@ -150,8 +166,8 @@ const NETWORK: &[Parameter] = &[
         Shape::Checked(replication::address_or_off),
         Place::Text(|s| &s.http),
         "127.0.0.1:8379",
-        "Address and port where /metrics and /healthz are answered, or off. The default gives way \
-         if it is taken.",
+        "Listen address (host:port) for metrics and health checks, or `off`. If the default \
+         address is in use, the node starts without HTTP.",
     )
     .at_start(),
     parameter(
@@ -159,21 +175,21 @@ const NETWORK: &[Parameter] = &[
         COUNT,
         Place::Number(|s| &s.tcp_keepalive_seconds),
         "300",
-        "Seconds between probes of a silent peer; 0: none.",
+        "TCP keepalive interval in seconds; 0 disables keepalive.",
     ),
     parameter(
         "protected-mode",
         YES_NO,
         Place::Flag(|s| &s.protected_mode),
         "yes",
-        "Without a password only clients on this host may connect.",
+        "Accept only local clients while no password is set.",
     ),
     parameter(
         "tls-port",
         Shape::Integer(0, 65_535),
         Place::Number(|s| &s.tls_port),
         "0",
-        "Port for Redis clients over TLS; 0: none.",
+        "TCP port for Redis clients over TLS; 0 disables TLS.",
     )
     .at_start(),
     parameter(
@@ -181,7 +197,7 @@ const NETWORK: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.tls_cert_file),
         "",
-        "The server's certificate and its chain, PEM.",
+        "PEM file with the server's certificate chain.",
     )
     .at_start(),
     parameter(
@@ -189,7 +205,7 @@ const NETWORK: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.tls_key_file),
         "",
-        "The key of that certificate, PEM.",
+        "PEM file with the private key for `tls-cert-file`.",
     )
     .at_start(),
     parameter(
@@ -197,7 +213,7 @@ const NETWORK: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.tls_ca_cert_file),
         "",
-        "The authorities that clients' certificates are checked against, PEM.",
+        "PEM file with the CA certificates used to verify clients.",
     )
     .at_start(),
     parameter(
@@ -205,7 +221,7 @@ const NETWORK: &[Parameter] = &[
         Shape::Word(&["no", "yes", "optional"]),
         Place::Word(|s| &s.tls_auth_clients),
         "yes",
-        "Whether clients must show a certificate.",
+        "Whether TLS clients must present a certificate.",
     )
     .at_start(),
     parameter(
@@ -213,7 +229,7 @@ const NETWORK: &[Parameter] = &[
         Shape::Integer(0, 1_024),
         Place::Number(|s| &s.threads),
         "0",
-        "Worker threads; 0: one per core.",
+        "Number of worker threads; 0 means one per core.",
     )
     .also(&["io-threads"])
     .at_start(),
@@ -225,7 +241,7 @@ const CLIENTS: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.requirepass),
         "",
-        "The password of the user `default`; empty: none.",
+        "Password of the `default` user; empty means no password.",
     ),
     parameter(
         "aclfile",
@@ -254,21 +270,21 @@ const CLIENTS: &[Parameter] = &[
         Shape::Integer(1, u32::MAX as i64),
         Place::Number(|s| &s.maxclients),
         "10000",
-        "Connections at most.",
+        "Maximum number of client connections.",
     ),
     parameter(
         "timeout",
         COUNT,
         Place::Number(|s| &s.timeout_seconds),
         "0",
-        "Seconds without a command after which a connection is closed; 0: never.",
+        "Close a connection after this many idle seconds; 0 disables the timeout.",
     ),
     parameter(
         "client-query-buffer-limit",
         Shape::Memory(1 << 20, ANY),
         Place::Number(|s| &s.client_query_buffer_limit),
         "1073741824",
-        "Bytes of requests that a connection may have waiting.",
+        "Maximum bytes of unprocessed requests per connection.",
     ),
     parameter(
         "proto-max-bulk-len",
@@ -276,21 +292,22 @@ const CLIENTS: &[Parameter] = &[
         Shape::Memory(1 << 20, 1 << 30),
         Place::Number(|s| &s.proto_max_bulk_len),
         "536870912",
-        "How long a string, and an argument of a request, may get, bytes.",
+        "Maximum length of a string value or command argument, in bytes.",
     ),
     parameter(
         "client-output-buffer-limit",
         Shape::OutputLimits,
         Place::OutputLimits,
         "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60",
-        "When a connection is closed that does not read its replies: class, bytes, bytes, seconds.",
+        "Close a connection whose unsent replies exceed the hard limit, or exceed the soft \
+         limit for the given time; 0 disables a limit.",
     ),
     parameter(
         "databases",
         Shape::Integer(1, i32::MAX as i64),
         Place::Fixed("there are always 16 databases"),
         "16",
-        "Databases, numbered from 0; always 16.",
+        "Number of databases; always 16.",
     )
     .at_start(),
 ];
@@ -301,39 +318,40 @@ const MEMORY: &[Parameter] = &[
         Shape::Memory(0, ANY),
         Place::Number(|s| &s.maxmemory),
         "0",
-        "Bytes of data from which on keys are evicted or writes refused; 0: no limit.",
+        "Memory limit in bytes, above which keys are evicted or writes are refused; 0 means no \
+         limit.",
     ),
     parameter(
         "maxmemory-policy",
         Shape::Word(POLICIES),
         Place::Word(|s| &s.maxmemory_policy),
         "noeviction",
-        "Which keys go when memory is short.",
+        "How keys are chosen for eviction at `maxmemory`.",
     ),
     parameter(
         "maxmemory-samples",
         Shape::Integer(1, 64),
         Place::Number(|s| &s.maxmemory_samples),
         "5",
-        "Keys looked at for each eviction.",
+        "Number of keys sampled for each eviction.",
     ),
     parameter(
         "lfu-log-factor",
         COUNT,
         Place::Number(|s| &s.lfu_log_factor),
         "10",
-        "How slowly the counter of uses rises.",
+        "Logarithmic factor of the LFU counter; higher values make it grow more slowly.",
     ),
     parameter(
         "lfu-decay-time",
         COUNT,
         Place::Number(|s| &s.lfu_decay_minutes),
         "1",
-        "Minutes without use after which that counter falls by one; 0: never.",
+        "Idle minutes after which a key's LFU counter is decremented; 0 disables decay.",
     ),
 ];
 
-const LAZY: &str = "Accepted and remembered; memory is always given back where the key is deleted.";
+const LAZY: &str = "Lazy freeing is not configurable.";
 
 const EXPIRY: &[Parameter] = &[
     parameter(
@@ -341,21 +359,21 @@ const EXPIRY: &[Parameter] = &[
         Shape::Integer(1, 10),
         Place::Number(|s| &s.active_expire_effort),
         "1",
-        "How hard keys are looked for that have expired.",
+        "Effort spent on finding expired keys in the background.",
     ),
     parameter(
         "hz",
         Shape::Integer(1, 500),
         Place::Number(|s| &s.hz),
         "10",
-        "Accepted and shown; the timers run ten times a second whatever it is.",
+        "Reported by INFO but has no effect: timers always run ten times a second.",
     ),
     parameter(
         "dynamic-hz",
         YES_NO,
         Place::Remembered,
         "yes",
-        "Accepted and remembered; the timers run ten times a second.",
+        "Timers always run ten times a second.",
     ),
     parameter("lazyfree-lazy-eviction", YES_NO, Place::Remembered, "no", LAZY),
     parameter("lazyfree-lazy-expire", YES_NO, Place::Remembered, "no", LAZY),
@@ -370,7 +388,7 @@ const DURABILITY: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.data_dir),
         "trefoil-data",
-        "Where the log, snapshots and the node's identity are kept.",
+        "Directory for the write-ahead log, snapshots and the node's identity.",
     )
     .also(&["dir"])
     .at_start(),
@@ -379,14 +397,14 @@ const DURABILITY: &[Parameter] = &[
         Shape::Word(FSYNC),
         Place::Word(|s| &s.fsync),
         "everysec",
-        "When the log is synced: before a write is acknowledged, once a second, or when the \
-         operating system likes.",
+        "When the write-ahead log is synced to disk: before each write is acknowledged \
+         (`always`), once a second (`everysec`), or when the operating system decides (`no`).",
     )
     .also(&["appendfsync"]),
     parameter(
         "appendonly",
         YES_NO,
-        Place::Fixed("the log is always written; `fsync no` makes it cheap"),
+        Place::Fixed("the write-ahead log cannot be disabled; use `fsync no` to reduce its cost"),
         "yes",
         "Always yes: the log is always written.",
     ),
@@ -395,22 +413,22 @@ const DURABILITY: &[Parameter] = &[
         Shape::Switch("off", "on"),
         Place::Flag(|s| &s.snapshots),
         "on",
-        "Whether snapshots are taken by themselves.",
+        "Take snapshots automatically, so that old log segments can be deleted.",
     ),
     parameter(
         "save",
         Shape::SavePoints,
         Place::SavePoints,
         "",
-        "Snapshots by time and changes, besides those that the log's growth asks for: pairs of \
-         seconds and changes.",
+        "Take a snapshot when both the seconds and the number of changes of any pair are \
+         reached, in addition to snapshots triggered by log growth.",
     ),
 ];
 
-const ENCODING: &str = "Accepted and remembered; no type is encoded by it.";
+const ENCODING: &str = "Trefoil uses its own in-memory encodings.";
 
 const NAMED: &str =
-    "What OBJECT ENCODING calls compact; how values lie in memory does not depend on it.";
+    "Threshold for the encoding that OBJECT ENCODING reports; the memory layout is unaffected.";
 
 const fn compact(
     name: &'static str,
@@ -455,5 +473,5 @@ const OTHERS: &[Parameter] = &[parameter(
     Shape::Checked(notify::spell),
     Place::Text(|s| &s.notify_text),
     "",
-    "Which changes of keys are told on channels: K or E, and classes as in Redis, `KEA` for all.",
+    "Keyspace notifications to publish, using Redis's flags; `KEA` enables all.",
 )];

@@ -56,7 +56,11 @@ fn refusals_have_the_words_of_redis() {
         ("hz", "501", "argument must be between 1 and 500 inclusive"),
         ("save", "1", "Invalid save parameters"),
         ("fsync", "sometimes", "argument(s) must be one of the following: always, everysec, no"),
-        ("appendonly", "no", "the log is always written; `fsync no` makes it cheap"),
+        (
+            "appendonly",
+            "no",
+            "the write-ahead log cannot be disabled; use `fsync no` to reduce its cost",
+        ),
         ("notify-keyspace-events", "Km", "Key-miss events ('m') are not supported."),
         ("port", "7000", "can't set immutable config"),
     ];

@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         arity: -2,
         group: Group::Server,
         since: "2.0.0",
-        summary: "Groups the commands about the configuration.",
+        summary: "Configuration commands.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
     },
@@ -34,7 +34,7 @@ const GET: Command<NodeHandler> = Command::new(
     Spec {
         name: "get",
         arity: -3,
-        summary: "Shows parameters whose names match patterns.",
+        summary: "Returns parameters whose names match patterns.",
         complexity: "O(N) in the number of patterns",
         args: &[Arg::several("parameter", ArgKind::String)],
         ..ADMIN
@@ -64,7 +64,7 @@ const SET: Command<NodeHandler> = Command::new(
     Spec {
         name: "set",
         arity: -4,
-        summary: "Changes parameters: all that are given, or none.",
+        summary: "Changes parameters atomically.",
         complexity: "O(N) in the number of parameters",
         args: &[Arg {
             multiple: true,
@@ -94,7 +94,8 @@ fn set(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         |name: &[u8]| call.worker.node.agreement.is_managed() && keyspace::is_agreed_upon(name);
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_agreed_upon(name)) {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-        let reason = format!("the cluster agrees on it: KEYSPACE ALTER default {name} ...");
+        let reason =
+            format!("this is a cluster-wide policy; use KEYSPACE ALTER default {name} ...");
         let error = ConfigError::Refused { name, reason };
         return Err(CommandError::Detailed(format!("ERR {error}")));
     }
@@ -112,7 +113,7 @@ const REWRITE: Command<NodeHandler> = Command::new(
         name: "rewrite",
         arity: 2,
         since: "2.8.0",
-        summary: "Writes the configuration in force to its file.",
+        summary: "Saves the current settings to the configuration file.",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..ADMIN
     },
@@ -161,13 +162,13 @@ const HELP: Command<NodeHandler> = help(|call| {
             "GET <pattern> [<pattern> ...]",
             "    Parameters whose names match the patterns, with their values.",
             "SET <parameter> <value> [<parameter> <value> ...]",
-            "    Change parameters: all that are given, or none.",
+            "    Change parameters atomically.",
             "RESETSTAT",
             "    Set the counters of INFO to zero.",
             "REWRITE",
-            "    Write the configuration in force to its file.",
+            "    Save the current settings to the configuration file.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     )
 });

@@ -20,7 +20,7 @@ const PING: Command<NodeHandler> = Command::new(
         arity: -1,
         flags: Flags::FAST,
         group: Group::Connection,
-        summary: "Answers PONG, or the given message.",
+        summary: "Returns PONG, or the given message.",
         args: &[Arg::optional("message", "", ArgKind::String)],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         ..Spec::BASE
@@ -55,7 +55,7 @@ const ECHO: Command<NodeHandler> = Command::new(
         arity: 2,
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
         group: Group::Connection,
-        summary: "Answers the given message.",
+        summary: "Returns the given message.",
         args: &[Arg::required("message", ArgKind::String)],
         ..Spec::BASE
     },
@@ -112,7 +112,7 @@ const RESET: Command<NodeHandler> = Command::new(
         flags: ALWAYS,
         group: Group::Connection,
         since: "6.2.0",
-        summary: "Makes the connection as good as new.",
+        summary: "Restores the connection's initial state.",
         ..Spec::BASE
     },
     reset,

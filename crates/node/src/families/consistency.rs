@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
         spec: Spec {
             name: "session",
             arity: -2,
-            summary: "Groups the commands about sessions on several nodes.",
+            summary: "Commands that carry session guarantees across nodes.",
             complexity: "Depends on subcommand.",
             ..BASE
         },
@@ -57,7 +57,7 @@ const ASKING: Command<NodeHandler> = Command::new(
         arity: 1,
         flags: Flags::FAST,
         since: "3.0.0",
-        summary: "Accepted, for clients of clusters; there are no slots on the move.",
+        summary: "No effect; accepted for Redis Cluster clients.",
         ..BASE
     },
     ok,
@@ -69,7 +69,7 @@ const READONLY: Command<NodeHandler> = Command::new(
         arity: 1,
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
         since: "3.0.0",
-        summary: "Accepted, for clients of clusters; a follower answers reads anyway.",
+        summary: "No effect: followers serve reads without it.",
         ..BASE
     },
     ok,
@@ -81,7 +81,7 @@ const READWRITE: Command<NodeHandler> = Command::new(
         arity: 1,
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
         since: "3.0.0",
-        summary: "Accepted, for clients of clusters; a follower sends writes on anyway.",
+        summary: "No effect: followers forward writes without it.",
         ..BASE
     },
     ok,
@@ -98,7 +98,7 @@ const TOKEN: Command<NodeHandler> = Command::new(
         arity: 2,
         // Followers ask for it behind every write.
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
-        summary: "Tells what the session has seen, as a text that SESSION RESUME takes.",
+        summary: "Returns the session's position as a token for SESSION RESUME.",
         ..BASE
     },
     token,
@@ -142,7 +142,7 @@ const RESUME: Command<NodeHandler> = Command::new(
     Spec {
         name: "resume",
         arity: 3,
-        summary: "Continues the session that a token is from.",
+        summary: "Resumes a session from a token.",
         args: &[Arg::required("token", ArgKind::String)],
         ..BASE
     },
@@ -155,10 +155,8 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     let token = Token::decode(call.args.get(2)).map_err(|error| {
         CommandError::Other(match error {
-            TokenError::NotAToken => "ERR this is no session token",
-            TokenError::UnknownVersion => {
-                "ERR the session token is of a release that is not known here"
-            }
+            TokenError::NotAToken => "ERR invalid session token",
+            TokenError::UnknownVersion => "ERR unsupported session token version",
             TokenError::Damaged => "ERR the session token is damaged",
         })
     })?;
@@ -209,7 +207,7 @@ fn resume_from_elsewhere(call: &mut NodeCall<'_>, token: &Token) -> Result<Flow,
 /// What the session has seen is not here yet: for a while it is waited for.
 fn wait(worker: &mut Worker, session: &mut Session) -> Result<Flow, CommandError> {
     const BEHIND: CommandError = CommandError::Other(
-        "TRYAGAIN what the session has seen has not come here yet; see REPLICATION LAG",
+        "TRYAGAIN this node has not caught up with the session yet; see REPLICATION LAG",
     );
     let patience_ms = worker.node.settings.freshness.region_wait_ms.load(Relaxed);
     match worker.wait_or_forward(session, patience_ms) {
@@ -229,7 +227,7 @@ fn check_branch(
 ) -> Result<(), CommandError> {
     if epochs.last().is_some_and(|last| seen.epoch > last.epoch) {
         return Err(CommandError::Other(
-            "MASTERDOWN the session token is of an epoch that this node does not know yet",
+            "MASTERDOWN the session token is from an epoch that this node does not know yet",
         ));
     }
     if epochs.holds(seen, end) { Ok(()) } else { Err(LOST) }
@@ -239,8 +237,7 @@ const ROUTE: Command<NodeHandler> = Command::new(
     Spec {
         name: "route",
         arity: 3,
-        summary: "Tells which nodes a user should read from, the best one first: always the same while \
-                  it is there.",
+        summary: "Returns the nodes that a user should read from, in a stable order of preference.",
         args: &[Arg::required("user", ArgKind::String)],
         ..BASE
     },
@@ -286,8 +283,7 @@ const LEADER: Command<NodeHandler> = Command::new(
         name: "leader",
         arity: 3,
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
-        summary: "Said by a follower that forwards what its clients send: only that node may answer, \
-                  and only while it leads.",
+        summary: "Internal: binds a forwarding connection to a specific leader.",
         args: &[Arg::required("node-id", ArgKind::String)],
         ..BASE
     },
@@ -318,7 +314,7 @@ const SHARDS: Command<NodeHandler> = Command::new(
         name: "shards",
         arity: 3,
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
-        summary: "Said by a node that asks several: of what is walked over only these shards count.",
+        summary: "Internal: restricts keyspace scans to the given shards.",
         args: &[Arg::required("bits", ArgKind::Integer)],
         ..BASE
     },
@@ -337,10 +333,10 @@ fn leader(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let replication = &call.worker.node.replication;
     let own = replication.identity().node.to_string();
     if !call.args.get(2).eq_ignore_ascii_case(own.as_bytes()) {
-        return Err(CommandError::Other("MASTERDOWN this is another node"));
+        return Err(CommandError::Other("MASTERDOWN this node has a different ID"));
     }
     if !call.worker.serves_peers() {
-        return Err(CommandError::Other("MASTERDOWN this node does not lead"));
+        return Err(CommandError::Other("MASTERDOWN this node is not the leader"));
     }
     let reign = replication.reign();
     call.session.freshness.get_or_insert_default().peer_of_reign = Some(reign);
@@ -354,19 +350,19 @@ const HELP: Command<NodeHandler> = help(|call| {
         &[
             "SESSION <subcommand> [<arg> ...]. Subcommands are:",
             "TOKEN",
-            "    What this session has seen, as a text.",
+            "    Return the session's position as a token.",
             "RESUME <token>",
-            "    Goes on with the session that the token is from, on any node of any region.",
+            "    Resume a session from a token, on any node in any region.",
             "ROUTE <user>",
             "    Hosts and ports of the nodes that this user should read from, the best one first.",
             "LEADER <node-id>",
-            "    For other nodes: only the leader with this id may answer.",
+            "    Internal: bind a forwarding connection to the leader with this ID.",
             "SHARDS <bits>",
-            "    For other nodes: of what is walked over only these shards count.",
+            "    Internal: restrict keyspace scans to these shards.",
             "USER <username> <proof>",
             "    Internal: log a forwarding node in as its client's ACL user.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     )
 });

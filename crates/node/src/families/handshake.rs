@@ -61,7 +61,7 @@ const HELLO: Command<NodeHandler> = Command::new(
         flags: FLAGS,
         group: Group::Connection,
         since: "6.0.0",
-        summary: "Agrees on the protocol; may authenticate and name the connection as well.",
+        summary: "Negotiates the protocol, and optionally authenticates and names the connection.",
         args: &[Arg {
             optional: true,
             ..Arg::required(

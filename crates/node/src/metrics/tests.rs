@@ -20,11 +20,11 @@ fn document_path() -> String {
 fn document() -> String {
     let mut text = String::from(
         "# Metrics\n\n\
-         `GET /metrics` on a node's HTTP address (parameter `http`) answers them in the OpenMetrics text format, which \
-         Prometheus scrapes as it is.\nThis page is written from the code: a test compares it, and rewrites it with \
+         `GET /metrics` on a node's HTTP address (parameter `http`) returns these metrics in the OpenMetrics text \
+         format, for Prometheus.\nThis page is generated, and a test checks that it is current. Regenerate it with \
          `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node metrics`.\n\n\
-         Counters start again at 0 with the process, some with CONFIG RESETSTAT. While a node loads its data only the \
-         first chapter is there.\n",
+         Counters reset when the process restarts, and some also on CONFIG RESETSTAT. While a node is loading its \
+         data, only the process metrics are available.\n",
     );
     for (title, metrics) in CHAPTERS {
         text.push_str(&format!(

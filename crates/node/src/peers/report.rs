@@ -173,10 +173,11 @@ pub(super) fn say(event: &LeaderEvent) {
         LeaderEvent::LagAlert { .. } | LeaderEvent::LagOver { .. } => return,
     };
     match event {
-        LeaderEvent::TwoLeaders { .. } | LeaderEvent::Blocked => tracing::error!("{text}"),
+        LeaderEvent::TwoLeaders { .. } => tracing::error!("{text}"),
         LeaderEvent::Lost { .. }
         | LeaderEvent::Detached { .. }
         | LeaderEvent::Diverged { .. }
+        | LeaderEvent::Blocked
         | LeaderEvent::Degraded => tracing::warn!("{text}"),
         _ => tracing::info!("{text}"),
     }

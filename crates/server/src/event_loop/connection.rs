@@ -118,8 +118,7 @@ struct Wait {
 }
 
 /// What a client is told whose replies wait for too long.
-const UNKNOWN: &str =
-    "UNKNOWN not acknowledged in time: what was written may come to be, or be lost";
+const UNKNOWN: &str = "UNKNOWN not acknowledged in time: the write may or may not take effect";
 
 /// What writing came to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

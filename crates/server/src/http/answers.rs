@@ -53,7 +53,8 @@ impl Answers {
     /// The answer to a request at this time, Unix milliseconds.
     pub(super) fn answer(&self, method: &Method, path: &str, now_ms: u64) -> Response<Full<Bytes>> {
         if method != Method::GET && method != Method::HEAD {
-            let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n".into());
+            let mut response =
+                text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n".into());
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             return response;
         }
@@ -63,7 +64,7 @@ impl Answers {
             "/healthz" => verdict(self.health()),
             "/readyz" => verdict(self.readiness(now_ms)),
             "/livez" => text(StatusCode::OK, "ok\n".into()),
-            _ => text(StatusCode::NOT_FOUND, "there is nothing; / tells what there is\n".into()),
+            _ => text(StatusCode::NOT_FOUND, "not found; / lists the endpoints\n".into()),
         }
     }
 

@@ -1,8 +1,8 @@
 //! What nodes say to each other about one shard.
 //!
 //! A follower dials the leader. After the greeting (see `handshake.rs`) every message carries a
-//! [`Fence`]; who receives one that does not fit drops the link, whatever the message says (rule 10 of
-//! the pitfalls). Payloads of records and of snapshots are opaque here.
+//! [`Fence`]; the receiver drops the link if the fence does not match, whatever the message says.
+//! Payloads of records and of snapshots are opaque here.
 
 use trefoil_clock::{
     ClusterId, Epoch, EpochEntry, Hlc, Lsn, NodeId, Origin, Position, RegionId, ShardId,

@@ -19,23 +19,24 @@ const fn number(name: &'static str, default: &'static str, doc: &'static str) ->
 
 /// `reason` completes "refused, because ...".
 const fn only(name: &'static str, value: &'static str, reason: &'static str) -> Parameter {
-    parameter(name, Shape::Text, Place::Fixed(reason), value, "Has only this value.")
+    parameter(name, Shape::Text, Place::Fixed(reason), value, "Only the default value is accepted.")
 }
 
-const FILES: &str = "Accepted and remembered; log and snapshots have names of their own.";
-const FORMATS: &str = "Accepted and remembered; log and snapshots have formats of their own.";
-const REWRITES: &str = "Accepted and remembered; snapshots free the log, see `snapshot`.";
-const INDEX: &str = "Accepted and remembered; the index grows in small steps by itself.";
+const FILES: &str = "The log and snapshots have fixed file names.";
+const FORMATS: &str = "The log and snapshots use Trefoil's own formats.";
+const REWRITES: &str = "Snapshots replace AOF rewrites; see `snapshot`.";
+const INDEX: &str = "The index always grows incrementally.";
 const SCRIPTS: &str = "Accepted and remembered; there are no scripts.";
-const PROCESS: &str = "Accepted and remembered; the process is called what it is started as.";
-const CRASHES: &str = "Accepted and remembered; a crash is told on standard error.";
-const CLUSTERS: &str = "Accepted and remembered; nodes form a cluster with --join.";
+const PROCESS: &str = "Trefoil prints no logo and keeps its process title.";
+const CRASHES: &str = "Panics are always logged.";
+const CLUSTERS: &str = "Clusters are formed with `join`.";
 
-const IN_FRONT: &str = "the server runs in the foreground: let systemd or a container start it";
-const ON_STDERR: &str = "messages go to standard error";
-const PLACES: &str = "threads are placed by the operating system";
-const BY_RUSTLS: &str = "protocols and ciphers are those that rustls takes for safe";
-const NO_KEY_PASS: &str = "keys of certificates are read without a password";
+const IN_FRONT: &str =
+    "the server runs in the foreground; use systemd or a container to supervise it";
+const ON_STDERR: &str = "the server logs to standard error or to `logfile`";
+const PLACES: &str = "CPU affinity is left to the operating system";
+const BY_RUSTLS: &str = "TLS versions and ciphers are the rustls defaults";
+const NO_KEY_PASS: &str = "encrypted private keys are not supported";
 
 pub(super) const FOREIGN: &[Parameter] = &[
     remembered("dbfilename", "dump.rdb", FILES),
@@ -55,7 +56,7 @@ pub(super) const FOREIGN: &[Parameter] = &[
     switch(
         "stop-writes-on-bgsave-error",
         "yes",
-        "Accepted and remembered; writes are refused when the log can't be written, and only then.",
+        "A failed snapshot does not stop writes; a failed log write does.",
     ),
     switch("activerehashing", "yes", INDEX),
     number("lua-time-limit", "5000", SCRIPTS).also(&["busy-reply-threshold"]),
@@ -63,15 +64,15 @@ pub(super) const FOREIGN: &[Parameter] = &[
     number(
         "shutdown-timeout",
         "10",
-        "Accepted and remembered; a leader that stops waits for its followers as long as it is of use.",
+        "A stopping leader waits a fixed few seconds at most for its followers.",
     ),
-    number("maxmemory-eviction-tenacity", "10", "Accepted and remembered; evictions are bounded."),
+    number("maxmemory-eviction-tenacity", "10", "Eviction work has a fixed bound."),
     switch("always-show-logo", "no", PROCESS),
     switch("set-proc-title", "yes", PROCESS),
     remembered("proc-title-template", "{title} {listen-addr} {server-mode}", PROCESS),
     switch("crash-log-enabled", "yes", CRASHES),
     switch("crash-memcheck-enabled", "yes", CRASHES),
-    switch("jemalloc-bg-thread", "yes", "Accepted and remembered; the allocator is mimalloc."),
+    switch("jemalloc-bg-thread", "yes", "The allocator is mimalloc."),
     remembered("cluster-config-file", "nodes.conf", CLUSTERS),
     number("cluster-node-timeout", "15000", CLUSTERS),
     switch("cluster-require-full-coverage", "yes", CLUSTERS),
@@ -79,9 +80,9 @@ pub(super) const FOREIGN: &[Parameter] = &[
     only(
         "cluster-enabled",
         "no",
-        "nodes form a cluster with --join, and serve its clients as they are",
+        "clusters are formed with --join, and Redis Cluster clients work without this setting",
     ),
-    only("activedefrag", "no", "the allocator does not need it"),
+    only("activedefrag", "no", "active defragmentation is not supported"),
     only(
         "maxmemory-clients",
         "0",
@@ -91,24 +92,28 @@ pub(super) const FOREIGN: &[Parameter] = &[
     only("supervised", "no", IN_FRONT),
     only("pidfile", "", IN_FRONT),
     only("syslog-enabled", "no", ON_STDERR),
-    only("unixsocket", "", "there are only TCP sockets"),
-    only("unixsocketperm", "0", "there are only TCP sockets"),
-    only("enable-debug-command", "yes", "DEBUG has only what harms no data"),
-    only("enable-module-command", "no", "nothing is loaded into the process"),
-    only("enable-protected-configs", "no", "what is protected is set at the start"),
-    only("oom-score-adj", "no", "the process leaves that to whoever starts it"),
-    only("disable-thp", "yes", "the allocator asks for no huge pages"),
+    only("unixsocket", "", "Unix sockets are not supported"),
+    only("unixsocketperm", "0", "Unix sockets are not supported"),
+    only(
+        "enable-debug-command",
+        "yes",
+        "DEBUG is always available and has no destructive subcommands",
+    ),
+    only("enable-module-command", "no", "modules are not supported"),
+    only("enable-protected-configs", "no", "protected parameters can only be set at startup"),
+    only("oom-score-adj", "no", "set the OOM score in the service manager"),
+    only("disable-thp", "yes", "the allocator never requests huge pages"),
     only("server-cpulist", "", PLACES).also(&["server_cpulist"]),
     only("bio-cpulist", "", PLACES).also(&["bio_cpulist"]),
     only("aof-rewrite-cpulist", "", PLACES).also(&["aof_rewrite_cpulist"]),
     only("bgsave-cpulist", "", PLACES).also(&["bgsave_cpulist"]),
-    only("tls-replication", "no", "links between nodes are TLS with the peer-tls- parameters"),
-    only("tls-cluster", "no", "links between nodes are TLS with the peer-tls- parameters"),
+    only("tls-replication", "no", "use the peer-tls-* parameters for TLS between nodes"),
+    only("tls-cluster", "no", "use the peer-tls-* parameters for TLS between nodes"),
     only("tls-protocols", "", BY_RUSTLS),
     only("tls-ciphers", "", BY_RUSTLS),
     only("tls-ciphersuites", "", BY_RUSTLS),
     only("tls-prefer-server-ciphers", "no", BY_RUSTLS),
     only("tls-dh-params-file", "", BY_RUSTLS),
     only("tls-key-file-pass", "", NO_KEY_PASS),
-    only("tls-ca-cert-dir", "", "tls-ca-cert-file has all authorities"),
+    only("tls-ca-cert-dir", "", "put all CA certificates in tls-ca-cert-file"),
 ];

@@ -10,7 +10,7 @@ pub(super) const INFO: Command<NodeHandler> = Command::new(
     Spec {
         name: "info",
         since: "6.2.0",
-        summary: "Tells what is known of the connection.",
+        summary: "Describes the current connection.",
         tips: &["nondeterministic_output"],
         ..SUBCOMMAND
     },

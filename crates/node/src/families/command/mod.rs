@@ -129,7 +129,7 @@ const GETKEYS: Command<NodeHandler> = Command::new(
     Spec {
         name: "getkeys",
         arity: -3,
-        summary: "Tells the keys of a call.",
+        summary: "Returns the keys in a command line.",
         complexity: "O(N) in the number of arguments",
         args: CALL,
         ..ABOUT
@@ -142,7 +142,7 @@ const GETKEYSANDFLAGS: Command<NodeHandler> = Command::new(
         name: "getkeysandflags",
         arity: -3,
         since: "7.0.0",
-        summary: "Tells the keys of a call, and what is done with each.",
+        summary: "Returns the keys in a command line with their access flags.",
         complexity: "O(N) in the number of arguments",
         args: CALL,
         ..ABOUT
@@ -193,11 +193,11 @@ fn help(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             "DOCS [<command-name> ...]",
             "    Documentation of some commands, or of all.",
             "GETKEYS <full-command>",
-            "    The keys of a call.",
+            "    The keys in a command line.",
             "GETKEYSANDFLAGS <full-command>",
-            "    The keys of a call, and what is done with each.",
+            "    The keys in a command line with their access flags.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     )
 }

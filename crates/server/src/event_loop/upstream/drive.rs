@@ -200,7 +200,7 @@ impl EventLoop {
             None => leader.and_then(|it| Some((it.host.clone(), it.port, it.node?))),
         };
         let Some((host, port, node)) = place else {
-            return self.lose_upstream(key, &Loss::Gone("nobody is known to lead".into()));
+            return self.lose_upstream(key, &Loss::Gone("no leader is known".into()));
         };
         upstream.to = Some(node);
         let mailbox = Arc::clone(self.mailboxes.of(self.worker.index));
@@ -230,7 +230,7 @@ impl EventLoop {
 
     /// The leader's address is known, or nobody knows it.
     pub(in crate::event_loop) fn on_resolved(&mut self, host: String, ip: Option<IpAddr>) {
-        let trouble = ip.is_none().then(|| format!("nobody knows where '{host}' is"));
+        let trouble = ip.is_none().then(|| format!("cannot resolve '{host}'"));
         self.upstreams.names.on_resolved(host, ip);
         for key in self.upstreams.waiting.clone() {
             let Some(connection) = self.connections.get_mut(key) else { continue };
@@ -301,9 +301,9 @@ impl EventLoop {
             let has_nothing = upstream.state != State::Up;
             self.upstreams.waiting.push(key);
             if is_former && (has_nothing || led_ms >= FORMER_MS_MAX) {
-                self.lose_upstream(key, &Loss::Gone("another node leads now".into()));
+                self.lose_upstream(key, &Loss::Gone("the leader changed".into()));
             } else if due {
-                self.lose_upstream(key, &Loss::Gone("it does not answer".into()));
+                self.lose_upstream(key, &Loss::Gone("it is not responding".into()));
             }
         }
     }

@@ -13,7 +13,8 @@ use trefoil_wire::resp::{Parser, Reply};
 use super::super::connection::Connection;
 use super::{Expected, Running, Upstream, What};
 
-const UNKNOWN: &str = "UNKNOWN the answer of the node that was asked is lost; the command may or may not have been carried out";
+const UNKNOWN: &str = "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been \
+     executed";
 
 /// Why the connection is of no use.
 #[derive(Debug)]
@@ -71,7 +72,7 @@ impl Loss {
     fn why(&self) -> &str {
         match self {
             Loss::Gone(why) | Loss::Hopeless(why) => why,
-            Loss::Refused(_) => "it does not lead any more",
+            Loss::Refused(_) => "it is no longer the leader",
         }
     }
 }
@@ -152,7 +153,7 @@ impl Connection {
             commands.iter().map(|(stage, errand, _)| (*stage, errand.writes)).collect();
         let whom = match upstream.home {
             None => "the leader",
-            Some(_) => "the node that was to do it",
+            Some(_) => "the replica",
         };
         let (mut given_up, mut frames) = (GivenUp::default(), Vec::new());
         for (fate, (_, errand, frame)) in fates(&stages, tries_again).into_iter().zip(commands) {
@@ -173,7 +174,7 @@ impl Connection {
                     } else {
                         "MASTERDOWN"
                     };
-                    let text = format!("{code} {whom} can't be asked: {}", loss.why());
+                    let text = format!("{code} cannot forward to {whom}: {}", loss.why());
                     self.tell_lost(&errand, &text);
                 }
             }

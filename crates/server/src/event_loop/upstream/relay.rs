@@ -36,7 +36,7 @@ impl Upstream {
                 Some(What::Reply(errand)) => Some(errand.heard),
                 Some(What::Queued | What::Token | What::Own | What::Part) => None,
                 None if self.state == State::Up => {
-                    return Err(hopeless("it answers what it was not asked"));
+                    return Err(hopeless("it sent an unexpected reply"));
                 }
                 None => None,
             };
@@ -50,7 +50,7 @@ impl Upstream {
                         self.on_own(value, client, node)?;
                     }
                 }
-                _ => return Err(hopeless("it answers what it was not asked")),
+                _ => return Err(hopeless("it sent an unexpected reply")),
             }
         }
         self.end_blocking(&mut client.session);
@@ -132,7 +132,7 @@ impl Upstream {
         self.own.extend_from_slice(piece);
         let is_part = self.running.is_some() && self.state == State::Up;
         if self.own.len() > if is_part { PART_BYTES_MAX } else { OWN_BYTES_MAX } {
-            Err(hopeless("its answer is too long"))
+            Err(hopeless("its reply is too long"))
         } else {
             Ok(())
         }
@@ -174,7 +174,7 @@ impl Upstream {
             (Some(What::Token), _) => {
                 let token = value.as_bytes().and_then(|text| Token::decode(text).ok());
                 let token = token.filter(|token| token.cluster == node.replication.cluster());
-                let token = token.ok_or_else(|| hopeless("it does not say where it stands"))?;
+                let token = token.ok_or_else(|| hopeless("it did not report its log position"))?;
                 client.session.on_leader_position(node, token.position);
                 self.settle();
             }
@@ -223,7 +223,7 @@ impl Upstream {
     }
 }
 
-const MALFORMED: &str = "its answer is malformed";
+const MALFORMED: &str = "its reply is malformed";
 
 fn hopeless(why: &str) -> Loss {
     Loss::Hopeless(why.to_string())

@@ -1,0 +1,58 @@
+//! `trefoil generate`: completions and documentation derived from the command line definition.
+
+mod man;
+pub(crate) mod parameters;
+
+use std::io::{self, ErrorKind, Write as _};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::{CommandFactory as _, Subcommand};
+use clap_complete::Shell;
+
+use crate::options::CommandLine;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum GenerateCommand {
+    /// Print a shell completion script.
+    Completions {
+        /// The shell that will load the script.
+        shell: Shell,
+    },
+    /// Write a man page for each command.
+    Man {
+        /// Output directory; created if it does not exist.
+        dir: PathBuf,
+    },
+    /// Print the configuration reference as Markdown.
+    ConfigReference,
+}
+
+pub(crate) fn run(command: &GenerateCommand) -> Result<()> {
+    match command {
+        GenerateCommand::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(*shell, &mut command_line(), "trefoil", &mut script);
+            print(&script)
+        }
+        GenerateCommand::Man { dir } => man::write_all(command_line(), dir),
+        GenerateCommand::ConfigReference => print(parameters::markdown().as_bytes()),
+    }
+}
+
+/// The command line, with each configuration parameter declared as an option. At run time
+/// [`crate::configuration`] parses those, so clap does not otherwise know them.
+fn command_line() -> clap::Command {
+    CommandLine::command()
+        .mut_subcommand("server", |server| {
+            server.args(parameters::options()).after_long_help(crate::options::SERVER_EXAMPLES)
+        })
+        .mut_subcommand("witness", |witness| witness.args(parameters::options()))
+}
+
+fn print(bytes: &[u8]) -> Result<()> {
+    match io::stdout().write_all(bytes) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
+}

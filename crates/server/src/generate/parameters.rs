@@ -1,0 +1,132 @@
+//! Renders the parameter registry as help text, as clap options and as docs/configuration.md.
+
+use clap::Arg;
+use trefoil_node::config::{self, Change, Parameter, Place, SECTIONS, Shape};
+
+const INTRODUCTION: &str = "\
+# Configuration reference
+
+<!-- Generated: cargo run -q -- generate config-reference > docs/configuration.md -->
+
+Each parameter has the same name in three places:
+
+| Place | Example |
+|---|---|
+| Configuration file (`--config FILE`) | `maxmemory 2gb` |
+| Command line, which overrides the file | `trefoil server --maxmemory 2gb` |
+| A running node, if the Runtime column says yes | `CONFIG SET maxmemory 2gb` |
+
+The file uses Redis's syntax: one `name value` per line, `#` for comments and `\"\"` for an empty value.
+Sizes are in bytes and accept the suffixes `k`, `m`, `g` (powers of 1000) and `kb`, `mb`, `gb` (powers of 1024).
+
+`CONFIG SET` changes one node, and `CONFIG REWRITE` saves its settings to the file. Policies such as `acks`
+and `fsync` belong to the whole cluster: change them with `KEYSPACE ALTER` or `trefoil keyspace alter`.
+";
+
+const IGNORED: &str = "
+## Redis parameters without effect
+
+These are accepted and returned by `CONFIG GET`, so that existing configuration files and tools work.
+
+| Parameter | Default | Reason |
+|---|---|---|
+";
+
+const FIXED: &str = "
+## Redis parameters with a fixed value
+
+Any other value is refused.
+
+| Parameter | Value | Reason |
+|---|---|---|
+";
+
+fn has_effect(parameter: &&Parameter) -> bool {
+    !matches!(parameter.place, Place::Remembered | Place::Fixed(_))
+}
+
+/// The parameter list of `trefoil server --help`.
+pub(crate) fn help() -> String {
+    let mut text = String::new();
+    for (title, parameters) in SECTIONS {
+        let entries: String = parameters.iter().filter(has_effect).map(help_entry).collect();
+        if !entries.is_empty() {
+            text.push_str(&format!("\n{title}:\n{entries}"));
+        }
+    }
+    text
+}
+
+fn help_entry(parameter: &Parameter) -> String {
+    let Parameter { name, shape, doc, .. } = parameter;
+    format!("  --{name} <{}> [default: {}]\n      {doc}\n", values(*shape), default(parameter))
+}
+
+/// The parameters as options, for completions and man pages.
+pub(super) fn options() -> impl Iterator<Item = Arg> {
+    config::all().filter(has_effect).map(|&Parameter { name, shape, doc, default, .. }| {
+        let option = Arg::new(name).long(name).value_name("VALUE").help(doc);
+        let option = if default.is_empty() { option } else { option.default_value(default) };
+        match shape {
+            Shape::Word(words) => option.value_parser(words.to_vec()),
+            Shape::Switch(off, on) => option.value_parser([off, on]),
+            _ => option,
+        }
+    })
+}
+
+/// The contents of docs/configuration.md.
+pub(super) fn markdown() -> String {
+    let mut text = String::from(INTRODUCTION);
+    for (title, parameters) in SECTIONS {
+        let rows: String = parameters.iter().filter(has_effect).map(full_row).collect();
+        if !rows.is_empty() {
+            text.push_str(&format!(
+                "\n## {title}\n\n| Parameter | Default | Values | Runtime | Description |\n\
+                 |---|---|---|---|---|\n{rows}"
+            ));
+        }
+    }
+    let (mut ignored, mut fixed) = (String::from(IGNORED), String::from(FIXED));
+    for parameter in config::all() {
+        match parameter.place {
+            Place::Remembered => ignored.push_str(&row(parameter, &[parameter.doc])),
+            Place::Fixed(reason) => fixed.push_str(&row(parameter, &[reason])),
+            _ => {}
+        }
+    }
+    text + &ignored + &fixed
+}
+
+fn full_row(parameter: &Parameter) -> String {
+    let runtime = if parameter.change == Change::AtRuntime { "yes" } else { "no" };
+    row(parameter, &[&values(parameter.shape), runtime, parameter.doc])
+}
+
+/// A table row: the parameter's names, its default, then `cells`.
+fn row(parameter: &Parameter, cells: &[&str]) -> String {
+    let names: Vec<String> = parameter.names().map(|name| format!("`{name}`")).collect();
+    let cells: Vec<String> = cells.iter().map(|cell| cell.replace('|', "\\|")).collect();
+    format!("| {} | `{}` | {} |\n", names.join(", "), default(parameter), cells.join(" | "))
+}
+
+fn default(parameter: &Parameter) -> &'static str {
+    if parameter.default.is_empty() { "\"\"" } else { parameter.default }
+}
+
+/// Describes the accepted values. Upper bounds that only reflect an integer's width are omitted.
+fn values(shape: Shape) -> String {
+    match shape {
+        Shape::Switch(off, on) => format!("{on}, {off}"),
+        Shape::Word(words) => words.join(", "),
+        Shape::Integer(min, _) if min <= i64::from(i32::MIN) => "integer".into(),
+        Shape::Integer(min, max) if max >= i64::from(i32::MAX) => format!("{min} or more"),
+        Shape::Integer(min, max) => format!("{min} to {max}"),
+        Shape::Memory(0, i64::MAX) => "size".into(),
+        Shape::Memory(min, i64::MAX) => format!("size, {min} or more"),
+        Shape::Memory(min, max) => format!("size, {min} to {max}"),
+        Shape::Text | Shape::Checked(_) => "text".into(),
+        Shape::SavePoints => "SECONDS CHANGES ...".into(),
+        Shape::OutputLimits => "CLASS HARD SOFT SECONDS ...".into(),
+    }
+}

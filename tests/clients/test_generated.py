@@ -1,0 +1,46 @@
+"""The files that ship with the binary: configuration reference, man pages, completions and default configuration."""
+
+import pathlib
+import re
+import subprocess
+
+import pytest
+from conftest import binary
+
+pytestmark = pytest.mark.trefoil
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+
+
+def generate(*words):
+    return subprocess.check_output([binary(), "generate", *words], text=True, timeout=60)
+
+
+def test_the_configuration_reference_is_current():
+    page = (ROOT / "docs/configuration.md").read_text()
+    assert page == generate("config-reference"), "run: cargo run -- generate config-reference > docs/configuration.md"
+
+
+def test_the_reference_lists_every_parameter(server):
+    first_cells = " ".join(re.findall(r"^\| (`.*?) \|", generate("config-reference"), re.MULTILINE))
+    assert set(re.findall("`(.*?)`", first_cells)) == set(server.client(decode_responses=True).config_get("*"))
+
+
+def test_man_pages_cover_subcommands_and_parameters(tmp_path):
+    generate("man", tmp_path)
+    assert {"trefoil.1", "trefoil-status.1", "trefoil-log-repair.1"} <= {path.name for path in tmp_path.iterdir()}
+    assert r"\-\-peer\-secret" in (tmp_path / "trefoil-server.1").read_text()
+
+
+@pytest.mark.parametrize(("typed", "expected"), [("server --logl", "--loglevel"), ("server --fsync ev", "everysec")])
+def test_bash_completes_parameters_and_their_values(typed, expected):
+    words = typed.split()
+    call = f"COMP_WORDS=(trefoil {typed}); COMP_CWORD={len(words)}; _trefoil trefoil {words[-1]} {words[-2]}"
+    script = "\n".join([generate("completions", "bash"), call, 'echo "${COMPREPLY[@]}"'])
+    assert subprocess.check_output(["bash"], input=script, text=True).split() == [expected]
+
+
+def test_the_packaged_configuration_loads_and_listens_on_loopback(start_server):
+    path = ROOT / "packaging/trefoil.conf"
+    assert re.findall(r"^(?:bind|peer|http) ([^:\n]+)", path.read_text(), re.MULTILINE) == ["127.0.0.1"] * 3
+    assert start_server(config=path, peer="off").client().set("key", "value")
