@@ -99,7 +99,7 @@ struct Name {
 }
 
 impl Name {
-    /// None: longer than any name in the table.
+    /// Returns None for a longer name.
     #[inline(always)]
     fn fold(name: &[u8]) -> Option<Name> {
         const LOWER: u128 = u128::from_ne_bytes([0x20; 16]);
@@ -138,7 +138,11 @@ impl Table {
             entries_total: usize::from(next_id),
         };
         for (index, entry) in table.entries.iter().enumerate() {
-            let name = Name::fold(entry.spec.name.as_bytes()).expect("command names are short");
+            let Some(name) = Name::fold(entry.spec.name.as_bytes()) else {
+                // No slot refers to this placeholder; it keeps `names` parallel to `entries`.
+                table.names.push(Name { bytes: 0, len: 0 });
+                continue;
+            };
             let mut slot = name.slot();
             while table.slots[slot].is_some() {
                 slot = (slot + 1) % SLOTS;
@@ -153,7 +157,7 @@ impl Table {
     #[inline]
     #[must_use]
     pub fn find(&self, name: &[u8]) -> Option<&Entry> {
-        let name = Name::fold(name)?;
+        let Some(name) = Name::fold(name) else { return self.find_long(name) };
         let mut slot = name.slot();
         while let Some(index) = self.slots[slot] {
             let index = usize::from(index);
@@ -164,6 +168,12 @@ impl Table {
             slot = (slot + 1) % SLOTS;
         }
         None
+    }
+
+    /// Searches linearly for one of the few names that do not fit a [`Name`].
+    #[cold]
+    fn find_long(&self, name: &[u8]) -> Option<&Entry> {
+        self.entries.iter().find(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// The command that a call means: a container's subcommand if it names one. None: there is no
