@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 
-use crate::control::{Done, Request, RequestError, RequestId};
+use crate::control::{Done, Region, Request, RequestError, RequestId};
 use crate::raft;
 use crate::state::{Member, ResignReason};
 
@@ -76,6 +76,15 @@ pub(crate) enum Message {
         /// What came of it.
         result: Result<Done, RequestError>,
     },
+    /// A lone node to a member of another cluster that sends to its address.
+    Alone {
+        /// The peer address that the lone node announces.
+        address: SocketAddr,
+        /// When its data directory was created, in Unix milliseconds.
+        created_ms: u64,
+    },
+    /// The reply to `Alone`: this node replaces a member and has to join.
+    Rejoin(NodeId),
 }
 
 /// See [`Message::Renew`].
@@ -186,6 +195,8 @@ pub(crate) enum Admission {
     New,
     /// It is a member that has started again.
     Known,
+    /// Like `New`, from a node that is configured for a region.
+    NewInRegion(Region),
 }
 
 /// Why a node is not taken in.
@@ -209,6 +220,12 @@ pub enum JoinRefused {
     /// There are as many as there can be.
     #[error("the cluster has reached its member limit")]
     Full,
+    /// Its topology flags differ from the cluster's, so it could not take over as leader.
+    #[error(
+        "its --region, --regions or --n differ from the cluster's; start it in an empty directory \
+         with the same values as the node that it joins"
+    )]
+    OtherRegion,
 }
 
 /// Why a datagram is not understood. Nothing was changed.

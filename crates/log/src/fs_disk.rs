@@ -7,7 +7,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -54,12 +54,36 @@ struct Inner {
     _lock: Option<File>,
 }
 
+/// Options that create a file which only its owner can read (0600).
+#[must_use]
+pub fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.mode(0o600);
+    options
+}
+
+/// Durably creates a directory that only its owner can enter (0700), and any missing parents.
+/// An existing directory keeps its mode unless it is empty.
+pub fn create_private_dir(dir: &Path) -> io::Result<()> {
+    let dir = std::path::absolute(dir)?;
+    let missing = dir.ancestors().take_while(|path| !path.exists()).count();
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+    for parent in dir.ancestors().skip(1).take(missing) {
+        File::open(parent)?.sync_all()?;
+    }
+    if fs::read_dir(&dir)?.next().is_none() {
+        // A mounted volume may belong to another user. The files in it are private regardless.
+        let _ = fs::set_permissions(&dir, fs::Permissions::from_mode(0o700));
+    }
+    Ok(())
+}
+
 impl FsDisk {
     /// Creates the directory if need be and locks it for this process.
     pub fn open(dir: &Path) -> Result<FsDisk, DirError> {
         let unusable = |source| DirError::Unusable { dir: dir.to_owned(), source };
-        fs::create_dir_all(dir).map_err(unusable)?;
-        let lock = OpenOptions::new()
+        create_private_dir(dir).map_err(unusable)?;
+        let lock = private_file()
             .create(true)
             .truncate(false)
             .write(true)
@@ -99,8 +123,7 @@ impl Disk for FsDisk {
     type File = FsFile;
 
     fn create(&self, name: &str) -> io::Result<FsFile> {
-        let file =
-            OpenOptions::new().read(true).write(true).create_new(true).open(self.path(name))?;
+        let file = private_file().read(true).write(true).create_new(true).open(self.path(name))?;
         Ok(FsFile { file })
     }
 

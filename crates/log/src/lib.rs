@@ -30,6 +30,7 @@ mod run;
 mod run_list;
 mod scan;
 mod segment;
+mod small_file;
 mod snapshot;
 mod tail;
 mod verify;
@@ -45,7 +46,7 @@ pub use frame::{
     FRAME_BODY_MAX, FRAME_HEADER_BYTES, Frame, FrameBody, FrameHeader, FrameKind, FrameMix, Runs,
     checksum_holds,
 };
-pub use fs_disk::{DirError, FsDisk, FsFile};
+pub use fs_disk::{DirError, FsDisk, FsFile, create_private_dir, private_file};
 pub use note::{EpochCause, EpochEntry, Note};
 pub use position::{ClusterId, FrameSeq, Identity, Positions, SegmentNo, Stream};
 pub use recover::{LogEnd, Recovered, recover, recover_up_to};
@@ -61,6 +62,7 @@ pub use segment::{
     HeaderError, LsnRange, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo, parse_segment_name,
     segment_name,
 };
+pub use small_file::{read_small_file, replace_small_file};
 pub use snapshot::{
     PieceHead, PieceRef, SnapshotEnd, SnapshotError, SnapshotFooter, SnapshotHeader, SnapshotName,
     SnapshotReader, SnapshotWriter, decode_piece, forget_seeds, highest_snapshot_epoch,

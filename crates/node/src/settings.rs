@@ -114,6 +114,9 @@ pub struct Settings {
     /// What was set of parameters that nothing reads yet.
     remembered: RwLock<BTreeMap<&'static str, Value>>,
     config_file: OnceLock<PathBuf>,
+    /// Where policies are stored across restarts. Set once, at the start.
+    pub manifest: OnceLock<crate::manifest::ManifestFile>,
+    pub(crate) applied_policies: crate::policy::AppliedVersion,
 }
 
 /// Limits as Redis names them: elements, then bytes of the longest one.
@@ -241,6 +244,8 @@ impl Default for Settings {
             given: RwLock::default(),
             remembered: RwLock::default(),
             config_file: OnceLock::new(),
+            manifest: OnceLock::new(),
+            applied_policies: Default::default(),
         }
     }
 }

@@ -11,6 +11,7 @@ mod child;
 mod display;
 mod layout;
 mod readiness;
+mod stored;
 mod supervisor;
 
 use std::path::PathBuf;
@@ -23,14 +24,16 @@ use crate::ops::{self, MembersCommand};
 use layout::Layout;
 use supervisor::Supervisor;
 
+const NODES_MAX: u16 = 100;
+
 /// A local cluster, or the members of a running one.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct ClusterOptions {
     #[command(subcommand)]
     command: Option<MembersCommand>,
     /// Number of nodes to start. The first is the initial leader. [default: 3, or one per region]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
     /// Multi-leader mode: comma-separated region names. Nodes are assigned to the regions
     /// round-robin, and each region has its own leader.
@@ -78,10 +81,13 @@ pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     if let Some(command) = &options.command {
         return ops::members(command);
     }
+    let mut options = options.clone();
+    stored::complete(&mut options);
     if options.round_trip > 0 && options.regions.is_empty() && !options.leaderless {
         bail!("--round-trip needs --regions or --leaderless");
     }
-    let mut layout = Layout::new(std::env::current_exe()?, options)?;
+    let mut layout = Layout::new(std::env::current_exe()?, &options)?;
+    stored::check(&layout)?;
     layout.check_ports()?;
     layout.lay_cables()?;
     Supervisor::start(&layout)?.run()?;

@@ -2,9 +2,11 @@
 //! left over and the next start writes its own over it. The lock of the directory is what counts.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use trefoil_log::private_file;
 
 /// Removed when dropped.
 pub(crate) struct PidFile(PathBuf);
@@ -13,7 +15,8 @@ impl PidFile {
     /// Writes this process's id into the directory, whose lock the caller holds.
     pub(crate) fn write(dir: &Path) -> Result<PidFile> {
         let path = dir.join("trefoil.pid");
-        fs::write(&path, format!("{}\n", std::process::id()))
+        let file = private_file().write(true).create(true).truncate(true).open(&path);
+        file.and_then(|mut file| file.write_all(format!("{}\n", std::process::id()).as_bytes()))
             .with_context(|| format!("can't write {}", path.display()))?;
         Ok(PidFile(path))
     }

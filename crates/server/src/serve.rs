@@ -1,23 +1,26 @@
 //! A running node: recovers, starts the threads, listens, and stops cleanly on a signal.
 
+pub(crate) mod data_dir;
+
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Error, Result, bail};
+use anyhow::{Context as _, Error, Result, bail};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use trefoil_clock::{Hlc, Lsn, VersionVector};
 use trefoil_cluster::control::{Force, Request};
-use trefoil_log::{Allocate, EpochCause, FsDisk, WriterOptions, resume_if_interrupted};
+use trefoil_log::{Allocate, EpochCause, FsDisk, WriterOptions};
 use trefoil_node::config::take_effect;
 use trefoil_node::log::{Fsync, LogQueue, stream};
+use trefoil_node::manifest::ManifestFile;
 use trefoil_node::node::Node;
-use trefoil_node::peers::{SavedMembers, SavedRole, save_identity};
+use trefoil_node::peers::{SavedMembers, SavedRole};
+use trefoil_node::policy;
 use trefoil_node::recovery::{Loaded, Report, StartOptions, load_into};
 use trefoil_node::regions::{Home, RegionMap, handlers};
 use trefoil_node::settings::Settings;
@@ -34,6 +37,7 @@ use crate::peers::{self, PeerDoor};
 use crate::pid_file::PidFile;
 use crate::startup;
 use crate::threads::{Parts, Threads, Wiring, join, or_exit, spawn};
+use data_dir::DataDir;
 
 /// How long a leader that stops waits for another one to lead, and how often it looks.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
@@ -48,14 +52,9 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let http = Http::start(&settings)?;
     let peers = peers::start::door(&settings)?;
     let doors = Doors { clients: listeners, http, peers };
-    let dir = data_dir(&settings);
-    let disk = FsDisk::open(&dir)?;
+    let DataDir { disk, identity, manifest } = DataDir::open(&settings)?;
+    let dir = disk.dir().to_owned();
     let _pid_file = PidFile::write(&dir)?;
-    let resumed = resume_if_interrupted(&disk, |identity| save_identity(&disk, identity))?;
-    if resumed.is_some() {
-        tracing::info!("completed a full sync that was interrupted by the last shutdown");
-    }
-    let identity = crate::identity::load_or_create(&dir)?;
     let threads = match settings.threads.load(Ordering::Relaxed) as usize {
         0 => thread::available_parallelism().map_or(1, usize::from),
         threads => threads,
@@ -70,7 +69,6 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
         tallies: threads + 1,
         log: WriterOptions { allocate, ..WriterOptions::default() },
     };
-    peers::start::restore_policy(&settings, &disk)?;
     let control = ControlPlace::open(&settings, &disk, identity, doors.peers.address()?)?;
     let managed = control.is_managed();
     let place = peers::start::role(&settings, &disk, managed)?;
@@ -87,6 +85,9 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     if let Some(map) = regions.filter(|_| place.0 == SavedRole::Leader) {
         check_region(&map, &keyspace)?;
     }
+    let manifest =
+        ManifestFile::create(disk.clone(), manifest).context("cannot write the manifest")?;
+    settings.manifest.get_or_init(|| manifest);
     // Otherwise members are asked first, or another node leads.
     let goes_on = place.1.nodes.is_empty() || loaded.report.cause == EpochCause::CleanRestart;
     if place.0 == SavedRole::Leader && goes_on && !managed {
@@ -134,6 +135,7 @@ fn run(
     trefoil_node::acl::load_at_start(&node).map_err(Error::msg)?;
     node.agreement.lease.set_clock(uptime_ms);
     node.agreement.set_managed(control.is_managed());
+    policy::apply(&node).context("cannot write the manifest")?;
     tell(&node, &loaded.report);
     log.add_bytes_logged(loaded.report.log.bytes);
     let client_port = match node.settings.replication.announce_port.load(Ordering::Relaxed) {
@@ -179,11 +181,6 @@ fn check_region(map: &RegionMap, keyspace: &Keyspace) -> Result<()> {
         bail!("this data belongs to region {}, not {}", map.name(region), map.name(map.own()));
     }
     Ok(())
-}
-
-fn data_dir(settings: &Settings) -> PathBuf {
-    let bytes = settings.data_dir.read().unwrap_or_else(PoisonError::into_inner);
-    PathBuf::from(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn fsync(settings: &Settings) -> Fsync {

@@ -15,7 +15,7 @@ const PREREQUISITES: &[Prerequisite] = &[
     (&["cargo", "fmt", "--version"], "rustfmt: rustup component add rustfmt"),
     (&["cargo", "clippy", "--version"], "clippy: rustup component add clippy"),
     (
-        &["python3", "-c", "import ensurepip, lzma, sys; assert sys.version_info >= (3, 11)"],
+        &["python3", "-c", "import ensurepip, sys; assert sys.version_info >= (3, 11)"],
         "Python 3.11 or newer with venv: apt-get install python3 python3-venv",
     ),
 ];

@@ -1,8 +1,9 @@
 //! What happened, for people: to be logged, counted, published.
 
 use std::fmt;
+use std::net::SocketAddr;
 
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
 
 use crate::controller::Lack;
 use crate::message::JoinRefused;
@@ -82,6 +83,13 @@ pub enum Event {
     JoinRefused(JoinRefused),
     /// Another release agreed upon something that this one can't read: it takes part no more.
     Unreadable(Index),
+    /// This lone node has replaced a member of an existing cluster. It must stop serving at once.
+    Rejoining {
+        /// The cluster that it joins.
+        cluster: ClusterId,
+        /// The member that reached it.
+        member: SocketAddr,
+    },
 }
 
 impl fmt::Display for Event {
@@ -125,6 +133,11 @@ impl fmt::Display for Event {
             ),
             Event::RaftLeader(node) => write!(f, "node {node} leads the control plane"),
             Event::JoinRefused(why) => write!(f, "the cluster refused to admit this node: {why}"),
+            Event::Rejoining { cluster, member } => write!(
+                f,
+                "cluster {cluster} (at {member}) has a member at this node's address; this node \
+                 stops serving and rejoins it. `trefoil diverged list` shows any writes that it took"
+            ),
             Event::Unreadable(at) => write!(
                 f,
                 "control log entry {} was written by a newer release: upgrade this node so \

@@ -9,6 +9,7 @@ use trefoil_clock::{ClusterId, NodeId};
 use super::{Action, Control, Event};
 use crate::message::{Admission, Join, JoinRefused, Message};
 use crate::raft::Index;
+use crate::state::MemberKind;
 
 /// How soon it is said to somebody who was named.
 const REDIRECT_MS: u64 = 20;
@@ -43,7 +44,8 @@ impl Introduction {
 
 impl Control {
     /// Whether this start of this node, where it is reached now, is agreed upon.
-    pub(super) fn is_start_agreed(&self) -> bool {
+    #[must_use]
+    pub fn is_start_agreed(&self) -> bool {
         self.state.members.get(&self.own.node) == Some(&self.own)
     }
 
@@ -59,7 +61,7 @@ impl Control {
         }
         self.introduction.next_ms = now_ms.saturating_add(self.options.ask_ms);
         let joins = self.introduction.is_joining();
-        let admission = if joins { Admission::New } else { Admission::Known };
+        let admission = if joins { self.new_admission() } else { Admission::Known };
         let message = || Message::Join(Join { member: self.own.clone(), admission });
         let message = message();
         if let Some(address) = self.introduction.named.take() {
@@ -79,6 +81,10 @@ impl Control {
         }
     }
 
+    fn new_admission(&self) -> Admission {
+        self.options.region.map_or(Admission::New, Admission::NewInRegion)
+    }
+
     /// Somebody else makes itself known.
     pub(super) fn on_join(
         &mut self,
@@ -88,6 +94,12 @@ impl Control {
         join: Join,
         out: &mut Vec<Action>,
     ) {
+        // A witness holds no data and needs no topology flags.
+        let both_hold_data = [self.own.kind, join.member.kind] == [MemberKind::Data; 2];
+        let fits = [Admission::Known, self.new_admission()].contains(&join.admission);
+        if let Some(to) = address.filter(|_| both_hold_data && !fits) {
+            return self.send_to(to, Message::JoinRefused(JoinRefused::OtherRegion), out);
+        }
         if self.controller.is_some() {
             if let Some(address) = address {
                 self.book.note_asking(from, address);

@@ -36,6 +36,7 @@ mod options;
 mod receive;
 #[cfg(test)]
 mod rehearsal;
+mod rejoin;
 mod report;
 mod request;
 mod settle;
@@ -60,7 +61,7 @@ pub use crate::message::JoinRefused;
 pub use action::{Action, ControlWrite, Ticket};
 pub use event::Event;
 pub use local::LocalReport;
-pub use options::{ControlOptions, ControlStart};
+pub use options::{ControlOptions, ControlStart, Region};
 pub use request::{Done, Force, Request, RequestError, RequestId};
 pub use view::ControlView;
 

@@ -1,16 +1,30 @@
 //! Settings of a node's control, and what it starts from.
 
+use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, Epoch, ShardId};
 
 use crate::controller::ControllerOptions;
 use crate::raft;
 use crate::state::{KeyspacePolicy, Member};
 
+/// What all data nodes of one region must have in common.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Region {
+    /// The region's position in the member list.
+    pub id: u32,
+    /// The parameter `n`. None: every region stores every key.
+    pub replication_factor: Option<usize>,
+}
+
 /// Times and bounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ControlOptions {
     /// Where consensus starts its dice; different on every node and at every start.
     pub seed: u64,
+    /// When the node's data directory was created, in Unix milliseconds. 0: unknown.
+    pub created_ms: u64,
+    /// The node's region. None: single-leader mode.
+    pub region: Option<Region>,
     /// How often a leader asks the voters for its lease.
     pub renew_ms: u64,
     /// For how long an answer lets a leader go on, counted from its question. The same on all nodes.
@@ -37,6 +51,8 @@ impl Default for ControlOptions {
     fn default() -> ControlOptions {
         ControlOptions {
             seed: 0,
+            created_ms: 0,
+            region: None,
             renew_ms: 50,
             lease_ms: 350,
             heard_ms: 100,

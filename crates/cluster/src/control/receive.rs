@@ -28,8 +28,13 @@ impl Control {
             Message::Joined => self.on_joined(cluster, out),
             Message::Redirect(there) => self.on_redirect(now_ms, there),
             Message::JoinRefused(why) => self.on_join_refused(now_ms, why, out),
+            Message::Alone { address: announced, created_ms } => {
+                self.on_alone(from, [address, announced], created_ms, out);
+            }
+            Message::Rejoin(node) => self.on_rejoin(now_ms, node, cluster, address, out),
+            _ if cluster != self.state.cluster => self.on_foreign_member(address, out),
             message => {
-                let is_ours = cluster == self.state.cluster && !self.introduction.is_joining();
+                let is_ours = !self.introduction.is_joining();
                 // Its votes, and its word on what it has, may contradict what it said before.
                 if is_ours && lost.is_none() {
                     self.holdings.on_heard(from);
@@ -59,7 +64,11 @@ impl Control {
             Message::Handover(order) => self.on_handover(now_ms, from, order, out),
             Message::Answer { id, result } => self.on_answer(now_ms, id, result, out),
             Message::Join(join) => self.on_join(now_ms, from, None, join, out),
-            Message::Joined | Message::Redirect(_) | Message::JoinRefused(_) => {}
+            Message::Joined
+            | Message::Redirect(_)
+            | Message::JoinRefused(_)
+            | Message::Alone { .. }
+            | Message::Rejoin(_) => {}
             Message::Heard(_)
             | Message::Report(_)
             | Message::Resign(_)

@@ -23,7 +23,7 @@ impl Controller {
         let refused = match known {
             None if admission == Admission::Known => Some(JoinRefused::Removed),
             None if sight.state.members.len() >= MEMBERS_MAX => Some(JoinRefused::Full),
-            Some(_) if admission == Admission::New && sight.config.is_voter(from) => {
+            Some(_) if admission != Admission::Known && sight.config.is_voter(from) => {
                 Some(JoinRefused::Voter)
             }
             Some(known) if known.generation > member.generation => Some(JoinRefused::OldGeneration),

@@ -130,12 +130,15 @@ fn replace(path: &Path, settings: &Settings) -> std::io::Result<()> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".part");
     let unfinished = PathBuf::from(unfinished);
-    let mut file = fs::File::create(&unfinished)?;
+    let mut file =
+        trefoil_log::private_file().write(true).create(true).truncate(true).open(&unfinished)?;
     if let Ok(known) = fs::metadata(path) {
         file.set_permissions(known.permissions())?;
     }
     file.write_all(rewritten(&old, settings).as_bytes())?;
     file.sync_all()?;
+    // Otherwise the rewritten file would contradict the manifest at the next start.
+    crate::manifest::store_policies(settings, &crate::manifest::REPLICATED_POLICIES)?;
     fs::rename(&unfinished, path)?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::File::open(dir)?.sync_all()

@@ -1,6 +1,7 @@
 //! KEYSPACE: the keyspaces and their policies. There is one, `default`.
 
 mod policy;
+mod replicated;
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 
@@ -142,7 +143,8 @@ impl Mode {
 }
 
 /// What can be altered: parameters of the configuration, while there is one keyspace.
-const OPTIONS: &[&str] = &["fsync", "acks", "ack-level", "on-lost-acks", "degrade-after", "r", "w"];
+const OPTIONS: &[&str] =
+    &["fsync", "acks", "ack-level", "on-lost-acks", "degrade-after", "r", "w", "sloppy"];
 
 const ALTER: Command<NodeHandler> = Command::new(
     Spec {
@@ -169,8 +171,7 @@ const ALTER: Command<NodeHandler> = Command::new(
     alter,
 );
 
-/// The same as CONFIG SET of these parameters while there is one keyspace; in a cluster, what is agreed
-/// upon.
+/// Validates every option, then changes the replicated policies, then the consensus ones.
 fn alter(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     check(call.args.get(2))?;
     let words: Vec<&[u8]> = call.args.skip(3).iter().collect();
@@ -186,6 +187,12 @@ fn alter(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Err(CommandError::Detailed(text));
     }
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
+    if call.session.waiting.is_none() {
+        policy::validate(call, &pairs)?;
+        if !replicated::alter(call, &pairs)? {
+            return Ok(Flow::Retry);
+        }
+    }
     if policy::is_to_be_agreed(&call.worker.node, &pairs) {
         return policy::alter(call, &pairs);
     }
@@ -215,7 +222,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    acks async|semi-sync:k|sync, ack-level received|flushed|applied,",
             "    on-lost-acks block|degrade, degrade-after <milliseconds>,",
             "    failover automatic|manual, max-loss <records>|any,",
-            "    r and w 1..8|quorum|all.",
+            "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no.",
             "HELP",
             "    These lines.",
         ],
@@ -244,7 +251,7 @@ mod tests {
                 (
                     "KEYSPACE ALTER default mode x",
                     "-ERR 'mode' can't be altered; what can: fsync, acks, ack-level, on-lost-acks, \
-                     degrade-after, r, w, failover, max-loss",
+                     degrade-after, r, w, sloppy, failover, max-loss",
                 ),
                 (
                     "KEYSPACE ALTER default fsync no acks",

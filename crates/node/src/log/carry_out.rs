@@ -7,6 +7,7 @@ use std::io;
 
 use trefoil_clock::{Epoch, Lsn};
 use trefoil_log::{ArchiveError, Disk, OldData, Replacement, Reseed, WriteError, is_reseeding};
+use trefoil_store::record::codec::TABLES;
 
 use super::driver::{LogDriver, LogLost, SHARD, stream};
 use super::task::{Outcome, Task};
@@ -98,6 +99,22 @@ fn archive<D: Disk>(
     Ok(())
 }
 
+/// A node that joins a cluster keeps the writes that it took alone as a diverged archive. Its files
+/// are also put aside, so a failure here loses nothing.
+fn archive_own_history<D: Disk>(driver: &mut LogDriver<D>, (node, disk): (&Node, &D)) {
+    if (0..TABLES).all(|db| node.keyspace.is_empty(db)) {
+        return;
+    }
+    let archived = match driver.writer_mut().can_truncate(SHARD, Lsn::ZERO) {
+        Ok(true) => archive(Lsn::ZERO, driver, (node, disk)).map_err(|error| error.to_string()),
+        Ok(false) => Err("the log no longer reaches back to the first write".into()),
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(cause) = archived {
+        tracing::warn!("this node's previous data is kept only as aside-* files: {cause}");
+    }
+}
+
 /// The highest epoch that this node knows to have been used.
 fn used_epoch(node: &Node) -> Epoch {
     node.replication.epoch()
@@ -114,6 +131,9 @@ fn replace<D: Disk>(
     (node, disk): (&Node, &D),
     options: &mut StartOptions,
 ) -> Result<Outcome, LogLost> {
+    if with.identity.cluster != options.identity.cluster && node.agreement.is_managed() {
+        archive_own_history(driver, (node, disk));
+    }
     let replaced = match Reseed::begin(disk, with) {
         Ok(reseed) => reseed.finish(|identity| save_identity(disk, identity)),
         // The disk may have failed at the very last step.

@@ -37,6 +37,7 @@ use trefoil_wire::peer::{
 
 use crate::exclusive::Pass;
 use crate::log::SHARD;
+use crate::manifest::{ACK_POLICIES, store_policies};
 use crate::node::Node;
 use crate::replication::{AckPolicy, Acks, LagWatch, Order, Role};
 
@@ -50,8 +51,7 @@ pub use link::Outbound;
 use recovering::Gathering;
 pub use saved::{
     Door, LeaderAddress, SavedMembers, SavedRole, load_generation, load_members, load_policy,
-    load_role, load_witness, save_generation, save_identity, save_members, save_policy, save_role,
-    save_witness,
+    load_role, load_witness, save_generation, save_identity, save_members, save_role, save_witness,
 };
 pub use snapshots::INCOMING;
 use telling::Tellings;
@@ -109,8 +109,6 @@ pub struct Peers<D: Disk> {
     lag_watch: LagWatch,
     /// No snapshot may be taken: the data is being exchanged, or is not whole yet.
     snapshots_held: bool,
-    /// The policy of the start, or the one that was written down since.
-    kept_policy: AckPolicy,
     /// Members that could not be written down.
     unsaved_members: Option<Vec<NodeId>>,
     /// Until then the log is kept for followers of a former leader, from this record on.
@@ -148,7 +146,6 @@ impl<D: Disk> Peers<D> {
         now_ms: u64,
     ) -> Peers<D> {
         let seat = node.workers + 1;
-        let kept_policy = node.settings.policy();
         let proven = options.stopped_cleanly || node.log.appended() == Lsn::ZERO;
         let intact = Intact::find(&disk, options.boot.clone(), proven);
         let mut peers = Peers {
@@ -166,7 +163,6 @@ impl<D: Disk> Peers<D> {
             members,
             lag_watch: LagWatch::default(),
             snapshots_held: false,
-            kept_policy,
             unsaved_members: None,
             keeps_log: (0, Lsn::ZERO),
             report_at_ms: now_ms,
@@ -607,12 +603,8 @@ impl<D: Disk> Peers<D> {
     }
 
     /// What KEYSPACE ALTER said holds after a restart, too.
-    fn keep_policy(&mut self) {
-        let policy = self.node.settings.policy();
-        if std::mem::replace(&mut self.kept_policy, policy) == policy {
-            return;
-        }
-        if let Err(error) = save_policy(&self.disk, &policy) {
+    fn keep_policy(&self) {
+        if let Err(error) = store_policies(&self.node.settings, &ACK_POLICIES) {
             tracing::error!(
                 "cannot save the acknowledgement policy; a restart would restore the previous \
                  one: {error}"

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::io;
 
 use trefoil_clock::{Identity, NodeId};
-use trefoil_log::{Disk, DiskFile, read_full_at, write_all_at};
+use trefoil_log::{Disk, read_small_file, replace_small_file};
 
 use crate::replication::{AckLevel, AckPolicy, Acks, OnLost};
 
@@ -15,9 +15,6 @@ const POLICY: &str = "replication.policy";
 const GENERATION: &str = "node.generation";
 const BOOT: &str = "log.boot";
 const MEMBER_KIND: &str = "node.kind";
-
-/// Nobody writes longer ones.
-const BYTES_MAX: u64 = 1 << 20;
 
 /// Where a leader is reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -204,23 +201,12 @@ pub fn save_witness<D: Disk>(disk: &D) -> io::Result<()> {
     save(disk, MEMBER_KIND, "witness\n")
 }
 
-/// Reads the policy that KEYSPACE ALTER was told last. None: nothing was said.
+/// Reads the acknowledgement policy as release 0.1.0 stored it. The manifest holds it now.
 ///
 /// # Errors
 /// The file can't be read, or makes no sense.
 pub fn load_policy<D: Disk>(disk: &D) -> io::Result<Option<AckPolicy>> {
     load(disk, POLICY, parse_policy)
-}
-
-/// Keeps the policy, for the next start.
-///
-/// # Errors
-/// It is not certain to be on disk.
-pub fn save_policy<D: Disk>(disk: &D, policy: &AckPolicy) -> io::Result<()> {
-    let AckPolicy { acks, level, on_lost, degrade_after_ms } = policy;
-    let (level, on_lost) = (level.name(), on_lost.name());
-    let text = format!("acks {acks}\nlevel {level}\nlost {on_lost}\ndegrade {degrade_after_ms}\n");
-    save(disk, POLICY, &text)
 }
 
 fn parse_policy(text: &str) -> Option<AckPolicy> {
@@ -269,14 +255,8 @@ fn load<D: Disk, T>(
     name: &str,
     parse: impl FnOnce(&str) -> Option<T>,
 ) -> io::Result<Option<T>> {
-    let file = match disk.open(name) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let mut bytes = vec![0; file.size()?.min(BYTES_MAX) as usize];
-    let filled = read_full_at(&file, &mut bytes, 0)?;
-    let text = std::str::from_utf8(&bytes[..filled]).ok();
+    let Some(bytes) = read_small_file(disk, name)? else { return Ok(None) };
+    let text = std::str::from_utf8(&bytes).ok();
     let parsed = text.and_then(parse).ok_or_else(|| {
         io::Error::other(format!(
             "{name} is damaged; restore it, or remove it and set the node's role again"
@@ -286,16 +266,7 @@ fn load<D: Disk, T>(
 }
 
 fn save<D: Disk>(disk: &D, name: &str, text: &str) -> io::Result<()> {
-    let part = format!("{name}.part");
-    match disk.remove(&part) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let file = disk.create(&part)?;
-    write_all_at(&file, text.as_bytes(), 0).map_err(|partial| partial.source)?;
-    file.sync_data()?;
-    disk.rename(&part, name)?;
-    disk.sync_dir()
+    replace_small_file(disk, name, text.as_bytes())
 }
 
 #[cfg(test)]
@@ -335,7 +306,8 @@ mod tests {
         assert_eq!(load_policy(&disk).expect("readable"), None);
         let (level, on_lost) = (AckLevel::Applied, OnLost::Degrade);
         let policy = AckPolicy { acks: Acks::SemiSync(2), level, on_lost, degrade_after_ms: 70 };
-        save_policy(&disk, &policy).expect("saved");
+        save(&disk, POLICY, "acks semi-sync:2\nlevel applied\nlost degrade\ndegrade 70\n")
+            .expect("saved");
         disk.crash(7);
         assert_eq!(load_policy(&disk).expect("readable"), Some(policy));
         assert_eq!(parse_policy("acks sync\nlevel all\nlost block\ndegrade 1\n"), None);

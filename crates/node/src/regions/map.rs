@@ -8,7 +8,7 @@ use trefoil_store::Keyspace;
 use trefoil_store::merge::Holdings;
 
 use crate::config::is_host;
-use crate::settings::{LOCAL, ReplicationSettings};
+use crate::settings::{COPIES, LOCAL, ReplicationSettings};
 
 use super::placement::Placement;
 
@@ -109,6 +109,28 @@ impl RegionMap {
         self.placement.as_ref().map(Placement::copies)
     }
 
+    /// The number of names in the member list, retired ones included.
+    pub(crate) fn member_count(&self) -> usize {
+        self.names.len()
+    }
+
+    /// The replication factors under which `member` stores exactly `shards`, in this member list or in
+    /// an earlier one of at least `members_min` names.
+    pub(crate) fn factors_placing(
+        &self,
+        member: RegionId,
+        shards: Shards,
+        members_min: usize,
+    ) -> Vec<usize> {
+        let matches = |n: usize, members: usize| {
+            let placement = Placement::new(zones(&self.names[..members]), n);
+            placement.of(member, |_| true) == shards
+                || placement.of(member, |other| !self.is_gone(other)) == shards
+        };
+        let sizes = |n: usize| members_min.max(n)..=self.names.len();
+        (2..=COPIES.len()).filter(|&n| sizes(n).any(|members| matches(n, members))).collect()
+    }
+
     /// What is to lie on a region.
     #[must_use]
     pub fn shards_of(&self, region: RegionId) -> Shards {
@@ -189,6 +211,16 @@ impl RegionMap {
     pub fn nodes(&self, region: RegionId) -> &[Address] {
         self.nodes.get(region.0 as usize).map_or(&[], Vec::as_slice)
     }
+}
+
+/// Whether member list `new` may replace `old`. A member's position is part of every write's identity,
+/// so names keep their order. A retired member stays retired: the metadata that it needs is gone.
+pub(crate) fn is_valid_successor(old: &str, new: &str) -> bool {
+    let (Some((old_names, old_nodes)), Some((names, nodes))) = (parse(old), parse(new)) else {
+        return false;
+    };
+    names.starts_with(&old_names)
+        && old_nodes.iter().zip(&nodes).all(|(old, new)| !old.is_empty() || new.is_empty())
 }
 
 /// The parameter `regions`.

@@ -20,6 +20,7 @@ mod memory;
 mod notice;
 mod overlong;
 mod place;
+mod policy;
 mod publish;
 mod quorum;
 mod role;
@@ -49,8 +50,8 @@ use crate::table::Entry;
 use crate::timing::{Event, Lap, Stopwatch};
 
 use dispatch::serve_arrived;
-pub(crate) use errors::PANICKED;
 use errors::MISCONF;
+pub(crate) use errors::PANICKED;
 use publish::Publication;
 pub use role::NOT_DONE;
 pub(crate) use role::{LOST, UNBLOCKED};

@@ -251,6 +251,9 @@ impl Worker {
         let forwards = self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
         let watches = session.needs_leader();
         match kind {
+            Kind::Local if self.alters_shared_policy(entry, args) => {
+                Some(self.forward(session, entry, Kind::Write, out))
+            }
             Kind::Local | Kind::Multi | Kind::End => None,
             Kind::Write if !forwards => Some(self.refuse_write(session, entry, args, out)),
             Kind::Read | Kind::Scan if !watches => self.admit_read(session, entry, kind, out),

@@ -55,6 +55,9 @@ impl Chores {
 impl Worker {
     /// A tick, about ten times a second.
     pub fn on_tick(&mut self) {
+        if self.index == 0 {
+            self.sync_policies();
+        }
         let settings = &self.node.settings;
         self.node.applier.fit_to(settings.maxmemory.load(Relaxed));
         let active = settings.active_expire.load(Relaxed);

@@ -1,6 +1,6 @@
 //! One node as a process: its output goes to a file, its end is noticed, its last lines are kept.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
@@ -27,8 +27,9 @@ impl NodeProcess {
     /// Starts a node in a process group of its own: Ctrl-C is for us alone, we pass it on.
     pub(super) fn start(mut command: Command, output: &Path) -> Result<NodeProcess> {
         let dir = output.parent().unwrap_or(Path::new("."));
-        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let file = File::options()
+        trefoil_log::create_private_dir(dir)
+            .with_context(|| format!("cannot create {}", dir.display()))?;
+        let file = trefoil_log::private_file()
             .create(true)
             .append(true)
             .open(output)

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{ClusterOptions, cable};
+use super::{ClusterOptions, cable, stored};
 
 /// HTTP ports start so far above those for clients.
 const HTTP_OFFSET: u16 = 1000;
@@ -22,7 +22,10 @@ pub(super) struct Layout {
     nodes: u16,
     base_port: u16,
     data_dir: PathBuf,
-    acks: String,
+    /// The value of `--acks`, if it was given.
+    acks: Option<String>,
+    /// Some nodes have run in this directory before.
+    exists: bool,
     /// Empty: there is only one.
     regions: Vec<String>,
     /// More than half of the nodes have a part in each command.
@@ -32,6 +35,10 @@ pub(super) struct Layout {
     /// Where a region finds the peers of another one's node: its number, and the node's.
     cables: BTreeMap<(u16, u16), u16>,
     parameters: Vec<String>,
+}
+
+pub(super) fn node_dir(data_dir: &Path, node: u16) -> PathBuf {
+    data_dir.join(format!("node-{node}"))
 }
 
 impl Layout {
@@ -51,13 +58,13 @@ impl Layout {
                  {count} regions"
             );
         }
-        let default = if nodes / count.max(1) >= 3 { "semi-sync:1" } else { "async" };
         Ok(Layout {
             program,
             nodes,
             base_port: options.base_port,
             data_dir: options.data_dir.clone(),
-            acks: options.acks.clone().unwrap_or_else(|| default.to_owned()),
+            acks: options.acks.clone(),
+            exists: (0..nodes).any(|node| stored::exists(&node_dir(&options.data_dir, node))),
             regions,
             leaderless: options.leaderless,
             delay: Duration::from_millis(options.round_trip.into()) / 2,
@@ -108,8 +115,10 @@ impl Layout {
     }
 
     /// When a write is acknowledged: the parameter `acks`.
-    pub(super) fn acks(&self) -> &str {
-        &self.acks
+    pub(super) fn acks(&self) -> String {
+        let stored = || Some(stored::manifest(&self.node_dir(0))?.value("acks").to_owned());
+        let default = if self.nodes / self.regions_count() >= 3 { "semi-sync:1" } else { "async" };
+        self.acks.clone().or_else(stored).unwrap_or_else(|| default.to_owned())
     }
 
     /// Whether all nodes write, each for itself.
@@ -131,7 +140,7 @@ impl Layout {
 
     /// The node's data directory.
     pub(super) fn node_dir(&self, node: u16) -> PathBuf {
-        self.data_dir.join(format!("node-{node}"))
+        node_dir(&self.data_dir, node)
     }
 
     /// What the node prints.
@@ -176,11 +185,18 @@ impl Layout {
         command.args(["--port", &self.client_port(node).to_string()]);
         command.args(["--peer", &address(self.peer_port(node))]);
         command.args(["--http", &address(self.http_port(node))]);
-        command.args(["--acks", &self.acks]);
+        // Our defaults must not contradict a stored policy.
+        let needs_defaults = stored::manifest(&self.node_dir(node)).is_none();
+        if needs_defaults || self.acks.is_some() {
+            command.args(["--acks", &self.acks()]);
+        }
         if let Some(name) = self.region_name(node) {
             command.args(["--region", name, "--regions", &self.regions_seen_by(self.region(node))]);
         }
-        if self.leaderless {
+        if self.exists && !self.regions.is_empty() && !stored::exists(&self.node_dir(node)) {
+            command.args(["--region-joins", "yes"]);
+        }
+        if self.leaderless && needs_defaults {
             command.args(["--r", "quorum", "--w", "quorum"]);
         }
         // The first node of each region leads it at first.

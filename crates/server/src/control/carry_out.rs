@@ -80,6 +80,11 @@ impl ControlThread {
                 self.become_managed(managed);
                 self.node.note_answer();
             }
+            Action::Event(event @ Event::Rejoining { .. }) => {
+                self.lease_until_ms = None;
+                self.direct(Directive::Fence { epoch: self.node.replication.epoch() });
+                self.tell(&event);
+            }
             Action::Event(event) => self.tell(&event),
         }
         Ok(())

@@ -26,9 +26,10 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
-use trefoil_cluster::control::{Action, Control, ControlOptions, ControlStart, RequestId};
+use trefoil_cluster::control::{Action, Control, ControlOptions, ControlStart, Region, RequestId};
 use trefoil_cluster::state::{Directive, KeyspacePolicy};
 use trefoil_node::log::SHARD;
+use trefoil_node::manifest::ManifestFile;
 use trefoil_node::node::Node;
 
 use crate::clock::uptime_ms;
@@ -111,7 +112,15 @@ impl ControlThread {
         let own = place.member(&node.settings, identity.node, address, client_port)?;
         let ControlPlace { storage, start, socket, seeds, .. } = place;
         let gossiping = Gossiping::new(own.clone());
-        let options = ControlOptions { seed: rand::random(), ..ControlOptions::default() };
+        let options = ControlOptions {
+            seed: rand::random(),
+            created_ms: node.settings.manifest.get().map_or(0, ManifestFile::created_ms),
+            region: node.regions.as_ref().map(|regions| Region {
+                id: regions.map().own().0,
+                replication_factor: regions.map().copies(),
+            }),
+            ..ControlOptions::default()
+        };
         let start = ControlStart {
             own,
             raft: Some(start),

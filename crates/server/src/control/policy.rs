@@ -4,6 +4,8 @@
 use trefoil_cluster::control::{Action, Request};
 use trefoil_cluster::state::{ControlState, DEFAULT_KEYSPACE, KeyspacePolicy, Origin};
 use trefoil_node::config;
+use trefoil_node::manifest::ManifestFile;
+use trefoil_node::policy::ack_values;
 use trefoil_node::settings::Settings;
 
 use super::ControlThread;
@@ -20,20 +22,29 @@ pub(super) fn own(settings: &Settings) -> KeyspacePolicy {
 }
 
 impl ControlThread {
+    fn is_member(&self) -> bool {
+        self.node.agreement.is_managed() || self.control.state().is_managed()
+    }
+
     /// The policy that is agreed upon is in force here, too.
     pub(super) fn take_policy(&mut self, state: &ControlState) {
         let Some(&policy) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
-        if !state.is_managed() || self.policy == Some(policy) {
+        // Until this start is committed, the state may be an old one from replaying the control log.
+        if !self.control.is_start_agreed() || !self.is_member() {
             return;
         }
-        self.policy = Some(policy);
-        let acks = policy.acks;
-        let pairs = [
-            ("acks", acks.acks.to_string()),
-            ("ack-level", acks.level.name().to_owned()),
-            ("on-lost-acks", acks.on_lost.name().to_owned()),
-            ("degrade-after", acks.degrade_after_ms.to_string()),
-        ];
+        if let Some(Err(error)) = self.node.settings.manifest.get().map(ManifestFile::set_member) {
+            tracing::error!("cannot record cluster membership in the manifest: {error}");
+        }
+        if self.policy.replace(policy) == Some(policy) {
+            return;
+        }
+        let pairs = ack_values(policy.acks);
+        for ((name, value), (_, own)) in pairs.iter().zip(ack_values(self.node.settings.policy())) {
+            if *value != own {
+                tracing::info!("the cluster's policy changes {name} from {own} to {value}");
+            }
+        }
         let pairs: Vec<(&[u8], &[u8])> =
             pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
         if let Err(error) = config::set(&self.node, &pairs) {
@@ -46,7 +57,8 @@ impl ControlThread {
         let acks = self.node.settings.policy();
         let state = self.control.state();
         let Some(&agreed) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
-        if state.is_managed()
+        if self.is_member()
+            || !self.control.is_start_agreed()
             || agreed.acks == acks
             || self.policy.is_some_and(|it| it.acks == acks)
         {

@@ -41,6 +41,7 @@ impl ControlPlace {
     ) -> Result<ControlPlace> {
         let before = load_generation(disk)?;
         let first = if before == 0 { First::Yes } else { First::No };
+        check_kind(settings, disk, first)?;
         let (storage, start) = Storage::open(disk, identity.node, first)?;
         let generation = next_generation(before, wall_ms());
         save_generation(disk, generation).context("cannot save the node's generation number")?;
@@ -53,7 +54,6 @@ impl ControlPlace {
                  HOST:PEERPORT"
             );
         }
-        check_kind(settings, disk, first)?;
         if !seeds.is_empty() && socket.is_none() {
             bail!("--join needs a peer listener: set --peer HOST:PORT");
         }

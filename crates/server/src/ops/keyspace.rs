@@ -1,7 +1,7 @@
 //! `trefoil keyspace list | show | alter`: how data is kept and replicated.
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
@@ -124,7 +124,16 @@ fn alter(options: &AlterOptions) -> Result<String> {
     let mut words = vec!["KEYSPACE", "ALTER", name];
     words.extend(policies.iter().flat_map(|(policy, value)| [*policy, *value]));
     connection.ask_within(PATIENCE, &words).map_err(|error: AskError| target.explain(error))?;
-    let after = info(&mut connection, target, name)?;
+    // A follower applies a replicated policy at its next tick, after the leader has replied.
+    let has = |info: &Value, (policy, value): &(&str, &str)| {
+        Record::new(info).text(policy).eq_ignore_ascii_case(value)
+    };
+    let deadline = Instant::now() + Duration::from_secs(2);
+    let mut after = info(&mut connection, target, name)?;
+    while !policies.iter().all(|policy| has(&after, policy)) && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(20));
+        after = info(&mut connection, target, name)?;
+    }
     Ok(difference(&before, &after, Look::of_stdout()))
 }
 

@@ -20,7 +20,7 @@ use super::units::span;
 /// A change of members waits for a majority of the voters.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub(crate) enum MembersCommand {
     /// List the members and voters of a running cluster.
     #[command(after_help = ADDING, after_long_help = ADDING)]
@@ -45,7 +45,7 @@ To add a member, start it with the peer address of an existing one:
 It copies the data and becomes a follower. For a voter without data, see `trefoil witness --help`.";
 
 /// Options of `trefoil cluster members`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct ListOptions {
     #[command(flatten)]
     target: Target,
@@ -55,7 +55,7 @@ pub(crate) struct ListOptions {
 }
 
 /// A change of one member.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct OneOptions {
     /// Node ID prefix, client address or client port.
     #[arg(value_name = "NODE")]

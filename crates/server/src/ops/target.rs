@@ -45,7 +45,7 @@ pub(crate) struct Target {
 }
 
 /// Options shared by read-only commands.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(super) struct AskOptions {
     #[command(flatten)]
     pub(super) target: Target,

@@ -1,7 +1,6 @@
-//! Policies that the cluster agrees upon: all nodes have the same, and keep them.
+//! The part of KEYSPACE ALTER that goes through consensus: acknowledgements and failover.
 //!
-//! What a node does with its own disk (`fsync`) is its own. A node that is alone agrees with itself;
-//! when it acknowledges is then its configuration, which the agreement follows.
+//! On a lone node the configuration decides the acknowledgement policy, and consensus follows it.
 
 use trefoil_cluster::control::Request;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, Origin};
@@ -76,16 +75,24 @@ pub(super) fn show(policy: &KeyspacePolicy, fields: &mut Fields) {
     fields.text("max-loss", policy.max_loss.map_or(ANY.into(), |records| records.to_string()));
 }
 
+/// Refuses invalid options before any of them takes effect.
+pub(super) fn validate(
+    call: &mut NodeCall<'_>,
+    pairs: &[(&[u8], &[u8])],
+) -> Result<(), CommandError> {
+    check_names(pairs)?;
+    if is_to_be_agreed(&call.worker.node, pairs) {
+        asked::view(call)?;
+    }
+    changed(&call.worker.node, pairs, false).map(drop)
+}
+
 /// Asks the cluster to agree; the options that are this node's own are set once it has.
 pub(super) fn alter(
     call: &mut NodeCall<'_>,
     pairs: &[(&[u8], &[u8])],
 ) -> Result<Flow, CommandError> {
     let is_waiting = call.session.waiting.is_some();
-    if !is_waiting {
-        check_names(pairs)?;
-        asked::view(call)?;
-    }
     let node = &call.worker.node;
     let is_managed = node.agreement.is_managed();
     let (own, policy) = changed(node, pairs, is_managed)?;

@@ -1,0 +1,57 @@
+//! The manifest as text: a version line, one `name value` pair per line, and a CRC-32C of it all.
+
+use trefoil_clock::NodeId;
+
+use super::{Manifest, ManifestError};
+
+const VERSION: u32 = 1;
+
+pub(super) fn encode(manifest: &Manifest) -> String {
+    let mut lines = vec![format!("trefoil-manifest {VERSION}")];
+    lines.extend(manifest.node.map(|node| format!("node {node}")));
+    lines.push(format!("mode {}", manifest.mode()));
+    lines.push(format!("created-ms {}", manifest.created_ms));
+    lines.push(format!("founder {}", manifest.is_founder));
+    lines.push(format!("member {}", manifest.is_member));
+    for (kind, values) in [("value", &manifest.values), ("flag", &manifest.flags)] {
+        lines.extend(values.iter().map(|(name, value)| format!("{kind} {name} {value}")));
+    }
+    seal(&lines.join("\n"))
+}
+
+pub(super) fn seal(body: &str) -> String {
+    format!("{body}\ncrc32c {:08x}\n", crc_fast::crc32_iscsi(body.as_bytes()))
+}
+
+pub(super) fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
+    match unseal(bytes).ok_or(ManifestError::Damaged)? {
+        (VERSION, fields) => parse_fields(fields).ok_or(ManifestError::Damaged),
+        (version, _) => Err(ManifestError::Version(version)),
+    }
+}
+
+/// Verifies the checksum, and returns the version and the remaining lines.
+fn unseal(bytes: &[u8]) -> Option<(u32, &str)> {
+    let text = std::str::from_utf8(bytes).ok()?;
+    let (body, _) = text.rsplit_once("\ncrc32c ").filter(|(body, _)| seal(body) == text)?;
+    let (version, fields) = body.strip_prefix("trefoil-manifest ")?.split_once('\n')?;
+    Some((version.parse().ok()?, fields))
+}
+
+fn parse_fields(fields: &str) -> Option<Manifest> {
+    let mut manifest = Manifest::default();
+    let pair = |text: &str| text.split_once(' ').map(|(name, value)| (name.into(), value.into()));
+    for line in fields.lines() {
+        match line.split_once(' ')? {
+            ("node", id) => manifest.node = Some(NodeId(u128::from_str_radix(id, 16).ok()?)),
+            ("mode", _) => {}
+            ("created-ms", ms) => manifest.created_ms = ms.parse().ok()?,
+            ("founder", text) => manifest.is_founder = text.parse().ok()?,
+            ("member", text) => manifest.is_member = text.parse().ok()?,
+            ("value", text) => manifest.values.extend([pair(text)?]),
+            ("flag", text) => manifest.flags.extend([pair(text)?]),
+            _ => return None,
+        }
+    }
+    Some(manifest)
+}

@@ -1,0 +1,56 @@
+use trefoil_log::FaultDisk;
+
+use super::*;
+
+const LEADERLESS: &str = "region b regions a=h:1,b=h:2,c=h:3,d= n 2 r quorum w quorum";
+
+/// Starts on `disk` with flags given as `name value name value ...`.
+fn start(disk: &FaultDisk, flags: &str) -> Result<Manifest, ManifestError> {
+    let settings = Settings::default();
+    for pair in flags.split_whitespace().collect::<Vec<_>>().chunks(2) {
+        flags::set(&settings, pair[0], pair[1]).expect("a valid flag");
+    }
+    let manifest = reconcile(disk, &settings, 7)?;
+    manifest.write(disk)?;
+    disk.crash(1);
+    Ok(manifest)
+}
+
+#[test]
+fn the_member_list_may_only_grow_retire_or_move() {
+    for (list, is_valid) in [
+        ("a=x:1,b=x:2,c=x:3,d=", true),
+        ("a=,b=h:2,c=h:3,d=", true),
+        ("a=h:1,b=h:2,c=h:3,d=,e=h:5", true),
+        ("a=h:1,b=h:2,c=h:3", false),
+        ("c=h:3,b=h:2,a=h:1,d=", false),
+        ("z/a=h:1,b=h:2,c=h:3,d=", false),
+        ("a=h:1,b=h:2,c=h:3,d=h:4", false),
+    ] {
+        let disk = FaultDisk::new();
+        let created = start(&disk, LEADERLESS).expect("a new directory");
+        assert_eq!(start(&disk, &format!("regions {list}")).is_ok(), is_valid, "{list}");
+        let expected = if is_valid { list } else { created.value("regions") };
+        assert_eq!(start(&disk, "").expect("as stored").value("regions"), expected);
+    }
+}
+
+#[test]
+fn version_1_is_pinned_and_every_bit_flip_is_detected() {
+    let manifest = start(&FaultDisk::new(), LEADERLESS).expect("a new directory");
+    let manifest = Manifest { node: Some(NodeId(1)), ..manifest };
+    let text = include_str!("manifest-v1.txt");
+    assert_eq!(format::encode(&manifest), text);
+    assert_eq!(format::decode(text.as_bytes()).expect("valid"), manifest);
+    for bit in 0..text.len() * 8 {
+        let mut bytes = text.as_bytes().to_vec();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        assert!(matches!(format::decode(&bytes), Err(ManifestError::Damaged)), "bit {bit}");
+    }
+}
+
+#[test]
+fn a_newer_version_is_refused() {
+    let text = format::seal("trefoil-manifest 2\nshard 4");
+    assert!(matches!(format::decode(text.as_bytes()), Err(ManifestError::Version(2))));
+}

@@ -1,0 +1,83 @@
+//! The policies that reach every member through the catalog: `fsync`, `r`, `w` and `sloppy`.
+//!
+//! KEYSPACE ALTER writes an entry under the policy's name, which overrides every node's own value.
+//! A founder also publishes its flags as `default/NAME`. Those apply only to nodes that have no value
+//! of their own, so a member that omits a flag inherits it and no member's flag is silently weakened.
+
+use std::io;
+use std::sync::Mutex;
+
+use trefoil_replication::AckPolicy;
+use trefoil_store::catalog::{Change, Namespace};
+
+use crate::config;
+use crate::manifest::{REPLICATED_POLICIES, store_policies};
+use crate::node::Node;
+use crate::sync::lock;
+
+/// An acknowledgement policy as parameter names and values.
+#[must_use]
+pub fn ack_values(policy: AckPolicy) -> [(&'static str, String); 4] {
+    [
+        ("acks", policy.acks.to_string()),
+        ("ack-level", policy.level.name().to_owned()),
+        ("on-lost-acks", policy.on_lost.name().to_owned()),
+        ("degrade-after", policy.degrade_after_ms.to_string()),
+    ]
+}
+
+/// Whether the node shares its policies. Lone nodes and REPLICAOF groups keep their own.
+pub(crate) fn is_shared(node: &Node) -> bool {
+    node.regions.is_some() || node.agreement.is_managed()
+}
+
+/// The replicated policy with this name, in any case.
+pub(crate) fn replicated(name: &[u8]) -> Option<&'static str> {
+    REPLICATED_POLICIES.into_iter().find(|policy| name.eq_ignore_ascii_case(policy.as_bytes()))
+}
+
+/// The version of the catalog's policies that is in force on this node.
+#[derive(Default)]
+pub(crate) struct AppliedVersion(Mutex<Option<u64>>);
+
+/// Puts the catalog's policies in force and into the manifest, if they have changed.
+///
+/// # Errors
+/// The manifest cannot be written. The policies are in force, and the log restores them at a restart.
+pub fn apply(node: &Node) -> io::Result<()> {
+    let catalog = node.keyspace.catalog();
+    let mut applied = lock(&node.settings.applied_policies.0);
+    let version = catalog.version(Namespace::Policies);
+    if !is_shared(node) || applied.replace(version) == Some(version) {
+        return Ok(());
+    }
+    let mut changed = Vec::new();
+    for name in REPLICATED_POLICIES {
+        let has_own = node.settings.manifest.get().is_some_and(|file| file.policy(name).is_some());
+        let default = catalog.get(Namespace::Policies, &default_entry(name)).filter(|_| !has_own);
+        let Some(value) = catalog.get(Namespace::Policies, name.as_bytes()).or(default) else {
+            continue;
+        };
+        match config::set(node, &[(name.as_bytes(), &value)]) {
+            Ok(()) => changed.push(name),
+            Err(error) => tracing::error!("cannot apply the cluster's {name} policy: {error}"),
+        }
+    }
+    store_policies(&node.settings, &changed)
+}
+
+/// The founder's policies that the catalog does not have yet.
+pub(crate) fn unpublished_defaults(node: &Node) -> Vec<Change> {
+    let founder = node.settings.manifest.get().filter(|file| is_shared(node) && file.is_founder());
+    let is_absent = |name: &[u8]| node.keyspace.catalog().get(Namespace::Policies, name).is_none();
+    let unpublished = |policy: &str| {
+        let (value, name) = (founder?.policy(policy)?, default_entry(policy));
+        (is_absent(&name) && is_absent(policy.as_bytes()))
+            .then(|| Change { name, value: Some(value.into_bytes()) })
+    };
+    REPLICATED_POLICIES.into_iter().filter_map(unpublished).collect()
+}
+
+fn default_entry(policy: &str) -> Vec<u8> {
+    format!("default/{policy}").into_bytes()
+}

@@ -1,0 +1,58 @@
+//! The cluster that `trefoil cluster` finds in its directory from an earlier run.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use trefoil_log::FsDisk;
+use trefoil_node::manifest::Manifest;
+
+use super::ClusterOptions;
+use super::layout::{Layout, node_dir};
+use crate::options::ServerOptions;
+use crate::serve::data_dir;
+use crate::{configuration, identity};
+
+/// Whether a node has run in this directory.
+pub(super) fn exists(node_dir: &Path) -> bool {
+    identity::of_dir(node_dir).is_some()
+}
+
+/// A node's manifest, if it has a valid one.
+pub(super) fn manifest(node_dir: &Path) -> Option<Manifest> {
+    Manifest::read(&FsDisk::open_unlocked(node_dir).ok()?).ok()?
+}
+
+/// Fills in the omitted options with what is stored.
+pub(super) fn complete(options: &mut ClusterOptions) {
+    let dirs: Vec<_> =
+        (0..super::NODES_MAX).map(|node| node_dir(&options.data_dir, node)).collect();
+    let Some(last) = dirs.iter().rposition(|dir| exists(dir)) else { return };
+    options.nodes.get_or_insert((last + 1).max(options.regions.len()) as u16);
+    let names_mode = options.leaderless || !options.regions.is_empty();
+    let Some(manifest) = dirs.iter().find_map(|dir| manifest(dir)).filter(|_| !names_mode) else {
+        return;
+    };
+    let members = manifest.value("regions");
+    if members.starts_with("n0=") {
+        options.leaderless = true;
+        return;
+    }
+    for (name, _) in members.split(',').filter_map(|member| member.split_once('=')) {
+        if !options.regions.iter().any(|known| known == name) {
+            options.regions.push(name.to_owned());
+        }
+    }
+}
+
+/// Checks every existing node's flags against its directory, so that no node starts if one cannot.
+pub(super) fn check(layout: &Layout) -> Result<()> {
+    for node in layout.nodes().filter(|&node| exists(&layout.node_dir(node))) {
+        let command = layout.command(node);
+        let words = command.get_args().skip(1).map(|word| word.to_string_lossy().into()).collect();
+        if let Some(settings) = configuration::settings(&ServerOptions { config: None, words })? {
+            data_dir::check_flags(&FsDisk::open_unlocked(&layout.node_dir(node))?, &settings)
+                .context("no node was started")?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! Opens the data directory: locks it, checks the flags against its manifest, and loads the identity.
+
+use std::path::{Path, PathBuf};
+use std::sync::PoisonError;
+
+use anyhow::{Context as _, Result, bail};
+use trefoil_log::{FsDisk, Identity, resume_if_interrupted};
+use trefoil_node::manifest::{Manifest, reconcile};
+use trefoil_node::peers::save_identity;
+use trefoil_node::settings::Settings;
+
+use crate::clock::wall_ms;
+use crate::identity;
+
+/// A locked data directory that fits the settings.
+pub(crate) struct DataDir {
+    pub(crate) disk: FsDisk,
+    pub(crate) identity: Identity,
+    /// To be written once the data has been loaded.
+    pub(crate) manifest: Manifest,
+}
+
+impl DataDir {
+    /// Opens the directory and completes `settings` with the stored topology and policies.
+    pub(crate) fn open(settings: &Settings) -> Result<DataDir> {
+        let disk = FsDisk::open(&path(settings))?;
+        let mut manifest = check_flags(&disk, settings)?;
+        check_owner(disk.dir(), &manifest)?;
+        if resume_if_interrupted(&disk, |identity| save_identity(&disk, identity))?.is_some() {
+            tracing::info!("completed a full sync that the last shutdown had interrupted");
+        }
+        let identity = identity::load_or_create(&disk)?;
+        manifest.node = Some(identity.node);
+        Ok(DataDir { disk, identity, manifest })
+    }
+}
+
+/// Checks the settings against a directory without changing it.
+pub(crate) fn check_flags(disk: &FsDisk, settings: &Settings) -> Result<Manifest> {
+    reconcile(disk, settings, wall_ms())
+        .with_context(|| format!("cannot start on {}; nothing was changed", disk.dir().display()))
+}
+
+fn check_owner(dir: &Path, manifest: &Manifest) -> Result<()> {
+    match manifest.node {
+        Some(owner) if identity::of_dir(dir).is_none_or(|found| found.node != owner) => bail!(
+            "{0} belongs to node {owner}, but {0}/node.id is damaged, missing or names another \
+             node; restore it from a copy of this directory",
+            dir.display()
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn path(settings: &Settings) -> PathBuf {
+    let bytes = settings.data_dir.read().unwrap_or_else(PoisonError::into_inner);
+    PathBuf::from(String::from_utf8_lossy(&bytes).into_owned())
+}

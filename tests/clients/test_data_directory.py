@@ -1,0 +1,142 @@
+"""The data directory is the authority: omitted flags mean "as stored", and contradictions are refused."""
+
+import contextlib
+import socket
+import stat
+import subprocess
+
+import pytest
+import redis
+from clusters import node, pairs, until  # noqa: F401
+from conftest import binary, free_port
+from topologies import SIZES, Deployment, fingerprint, flags_of, unpack
+
+pytestmark = pytest.mark.trefoil
+
+MODES = {"regions": "multi-leader", "leaderless": "leaderless", "partitioned": "leaderless"}
+
+
+@pytest.fixture
+def cleanup():
+    with contextlib.ExitStack() as stack:
+        yield stack.callback
+
+
+def spelled_out(topology, peers):
+    """The first node's flags with nothing omitted."""
+    return {"regions": "", "n": "all", **flags_of(topology, 0, peers)}
+
+
+def assert_opens_without_flags(deployment):
+    for one in deployment.start(lambda at: {}):
+        assert pairs(one.ask("KEYSPACE", "INFO"))["mode"] == MODES.get(deployment.topology, "single-leader")
+    deployment.assert_whole()
+
+
+@pytest.mark.parametrize("stored", SIZES)
+def test_every_other_topology_is_refused_and_omitted_flags_mean_as_stored(tmp_path, cleanup, stored):
+    deployment = Deployment(tmp_path, stored)
+    cleanup(deployment.kill)
+    deployment.start()
+    deployment.fill()
+    deployment.stop()
+    own = spelled_out(stored, deployment.peers)
+    # A lone node and a cluster's first node have the same flags.
+    for flags in (flags for other in SIZES if (flags := spelled_out(other, deployment.peers)) != own):
+        error = deployment.refusal(0, flags)
+        name = "n" if "--n is" in error else "regions"
+        assert f'--{name} is "{flags[name]}"' in error and str(own[name]) in error and "empty --data-dir" in error
+    if stored in MODES:
+        reordered = ",".join(reversed(own["regions"].split(",")))
+        for name, value in {"n": 2, "region": deployment.flags(1)["region"], "regions": reordered, "w": "all"}.items():
+            assert f'--{name} is "{value}"' in deployment.refusal(0, own | {name: value})
+    assert_opens_without_flags(deployment)
+
+
+@pytest.mark.parametrize("stored", SIZES)
+def test_directories_of_release_0_1_0_refuse_wrong_flags_and_open_whole(tmp_path, cleanup, stored):
+    deployment = unpack(tmp_path, stored)
+    cleanup(deployment.kill)
+    own = spelled_out(stored, deployment.peers)
+    for flags in (flags for other in SIZES if (flags := spelled_out(other, deployment.peers)) != own):
+        assert "but the data directory has" in deployment.refusal(0, flags)
+    for at in range(SIZES[stored]) if stored in MODES else []:
+        assert "--regions is" in deployment.refusal(at, {})
+        assert '--n is "2"' in deployment.refusal(at, deployment.flags(at) | {"n": 2})
+        assert "--region is" in deployment.refusal(at, deployment.flags(at - 1))
+    # The replication factor is inferred from the shards that each node holds.
+    nodes = deployment.start(lambda at: {name: value for name, value in deployment.flags(at).items() if name != "n"})
+    deployment.assert_whole()
+    policy = pairs(nodes[0].ask("KEYSPACE", "INFO"))
+    assert policy["ack-level"] == ("received" if stored in MODES else "flushed")
+    assert policy["acks"] == ("semi-sync:1" if stored == "cluster" else "async")
+    deployment.kill()
+    assert_opens_without_flags(deployment)
+
+
+def test_a_damaged_manifest_is_refused_and_can_be_rebuilt(tmp_path, cleanup):
+    deployment = Deployment(tmp_path, "regions")
+    cleanup(deployment.kill)
+    manifest = deployment.start()[0].data / "manifest"
+    deployment.fill()
+    deployment.stop()
+    manifest.write_text(manifest.read_text().replace("region us", "region eu"))
+    assert "`manifest` is damaged" in deployment.refusal(0, {})
+    manifest.unlink()
+    deployment.start()
+    deployment.assert_whole()
+
+
+def test_a_node_cannot_join_with_another_topology(node):
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+    us, eu = (flags_of("regions", at, peers) for at in range(2))
+    region, _ = node(peer=peers[0], **us), node(peer=peers[2])
+    for wrong in (node(join=peers[0]), node(join=peers[0], **eu), node(join=peers[2], **us)):
+        until(lambda wrong=wrong: wrong.says("differ from the cluster's"), "a refusal")
+    right = node(join=peers[0], **us)
+    until(lambda: right.ask("SET", "k", "v"), "a member")
+    assert region.info()["connected_slaves"] == 1
+
+
+def free_base_port():
+    while True:
+        base = free_port()
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+            for port in (base + offset + at for offset in (0, 1000, 2000) for at in range(5)):
+                stack.enter_context(socket.create_server(("127.0.0.1", port)))
+            return base
+
+
+def test_a_local_cluster_reopens_as_stored_and_refuses_another_mode(tmp_path):
+    port, keys = free_base_port(), {f"k{at}": b"v" for at in range(100)}
+    command = [binary(), "cluster", "--base-port", str(port), "--data-dir", tmp_path]
+
+    @contextlib.contextmanager
+    def running(*flags):
+        with subprocess.Popen([*command, *flags], stdout=subprocess.DEVNULL) as process:
+            try:
+                yield
+            finally:
+                process.terminate()
+
+    with running("--leaderless", "--nodes", "4", "--", "--n", "3", "--r", "2", "--w", "2"):
+        until(lambda: redis.Redis(port=port).mset(keys), "a cluster")
+    before = fingerprint(tmp_path)
+    for flags in (["--regions", "us,eu"], ["--leaderless", "--nodes", "3"], ["--", "--n", "2"]):
+        ran = subprocess.run([*command, *flags], capture_output=True, text=True, timeout=15)
+        assert ran.returncode == 1 and "no node was started" in ran.stderr
+        assert fingerprint(tmp_path) == before
+    for last, flags in ((3, []), (4, ["--nodes", "5"])):
+        with running(*flags):
+            client = redis.Redis(port=port + last)
+            assert until(lambda client=client: client.mget(keys), "a cluster") == list(keys.values())
+
+
+def test_data_files_are_private(tmp_path, node):
+    nested = tmp_path / "new" / "data"
+    for server, data in ((node(data_dir=nested), nested), (made := node(), made.data)):
+        server.ask("SET", "k", "v")
+        server.ask("SAVE")
+        assert stat.S_IMODE(data.stat().st_mode) == 0o700
+        with server.frozen():
+            assert {stat.S_IMODE(path.stat().st_mode) for path in data.iterdir()} == {0o600}
