@@ -1,5 +1,6 @@
 //! The binary `trefoil`: a node, and the tools around it.
 
+mod allocator;
 mod background;
 mod baton;
 mod clock;

@@ -19,6 +19,7 @@ use trefoil_wire::peer::{
     SecretState, Tell, encode,
 };
 
+use crate::allocator::MetadataWatch;
 use crate::baton::Baton;
 use crate::clock::wall_ms;
 use crate::node_link;
@@ -71,6 +72,7 @@ impl Ears {
                 client_port,
                 stop: Arc::clone(&stop),
                 stuck: 0,
+                metadata: MetadataWatch::default(),
                 told: Vec::new(),
                 logged_up: false,
             };
@@ -99,6 +101,7 @@ struct Ear {
     stop: Arc<AtomicBool>,
     /// So many links in a row waited for records that did not come from their own region.
     stuck: u32,
+    metadata: MetadataWatch,
     /// What was said lately of why nothing is heard, and when.
     told: Vec<(String, Instant)>,
     /// Whether the latest log line about this link said that it is up.
@@ -197,6 +200,7 @@ impl Ear {
             }
             looked = Instant::now();
             self.regions().tick(&self.node, wall_ms());
+            self.metadata.poll(&self.node.keyspace);
             self.compare(&mut *link)?;
             if self.stuck > 0 && begun.elapsed() > ASK_ALL_FOR && !self.hears_state() {
                 self.stuck = 0;

@@ -2,6 +2,7 @@
 //!
 //! They end in the order of who gives work to whom, so that nothing that was begun is left undone.
 
+use std::cell::RefCell;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,6 +20,7 @@ use trefoil_node::peers::{SavedMembers, SavedRole};
 use trefoil_node::recovery::{Loaded, Report, StartOptions};
 use trefoil_node::worker::Worker;
 
+use crate::allocator::MetadataWatch;
 use crate::background::make_room_for_others;
 use crate::baton::{Baton, SharedDriver};
 use crate::control::{ControlMailbox, ControlPlace, ControlThread};
@@ -119,8 +121,7 @@ impl Threads {
             spawn("log".into(), move || keeper.run())?
         };
         let applier = {
-            let wake = Arc::clone(&mailboxes);
-            let mut applier = Applier::new(Arc::clone(node), Box::new(move || wake.on_applied()));
+            let mut applier = new_applier(node, &mailboxes);
             spawn("applier".into(), move || or_exit(applier.run().map_err(std::io::Error::other)))?
         };
         let tls = parts.peer_door.tls();
@@ -185,6 +186,17 @@ impl Threads {
         join(self.log)?;
         join(self.sync)
     }
+}
+
+/// An applier that wakes waiting readers and releases the memory of metadata that it has dropped.
+fn new_applier(node: &Arc<Node>, mailboxes: &Arc<Mailboxes>) -> Applier {
+    let (watched, wake) = (Arc::clone(node), Arc::clone(mailboxes));
+    let metadata = RefCell::new(MetadataWatch::default());
+    let on_applied = move || {
+        wake.on_applied();
+        metadata.borrow_mut().poll(&watched.keyspace);
+    };
+    Applier::new(Arc::clone(node), Box::new(on_applied))
 }
 
 /// Others come first: who sent such a command knows that it takes its time.

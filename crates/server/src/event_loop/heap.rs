@@ -1,17 +1,16 @@
 //! Memory that a worker has allocated and another thread has freed goes back only when that worker allocates again. One that has nothing to do would
 //! keep it for ever: so it looks for it, once data has shrunk to half and its clients are silent.
 
+use trefoil_store::Keyspace;
+
+use crate::allocator::{MetadataWatch, collect};
+
 /// Less data than this is not worth it, bytes.
 const PEAK_BYTES_MIN: u64 = 16 << 20;
 /// By then what was remembered of deleted keys is forgotten, too, seconds.
 const SETTLED_AFTER_S: u32 = 5;
 /// For so long no client has sent anything, seconds: it takes the longer the more was freed.
 const SILENT_FOR_S: u32 = 2;
-
-// SAFETY: this is its signature in mimalloc, the allocator of this program, and any thread may call it at any time.
-unsafe extern "C" {
-    safe fn mi_collect(force: bool);
-}
 
 /// See the module. Times are seconds of the worker's clock.
 #[derive(Default)]
@@ -22,13 +21,15 @@ pub(super) struct Heap {
     full_s: u32,
     /// When a client has last sent something.
     pub(super) used_s: u32,
+    metadata: MetadataWatch,
 }
 
 impl Heap {
-    /// There is so much data now. On the worker's own thread.
-    pub(super) fn on_tick(&mut self, bytes: u64, now_s: u32) {
-        if self.is_due(bytes, now_s) {
-            mi_collect(true);
+    /// Releases free pages if data or metadata has shrunk. Runs on the worker's own thread.
+    pub(super) fn on_tick(&mut self, keyspace: &Keyspace, now_s: u32) {
+        self.metadata.poll(keyspace);
+        if self.is_due(keyspace.memory(), now_s) {
+            collect();
         }
     }
 

@@ -57,7 +57,7 @@ impl EventLoop {
         if self.timers.is_due(now_ms) {
             self.worker.on_tick();
             self.sweep(now_ms);
-            self.heap.on_tick(self.worker.node.keyspace.memory(), self.timers.now_s);
+            self.heap.on_tick(&self.worker.node.keyspace, self.timers.now_s);
             self.look_at_slow();
             self.give_replies_up(now_ms);
         }

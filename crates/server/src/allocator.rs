@@ -1,0 +1,70 @@
+//! Returns freed memory to the operating system.
+//!
+//! mimalloc keeps a heap for each thread and tidies it only when that thread allocates. A thread
+//! that built up CRDT metadata and then went idle would keep the pages, so each such thread
+//! watches the metadata and collects its own heap once it has been dropped.
+
+use trefoil_store::Keyspace;
+
+/// Less metadata than this is not worth a collection.
+const PEAK_BYTES_MIN: u64 = 4 << 20;
+
+// SAFETY: this is its signature in mimalloc, the allocator of this program, and any thread may call
+// it at any time.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Releases the free pages of the calling thread, and those of threads that have ended.
+pub(crate) fn collect() {
+    mi_collect(true);
+}
+
+/// One thread's view of the size of the CRDT metadata.
+#[derive(Default)]
+pub(crate) struct MetadataWatch {
+    /// The largest size since the last collection.
+    peak_bytes: u64,
+    last_bytes: u64,
+    /// The last collection found some metadata left, which may have pinned many pages.
+    was_partial: bool,
+}
+
+impl MetadataWatch {
+    /// Collects the calling thread's heap if most metadata has been dropped.
+    pub(crate) fn poll(&mut self, keyspace: &Keyspace) {
+        if self.is_due(keyspace.metadata_memory(), || keyspace.memory()) {
+            collect();
+        }
+    }
+
+    fn is_due(&mut self, bytes: u64, data_bytes: impl FnOnce() -> u64) -> bool {
+        self.peak_bytes = self.peak_bytes.max(bytes);
+        let is_steady = std::mem::replace(&mut self.last_bytes, bytes) == bytes || bytes == 0;
+        let has_shrunk = self.peak_bytes >= PEAK_BYTES_MIN && bytes <= self.peak_bytes / 8;
+        // A collection visits every page, so its cost grows with the data.
+        let is_due = (is_steady && has_shrunk && self.peak_bytes >= data_bytes() / 16)
+            || (self.was_partial && bytes == 0);
+        if is_due {
+            (self.peak_bytes, self.was_partial) = (bytes, bytes > 0);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_collection_follows_a_large_drop() {
+        let due = |sizes_mb: &[u64], data_mb: u64| {
+            let mut watch = MetadataWatch::default();
+            let is_due = |at: &usize| watch.is_due(sizes_mb[*at] << 20, || data_mb << 20);
+            (0..sizes_mb.len()).filter(is_due).collect::<Vec<_>>()
+        };
+        assert_eq!(due(&[40, 30, 30, 2, 1, 1, 1, 0, 0], 10), [5, 7]);
+        assert!(due(&[2, 0, 0], 10).is_empty());
+        assert!(due(&[40, 0, 0], 10_000).is_empty());
+    }
+}
