@@ -6,6 +6,7 @@
 
 mod bench;
 mod chaos;
+mod dist;
 mod drill;
 mod failover;
 mod gossip;
@@ -47,17 +48,19 @@ enum Chore {
     Sim(sim::Options),
     /// Check licenses and banned crates with cargo-deny
     Deny,
+    /// Build the release tarball and the Debian package in target/dist
+    Dist(dist::Options),
     /// Compare with Valkey and kevy on this machine and rewrite docs/BENCHMARKS.md
     Bench(bench::Options),
     /// Compare writes and reads that need a majority with etcd and Valkey
     Quorums(quorums::Options),
-    /// Measure how fast simulated clusters spread news and rewrite docs/gossip.md
+    /// Measure gossip propagation in simulated clusters and rewrite docs/gossip.md
     Gossip(gossip::Options),
-    /// Plague a real cluster with faults and judge what its clients saw
+    /// Inject faults into a real cluster and check the clients' histories
     Chaos(chaos::Options),
-    /// Take the leader away, again and again, and measure when clients can write again
+    /// Fail the leader repeatedly and measure how long writes are unavailable
     Failover(failover::Options),
-    /// Part two regions under writes, mend it, and account for every write
+    /// Partition two regions under load, heal the partition and account for every write
     Drill(drill::Options),
 }
 
@@ -69,6 +72,7 @@ fn main() -> ExitCode {
         Chore::Peers(options) => peers::run(&options),
         Chore::Sim(options) => sim::run(&options),
         Chore::Deny => test::deny(),
+        Chore::Dist(options) => dist::run(&options),
         Chore::Bench(options) => bench::run(&options),
         Chore::Quorums(options) => quorums::run(&options),
         Chore::Gossip(options) => gossip::run(&options),
