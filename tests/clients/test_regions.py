@@ -27,6 +27,7 @@ NAMES = ["us", "eu", "ap"]
 READERS = {
     b"list": lambda client, key: client.lrange(key, 0, -1),
     b"string": lambda client, key: client.get(key),
+    b"stream": lambda client, key: client.dump(key),
     b"set": lambda client, key: client.smembers(key),
     b"hash": lambda client, key: client.hgetall(key),
     b"zset": lambda client, key: client.zrange(key, 0, -1, withscores=True),

@@ -27,6 +27,7 @@ mod words;
 
 pub use call::{Call, DataHandler};
 pub use error::CommandError;
+pub use families::stream::{is_stream_read_ready, pin_stream_read, stream_read_blocks};
 pub use families::{dumped, encoding_of};
 pub use glob::glob_match;
 pub use hold::Hold;

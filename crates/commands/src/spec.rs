@@ -277,6 +277,8 @@ pub enum Group {
     Hash,
     /// Members in the order of their scores.
     SortedSet,
+    /// Streams and consumer groups.
+    Stream,
     /// Cardinality estimates.
     HyperLogLog,
     /// Geospatial indexes.
@@ -309,6 +311,7 @@ impl Group {
             Group::Set => "set",
             Group::Hash => "hash",
             Group::SortedSet => "sorted-set",
+            Group::Stream => "stream",
             Group::HyperLogLog => "hyperloglog",
             Group::Geo => "geo",
             Group::Connection => "connection",

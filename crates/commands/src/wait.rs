@@ -9,6 +9,7 @@ use crate::call::Call;
 use crate::error::CommandError;
 use crate::numbers::parse_f64;
 
+const NEGATIVE: CommandError = CommandError::Other("ERR timeout is negative");
 const OUT_OF_RANGE: CommandError = CommandError::Other("ERR timeout is out of range");
 
 /// What a command waits for.
@@ -30,9 +31,23 @@ impl Wait {
             return Err(OUT_OF_RANGE);
         }
         if millis < 0.0 {
-            return Err(CommandError::Other("ERR timeout is negative"));
+            return Err(NEGATIVE);
         }
-        let millis = millis as u64;
+        Wait::lasting(call, millis as u64, kind)
+    }
+
+    /// The argument at `at` is the timeout in whole milliseconds.
+    pub(crate) fn parse_ms(
+        call: &Call<'_, '_>,
+        at: usize,
+        kind: Kind,
+    ) -> Result<Wait, CommandError> {
+        let millis = crate::numbers::parse_i64(call.arg(at))
+            .ok_or(CommandError::Other("ERR timeout is not an integer or out of range"))?;
+        Wait::lasting(call, u64::try_from(millis).map_err(|_| NEGATIVE)?, kind)
+    }
+
+    fn lasting(call: &Call<'_, '_>, millis: u64, kind: Kind) -> Result<Wait, CommandError> {
         let until_ms = call.txn.now_ms().saturating_add(millis);
         if i64::try_from(until_ms).is_err() {
             return Err(OUT_OF_RANGE);

@@ -8,6 +8,7 @@
 
 use trefoil_commands::Events;
 use trefoil_store::record::{Cause, Edit, Edits, Effect, LogBuffer};
+use trefoil_store::stream::Name;
 use trefoil_store::{Keyspace, Kind};
 
 /// Bits of `notify-keyspace-events`, with their letters, in the order in which Redis shows them.
@@ -68,6 +69,7 @@ fn class_of(kind: Kind) -> u64 {
         Kind::Set => 1 << 5,
         Kind::Hash => 1 << 6,
         Kind::SortedSet => 1 << 7,
+        Kind::Stream => 1 << 10,
     }
 }
 
@@ -86,6 +88,7 @@ impl Event {
 /// What an edit is called by itself.
 fn edit_names(kind: Kind, edit: Edit<'_>) -> &'static [&'static str] {
     match (kind, edit) {
+        (Kind::Stream, _) => stream_edit_names(edit),
         (_, Edit::Append(_)) => &["rpush"],
         (_, Edit::Insert(0, _)) => &["lpush"],
         (_, Edit::Insert(..)) => &["linsert"],
@@ -100,6 +103,22 @@ fn edit_names(kind: Kind, edit: Edit<'_>) -> &'static [&'static str] {
         (_, Edit::Add(_)) => &["sadd"],
         (_, Edit::Set(..)) => &["hset"],
         (_, Edit::SetUntil(..)) => &["hset", "hexpire"],
+    }
+}
+
+/// The events of a stream edit. Deliveries, claims and acknowledgements have none.
+fn stream_edit_names(edit: Edit<'_>) -> &'static [&'static str] {
+    let (Edit::Set(name, _) | Edit::Add(name) | Edit::Remove(name)) = edit else {
+        return &["xtrim"];
+    };
+    match (edit, Name::decode(name)) {
+        (Edit::Set(..), Some(Name::Entry(_))) => &["xadd"],
+        (Edit::Add(_), Some(Name::Group(_))) => &["xgroup-create"],
+        (Edit::Add(_), Some(Name::Consumer(..))) => &["xgroup-createconsumer"],
+        (Edit::Remove(_), Some(Name::Entry(_))) => &["xdel"],
+        (Edit::Remove(_), Some(Name::Group(_))) => &["xgroup-destroy"],
+        (Edit::Remove(_), Some(Name::Consumer(..))) => &["xgroup-delconsumer"],
+        _ => &[],
     }
 }
 
@@ -177,6 +196,7 @@ fn initial(kind: Kind) -> &'static [char] {
         Kind::Set => &['s'],
         Kind::Hash => &['h'],
         Kind::SortedSet => &['z'],
+        Kind::Stream => &['x'],
     }
 }
 

@@ -358,6 +358,8 @@ pub(crate) fn line(now_ms: u64, dice: &mut Dice) -> Line {
         (Kind::Set, _) => format!("SUNIONSTORE set:{a} set:{a} set:{b}"),
         (Kind::SortedSet, 2) => format!("ZUNIONSTORE sorted:{a} 2 set:{b} sorted:{b}"),
         (Kind::SortedSet, _) => format!("ZRANGESTORE sorted:{a} sorted:{b} 0 3"),
-        (Kind::String | Kind::Hash, _) => format!("MSET string:{a} {b} string:{b} {a}"),
+        (Kind::String | Kind::Hash | Kind::Stream, _) => {
+            format!("MSET string:{a} {b} string:{b} {a}")
+        }
     })
 }

@@ -1,4 +1,4 @@
-//! Where something has come that somebody may wait for: lists and sorted sets that are new, or were changed.
+//! Where something has come that somebody may wait for: lists, sorted sets and streams that are new, or were changed.
 //!
 //! Noted where effects are encoded, so that no command can forget it, and only while anybody waits. Who is
 //! served, and when, is the node's.
@@ -9,12 +9,17 @@ use crate::record::Effect;
 /// A place to look at.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Arrival {
-    /// This key of a table holds a list or a sorted set that was changed.
+    /// This key of a table holds a list, a sorted set or a stream that was changed, or no longer holds its stream.
     Key {
         /// The table, whatever database it is.
         table: u8,
         /// The key.
         key: Box<[u8]>,
+    },
+    /// This table was emptied, which unblocks its consumer groups.
+    Flush {
+        /// The table.
+        table: u8,
     },
     /// These databases have exchanged all that they hold.
     Swap {
@@ -31,13 +36,13 @@ pub(crate) fn may_bring(effect: &Effect<'_>) -> bool {
     match effect {
         Effect::PutCollection { content, .. } => is_awaited(content.kind()),
         Effect::Edit { edits, .. } => is_awaited(edits.kind()),
-        Effect::Swap { .. } => true,
+        Effect::Swap { .. } | Effect::Flush { .. } => true,
         _ => false,
     }
 }
 
 fn is_awaited(kind: Kind) -> bool {
-    matches!(kind, Kind::List | Kind::SortedSet)
+    matches!(kind, Kind::List | Kind::SortedSet | Kind::Stream)
 }
 
 /// Notes where an effect has brought something.
@@ -46,6 +51,7 @@ pub(crate) fn note(arrivals: &mut Vec<Arrival>, effect: &Effect<'_>) {
     let arrival = match (effect, effect.key()) {
         (_, Some((table, key))) => Arrival::Key { table, key: key.into() },
         (&Effect::Swap { a, b }, None) => Arrival::Swap { a, b },
+        (&Effect::Flush { table }, None) => Arrival::Flush { table },
         (_, None) => return,
     };
     // A transaction often changes one key many times.

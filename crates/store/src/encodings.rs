@@ -22,6 +22,7 @@ pub struct Encodings {
     sorted_set: Limits,
     intset_len_max: AtomicU32,
     list: AtomicI64,
+    stream_trim_batch: AtomicU32,
     sparse_len_max: AtomicU32,
 }
 
@@ -67,6 +68,7 @@ impl Clone for Encodings {
             sorted_set: self.sorted_set.clone(),
             intset_len_max: self.intset_len_max.load(Relaxed).into(),
             list: self.list.load(Relaxed).into(),
+            stream_trim_batch: self.stream_trim_batch.load(Relaxed).into(),
             sparse_len_max: self.sparse_len_max.load(Relaxed).into(),
         }
     }
@@ -80,6 +82,7 @@ impl Default for Encodings {
             sorted_set: Limits::new(128, 64),
             intset_len_max: AtomicU32::new(512),
             list: AtomicI64::new(-2),
+            stream_trim_batch: AtomicU32::new(100),
             sparse_len_max: AtomicU32::new(3_000),
         }
     }
@@ -125,6 +128,18 @@ impl Encodings {
     /// A HyperLogLog that grows beyond this many bytes becomes dense.
     pub(crate) fn sparse_len_max(&self) -> usize {
         self.sparse_len_max.load(Relaxed) as usize
+    }
+
+    /// Applies `stream-node-max-entries`. Zero, which is no limit in Redis, selects the default of 100.
+    pub fn set_stream_trim_batch(&self, entries: u64) {
+        let entries = if entries == 0 { 100 } else { entries.min(10_000) as u32 };
+        self.stream_trim_batch.store(entries, Relaxed);
+    }
+
+    /// Approximate trimming removes multiples of this many entries: 1 to 10,000.
+    #[must_use]
+    pub fn stream_trim_batch(&self) -> u64 {
+        self.stream_trim_batch.load(Relaxed).into()
     }
 
     /// Of hashes.

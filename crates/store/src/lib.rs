@@ -25,6 +25,7 @@ mod prefetch;
 pub mod record;
 mod sequencer;
 pub mod slot;
+pub mod stream;
 mod stripe;
 mod sync;
 mod tally;

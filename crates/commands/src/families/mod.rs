@@ -8,6 +8,7 @@ mod hyperloglog;
 mod list;
 mod set;
 mod sorted_set;
+pub(crate) mod stream;
 mod string;
 
 pub use generic::{dumped, encoding_of};
@@ -24,6 +25,7 @@ pub fn all() -> impl Iterator<Item = &'static Command<DataHandler>> {
         set::COMMANDS,
         hash::COMMANDS,
         sorted_set::COMMANDS,
+        stream::COMMANDS,
         hyperloglog::COMMANDS,
         geo::COMMANDS,
         generic::COMMANDS,

@@ -22,12 +22,18 @@ pub(super) const SORTED_SET_ZIPLIST: u8 = 12;
 pub(super) const HASH_ZIPLIST: u8 = 13;
 /// A count, then ziplists. Before Redis 7.
 pub(super) const LIST_ZIPLISTS: u8 = 14;
+/// Redis 5 and 6.
+pub(super) const STREAM: u8 = 15;
 pub(super) const HASH_LISTPACK: u8 = 16;
 pub(super) const SORTED_SET_LISTPACK: u8 = 17;
 /// A count, then for each 1 and a value, or 2 and a listpack.
 pub(super) const LIST_LISTPACKS: u8 = 18;
+/// A stream with the counters of Redis 7.0.
+pub(super) const STREAM_COUNTED: u8 = 19;
 /// Since Redis 7.2.
 pub(super) const SET_LISTPACK: u8 = 20;
+/// A stream whose consumers have an active time. Since Redis 7.2.
+pub(super) const STREAM_ACTIVE: u8 = 21;
 /// A count, then the fields, each with its value and its deadline or -1. Valkey 9.
 pub(super) const HASH_DEADLINES: u8 = 22;
 /// The first deadline and a count, then the fields: 1 more than how long each lives on after that or 0, name,

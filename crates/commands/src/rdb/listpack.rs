@@ -12,6 +12,60 @@ const END: u8 = 0xff;
 /// Bytes of the length of an element.
 const LEN_WIDTH_MAX: usize = 5;
 
+/// Writes a listpack.
+#[derive(Default)]
+pub(super) struct Builder {
+    elements: Vec<u8>,
+    count: usize,
+}
+
+impl Builder {
+    pub(super) fn integer(&mut self, number: i64) {
+        let bytes = number.to_le_bytes();
+        match number {
+            0..0x80 => self.push(&bytes[..1], &[]),
+            -0x1000..0x1000 => self.push(&[0xc0 | bytes[1] & 0x1f], &bytes[..1]),
+            _ if i16::try_from(number).is_ok() => self.push(&[0xf1], &bytes[..2]),
+            _ if i32::try_from(number).is_ok() => self.push(&[0xf3], &bytes[..4]),
+            _ => self.push(&[0xf4], &bytes),
+        }
+    }
+
+    pub(super) fn string(&mut self, bytes: &[u8]) {
+        let [a, b, c, d] = (bytes.len() as u32).to_le_bytes();
+        match bytes.len() {
+            0..0x40 => self.push(&[0x80 | a], bytes),
+            0x40..0x1000 => self.push(&[0xe0 | b, a], bytes),
+            _ => self.push(&[0xf0, a, b, c, d], bytes),
+        }
+    }
+
+    pub(super) fn extend(&mut self, other: &Builder) {
+        self.elements.extend_from_slice(&other.elements);
+        self.count += other.count;
+    }
+
+    pub(super) fn bytes_len(&self) -> usize {
+        self.elements.len()
+    }
+
+    pub(super) fn finish(self) -> Vec<u8> {
+        let len = (self.elements.len() + 7) as u32;
+        let count = u16::try_from(self.count).unwrap_or(u16::MAX);
+        [&len.to_le_bytes()[..], &count.to_le_bytes(), &self.elements, &[END]].concat()
+    }
+
+    fn push(&mut self, head: &[u8], rest: &[u8]) {
+        self.elements.extend_from_slice(head);
+        self.elements.extend_from_slice(rest);
+        let len = head.len() + rest.len();
+        let highest = len.ilog2() / 7;
+        self.elements.push((len >> (7 * highest)) as u8);
+        self.elements.extend((0..highest).rev().map(|group| (len >> (7 * group)) as u8 | 0x80));
+        self.count += 1;
+    }
+}
+
 /// Adds its elements to `out`. None: it is no listpack.
 pub(super) fn read(packed: &[u8], out: &mut Words) -> Option<()> {
     let mut input = Input::new(packed);

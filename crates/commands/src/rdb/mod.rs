@@ -18,6 +18,7 @@ mod input;
 mod intset;
 mod listpack;
 mod read;
+mod stream;
 mod string;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -3,7 +3,7 @@
 use trefoil_store::collection::{Field, Ranked, Score};
 
 use super::input::Input;
-use super::{Fields, Members, Value, form, intset, listpack, ziplist, zipmap};
+use super::{Fields, Members, Value, form, intset, listpack, stream, ziplist, zipmap};
 use crate::numbers::parse_f64;
 use crate::words::Words;
 
@@ -36,6 +36,9 @@ fn of_form<'p>(form: u8, input: &mut Input<'p>) -> Option<Value<'p>> {
         form::SORTED_SET_TEXT => Value::SortedSet(members(input, text_score)?),
         form::SORTED_SET_ZIPLIST => Value::SortedSet(scored(&packed(input, ziplist::read)?)?),
         form::SORTED_SET_LISTPACK => Value::SortedSet(scored(&packed(input, listpack::read)?)?),
+        form::STREAM | form::STREAM_COUNTED | form::STREAM_ACTIVE => {
+            Value::Stream(stream::read(form, input)?)
+        }
         _ => Value::Hash(hash_of_form(form, input)?),
     })
 }
@@ -165,7 +168,7 @@ fn scored(words: &Words) -> Option<Members> {
 /// Whether a collection has an element, none twice that may be there only once, and none that outlives all time.
 fn is_sound(value: &Value<'_>) -> bool {
     match value {
-        Value::String(_) => true,
+        Value::String(_) | Value::Stream(_) => true,
         Value::List(values) => !values.is_empty(),
         Value::Set(members) => are_different(members.iter()),
         Value::Hash(fields) => {

@@ -122,6 +122,7 @@ fn named(name: &str) -> Value<'static> {
 /// A value whose elements are in an order that only depends on which they are.
 pub(crate) fn in_order(value: &Value<'_>) -> Vec<(Vec<u8>, Vec<u8>, Option<u64>)> {
     let mut elements: Vec<_> = match value {
+        Value::Stream(_) => unreachable!("streams have their own tests"),
         Value::String(bytes) => vec![(bytes.to_vec(), Vec::new(), None)],
         Value::List(values) => {
             return values.iter().map(|value| (value.to_vec(), Vec::new(), None)).collect();
@@ -226,7 +227,7 @@ fn what_is_no_value_is_refused() {
         (b"\x0b\x08\x02\0\0\0\x00\0\0\0", "no integers"),
         (b"\x10\x09\x09\0\0\0\x01\0\x01\x01\xff", "half a pair"),
         (b"\x18\0\0\0\0\0\0\0\x80\x01\x01\x01a\x01b", "a deadline beyond all time"),
-        (b"\x0f\x00", "a stream"),
+        (b"\x0f\x00", "a truncated stream"),
         (b"\x07\x00", "a module's value"),
         (b"\xff\x00", "a form that nobody knows"),
         (b"\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a", "a count without elements"),

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use trefoil_store::collection::{Field, Ranked, Score};
+use trefoil_store::stream::Stream;
 
 use crate::words::Words;
 
@@ -19,6 +20,8 @@ pub enum Value<'p> {
     Hash(Fields),
     /// Its members, each once.
     SortedSet(Members),
+    /// Its entries, which may be none, and its consumer groups.
+    Stream(Stream),
 }
 
 impl Value<'_> {
@@ -29,9 +32,11 @@ impl Value<'_> {
             Value::List(words) | Value::Set(words) => (None, Some(words)),
             Value::Hash(fields) => (None, Some(&fields.words)),
             Value::SortedSet(members) => (None, Some(&members.words)),
+            Value::Stream(_) => (None, None),
         };
         let words = words.into_iter().flat_map(|words| words.iter().map(<[u8]>::len));
-        string.into_iter().chain(words)
+        let stream = if let Value::Stream(stream) = self { Some(stream) } else { None };
+        string.into_iter().chain(words).chain(stream.into_iter().flat_map(Stream::encoded_lens))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Writing a value, in the form that most servers read.
 
 use super::string::{put_count, put_string};
-use super::{Fields, Value, footer, form};
+use super::{Fields, Value, footer, form, stream};
 
 /// The payload of a value, for Redis 7 and Valkey; of a hash whose fields expire, for Valkey 9.
 #[must_use]
@@ -23,6 +23,7 @@ pub fn encode(value: &Value<'_>) -> Vec<u8> {
             let words = fields.iter().flat_map(|field| [field.name, field.value]);
             put_strings(&mut out, form::HASH, fields.len(), words);
         }
+        Value::Stream(value) => stream::write(&mut out, value),
         Value::SortedSet(members) => {
             out.push(form::SORTED_SET);
             put_count(&mut out, members.len());

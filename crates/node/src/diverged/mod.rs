@@ -8,6 +8,7 @@ mod diff;
 mod reapply;
 mod receipt;
 mod show;
+mod show_stream;
 
 use std::io;
 use std::path::PathBuf;

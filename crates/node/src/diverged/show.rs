@@ -50,6 +50,8 @@ pub fn line(effect: &Effect<'_>) -> String {
         Effect::Extend { table, key, content } => at(table, added(key, content)),
         Effect::Edit { table, key, edits, .. } => {
             let mut text = String::new();
+            let edited =
+                if edits.kind() == Kind::Stream { super::show_stream::edited } else { edited };
             for edit in edits.iter() {
                 if text.len() > SHOWN_MAX {
                     text.push_str("; ...");
@@ -108,6 +110,7 @@ fn added(key: &[u8], content: Content<'_>) -> String {
         Kind::Set => "SADD",
         Kind::Hash => "HSET",
         Kind::SortedSet => "ZADD",
+        Kind::Stream => "XADD",
     };
     let mut text = format!("{name} {}", quoted(key));
     for word in content.words() {

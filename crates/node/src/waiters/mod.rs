@@ -1,4 +1,4 @@
-//! Clients that wait for a list or a sorted set, by the keys that they wait for.
+//! Clients that wait for a list, a sorted set or a stream, by the keys that they wait for.
 //!
 //! Whoever changes such a key serves them, in the order in which they came, before it lets go of the key's stripe
 //! (`worker::serve`). A client is told by mail to its worker, which then runs the command again: that finds the
@@ -98,6 +98,15 @@ impl Waiters {
             queue.pop_front();
         }
         queue.iter().find(|waiter| waits(waiter) && waiter.waits_for(db, kind)).cloned()
+    }
+
+    /// The clients blocked on a stream, longest waiting first.
+    pub(crate) fn stream_readers(&self, db: u8, key: &[u8]) -> Vec<Arc<Waiter>> {
+        let queues = self.lock(key);
+        let all = queues.get(key).into_iter().flatten();
+        all.filter(|it| it.waits_for(db, Kind::Stream) && it.state() == State::Waiting)
+            .cloned()
+            .collect()
     }
 
     /// How many keys anybody waits for.

@@ -3,8 +3,9 @@
 use std::sync::PoisonError;
 
 use trefoil_clock::Lsn;
-use trefoil_commands::Wait;
+use trefoil_commands::{Wait, pin_stream_read};
 use trefoil_store::Kind;
+use trefoil_store::txn::Txn;
 use trefoil_wire::resp::Protocol;
 use trefoil_wire::{Args, Span};
 
@@ -58,13 +59,31 @@ pub(crate) struct Answer {
 }
 
 impl Request {
-    pub(crate) fn new(entry: &'static Entry, args: Args<'_>) -> Request {
-        let (mut bytes, mut spans) = (Vec::new(), Vec::with_capacity(args.len()));
+    pub(crate) fn new<'a>(
+        entry: &'static Entry,
+        args: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Request {
+        let args = args.into_iter();
+        let (mut bytes, mut spans) = (Vec::new(), Vec::with_capacity(args.size_hint().0));
         for arg in args {
             spans.push(Span { start: bytes.len() as u32, len: arg.len() as u32 });
             bytes.extend_from_slice(arg);
         }
         Request { entry, bytes, spans }
+    }
+
+    /// The command to run when a wait ends. A stream read keeps the meaning that `$` has now.
+    #[cold]
+    pub(crate) fn blocked(
+        entry: &'static Entry,
+        args: Args<'_>,
+        wait: Wait,
+        txn: &mut Txn<'_>,
+    ) -> Request {
+        match wait.kind {
+            Kind::Stream => Request::new(entry, pin_stream_read(txn, args).iter()),
+            _ => Request::new(entry, args),
+        }
     }
 
     pub(crate) fn args(&self) -> Args<'_> {

@@ -203,7 +203,13 @@ impl Worker {
         let mut flow = Flow::Continue;
         if let Ok(Ok(Some(wait))) = result {
             // While the keys are held: whoever brings something to them knows that it is waited for.
-            begin_to_wait(node, session, Request::new(entry, args), wait, writer_ms);
+            begin_to_wait(
+                node,
+                session,
+                Request::blocked(entry, args, wait, &mut txn),
+                wait,
+                writer_ms,
+            );
             out.truncate_to(start);
             flow = Flow::Wait;
         }

@@ -1,4 +1,4 @@
-//! Serves clients that wait for a list or a sorted set, on the worker that has brought it.
+//! Serves clients that wait for a list, a sorted set or a stream, on the worker that has brought it.
 //!
 //! A transaction notes where something has come that may be waited for. Before it lets go of its stripes, the
 //! commands of those who wait there run within it, first come, first served: nobody else sees what they take
@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Call, Events, Hold};
+use trefoil_commands::{Call, Events, Hold, is_stream_read_ready};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
@@ -20,7 +20,7 @@ use crate::mail::Mail;
 use crate::node::Node;
 use crate::notify;
 use crate::table::Run;
-use crate::waiters::{Answer, Next, Waiter};
+use crate::waiters::{Answer, Next, State, Waiter};
 
 use super::{PANICKED, Worker};
 
@@ -47,16 +47,22 @@ pub(super) fn serve(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) {
                         left.push(arrival);
                     }
                 }
-                Arrival::Swap { a, b } => {
-                    for (db, key) in node.waiters.keys_of([*a, *b]) {
-                        let table = node.keyspace.table_of(db);
-                        txn.arrivals().push(Arrival::Key { table, key });
-                    }
+                Arrival::Swap { a, b } => recheck_all(node, txn, [*a, *b]),
+                Arrival::Flush { table } => {
+                    recheck_all(node, txn, [node.keyspace.db_of(*table); 2])
                 }
             }
         }
     }
     *txn.arrivals() = left;
+}
+
+/// Schedules every key of these databases that has a blocked client.
+fn recheck_all(node: &Node, txn: &mut Txn<'_>, databases: [u8; 2]) {
+    for (db, key) in node.waiters.keys_of(databases) {
+        let table = node.keyspace.table_of(db);
+        txn.arrivals().push(Arrival::Key { table, key });
+    }
 }
 
 /// Serves who waits for a key, for as long as it has something. False: a stripe is out of reach.
@@ -70,25 +76,44 @@ fn serve_key(
     if !txn.try_reach(db, &place) {
         return false;
     }
+    txn.select(db);
+    // Each reader of a stream has its own position, so one that has to keep waiting does not hold up the others.
+    for waiter in node.waiters.stream_readers(db, key) {
+        let before = txn.record_len();
+        if !is_stream_read_ready(txn, waiter.request.args(), key) {
+            continue;
+        }
+        if !reach_keys(node, txn, &waiter) {
+            return false;
+        }
+        if waiter.claim(State::Served) {
+            served.push(serve_claimed(node, txn, waiter, before));
+        }
+    }
     loop {
         let before = txn.record_len();
         txn.select(db);
-        let Some(meta) = txn.peek(&place) else { return true };
-        let reaches = |waiter: &Waiter| {
-            let mut keys = waiter.request.keys();
-            keys.all(|key| txn.try_reach(waiter.db, &node.keyspace.key(key)))
-        };
+        let Some(meta) = txn.peek(&place).filter(|it| it.kind != Kind::Stream) else { return true };
+        let reaches = |waiter: &Waiter| reach_keys(node, txn, waiter);
         match node.waiters.claim_next((db, key), meta.kind, reaches) {
             Next::Nobody => return true,
             Next::OutOfReach => return false,
-            Next::Claimed(waiter) => {
-                let answer = run_for(node, txn, &waiter);
-                let is_told = notify::is_on(node.settings.notify.load(Relaxed));
-                let changes = if is_told { txn.effects_since(before) } else { &[] }.to_vec();
-                served.push(Served { waiter, answer, changes });
-            }
+            Next::Claimed(waiter) => served.push(serve_claimed(node, txn, waiter, before)),
         }
     }
+}
+
+/// Tries to lock all keys of a client's command without waiting.
+fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
+    waiter.request.keys().all(|key| txn.try_reach(waiter.db, &node.keyspace.key(key)))
+}
+
+/// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
+fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
+    let answer = run_for(node, txn, &waiter);
+    let is_told = notify::is_on(node.settings.notify.load(Relaxed));
+    let changes = if is_told { txn.effects_since(before) } else { &[] }.to_vec();
+    Served { waiter, answer, changes }
 }
 
 /// The stripes of all keys of a client's command.
@@ -143,6 +168,9 @@ impl Worker {
             if let Arrival::Key { table, key } = arrival {
                 let db = node.keyspace.db_of(*table);
                 self.stripes.push(StripeId::of(&node.keyspace, db, &node.keyspace.key(key)));
+                for waiter in node.waiters.stream_readers(db, key) {
+                    self.stripes.extend(stripes(&node, &waiter));
+                }
                 for kind in [Kind::List, Kind::SortedSet] {
                     let first = node.waiters.first(db, key, kind);
                     self.stripes.extend(first.iter().flat_map(|waiter| stripes(&node, waiter)));

@@ -41,6 +41,7 @@ pub(crate) fn draw(
         Kind::Hash => of_hash(key, (&a, &b), now_ms, dice),
         Kind::Set => of_set(key, (&a, &b), dice),
         Kind::SortedSet => of_sorted_set(key, (&a, &b), dice),
+        Kind::Stream => of_stream(key, &a, dice),
     }
 }
 
@@ -118,6 +119,26 @@ fn of_sorted_set(key: &str, (a, b): (&str, &str), dice: &mut Dice) -> String {
     }
 }
 
+fn of_stream(key: &str, value: &str, dice: &mut Dice) -> String {
+    let (group, consumer) = (dice.below(2), dice.below(3));
+    // Explicit ids are small, so that later commands can name them and concurrent writers collide.
+    let id = 1 + dice.below(8);
+    match dice.below(22) {
+        0..=3 => format!("XADD {key} {id} f {value}"),
+        4 | 5 => format!("XADD {key} * {} {value}", name(dice)),
+        6 | 7 => format!("XADD {key} MAXLEN 6 * f {value}"),
+        8..=10 => format!("XGROUP CREATE {key} {group} 0 MKSTREAM"),
+        11..=13 => format!("XREADGROUP GROUP {group} {consumer} COUNT 2 STREAMS {key} >"),
+        14 | 15 => format!("XACK {key} {group} {id} {} {}", id + 1, id + 2),
+        16 => format!("XAUTOCLAIM {key} {group} {consumer} 0 - COUNT 2"),
+        17 => format!("XDEL {key} {id}"),
+        18 => format!("XTRIM {key} MAXLEN {}", dice.below(4)),
+        19 => format!("XGROUP SETID {key} {group} {id}"),
+        20 => format!("XGROUP DELCONSUMER {key} {group} {consumer}"),
+        _ => format!("XGROUP DESTROY {key} {group}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use trefoil_clock::{Hlc, Lsn};
@@ -132,7 +153,8 @@ mod tests {
         let sequencer = Sequencer::starting_after(Lsn(0), Hlc(0));
         let keyspace = Keyspace::new(KeyHasher::new(1), sequencer, 1);
         let (mut writer, mut dice) = (Writer::new(0, 1), Dice::new(1));
-        for kind in [Kind::String, Kind::List, Kind::Hash, Kind::Set, Kind::SortedSet] {
+        for kind in [Kind::String, Kind::List, Kind::Hash, Kind::Set, Kind::SortedSet, Kind::Stream]
+        {
             let (mut gone, mut changed, mut before) = (0, 0, None);
             for now_ms in 1..1_000 {
                 writer.now_ms = now_ms;

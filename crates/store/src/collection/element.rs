@@ -215,6 +215,7 @@ pub(crate) fn whole(kind: Kind, mut input: &[u8]) -> Option<u64> {
         match kind {
             Kind::String => return None,
             Kind::List => skip_bytes(&mut input)?,
+            Kind::Stream => _ = crate::stream::Element::take(&mut input)?,
             Kind::Set | Kind::Hash => {
                 let head = checked_len(&mut input)?;
                 let len = (head >> 1).checked_add(if head & 1 == 0 { 0 } else { 8 })?;

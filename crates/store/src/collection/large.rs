@@ -14,6 +14,7 @@ use super::tree::{NEVER, Order, Tree};
 use super::{Direction, ROW_LEN_MAX};
 use crate::Kind;
 use crate::key::KeyHasher;
+use crate::stream::{Element, Stream};
 
 /// A collection that the store, replies and snapshots share; whoever changes it while others do copies what it
 /// touches.
@@ -29,6 +30,7 @@ enum Form {
     Set(Tree<u64>),
     Hash(Tree<u64>),
     Sorted(Sorted),
+    Stream(Box<Stream>),
 }
 
 /// Elements of one kind from outside, known to be whole.
@@ -71,7 +73,7 @@ impl<'a> Content<'a> {
     }
 
     /// Each element as the arguments of a command that adds it: values, members, fields with their values,
-    /// scores with their members.
+    /// scores with their members. Of a stream: the id of each entry, and its fields as one word.
     pub fn words(self) -> impl Iterator<Item = std::borrow::Cow<'a, [u8]>> {
         let (kind, mut rest) = (self.kind, self.elements);
         let next = move || {
@@ -81,6 +83,11 @@ impl<'a> Content<'a> {
             Some(match kind {
                 Kind::String | Kind::List => [None, Some(take_bytes(&mut rest).into())],
                 Kind::Set => [None, Some(FieldElement::take(&mut rest).field.into())],
+                Kind::Stream => match Element::take(&mut rest)? {
+                    Element::Entry(entry) => [entry.id().to_string().into_bytes(), entry.to_text()]
+                        .map(|it| Some(it.into())),
+                    _ => [None, None],
+                },
                 Kind::Hash => {
                     let FieldElement { field, value, .. } = FieldElement::take(&mut rest);
                     [Some(field.into()), Some(value.into())]
@@ -116,6 +123,10 @@ impl Large {
             Kind::Set => Form::Set(Tree::of_row::<ByHash<'_>>(row)),
             Kind::Hash => Form::Hash(Tree::of_row::<ByHash<'_>>(row)),
             Kind::SortedSet => Form::Sorted(Sorted::of_row(row)),
+            Kind::Stream => {
+                assert!(row.is_empty(), "a stream is never stored inline");
+                Form::Stream(Box::default())
+            }
         })
     }
 
@@ -127,6 +138,7 @@ impl Large {
             Form::Set(_) => Kind::Set,
             Form::Hash(_) => Kind::Hash,
             Form::Sorted(_) => Kind::SortedSet,
+            Form::Stream(_) => Kind::Stream,
         }
     }
 
@@ -137,6 +149,7 @@ impl Large {
             Form::List(tree) => tree.len(),
             Form::Set(tree) | Form::Hash(tree) => tree.len(),
             Form::Sorted(sorted) => sorted.len(),
+            Form::Stream(stream) => stream.element_count(),
         }
     }
 
@@ -172,6 +185,7 @@ impl Large {
         match self.0 {
             Form::List(tree) => nodes.lists.push(tree.into_root()),
             Form::Set(tree) | Form::Hash(tree) => nodes.tables.push(tree.into_root()),
+            Form::Stream(stream) => nodes.stream_pages.extend(stream.into_pages()),
             Form::Sorted(sorted) => {
                 let (members, scores) = sorted.into_trees();
                 nodes.sorted.push(members.into_root());
@@ -187,6 +201,7 @@ impl Large {
             Form::List(tree) => tree.memory(),
             Form::Set(tree) | Form::Hash(tree) => tree.memory(),
             Form::Sorted(sorted) => sorted.memory(),
+            Form::Stream(stream) => stream.memory(),
         }
     }
 
@@ -196,6 +211,7 @@ impl Large {
             Form::List(tree) => tree.as_row(),
             Form::Set(tree) | Form::Hash(tree) => tree.as_row(),
             Form::Sorted(sorted) => sorted.members().as_row(),
+            Form::Stream(_) => None,
         };
         row.filter(|row| row.len() <= ROW_LEN_MAX)
     }
@@ -206,6 +222,10 @@ impl Large {
             Form::List(tree) => tree.for_each_row(&mut visit),
             Form::Set(tree) | Form::Hash(tree) => tree.for_each_row(&mut visit),
             Form::Sorted(sorted) => sorted.members().for_each_row(&mut visit),
+            Form::Stream(_) => self.walk(0, |element| {
+                visit(element);
+                ControlFlow::Continue(())
+            }),
         }
     }
 
@@ -225,6 +245,14 @@ impl Large {
                 tree.walk::<ByHash<'_>>(forward, from, &mut visit);
             }
             Form::Sorted(sorted) => sorted.members().walk::<ByScore>(forward, from, &mut visit),
+            Form::Stream(stream) => {
+                let mut bytes = Vec::new();
+                let _ = stream.elements(from).try_for_each(|element| {
+                    bytes.clear();
+                    element.encode(&mut bytes);
+                    visit(&bytes)
+                });
+            }
         }
     }
 
@@ -238,6 +266,11 @@ impl Large {
             Form::List(tree) => for_each_chunk::<InOrder>(rest, |row, count| {
                 tree.append_row(&InOrder, row, count);
             }),
+            Form::Stream(stream) => {
+                while let Some(element) = Element::take(&mut rest) {
+                    stream.put(element);
+                }
+            }
             Form::Set(tree) | Form::Hash(tree) => {
                 while !rest.is_empty() {
                     tree.put(ByHash(hasher), &FieldElement::take(&mut rest));
@@ -256,6 +289,19 @@ impl Large {
     #[must_use]
     pub fn as_list(&self) -> Option<ListView<'_>> {
         if let Form::List(tree) = &self.0 { Some(ListView::of_tree(tree)) } else { None }
+    }
+
+    /// The stream, if it is one.
+    #[inline]
+    pub(crate) fn as_stream(&self) -> Option<&Stream> {
+        if let Form::Stream(stream) = &self.0 { Some(stream) } else { None }
+    }
+
+    /// The stream, for its editor.
+    #[inline]
+    pub(crate) fn stream_mut(&mut self) -> &mut Stream {
+        let Form::Stream(stream) = &mut self.0 else { panic!("the editor of a stream holds one") };
+        stream
     }
 
     /// As a hash or a set.
@@ -323,7 +369,7 @@ impl Large {
     /// Takes a field or a member out. Whether it was there.
     pub(crate) fn remove_member(&mut self, hasher: &KeyHasher, name: &[u8]) -> bool {
         match &mut self.0 {
-            Form::List(_) => false,
+            Form::List(_) | Form::Stream(_) => false,
             Form::Set(tree) | Form::Hash(tree) => tree.remove_field(ByHash(hasher), name),
             Form::Sorted(sorted) => sorted.remove(ByHash(hasher), name),
         }

@@ -24,6 +24,7 @@ pub(super) struct Nodes {
     pub(super) lists: Vec<Node<()>>,
     pub(super) tables: Vec<Node<u64>>,
     pub(super) sorted: Vec<Node<super::sorted::From>>,
+    pub(super) stream_pages: Vec<crate::stream::Page>,
 }
 
 impl Rubble {
@@ -73,7 +74,7 @@ impl Nodes {
         } else if let Some(node) = self.sorted.pop() {
             node.fell(&mut self.sorted);
         } else {
-            return false;
+            return self.stream_pages.pop().is_some();
         }
         true
     }

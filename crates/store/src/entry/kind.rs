@@ -14,11 +14,14 @@ pub enum Kind {
     Hash = 3,
     /// Members in the order of their scores.
     SortedSet = 4,
+    /// Entries in the order of their ids, with consumer groups.
+    Stream = 5,
 }
 
 impl Kind {
     /// All of them, by their numbers.
-    const ALL: [Kind; 5] = [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet];
+    const ALL: [Kind; 6] =
+        [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, Kind::Stream];
 
     /// The number that stands for it in entries, in the log and in snapshots.
     #[must_use]

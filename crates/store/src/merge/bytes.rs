@@ -24,6 +24,7 @@ use crate::record::codec::{encode_version, put_bytes, take_bytes, take_origin};
 const DEADLINE: u8 = u8::MAX;
 /// A register of a HyperLogLog; its name is a `u16` index.
 const REGISTER: u8 = u8::MAX - 1;
+const STREAM: u8 = Kind::Stream as u8;
 
 /// A clock as [`Note::Merged`] has it.
 ///
@@ -160,7 +161,10 @@ pub(super) fn preview_settle(
     while !bytes.is_empty() {
         let place = take_bytes(&mut bytes)?;
         let is_deadline = place == [DEADLINE];
-        let may_conflict = !matches!(place, [DEADLINE | REGISTER, ..]);
+        let may_conflict = match place {
+            [STREAM, name @ ..] => !crate::stream::merges_by_maximum(name),
+            _ => !matches!(place, [DEADLINE | REGISTER, ..]),
+        };
         let mut writes = take_bytes(&mut bytes)?;
         let sums = sums_of_bytes(take_bytes(&mut bytes)?)?;
         if sums.iter().any(|sum| settled.covers(Dot { stamp: sum.last, ..sum.first })) {

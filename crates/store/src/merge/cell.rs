@@ -177,7 +177,7 @@ impl Cell {
     /// Whether different values compete for this place. They are remembered until a client writes over them.
     pub(super) fn has_siblings(&self, place: &Place) -> bool {
         let differ = || self.writes.windows(2).any(|pair| pair[0].value != pair[1].value);
-        place.kind().is_some() && differ()
+        place.kind().is_some() && differ() && !place.merges_by_maximum()
     }
 
     /// Releases spare capacity: a vector that grew from empty has room for four elements.

@@ -99,10 +99,14 @@ impl Conflict {
 
 impl Place {
     /// What clients call it.
-    pub(crate) fn name(&self) -> &[u8] {
+    pub(crate) fn name(&self) -> std::borrow::Cow<'_, [u8]> {
         match self {
-            Place::In(kind, name) if *kind != crate::Kind::List => name,
-            _ => &[],
+            Place::In(crate::Kind::Stream, name) => match crate::stream::Name::decode(name) {
+                Some(crate::stream::Name::Entry(id)) => id.to_string().into_bytes().into(),
+                _ => name[..].into(),
+            },
+            Place::In(kind, name) if *kind != crate::Kind::List => name[..].into(),
+            _ => b"".into(),
         }
     }
 }

@@ -11,6 +11,7 @@ use super::{Place, Recent, Write};
 use crate::Kind;
 use crate::merge::said::{field_of_bytes, field_to_bytes, score_of_bytes};
 use crate::record::Note;
+use crate::stream::{StreamEntry, StreamId};
 
 /// Decides between values. It must say the same in every region: it may go by nothing but what it is given.
 pub trait Decide: Send + Sync {
@@ -64,7 +65,7 @@ impl Handler {
             place.kind().filter(|kind| matches!(kind, Kind::String | Kind::Hash | Kind::List))?;
         let writes = recent.competing(place)?;
         let shown: Vec<Write> = writes.iter().map(|write| shown(kind, write)).collect();
-        let siblings = Siblings { key, name: place.name(), writes: &shown };
+        let siblings = Siblings { key, name: &place.name(), writes: &shown };
         let value = self.decide.as_ref()?.decide(&siblings)?;
         let ends = || field_of_bytes(&writes[writes.len() - 1].value).1;
         Some(if kind == Kind::Hash { field_to_bytes(kind, &value, ends()) } else { value.into() })
@@ -77,6 +78,10 @@ pub(crate) fn shown(kind: Kind, write: &Write) -> Write {
     let value = match kind {
         Kind::Hash => field_of_bytes(held).0.into(),
         Kind::SortedSet => score_of_bytes(held).value().to_string().into_bytes().into(),
+        Kind::Stream => StreamEntry::decode(StreamId::MIN, held)
+            .map(StreamEntry::to_text)
+            .unwrap_or_default()
+            .into(),
         _ => held.clone(),
     };
     Write { value, ..*write }

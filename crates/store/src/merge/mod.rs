@@ -74,6 +74,14 @@ impl Place {
         Place::In(Kind::String, Box::default())
     }
 
+    /// Whether concurrent writes resolve to the bytewise largest value instead of becoming siblings.
+    fn merges_by_maximum(&self) -> bool {
+        match self {
+            Place::In(Kind::Stream, name) => crate::stream::merges_by_maximum(name),
+            _ => matches!(self, Place::Register(_)),
+        }
+    }
+
     pub(crate) fn kind(&self) -> Option<Kind> {
         match self {
             Place::Deadline | Place::Register(_) => None,
@@ -223,7 +231,7 @@ impl Recent {
     #[must_use]
     pub fn reading(&self, place: &Place) -> Option<Reading<'_>> {
         let cell = self.cells.get(place)?;
-        if let Place::Register(_) = place {
+        if place.merges_by_maximum() {
             let highest = cell.writes().iter().map(|write| &*write.value).max()?;
             return Some(Reading { value: Some(highest), added: None });
         }

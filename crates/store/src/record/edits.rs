@@ -6,8 +6,12 @@ use super::codec::DecodeError;
 use super::varint;
 use crate::Kind;
 use crate::collection::Score;
+use crate::stream::{Element, Name};
 
 /// A change within a collection.
+///
+/// Streams reuse four of these: `Set` and `Remove` for an [`Element`], `RemoveRange` to trim, and `Add` to mark a group or a
+/// consumer as new.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Edit<'a> {
     /// A value comes to the end of a list.
@@ -63,6 +67,24 @@ impl<'a> Edit<'a> {
         }
     }
 
+    /// Appends the `Set` of a stream element.
+    pub(crate) fn encode_put_element(element: &Element<'_>, out: &mut Vec<u8>) {
+        out.push(SET);
+        element.encode(out);
+    }
+
+    /// Appends the `Remove` of a stream element.
+    pub(crate) fn encode_remove_element(name: Name<'_>, out: &mut Vec<u8>) {
+        out.push(REMOVE);
+        name.encode(out);
+    }
+
+    /// Appends the `Add` of a stream element.
+    pub(crate) fn encode_new_element(name: Name<'_>, out: &mut Vec<u8>) {
+        out.push(ADD);
+        name.encode(out);
+    }
+
     fn decode(input: &mut &'a [u8]) -> Result<Edit<'a>, DecodeError> {
         let (&code, rest) = input.split_first().ok_or(DecodeError::Truncated)?;
         *input = rest;
@@ -90,6 +112,14 @@ impl<'a> Edit<'a> {
 
     /// Whether a collection of this kind can be changed so.
     fn suits(&self, kind: Kind) -> bool {
+        if kind == Kind::Stream {
+            return match *self {
+                Edit::Set(name, value) => Element::decode(name, value).is_some(),
+                Edit::Add(name) | Edit::Remove(name) => Name::decode(name).is_some(),
+                Edit::RemoveRange(start, _) => start == 0,
+                _ => false,
+            };
+        }
         match self {
             Edit::Append(_) | Edit::Insert(..) | Edit::Replace(..) | Edit::RemoveRange(..) => {
                 kind == Kind::List

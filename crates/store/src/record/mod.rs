@@ -8,7 +8,7 @@ mod catalog;
 pub mod codec;
 mod edits;
 mod note;
-mod varint;
+pub(crate) mod varint;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};
 pub use catalog::{CatalogEntries, CatalogEntry};

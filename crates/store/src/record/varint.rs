@@ -3,7 +3,7 @@
 use super::codec::DecodeError;
 
 #[inline]
-pub(super) fn put(out: &mut Vec<u8>, value: u64) {
+pub(crate) fn put(out: &mut Vec<u8>, value: u64) {
     if value < 0x80 { out.push(value as u8) } else { put_long(out, value) }
 }
 
@@ -21,7 +21,7 @@ fn put_long(out: &mut Vec<u8>, mut value: u64) {
 }
 
 #[inline(always)]
-pub(super) fn take(input: &mut &[u8]) -> Result<u64, DecodeError> {
+pub(crate) fn take(input: &mut &[u8]) -> Result<u64, DecodeError> {
     match **input {
         [byte @ ..0x80, ref rest @ ..] => {
             *input = rest;

@@ -51,6 +51,12 @@ impl Kept {
         self.0.as_sorted(txn.keyspace.hasher())
     }
 
+    /// As a stream.
+    #[must_use]
+    pub fn stream(&self) -> Option<&crate::stream::Stream> {
+        self.0.as_stream()
+    }
+
     /// What it is.
     #[must_use]
     pub fn kind(&self) -> Kind {
@@ -116,7 +122,11 @@ impl<'a> Txn<'a> {
     }
 
     #[inline]
-    fn used_as(&mut self, key: &Key<'_>, kind: Kind) -> Result<Option<Entry>, WrongType> {
+    pub(super) fn used_as(
+        &mut self,
+        key: &Key<'_>,
+        kind: Kind,
+    ) -> Result<Option<Entry>, WrongType> {
         let Some(entry) = self.find_counting(key) else { return Ok(None) };
         if entry.kind() != kind {
             return Err(WrongType);

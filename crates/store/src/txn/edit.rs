@@ -125,7 +125,7 @@ impl<'t, 'a> Editor<'t, 'a> {
 
     /// The same where `note` says how.
     #[inline]
-    fn change<T>(
+    pub(super) fn change<T>(
         &mut self,
         change: impl FnOnce(&mut Large, &crate::KeyHasher) -> (bool, T),
         note: impl FnOnce(&mut Vec<u8>),
@@ -152,6 +152,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     fn replay(&mut self, edit: Edit<'_>) {
         match edit {
             _ if self.kind == Kind::List && self.is_merged() => self.replay_placed(edit),
+            _ if self.kind == Kind::Stream => self.replay_stream(edit),
             Edit::Append(value) => self.insert(u64::MAX, value),
             Edit::Insert(index, value) => self.insert(index, value),
             Edit::Replace(index, value) => self.replace(index, value),
@@ -274,7 +275,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         let before = self.found.map_or(Marks::NONE, |(_, entry)| entry.marks());
         let marks = before.with(Marks::when(self.is_mixed, Marks::MIXED));
         let limits = match self.kind {
-            Kind::String | Kind::List => return marks,
+            Kind::String | Kind::List | Kind::Stream => return marks,
             Kind::Hash => encodings.hash(),
             Kind::SortedSet => encodings.sorted_set(),
             Kind::Set if marks.has(Marks::MIXED) => encodings.set(),

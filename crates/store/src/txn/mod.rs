@@ -23,6 +23,7 @@ mod read;
 mod replay;
 mod room;
 mod sketch;
+mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
 mod walks;
@@ -54,6 +55,7 @@ pub use read::{Meta, StringView, WrongType};
 pub(crate) use replay::Touch;
 pub use room::RecordTooLong;
 pub use sketch::SketchError;
+pub use stream::StreamEditor;
 
 /// What a worker brings along to every transaction.
 pub struct Writer {

@@ -129,7 +129,7 @@ impl<'a> Txn<'a> {
     ) {
         let (kind, elements) = (content.kind(), content.elements());
         let shared;
-        let payload = if elements.len() <= ROW_LEN_MAX {
+        let payload = if elements.len() <= ROW_LEN_MAX && kind != crate::Kind::Stream {
             Payload::Inline(elements)
         } else {
             let mut large = Large::empty(kind);

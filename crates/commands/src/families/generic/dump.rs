@@ -69,6 +69,9 @@ fn value_of<'t>(
 }
 
 fn collection(txn: &Txn<'_>, kept: &Kept) -> Value<'static> {
+    if let Some(stream) = kept.stream() {
+        return Value::Stream(stream.clone());
+    }
     if let Some(list) = kept.list(txn) {
         let mut values = Words::default();
         list.walk(Direction::Forward, 0, |value| {
@@ -217,6 +220,7 @@ fn put(
             );
             return Ok(());
         }
+        Value::Stream(stream) => txn.edit_stream(key)?.restore(stream),
         Value::List(values) => {
             let mut list = txn.edit_list(key)?;
             values.iter().for_each(|value| list.push(value));

@@ -70,6 +70,7 @@ fn type_name(kind: Kind) -> &'static str {
         Kind::Set => "set",
         Kind::Hash => "hash",
         Kind::SortedSet => "zset",
+        Kind::Stream => "stream",
     }
 }
 
@@ -88,7 +89,7 @@ fn database_or(call: &Call<'_, '_>, at: usize, error: CommandError) -> Result<u8
 }
 
 /// What a container answers when it was called with none of its subcommands.
-fn unknown_subcommand(call: &Call<'_, '_>, container: &str) -> CommandError {
+pub(super) fn unknown_subcommand(call: &Call<'_, '_>, container: &str) -> CommandError {
     /// Bytes of the client's word that are shown.
     const SHOWN_LEN_MAX: usize = 128;
     if call.len() < 2 {
@@ -103,7 +104,7 @@ fn unknown_subcommand(call: &Call<'_, '_>, container: &str) -> CommandError {
 }
 
 /// Answers lines of help.
-fn reply_help(call: &mut Call<'_, '_>, lines: &[&str]) {
+pub(super) fn reply_help(call: &mut Call<'_, '_>, lines: &[&str]) {
     call.out.array(lines.len());
     for line in lines {
         call.out.simple(line);

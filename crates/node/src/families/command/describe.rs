@@ -103,7 +103,8 @@ fn describe_keys(reply: &mut Reply<'_>, keys: &KeySpec) {
     reply.bulk(b"keystep");
     reply.integer(i64::from(keys.step));
     reply.bulk(b"limit");
-    reply.integer(0);
+    // Only half of the arguments after STREAMS are keys.
+    reply.integer(if matches!(keys.keyword, Some(("STREAMS", _))) { 2 } else { 0 });
 }
 
 fn describe_unknown_keys(reply: &mut Reply<'_>, access: Access) {
@@ -142,6 +143,7 @@ pub(crate) fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + 
         ("sortedset", is_of(Group::SortedSet) || has_elements),
         ("hyperloglog", is_of(Group::HyperLogLog)),
         ("geo", is_of(Group::Geo)),
+        ("stream", is_of(Group::Stream)),
         ("pubsub", is_of(Group::Pubsub) || flags.has(Flags::PUBSUB)),
         ("admin", flags.has_any(Flags::ADMIN | Flags::REVEALS)),
         ("fast", flags.has(Flags::FAST)),

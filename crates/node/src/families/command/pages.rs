@@ -132,6 +132,7 @@ fn commands() -> String {
         Group::Set,
         Group::Hash,
         Group::SortedSet,
+        Group::Stream,
         Group::HyperLogLog,
         Group::Geo,
         Group::Generic,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use trefoil_store::collection::Direction;
+use trefoil_store::stream::StreamId;
 use trefoil_store::txn::{Kept, StripeId, Txn};
 use trefoil_store::{Key, Kind};
 use trefoil_wire::resp::format_double;
@@ -117,6 +118,14 @@ impl Digest {
                 self.add_pair(ranked.member, &score);
                 ControlFlow::Continue(())
             });
+        } else if let Some(stream) = kept.stream() {
+            for entry in stream.ascending(StreamId::MIN) {
+                self.mix(format!("{}.{}", entry.id().ms, entry.id().seq).as_bytes());
+                for (name, value) in entry.fields() {
+                    self.mix(name);
+                    self.mix(&value.to_bytes());
+                }
+            }
         } else if let Some(table) = kept.table(txn) {
             table.for_each(|field| match kept.kind() {
                 Kind::Set => self.add(field.name),
@@ -134,6 +143,7 @@ fn number(kind: Kind) -> u32 {
         Kind::Set => 2,
         Kind::SortedSet => 3,
         Kind::Hash => 4,
+        Kind::Stream => 6,
     }
 }
 

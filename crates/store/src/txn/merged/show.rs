@@ -10,6 +10,7 @@ use crate::merge::sketch::held_by;
 use crate::merge::{Amount, Changes, Class, Place, Reading, Recent, Shown};
 use crate::txn::collections::{list_of, sorted_of, table_of};
 use crate::txn::edit::Editor;
+use crate::txn::stream::stream_of;
 use crate::txn::{Deadline, Txn, WrongType};
 
 impl Txn<'_> {
@@ -72,6 +73,9 @@ impl Editor<'_, '_> {
     /// Makes a place hold this, or nothing.
     fn show(&mut self, place: &Place, reading: Option<Reading<'_>>) {
         let Place::In(kind, name) = place else { return };
+        if *kind == Kind::Stream {
+            return self.show_element(name, reading.and_then(|reading| reading.value));
+        }
         if *kind == Kind::List {
             return self.put_at(name, reading.and_then(|reading| reading.value));
         }
@@ -140,6 +144,7 @@ impl Shown for Stored<'_> {
         match kind {
             _ if *kind != entry.kind() => None,
             Kind::String => Some(entry.value().bytes().into()),
+            Kind::Stream => stream_of(entry)?.encoded_value(name),
             Kind::List => {
                 let list = list_of(entry)?.placed(true);
                 list.get(list.find(name).ok()?).map(Box::from)
@@ -162,6 +167,7 @@ impl Shown for Stored<'_> {
                 1 + registers.map_or(0, |registers| registers.updates().count() as u64)
             }
             Kind::List => list_of(entry).map_or(0, ListView::len),
+            Kind::Stream => stream_of(entry).map_or(0, |it| it.element_count()),
             Kind::Set | Kind::Hash => table_of(entry, self.hasher, 0).map_or(0, |it| it.len()),
             Kind::SortedSet => sorted_of(entry, self.hasher).map_or(0, |it| it.len()),
         };
