@@ -38,7 +38,7 @@ pub(crate) struct Load {
     /// Seconds of each load
     #[arg(long, default_value_t = 4.0)]
     seconds: f64,
-    /// Clients that send one request after the other
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(10..=5000))]
     clients: u32,
 }
@@ -78,7 +78,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     std::fs::remove_dir_all(&folder)?;
     let clients = options.load.clients;
     heading(&format!("three nodes, {clients} clients, values of 64 bytes; medians"));
-    let mut shown = table(["what", "system", "requests/s", "p99 ms", "ours to it"]);
+    let mut shown = table(["workload", "system", "requests/s", "p99 ms", "Trefoil / system"]);
     let mut ours = 0.0;
     for (shape, figures) in shapes.iter().zip(&rows) {
         let of = |figure: fn(&Figures) -> f64| {
@@ -138,7 +138,7 @@ impl Shape {
         let what = if self.reads { "reads" } else { "writes" };
         match self.pipeline {
             1 => format!("{what}, fsync {fsync}"),
-            count => format!("{what}, {count} at once, fsync {fsync}"),
+            count => format!("{what}, pipeline {count}, fsync {fsync}"),
         }
     }
 

@@ -66,7 +66,7 @@ impl Load {
             seconds,
             rate: None,
             then: None,
-            warmup_seconds: 1.0,
+            warmup_seconds: (seconds / 2.0).min(1.0),
             core: ClientCore::Own,
         }
     }
@@ -77,9 +77,9 @@ const VALUE_SIZE: &str = "64";
 
 /// A number of requests of one command.
 #[derive(Clone, Copy)]
-pub(super) struct Work {
+pub(super) struct Work<'a> {
     /// Its words, with holes as the load generator fills them: `HGET hash __key__`.
-    pub(super) command: &'static str,
+    pub(super) command: &'a str,
     pub(super) requests: u64,
     /// How many keys there are for the holes.
     pub(super) keys: u64,
@@ -89,9 +89,9 @@ pub(super) struct Work {
     pub(super) value_size: &'static str,
 }
 
-impl Work {
+impl<'a> Work<'a> {
     /// Over many connections, with values of one size.
-    pub(super) fn new(command: &'static str, requests: u64, keys: u64, pipeline: u32) -> Work {
+    pub(super) fn new(command: &'a str, requests: u64, keys: u64, pipeline: u32) -> Self {
         let (connections, value_size) = (CONNECTIONS, VALUE_SIZE);
         Work { command, requests, keys, pipeline, connections, value_size }
     }
@@ -172,7 +172,7 @@ pub(super) fn run(server: &Running, load: &Load) -> Result<Measured> {
 }
 
 /// Does work as fast as it is answered. The keys are drawn evenly; the same seed draws the same ones.
-pub(super) fn work(server: &Running, work: &Work, seed: u64) -> Result<Measured> {
+pub(super) fn work(server: &Running, work: &Work<'_>, seed: u64) -> Result<Measured> {
     do_work(server, work, &["--expect-hits", &format!("--seed={seed}")])
 }
 
@@ -194,7 +194,7 @@ pub(super) fn fill_with(
     do_work(server, &work, &["--distribution=sequential"]).map(drop)
 }
 
-fn do_work(server: &Running, work: &Work, more: &[&str]) -> Result<Measured> {
+fn do_work(server: &Running, work: &Work<'_>, more: &[&str]) -> Result<Measured> {
     let options = [
         format!("--requests={}", work.requests),
         format!("--keys={}", work.keys),
@@ -231,8 +231,8 @@ fn spawn_with(front: &[&str], server: &Running, words: &[&str]) -> Result<Under>
     let mut command = Command::new(line.next().expect("taskset is there"));
     command
         .args(line)
-        .arg(workspace::root().join("target/release/examples/bench"))
-        .args(["--json", &format!("--port={}", server.port)])
+        .arg(&server.generator)
+        .args(["bench", "--json", &format!("--port={}", server.port)])
         .args(words)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -294,7 +294,7 @@ pub(super) fn redis_benchmark(
     requests: u64,
     keys: u64,
 ) -> Result<(f64, f64)> {
-    let before = process::cpu_seconds(server.pid())?;
+    let before = process::threads_cpu_seconds(server.pid())?;
     let text = workspace::output_of(
         Command::new("taskset")
             .args(["-c", CLIENT_CORE])
@@ -303,7 +303,7 @@ pub(super) fn redis_benchmark(
             .args(["-p", &server.port.to_string(), "-P", &pipeline.to_string()])
             .args(["-n", &requests.to_string(), "-r", &keys.to_string()]),
     )?;
-    let spent = process::cpu_seconds(server.pid())? - before;
+    let spent = process::threads_cpu_seconds(server.pid())? - before;
     let rate = text.lines().last().and_then(|line| line.split('"').nth(3)?.parse().ok());
     let rate = rate.with_context(|| format!("redis-benchmark printed {text:?}"))?;
     Ok((rate, spent * 1e6 / requests as f64))

@@ -15,19 +15,6 @@ pub(super) fn resident_bytes(pid: u32) -> Result<f64> {
     Ok(kib.with_context(|| format!("{path} has no VmRSS"))? * 1024.0)
 }
 
-/// CPU time of all threads so far, in seconds, to a hundredth.
-pub(super) fn cpu_seconds(pid: u32) -> Result<f64> {
-    let path = format!("/proc/{pid}/stat");
-    let stat = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    // The second field is the name in parentheses and may hold spaces: count from its end.
-    let fields: Vec<&str> =
-        stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok());
-    let spent = ticks(11).zip(ticks(12)).map(|(user, system)| user + system);
-    // Linux shows 100 ticks a second to programs, whatever its own timer does.
-    Ok(spent.with_context(|| format!("{path} has no times"))? / 100.0)
-}
-
 /// CPU time of all its living threads so far, in seconds, as fine as the scheduler counts.
 pub(super) fn threads_cpu_seconds(pid: u32) -> Result<f64> {
     let path = format!("/proc/{pid}/task");

@@ -5,6 +5,7 @@
 
 mod disk;
 mod replication;
+mod scripts_streams;
 mod serving;
 mod types;
 
@@ -18,6 +19,7 @@ use super::figures::Figures;
 use super::load;
 use super::servers::{Durability, Fsync, Running, Server};
 
+pub(super) use scripts_streams::SCRIPT;
 pub(super) use serving::find_rate;
 
 /// A part of the comparison.
@@ -25,7 +27,7 @@ pub(super) use serving::find_rate;
 pub(super) enum Section {
     /// CPU, throughput and memory of GET and SET
     Spine,
-    /// The same workloads measured with redis-benchmark
+    /// GET and SET with redis-benchmark beside our load generator
     CrossCheck,
     /// Latency at a rate that all servers can serve
     OpenLoop,
@@ -39,17 +41,19 @@ pub(super) enum Section {
     Snapshot,
     /// CPU of the commands on hashes, lists, sets and sorted sets
     Types,
-    /// Memory of hashes, sets and sorted sets
+    /// CPU of scripts, streams and HyperLogLog
+    ScriptsStreams,
+    /// Memory of hashes, sets, sorted sets and streams
     TypesMemory,
     /// Messages to many subscribers
     FanOut,
-    /// Writes that a follower acknowledges before their reply
+    /// Semi-synchronous replication
     SemiSync,
-    /// Cost of an asynchronous follower to its leader
+    /// CPU cost of asynchronous replication
     Async,
-    /// Full sync of a new follower under write load
+    /// Full sync under write load
     FullSync,
-    /// A follower's apply rate and staleness
+    /// Apply rate and replication lag
     Apply,
 }
 
@@ -65,6 +69,8 @@ impl fmt::Display for Section {
 pub(super) struct Scale {
     /// Keys of most sections.
     pub(super) keys: u64,
+    /// Keys in the collection and replication sections, which are slow to fill.
+    pub(super) working_keys: u64,
     /// Keys where loading and snapshots are measured.
     pub(super) many_keys: u64,
     /// Keys where every write waits for the disk.
@@ -75,21 +81,27 @@ pub(super) struct Scale {
 }
 
 impl Scale {
-    /// What the document shows.
+    /// The default.
     pub(super) const FULL: Scale = Scale {
         keys: 1_000_000,
+        working_keys: 1_000_000,
         many_keys: 5_000_000,
         few_keys: 100_000,
         seconds: 5.0,
         idle_connections: 10_000,
     };
 
-    /// To see whether it works.
+    /// A complete page within minutes.
+    pub(super) const SHORT: Scale =
+        Scale { working_keys: 100_000, many_keys: 1_000_000, seconds: 0.5, ..Scale::FULL };
+
+    /// A smoke test.
     pub(super) const QUICK: Scale = Scale {
-        keys: 100_000,
-        many_keys: 500_000,
-        few_keys: 10_000,
-        seconds: 0.5,
+        keys: 10_000,
+        working_keys: 10_000,
+        many_keys: 50_000,
+        few_keys: 1_000,
+        seconds: 0.2,
         idle_connections: 1_000,
     };
 }
@@ -97,6 +109,8 @@ impl Scale {
 /// What all sections need to know.
 pub(super) struct Plan {
     pub(super) servers: Vec<Server>,
+    /// The Trefoil binary under test.
+    pub(super) trefoil: PathBuf,
     pub(super) scale: Scale,
     /// An empty folder, for all data.
     pub(super) scratch: PathBuf,
@@ -109,7 +123,7 @@ impl Plan {
         if folder.exists() {
             std::fs::remove_dir_all(&folder)?;
         }
-        server.start(&folder, durability)
+        server.start(&self.trefoil, &folder, durability)
     }
 
     /// A fresh server that holds `keys` keys.
@@ -128,7 +142,7 @@ const EVERY_SECOND: Durability = Durability::Log(Fsync::EverySecond);
 
 impl Section {
     /// In the order of the document.
-    pub(super) const ALL: [Section; 14] = [
+    pub(super) const ALL: [Section; 15] = [
         Section::Spine,
         Section::CrossCheck,
         Section::OpenLoop,
@@ -137,6 +151,7 @@ impl Section {
         Section::Restart,
         Section::Snapshot,
         Section::Types,
+        Section::ScriptsStreams,
         Section::TypesMemory,
         Section::FanOut,
         Section::SemiSync,
@@ -153,6 +168,7 @@ impl Section {
             Section::Restart
                 | Section::Snapshot
                 | Section::Types
+                | Section::ScriptsStreams
                 | Section::TypesMemory
                 | Section::FanOut
                 | Section::SemiSync
@@ -184,6 +200,7 @@ impl Section {
             Section::Restart => disk::restart,
             Section::Snapshot => disk::snapshot,
             Section::Types => return types::commands(plan, &servers, into),
+            Section::ScriptsStreams => return scripts_streams::commands(plan, &servers, into),
             Section::TypesMemory => types::memory,
             Section::FanOut => return types::fan_out(plan, &servers, into),
             Section::SemiSync => replication::semi_sync,

@@ -12,8 +12,8 @@ use clap::ValueEnum;
 
 use super::connection::Connection;
 use super::process::{self, Signal};
+use crate::peers;
 use crate::ports::free_port;
-use crate::{peers, workspace};
 
 /// The core of the server; the load generator has [`CLIENT_CORE`].
 pub(super) const SERVER_CORE: &str = "0";
@@ -70,16 +70,10 @@ impl Server {
     /// In the order of the columns.
     pub(super) const ALL: [Server; 3] = [Server::Trefoil, Server::Valkey, Server::Kevy];
 
-    /// The program.
-    pub(super) fn binary(self) -> Result<PathBuf> {
+    /// This server's executable, given the Trefoil binary under test.
+    pub(super) fn binary(self, trefoil: &Path) -> Result<PathBuf> {
         match self {
-            Server::Trefoil => {
-                let path = workspace::root().join("target/release/trefoil");
-                if !path.is_file() {
-                    bail!("{} is missing: `cargo build --release`", path.display());
-                }
-                Ok(path)
-            }
+            Server::Trefoil => Ok(trefoil.to_owned()),
             Server::Valkey => peers::valkey_server(),
             Server::Kevy => peers::kevy(),
         }
@@ -97,7 +91,7 @@ impl Server {
         let line = match (self, durability) {
             (Server::Trefoil, _) => format!(
                 "server --port {port} --data-dir {folder} --threads 1 --fsync {fsync} \
-                 --snapshot off --maxclients 20000"
+                 --snapshot off --maxclients 20000 --http off --peer off"
             ),
             (Server::Valkey, Durability::Log(_)) => format!(
                 "--port {port} --dir {folder} --bind 127.0.0.1 --maxclients 20000 --io-threads 1 \
@@ -131,13 +125,19 @@ impl Server {
     }
 
     /// Starts the server on a folder, which may hold data already, and waits until it serves.
-    pub(super) fn start(self, folder: &Path, durability: Durability) -> Result<Running> {
-        self.start_on(SERVER_CORE, folder, durability, &[])
+    pub(super) fn start(
+        self,
+        trefoil: &Path,
+        folder: &Path,
+        durability: Durability,
+    ) -> Result<Running> {
+        self.start_on(trefoil, SERVER_CORE, folder, durability, &[])
     }
 
     /// Starts the server on a core, with more options.
     pub(super) fn start_on(
         self,
+        trefoil: &Path,
         core: &str,
         folder: &Path,
         durability: Durability,
@@ -150,7 +150,7 @@ impl Server {
         let began = Instant::now();
         let child = Command::new("taskset")
             .args(["-c", core])
-            .arg(self.binary()?)
+            .arg(self.binary(trefoil)?)
             .args(self.command_line(port, folder, durability))
             .args(more)
             .current_dir(folder)
@@ -159,7 +159,8 @@ impl Server {
             .stderr(log)
             .spawn()
             .context("cannot start taskset")?;
-        let mut running = Running { child, port, folder: folder.to_owned() };
+        let mut running =
+            Running { child, port, generator: trefoil.to_owned(), folder: folder.to_owned() };
         running.await_ready(began)?;
         Ok(running)
     }
@@ -169,6 +170,8 @@ impl Server {
 pub(super) struct Running {
     child: Child,
     pub(super) port: u16,
+    /// The binary whose `bench` subcommand generates load for this server.
+    pub(super) generator: PathBuf,
     folder: PathBuf,
 }
 

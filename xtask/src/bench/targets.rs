@@ -23,8 +23,8 @@ pub(super) enum Target {
 
 use Target::{Least, LeastOf, Most, MostOf};
 
-const RECEIVED_SINGLY: &str = "SET, received (Valkey: WAIT apart), pipeline 1: throughput";
-const FLUSHED_SINGLY: &str = "SET, flushed (Valkey: WAIT apart), pipeline 1: throughput";
+const RECEIVED_SINGLY: &str = "SET, received (Valkey: separate WAIT), pipeline 1: throughput";
+const FLUSHED_SINGLY: &str = "SET, flushed (Valkey: separate WAIT), pipeline 1: throughput";
 
 /// Row by row, the bound against Valkey; CPU rows are bound by kevy too, throughputs by Valkey.
 const TARGETS: [(Section, &str, Target); 28] = [
@@ -35,13 +35,13 @@ const TARGETS: [(Section, &str, Target); 28] = [
     (Section::Spine, "GET, pipeline 64: server CPU", MostOf(Server::Valkey, 0.75)),
     (Section::Spine, "SET, pipeline 64: server CPU", MostOf(Server::Valkey, 0.70)),
     (Section::Spine, "resident memory after preload", MostOf(Server::Valkey, 0.85)),
-    (Section::OpenLoop, "p99.9 at the common rate", MostOf(Server::Valkey, 1.0)),
+    (Section::OpenLoop, "p99.9 at the fixed rate", MostOf(Server::Valkey, 1.0)),
     (Section::Always, "SET, fsync always, pipeline 1: throughput", LeastOf(Server::Valkey, 1.3)),
     (Section::Always, "SET, fsync always, pipeline 16: throughput", LeastOf(Server::Valkey, 1.3)),
     (Section::Idle, "memory of an idle connection", Most(2048.0)),
     // 1.5 times as fast.
-    (Section::Restart, "start until the first reply", MostOf(Server::Valkey, 0.667)),
-    (Section::Snapshot, "p99 with over without", Most(2.0)),
+    (Section::Restart, "time to first reply", MostOf(Server::Valkey, 0.667)),
+    (Section::Snapshot, "p99 slowdown from snapshots", Most(2.0)),
     (Section::Snapshot, "extra memory of a snapshot", Most(5.0)),
     // One command at a time is SET, its reply, WAIT, its reply; a batch has its WAIT in it.
     (Section::SemiSync, RECEIVED_SINGLY, LeastOf(Server::Valkey, 3.0)),
@@ -53,12 +53,12 @@ const TARGETS: [(Section, &str, Target); 28] = [
     (Section::Async, "SET, pipeline 64: leader CPU", MostOf(Server::Valkey, 0.75)),
     (Section::FullSync, "full sync", MostOf(Server::Valkey, 1.0)),
     (Section::FullSync, "leader's extra memory", Most(64.0)),
-    (Section::FullSync, "p99 during over before", Most(2.0)),
-    (Section::Apply, "applied over written, each alone", Least(1.0)),
+    (Section::FullSync, "p99 slowdown during the sync", Most(2.0)),
+    (Section::Apply, "apply rate / write rate", Least(1.0)),
     // Lag that is bounded does not grow; a percent is what two readings of it may differ by.
     (Section::Apply, "growth of the lag under full load", Most(1.0)),
     (Section::Apply, "lag that clients see at half load, p99", Most(5.0)),
-    (Section::Apply, "lag that the server tells at half load, p99", Most(5.0)),
+    (Section::Apply, "lag that the server reports at half load, p99", Most(5.0)),
 ];
 
 impl fmt::Display for Target {
@@ -97,7 +97,14 @@ pub(super) fn of(row: &Row) -> Vec<Target> {
     }
     match row.section {
         Section::Types => targets.push(MostOf(Server::Valkey, of_command(&row.name))),
-        Section::TypesMemory => targets.push(MostOf(Server::Valkey, 0.9)),
+        Section::ScriptsStreams => {
+            let ratio = if row.name.starts_with("EVALSHA") { 1.0 } else { 0.8 };
+            targets.push(MostOf(Server::Valkey, ratio));
+        }
+        Section::TypesMemory => {
+            let ratio = if row.name.starts_with("one stream") { 1.0 } else { 0.9 };
+            targets.push(MostOf(Server::Valkey, ratio));
+        }
         Section::FanOut => targets.push(LeastOf(Server::Valkey, 1.2)),
         _ => {}
     }

@@ -39,13 +39,13 @@ pub(super) fn restart(plan: &Plan, server: Server, into: &mut Figures) -> Result
     running.stop()?;
 
     let began = Instant::now();
-    let running = server.start(&plan.folder(server), Durability::SnapshotOnly)?;
+    let running = server.start(&plan.trefoil, &plan.folder(server), Durability::SnapshotOnly)?;
     let seconds = began.elapsed().as_secs_f64();
     let found = running.connect()?.call(&["DBSIZE"])?;
     if found != keys.to_string() {
         bail!("after its restart {server} has {found} of {keys} keys");
     }
-    into.add(Section::Restart, "start until the first reply", "s", server, seconds);
+    into.add(Section::Restart, "time to first reply", "s", server, seconds);
     running.stop()
 }
 
@@ -66,7 +66,7 @@ pub(super) fn snapshot(plan: &Plan, server: Server, into: &mut Figures) -> Resul
     let section = Section::Snapshot;
     into.add(section, "p99 without a snapshot", "us", server, without.p99_us);
     into.add(section, "p99 with a snapshot", "us", server, with.p99_us);
-    into.add(section, "p99 with over without", "x", server, with.p99_us / without.p99_us);
+    into.add(section, "p99 slowdown from snapshots", "x", server, with.p99_us / without.p99_us);
     into.add(section, "extra memory of a snapshot", "%", server, 100.0 * extra / before);
     running.stop()
 }

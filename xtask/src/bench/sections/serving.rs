@@ -34,18 +34,30 @@ pub(super) fn spine(plan: &Plan, server: Server, into: &mut Figures) -> Result<(
     running.stop()
 }
 
-/// The same seen by redis-benchmark.
+/// GET and SET under both load generators, back to back against the same process.
 pub(super) fn cross_check(plan: &Plan, server: Server, into: &mut Figures) -> Result<()> {
-    let running = plan.filled(server, EVERY_SECOND, plan.scale.keys)?;
-    // About as long as our own loads take.
-    let requests = (plan.scale.seconds * 500_000.0) as u64;
-    for (name, command) in [("GET", "get"), ("SET", "set")] {
-        let (rate, cpu_us) =
-            load::redis_benchmark(&running, command, 16, requests, plan.scale.keys)?;
-        let row = format!("redis-benchmark {name}, pipeline 16: server CPU");
-        into.add(Section::CrossCheck, &row, "us/request", server, cpu_us);
-        let row = format!("redis-benchmark {name}, pipeline 16: throughput");
-        into.add(Section::CrossCheck, &row, "requests/s", server, rate);
+    let (section, keys) = (Section::CrossCheck, plan.scale.keys);
+    let running = plan.filled(server, EVERY_SECOND, keys)?;
+    // redis-benchmark takes a request count, so estimate one from a typical rate.
+    for (pipeline, per_second) in [(1, 150_000.0), (16, 500_000.0)] {
+        let requests = (plan.scale.seconds * per_second) as u64;
+        for (name, command) in [("GET", "get"), ("SET", "set")] {
+            let row = |tool, figure| format!("{name}, pipeline {pipeline}, {tool}: {figure}");
+            if pipeline == 1 {
+                let cpu_us = load::run(&running, &closed(plan, command, pipeline))?.cpu_us;
+                into.add(
+                    section,
+                    &row("trefoil bench", "server CPU"),
+                    "us/request",
+                    server,
+                    cpu_us,
+                );
+            }
+            let (rate, cpu_us) =
+                load::redis_benchmark(&running, command, pipeline, requests, keys)?;
+            into.add(section, &row("redis-benchmark", "server CPU"), "us/request", server, cpu_us);
+            into.add(section, &row("redis-benchmark", "throughput"), "requests/s", server, rate);
+        }
     }
     running.stop()
 }
@@ -64,11 +76,11 @@ pub(super) fn open_loop(plan: &Plan, server: Server, into: &mut Figures) -> Resu
     let rate = into.rate().context("the rate is found before")?;
     let load = Load { rate: Some(rate), seconds: 3.0 * plan.scale.seconds, ..closed(plan, MIX, 1) };
     let measured = load::run(&running, &load)?;
-    into.add(Section::OpenLoop, "p99 at the common rate", "us", server, measured.p99_us);
-    into.add(Section::OpenLoop, "p99.9 at the common rate", "us", server, measured.p99_9_us);
+    into.add(Section::OpenLoop, "p99 at the fixed rate", "us", server, measured.p99_us);
+    into.add(Section::OpenLoop, "p99.9 at the fixed rate", "us", server, measured.p99_9_us);
     into.add(
         Section::OpenLoop,
-        "server CPU at the common rate",
+        "server CPU at the fixed rate",
         "us/request",
         server,
         measured.cpu_us,

@@ -7,6 +7,7 @@
 
 use anyhow::{Context, Result};
 
+use super::scripts_streams::XADD;
 use super::{EVERY_SECOND, Plan, Section};
 use crate::bench::figures::Figures;
 use crate::bench::load::{self, Audience, CONNECTIONS, Work};
@@ -55,17 +56,17 @@ const COMMANDS: [(&str, &str, f64); 18] = [
     ("INCR", "INCR counter:__key__", 1.0),
     ("MSET of 10", MSET, 5.0),
     ("HSET, small hashes", "HSET hash:__key__ city __value__", 1.0),
-    ("HSET, one large", HASH, 2.0),
+    ("HSET, one large key", HASH, 2.0),
     ("HGET, small hashes", "HGET hash:__key__ city", 1.0),
-    ("HGET, one large", "HGET hash __key__", 1.0),
+    ("HGET, one large key", "HGET hash __key__", 1.0),
     ("LPUSH", "LPUSH list __value__", 1.0),
     ("LPOP", "LPOP list", 1.0),
     ("SADD, small sets", "SADD set:__key__ __key__", 1.0),
-    ("SADD, one large", "SADD set __number__:__number__", 2.0),
+    ("SADD, one large key", "SADD set __number__:__number__", 2.0),
     ("SISMEMBER, small sets", "SISMEMBER set:__key__ blue", 1.0),
-    ("SISMEMBER, one large", "SISMEMBER set __key__", 1.0),
+    ("SISMEMBER, one large key", "SISMEMBER set __key__", 1.0),
     ("ZADD, small sorted sets", "ZADD zset:__key__ __number__ blue", 1.0),
-    ("ZADD, one large", SORTED_SET, 4.0),
+    ("ZADD, one large key", SORTED_SET, 4.0),
     ("ZRANGEBYSCORE of 10", "ZRANGEBYSCORE zset __number__ +inf LIMIT 0 10", 2.0),
     ("LRANGE 100", "LRANGE hundred:list 0 99", 10.0),
     ("ZRANGE 100", "ZRANGE hundred:zset 0 99", 10.0),
@@ -74,11 +75,12 @@ const COMMANDS: [(&str, &str, f64); 18] = [
 
 /// Values whose memory is compared, each alone in its server, and the bytes of what they hold. Of small values each
 /// allocator rounds each size up differently, so they have all sizes.
-const VALUES: [(&str, &str, &str); 4] = [
+const VALUES: [(&str, &str, &str); 5] = [
     ("small hashes of 5 fields", HASHES, "8-64"),
     ("one hash", HASH, "64"),
     ("one set", SET, "64"),
     ("one sorted set", SORTED_SET, "64"),
+    ("one stream", XADD, "64"),
 ];
 
 /// Who listens to a channel.
@@ -89,7 +91,7 @@ pub(super) fn commands(plan: &Plan, servers: &[Server], into: &mut Figures) -> R
     let running = start_all(plan, servers)?;
     for (_, server) in &running {
         for command in MANY {
-            load::fill(server, command, plan.scale.keys)?;
+            load::fill(server, command, plan.scale.working_keys)?;
         }
         for (command, count) in FEW {
             load::fill(server, command, count)?;
@@ -98,7 +100,7 @@ pub(super) fn commands(plan: &Plan, servers: &[Server], into: &mut Figures) -> R
     for (name, command, weight) in COMMANDS {
         for (pipeline, per_second) in PIPELINES {
             let requests = per_second * plan.scale.seconds / weight / TURNS as f64;
-            let (requests, keys) = (requests as u64, plan.scale.keys);
+            let (requests, keys) = (requests as u64, plan.scale.working_keys);
             let work = Work::new(command, requests, keys, pipeline);
             let row = format!("{name}, pipeline {pipeline}: server CPU");
             in_turns(&running, |server, running, turn| {
@@ -144,16 +146,16 @@ pub(super) fn fan_out(plan: &Plan, servers: &[Server], into: &mut Figures) -> Re
     stop_all(running)
 }
 
-fn start_all(plan: &Plan, servers: &[Server]) -> Result<Vec<(Server, Running)>> {
+pub(super) fn start_all(plan: &Plan, servers: &[Server]) -> Result<Vec<(Server, Running)>> {
     servers.iter().map(|&server| Ok((server, plan.fresh(server, EVERY_SECOND)?))).collect()
 }
 
-fn stop_all(running: Vec<(Server, Running)>) -> Result<()> {
+pub(super) fn stop_all(running: Vec<(Server, Running)>) -> Result<()> {
     running.into_iter().try_for_each(|(_, running)| running.stop())
 }
 
 /// Each turn begins with another server.
-fn in_turns(
+pub(super) fn in_turns(
     running: &[(Server, Running)],
     mut measure: impl FnMut(Server, &Running, u64) -> Result<()>,
 ) -> Result<()> {

@@ -36,7 +36,7 @@ pub(in crate::bench::sections) fn apply(
     server: Server,
     into: &mut Figures,
 ) -> Result<()> {
-    let pair = Pair::filled(plan, server, EVERY_SECOND, plan.scale.keys)?;
+    let pair = Pair::filled(plan, server, EVERY_SECOND, plan.scale.working_keys)?;
     each_alone(plan, server, &pair, into)?;
     together(plan, server, &pair, into)?;
     at_half_load(plan, server, &pair, into)?;
@@ -46,7 +46,8 @@ pub(in crate::bench::sections) fn apply(
 /// The leader writes while the follower stands still; then the follower applies what it missed.
 fn each_alone(plan: &Plan, server: Server, pair: &Pair, into: &mut Figures) -> Result<()> {
     let seconds = plan.scale.seconds.min(STILL_SECONDS_MAX);
-    let load = Load { warmup_seconds: 0.0, ..Load::sets(PIPELINE, plan.scale.keys, seconds) };
+    let load =
+        Load { warmup_seconds: 0.0, ..Load::sets(PIPELINE, plan.scale.working_keys, seconds) };
     pair.tell_follower(Signal::Stop)?;
     let written = load::run(&pair.leader, &load);
     let began = Instant::now();
@@ -55,10 +56,10 @@ fn each_alone(plan: &Plan, server: Server, pair: &Pair, into: &mut Figures) -> R
     let took = began.elapsed().as_secs_f64();
     let written = written?;
     let (rate, share) = (written.requests_per_second, written.client_share);
-    into.add_throughput(SECTION, "written, the follower stands still", server, rate, share);
+    into.add_throughput(SECTION, "write rate, follower paused", server, rate, share);
     let applied = written.requests / took;
-    into.add(SECTION, "applied, the leader is idle", "records/s", server, applied);
-    into.add(SECTION, "applied over written, each alone", "x", server, applied / rate);
+    into.add(SECTION, "apply rate, leader idle", "records/s", server, applied);
+    into.add(SECTION, "apply rate / write rate", "x", server, applied / rate);
     Ok(())
 }
 
@@ -77,8 +78,10 @@ impl Sample {
 
 /// The leader writes as fast as it can, and the follower applies meanwhile.
 fn together(plan: &Plan, server: Server, pair: &Pair, into: &mut Figures) -> Result<()> {
-    let load =
-        Load { warmup_seconds: 0.0, ..Load::sets(PIPELINE, plan.scale.keys, plan.scale.seconds) };
+    let load = Load {
+        warmup_seconds: 0.0,
+        ..Load::sets(PIPELINE, plan.scale.working_keys, plan.scale.seconds)
+    };
     let begin = pair.written(&mut pair.leader.connect()?)?;
     let mut under = load::start(&pair.leader, &load)?;
     let samples = sampled(pair, &mut under)?;
@@ -91,10 +94,10 @@ fn together(plan: &Plan, server: Server, pair: &Pair, into: &mut Figures) -> Res
     let per_record = (end - begin) / measured.requests;
     let lags: Vec<f64> = samples.iter().map(|sample| sample.lag() / per_record).collect();
     let (rate, share) = (measured.requests_per_second, measured.client_share);
-    into.add_throughput(SECTION, "written, both at work", server, rate, share);
+    into.add_throughput(SECTION, "write rate, follower running", server, rate, share);
     into.add(
         SECTION,
-        "greatest lag under full load",
+        "maximum lag under full load",
         "records",
         server,
         lags.iter().copied().fold(0.0, f64::max),
@@ -106,7 +109,7 @@ fn together(plan: &Plan, server: Server, pair: &Pair, into: &mut Figures) -> Res
         server,
         lags.last().copied().unwrap_or(0.0),
     );
-    into.add(SECTION, "until the lag is zero", "ms", server, until_zero.as_secs_f64() * 1e3);
+    into.add(SECTION, "time to catch up", "ms", server, until_zero.as_secs_f64() * 1e3);
     let growth = growth_percent(&lags, measured.requests).context("the load was too short")?;
     into.add(SECTION, "growth of the lag under full load", "%", server, growth);
     Ok(())
@@ -134,9 +137,9 @@ fn growth_percent(lags: &[f64], written: f64) -> Option<f64> {
     (third > 0).then(|| (100.0 * grown / (written * 2.0 / 3.0)).max(0.0))
 }
 
-/// Lag at half the leader's maximum: what clients see, then what the server tells.
+/// Lag at half the leader's maximum: what clients see, then what the server reports.
 fn at_half_load(plan: &Plan, server: Server, pair: &Pair, into: &mut Figures) -> Result<()> {
-    let (keys, seconds) = (plan.scale.keys, plan.scale.seconds);
+    let (keys, seconds) = (plan.scale.working_keys, plan.scale.seconds);
     let most = load::run(&pair.leader, &Load::sets(1, keys, seconds))?;
     pair.await_caught_up()?;
     let rate = (most.requests_per_second * RATE_SHARE).round();
@@ -155,7 +158,13 @@ fn at_half_load(plan: &Plan, server: Server, pair: &Pair, into: &mut Figures) ->
         let name = |who| format!("lag that {who} at half load, {name}");
         into.add(SECTION, &name("clients see"), "ms", server, percentile(&seen, percent)?);
         if server == Server::Trefoil {
-            into.add(SECTION, &name("the server tells"), "ms", server, percentile(&told, percent)?);
+            into.add(
+                SECTION,
+                &name("the server reports"),
+                "ms",
+                server,
+                percentile(&told, percent)?,
+            );
         }
     }
     Ok(())

@@ -17,9 +17,9 @@ pub(in crate::bench::sections) fn asynchronous(
     server: Server,
     into: &mut Figures,
 ) -> Result<()> {
-    let pair = Pair::filled(plan, server, EVERY_SECOND, plan.scale.keys)?;
+    let pair = Pair::filled(plan, server, EVERY_SECOND, plan.scale.working_keys)?;
     for pipeline in PIPELINES {
-        let cost = pair.cost(&Load::sets(pipeline, plan.scale.keys, plan.scale.seconds))?;
+        let cost = pair.cost(&Load::sets(pipeline, plan.scale.working_keys, plan.scale.seconds))?;
         let name = |what| format!("SET, pipeline {pipeline}: {what}");
         into.add(Section::Async, &name("leader CPU"), "us/request", server, cost.leader_us);
         into.add(Section::Async, &name("follower CPU"), "us/request", server, cost.follower_us);

@@ -17,6 +17,9 @@ const RATE_SHARE: f64 = 0.5;
 /// The load is ended when the follower has caught up, which takes less than this, in seconds.
 const LONGEST_SECONDS: f64 = 150.0;
 
+/// Enough writes to fill the first log segment, so that a snapshot can free it.
+const WRITES_MIN: u64 = 1_000_000;
+
 /// How often the leader's memory is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -28,7 +31,9 @@ pub(in crate::bench::sections) fn full_sync(
 ) -> Result<()> {
     let keys = plan.scale.many_keys;
     let pair = Pair::apart(plan, server, EVERY_SECOND)?;
-    load::preload(&pair.leader, keys)?;
+    for _ in 0..WRITES_MIN.div_ceil(keys) {
+        load::preload(&pair.leader, keys)?;
+    }
     if server == Server::Trefoil {
         forget_the_log(&pair.leader)?;
     }
@@ -61,7 +66,7 @@ pub(in crate::bench::sections) fn full_sync(
     into.add(section, "leader's extra memory", "MB", server, grown / 1e6);
     into.add(section, "p99 before", "us", server, before.p99_us);
     into.add(section, "p99 during", "us", server, during.p99_us);
-    into.add(section, "p99 during over before", "x", server, during.p99_us / before.p99_us);
+    into.add(section, "p99 slowdown during the sync", "x", server, during.p99_us / before.p99_us);
     pair.stop()
 }
 

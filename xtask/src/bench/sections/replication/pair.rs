@@ -50,7 +50,7 @@ impl Pair {
             std::fs::remove_dir_all(&folder)?;
         }
         let start = |core, name: &str, durability| {
-            server.start_on(core, &folder.join(name), durability, &options(server)?)
+            server.start_on(&plan.trefoil, core, &folder.join(name), durability, &options(server)?)
         };
         let leader = start(SERVER_CORE, "leader", EVERY_SECOND).context("the leader")?;
         let follower = start(CLIENT_CORE, "follower", follower).context("the follower")?;
@@ -187,7 +187,7 @@ impl Follower<'_> {
 /// What a pair needs besides the options of a single server.
 fn options(server: Server) -> Result<Vec<String>> {
     let line = match server {
-        Server::Trefoil => format!("--peer 127.0.0.1:{} --http off", free_port()?),
+        Server::Trefoil => format!("--peer 127.0.0.1:{}", free_port()?),
         // Its snapshot starts at once, and a replica that is behind is not dropped.
         Server::Valkey => "--repl-diskless-sync-delay 0 --client-output-buffer-limit".to_owned(),
         Server::Kevy => bail!("{server} is not compared in replication"),

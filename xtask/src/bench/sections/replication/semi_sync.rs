@@ -24,9 +24,9 @@ const WAIT_FOR_DISK: Then = Then::InOneWrite("WAITAOF 0 1 0");
 
 /// A row's beginning, for Trefoil's level and what Valkey is measured with beside it.
 const RECEIVED: &str = "SET, received";
-const RECEIVED_BESIDE_APART: &str = "SET, received (Valkey: WAIT apart)";
+const RECEIVED_BESIDE_APART: &str = "SET, received (Valkey: separate WAIT)";
 const FLUSHED: &str = "SET, flushed";
-const FLUSHED_BESIDE_APART: &str = "SET, flushed (Valkey: WAIT apart)";
+const FLUSHED_BESIDE_APART: &str = "SET, flushed (Valkey: separate WAIT)";
 const FLUSHED_BESIDE_WAITAOF: &str = "SET, flushed (Valkey: WAITAOF)";
 
 /// Semi-synchronous writes.
@@ -36,13 +36,13 @@ pub(in crate::bench::sections) fn semi_sync(
     into: &mut Figures,
 ) -> Result<()> {
     let mut fill = |pair: &Pair, then, rows: &[&str]| measure(plan, server, pair, then, rows, into);
-    let pair = Pair::filled(plan, server, EVERY_SECOND, plan.scale.keys)?;
+    let pair = Pair::filled(plan, server, EVERY_SECOND, plan.scale.working_keys)?;
     if server == Server::Valkey {
         fill(&pair, Some(WAIT), &[RECEIVED, FLUSHED])?;
         fill(&pair, Some(WAIT_APART), &[RECEIVED_BESIDE_APART, FLUSHED_BESIDE_APART])?;
         pair.stop()?;
         let always = Durability::Log(Fsync::Always);
-        let pair = Pair::filled(plan, server, always, plan.scale.keys)?;
+        let pair = Pair::filled(plan, server, always, plan.scale.working_keys)?;
         fill(&pair, Some(WAIT_FOR_DISK), &[FLUSHED_BESIDE_WAITAOF])?;
         return pair.stop();
     }
@@ -63,7 +63,8 @@ fn measure(
 ) -> Result<()> {
     let section = Section::SemiSync;
     for pipeline in PIPELINES {
-        let load = Load { then, ..Load::sets(pipeline, plan.scale.keys, plan.scale.seconds) };
+        let load =
+            Load { then, ..Load::sets(pipeline, plan.scale.working_keys, plan.scale.seconds) };
         let cost = pair.cost(&load)?;
         for row in rows {
             let name = |what| format!("{row}, pipeline {pipeline}: {what}");
