@@ -152,9 +152,9 @@ def said(reply):
     """A reply as the table has it."""
     if isinstance(reply, dict):
         reply = itertools.chain(*reply.items())
-    elif not isinstance(reply, (list, set)):
-        reply = [reply]
-    return " ".join(str(int(word) if isinstance(word, float) else word) for word in reply)
+    elif not isinstance(reply, (list, set, tuple)):
+        return str(int(reply) if isinstance(reply, float) else reply)
+    return " ".join(map(said, reply))
 
 
 def test_writing_at_the_same_time_means_what_the_documentation_says(regions):

@@ -86,7 +86,6 @@ def test_keyspace_notifications_are_the_same(ports):
 @pytest.mark.parametrize("direction", [1, -1], ids=["to-valkey", "from-valkey"])
 def test_dump_payloads_carry_entries_and_groups(ports, direction):
     source_port, target_port = ports[::direction]
-    redis.Redis(port=ports[1]).config_set("sanitize-dump-payload", "yes")
     sizes = [63, 64, 125, 126, 4095, 4096, 16377, 16378, 16379]
     long = words(*(f"XADD long {ms * 999}-{-ms % 7} f {ms}" for ms in range(1, 350)), "XGROUP CREATE empty g 5 MKSTREAM")
     long += words(*(f"XADD long * f {'v' * size}" for size in sizes))
