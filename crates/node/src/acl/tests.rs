@@ -1,3 +1,5 @@
+//! Properties of the rule language, and checks that need access to the inside of a node.
+
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 

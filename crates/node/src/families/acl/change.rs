@@ -13,6 +13,8 @@ use crate::node::Node;
 
 const CHANGES: Spec = Spec { flags: ADMIN.flags.with(Flags::CATALOG), ..ADMIN };
 
+const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
+
 const NO_FILE: CommandError = CommandError::Other(
     "ERR This Redis instance is not configured to use an ACL file. Set aclfile to use one; users \
      made with ACL SETUSER are stored without it.",
@@ -42,6 +44,7 @@ pub(super) const SETUSER: Command<NodeHandler> = Command::new(
         name: "setuser",
         arity: -3,
         summary: "Creates or changes a user on all nodes.",
+        tips: ALL_NODES,
         args: &[USERNAME, Arg { optional: true, ..Arg::several("rule", ArgKind::String) }],
         is_secret: |_, at| at > 1,
         ..CHANGES
@@ -71,6 +74,7 @@ pub(super) const DELUSER: Command<NodeHandler> = Command::new(
         name: "deluser",
         arity: -3,
         summary: "Deletes users on all nodes and closes their connections.",
+        tips: ALL_NODES,
         args: &[Arg::several("username", ArgKind::String)],
         is_secret: |_, at| at > 1,
         ..CHANGES
@@ -128,7 +132,7 @@ pub(super) const SAVE: Command<NodeHandler> = Command::new(
     Spec {
         name: "save",
         summary: "Writes all users to this node's ACL file.",
-        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        tips: ALL_NODES,
         ..ADMIN
     },
     save,

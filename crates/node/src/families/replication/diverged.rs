@@ -184,6 +184,7 @@ fn refusal(node: &Node) -> Option<&'static str> {
 pub(super) const RECEIPTS: Command<NodeHandler> = Command::new(
     Spec {
         name: "receipts",
+        flags: super::REVEALS,
         arity: 2,
         summary: "Lists past truncations of this node's log, including deleted archives.",
         complexity: "O(N) in the number of receipts",

@@ -18,6 +18,7 @@ use crate::replication::{FollowerRow, FollowerState, LinkState};
 pub(super) const LAG: Command<NodeHandler> = Command::new(
     Spec {
         name: "lag",
+        flags: super::REVEALS,
         summary: "Returns the replication lag of each follower and region.",
         complexity: "O(N) in the number of followers",
         args: &[keyspace::NAME],

@@ -13,6 +13,7 @@ use crate::replication::Order;
 pub(super) const MEMBERS: Command<NodeHandler> = Command::new(
     Spec {
         name: "members",
+        flags: super::REVEALS,
         arity: 2,
         summary: "Lists the followers whose acknowledgements count.",
         complexity: "O(N) in the number of followers",

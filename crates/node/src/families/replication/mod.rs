@@ -48,6 +48,9 @@ const ABOUT: Spec = Spec {
     ..Spec::BASE
 };
 
+/// Subcommands that show other nodes or their keys are in `@admin`, like ROLE.
+const REVEALS: Flags = ABOUT.flags.with(Flags::REVEALS);
+
 const HELP: Command<NodeHandler> = help(|call| {
     reply_help(
         call,

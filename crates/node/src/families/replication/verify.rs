@@ -13,6 +13,7 @@ use crate::regions::Verified;
 pub(super) const VERIFY: Command<NodeHandler> = Command::new(
     Spec {
         name: "verify",
+        flags: super::REVEALS,
         arity: 2,
         summary: "Compares this region's data with the other regions without pausing writes.",
         complexity: "O(N) where N is the number of keys",
