@@ -6,7 +6,7 @@ KEYS = ["s", "t"]
 GROUPS = ["g", "streams"]
 CONSUMERS = ["ann", "bob", "c" * 200]
 VALUES = ["v", "", "0", "7", "007", "-5", "4096", "70000", "5000000000", "9" * 18, "9" * 19, "x" * 70, "y" * 5000]
-ODD_WORDS = ["x", "-1", "0", "-", "+", "$", ">", "(", "(-", "1-x", "1-", "COUNT", "LIMIT", "MAXLEN", "NOACK", "IDLE"]
+ODD_WORDS = ["x", "-1", "0", "-", "$", ">", "(", "(-", "1-x", "1-", "COUNT", "LIMIT", "MAXLEN", "NOACK", "IDLE"]
 LARGEST = f"{2**64 - 1}-{2**64 - 1}"
 
 # Each `{name}` is drawn anew; each `[part]` is left out half of the time.
@@ -19,7 +19,6 @@ TEMPLATES = {
     "XRANGE {key} {start} {end} [COUNT {count}]": 2,
     "XREVRANGE {key} {end} {start} [COUNT {count}]": 2,
     "XREAD [COUNT {count}] STREAMS {key} {key} {id} {position}": 2,
-    "XREAD [COUNT {count}] STREAMS {key} +": 0.3,
     "XSETID {key} {id} [ENTRIESADDED {added}] [MAXDELETEDID {id}]": 1,
     "XGROUP CREATE {key} {group} {position} [MKSTREAM] [ENTRIESREAD {count}]": 4,
     "XGROUP SETID {key} {group} {position} [ENTRIESREAD {count}]": 1,

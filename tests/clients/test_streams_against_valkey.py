@@ -52,6 +52,7 @@ def test_extreme_ids_and_timeouts_get_the_same_replies(ports):
         *(f"XADD s {new} f v" for new in ["0-0", "0-*", f"5-{top}", "5-*", f"{top - 1}-{top}", "*", LARGEST, "*", "1"]),
         f"XADD t {top + 1} f v",
         "XRANGE s - +",
+        "XREAD STREAMS s missing + +",
         f"XREAD STREAMS s {LARGEST}",
         *(f"XREAD BLOCK {timeout} STREAMS s $" for timeout in [1, -1, 0.5, 2**63 - 1]),
         "COMMAND GETKEYS XREAD COUNT 1 STREAMS a b 0 0",

@@ -219,7 +219,7 @@ impl<'a> Element<'a> {
     }
 
     /// Appends the name and the value, each preceded by its length.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         self.name().encode(out);
         put_framed(out, |out| self.encode_value(out));
     }

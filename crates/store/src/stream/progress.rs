@@ -86,15 +86,17 @@ impl Stream {
 
     /// A single-leader group's position after it has received its next entry, `id`.
     pub(crate) fn advanced(&self, position: Position, id: StreamId) -> Position {
-        let counted = self.trusted_count(position).map(|read| read.saturating_add(1));
+        let untrimmed =
+            self.trusted_count(position).filter(|_| position.last_id >= self.first_id());
+        let counted = untrimmed.map(|read| read.saturating_add(1));
         Position { last_id: id, entries_read: counted.or_else(|| self.ordinal(id)) }
     }
 
-    /// The group's own count, unless entries ahead of it were removed.
+    /// The group's own count, unless entries ahead of it were deleted.
     fn trusted_count(&self, Position { last_id, entries_read }: Position) -> Option<u64> {
         let deleted = self.counters().max_deleted_id;
         let has_gaps = !self.is_empty() && deleted != StreamId::MIN && last_id <= deleted;
-        entries_read.filter(|_| !has_gaps && last_id >= self.first_id())
+        entries_read.filter(|_| !has_gaps)
     }
 
     /// How many entries were added up to `id`, where the counters alone determine that.

@@ -104,6 +104,9 @@ fn has_large_values(keyspace: &Keyspace) -> bool {
 fn elements(kept: &Kept) -> Vec<u8> {
     let mut all = Vec::new();
     kept.shared().for_each_row(|row| all.extend_from_slice(row));
+    if kept.kind() == Kind::Stream {
+        return all;
+    }
     let content = Content::new(kept.kind(), &all).expect("whole elements");
     let words: Vec<Vec<u8>> = content.words().map(|word| word.into_owned()).collect();
     let width = if matches!(kept.kind(), Kind::Hash | Kind::SortedSet) { 2 } else { 1 };
@@ -392,7 +395,7 @@ fn change(txn: &mut Txn<'_>, k: u8, comes: bool, at: u16, count: u16) {
     }
     let names = (at..at.saturating_add(count)).map(|i| format!("element:{}", i % 700).into_bytes());
     match kind {
-        Kind::String => unreachable!("a string is no collection"),
+        Kind::String | Kind::Stream => unreachable!("not among the kinds chosen above"),
         Kind::List => {
             let mut list = txn.edit_list(&key).expect("a list");
             let at = u64::from(at) % (list.len() + 1);
