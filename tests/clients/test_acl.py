@@ -103,6 +103,17 @@ def test_the_acl_file_is_loaded_and_saved(start_server, tmp_path):
     assert login(start_server(aclfile=file).port, "admin")("ACL LIST") == admin("ACL LIST")
 
 
+def test_a_new_user_in_the_acl_file_ends_a_lockout(start_server, tmp_path):
+    server = start_server()
+    assert Client(server.port)("ACL SETUSER default off") == OK
+    server.terminate()
+    server.options["aclfile"] = tmp_path / "users.acl"
+    server.options["aclfile"].write_text("user rescue-1 on >pw +@all")
+    server.restart()
+    assert Client(server.port)("PING") == NOAUTH
+    assert login(server.port, "rescue-1")("ACL SETUSER default on") == OK and Client(server.port)("PING") == "+PONG"
+
+
 def test_an_invalid_acl_file_prevents_the_start(tmp_path):
     file = tmp_path / "users.acl"
     file.write_text("user default on hunter2\n")

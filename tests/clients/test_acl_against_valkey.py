@@ -22,6 +22,9 @@ CALLS = """GET a1; GET b; GET c; SET a1 v; SET c v; SET c v GET; SET b1 v; STRLE
     BITFIELD b1 GET u8 0; BITFIELD b1 SET u8 0 1; SORT a1; SORT a1 STORE c; SORT a1 STORE z STORE c; HGET b f;
     OBJECT ENCODING c; WATCH z; PUBLISH a1 m; PUBLISH c m; SUBSCRIBE a1 b; PSUBSCRIBE a*; PSUBSCRIBE a1*;
     SSUBSCRIBE b; SPUBLISH z m; UNSUBSCRIBE z; SUNSUBSCRIBE z; CONFIG GET x; CONFIG SET x y; SELECT 0; SELECT 1;
+    XADD c * f v; XREAD COUNT 1 STREAMS a1 z 0 0; XREADGROUP GROUP STREAMS c STREAMS b1 >; XGROUP CREATE z g 0;
+    PFADD c x; PFCOUNT b1; PFMERGE c a1; GEORADIUS a1 0 0 1 m STORE z; GEORADIUS a1 0 0 1 m STORE a2 STORE z;
+    GEOSEARCHSTORE c a1 FROMMEMBER m BYRADIUS 1 m;
     FLUSHALL; KEYS *; AUTH x; PING; GET; NOTHING""".split(";")
 
 
@@ -54,6 +57,11 @@ def test_random_rules_allow_the_same_calls(ports, protocol, seed):
         same(clients, line, "ACL GETUSER u", *(f"ACL DRYRUN u {call}" for call in rng.sample(CALLS, 10)))
     ours, theirs = (re.sub(r" alldbs| \S+-payload", "", redis.Redis(port=port).acl_list()[1]) for port in ports)
     assert ours == theirs
+
+
+@pytest.mark.parametrize("keys", ["~a*", "%R~*", "%W~*", "~a* %R~b* %W~c"])
+def test_each_call_needs_the_same_key_permissions(ports, keys):
+    same([Client(port) for port in ports], f"ACL SETUSER u +@all {keys}", *(f"ACL DRYRUN u {call}" for call in CALLS))
 
 
 def test_subcommands_reply_the_same(ports, protocol):

@@ -106,6 +106,15 @@ def test_users_survive_a_failover(joined):
     assert [client("SET z v") for client in clients] == [NO_KEY] * 2
 
 
+def test_users_reach_the_follower_of_another_region(node):
+    here, there = Replicas(node, 2, {}).nodes
+    follower = node(region="n1", regions=there.options["regions"], replicaof=f"127.0.0.1 {there.port}")
+    caught_up(there, follower)
+    assert Client(here.port)(APP) == OK and eventually_login(follower, "app")("SET a v") == OK
+    app = login(here.port, "app")
+    assert Client(follower.port)("ACL DELUSER app") == ":1" and app.gets_closed()
+
+
 def test_the_last_change_of_each_user_wins_after_a_partition(node):
     with contextlib.closing(Regions(node, {})) as world:
         us, eu, _ = (Client(server.port) for server in world.nodes)

@@ -137,3 +137,41 @@ impl LockedCatalog<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::Effect;
+
+    /// Sets the user `a` at time 5, and deletes the function `b` at time 6.
+    const FIRST: &[u8] = &[32, 0, 14, 0, 1, 5, 0, 1, b'a', 1, b'x', 1, 0, 6, 0, 1, b'b'];
+    /// Deletes the user and sets the function, both at time 4.
+    const OLDER: &[u8] = &[32, 0, 14, 0, 0, 4, 0, 1, b'a', 1, 1, 4, 0, 1, b'b', 1, b'y'];
+
+    #[test]
+    fn the_latest_write_wins_in_any_order_and_keeps_its_bytes() {
+        for order in [[FIRST, OLDER, FIRST], [OLDER, FIRST, OLDER]] {
+            let (catalog, mut encoded) = (Catalog::default(), Vec::new());
+            for mut bytes in order {
+                let Ok(Effect::Note(Note::Catalog { entries })) = Effect::decode(&mut bytes) else {
+                    panic!("not a catalog effect");
+                };
+                catalog.lock().merge(entries);
+            }
+            catalog.encode(&mut encoded);
+            assert_eq!(encoded, FIRST);
+            assert_eq!(catalog.get(Namespace::Users, b"a").as_deref(), Some(&b"x"[..]));
+            assert!(catalog.entries(Namespace::Functions).is_empty());
+            assert_eq!(catalog.version(Namespace::Policies), 0);
+        }
+    }
+
+    #[test]
+    fn malformed_entries_are_refused() {
+        for at in [2, 3, 4, 15] {
+            let mut bytes = FIRST.to_vec();
+            bytes[at] = 9;
+            assert!(Effect::decode(&mut &bytes[..]).is_err(), "byte {at}");
+        }
+    }
+}

@@ -1,8 +1,9 @@
 //! What the leader of a region does with what others tell him.
 
+mod alone;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use trefoil_clock::{Dot, Hlc, Horizon, Lsn, RegionId, ShardId, Shards, VersionVector};
 use trefoil_store::Keyspace;
@@ -33,9 +34,6 @@ const GIVE_UP_MS: u64 = 2_000;
 const STAND_EVERY_MS: u64 = 200;
 /// The same while a shard is on its way.
 const MOVE_EVERY_MS: u64 = 40;
-/// How often it is tried to be alone with the data for what can be done later, and the time in between.
-const ALONE_TRIES: u32 = 20;
-const ALONE_AGAIN: Duration = Duration::from_micros(50);
 /// A region that held what was held so many of these records ago is nearly there.
 const RECENT: usize = 50;
 
@@ -641,43 +639,6 @@ impl Merging {
         }
         let merged = self.alone(node, from, |writer| merge(writer, true));
         merged.transpose().map(|merged| merged.map_or(Heard::NotYet, |_| Heard::More))
-    }
-
-    /// Runs something once all others have left, if they do so within a moment: nobody waits longer for what can be done later.
-    fn alone_soon<T>(&mut self, node: &Node, run: impl FnOnce(&mut Writer) -> T) -> Option<T> {
-        for _ in 0..ALONE_TRIES {
-            if self.pass.try_alone(&node.exclusive) {
-                let done = node.replication.is_leading().then(|| run(&mut self.writer));
-                self.pass.leave_alone(&node.exclusive);
-                return done;
-            }
-            if !self.pass.is_claiming() {
-                // Somebody else is about to be alone, and waits for this one.
-                break;
-            }
-            std::thread::sleep(ALONE_AGAIN);
-        }
-        node.wake(self.pass.abandon(&node.exclusive));
-        self.pass.begin(&node.exclusive);
-        None
-    }
-
-    /// Runs something once all others have left. None: not yet, or this node does not lead any more.
-    fn alone<T>(
-        &mut self,
-        node: &Node,
-        from: RegionId,
-        run: impl FnOnce(&mut Writer) -> T,
-    ) -> Option<T> {
-        self.needs_alone = Some(from);
-        if !self.pass.try_alone(&node.exclusive) {
-            return None;
-        }
-        self.needs_alone = None;
-        // The role may have changed since it was looked at: outside the gate.
-        let done = node.replication.is_leading().then(|| run(&mut self.writer));
-        self.pass.leave_alone(&node.exclusive);
-        done
     }
 }
 
