@@ -64,7 +64,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     println!("{}", tarball(&dist)?.display());
     if !options.no_deb {
         let mut deb = workspace::cargo(&["deb", "-p", "trefoil", "--no-build", "--no-strip"]);
-        workspace::run(deb.arg("--output").arg(&dist))?;
+        // Capturing the output hides cargo-deb's warnings that it did not build the staged files.
+        println!("{}", workspace::output_of(deb.arg("--output").arg(&dist))?);
     }
     Ok(fs::remove_dir_all(stage)?)
 }
@@ -72,6 +73,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 fn build() -> Result<PathBuf> {
     let target = workspace::root().join("target");
     let mut build = workspace::cargo(&["build", "--release", "--locked", "-p", "trefoil"]);
+    let mut git = Command::new("git");
+    git.args(["describe", "--always", "--dirty", "--abbrev=8", "--exclude=*"]);
+    // INFO reports the commit. A source archive has none.
+    if let Ok(commit) = workspace::output_of(git.current_dir(workspace::root())) {
+        build.env("TREFOIL_GIT_COMMIT", commit);
+    }
     workspace::run(build.arg("--target-dir").arg(&target))?;
     Ok(target.join("release/trefoil"))
 }

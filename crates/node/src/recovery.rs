@@ -33,7 +33,7 @@ pub enum StartError {
     #[error(transparent)]
     Log(#[from] RecoverError),
     /// The log can't be written.
-    #[error("the log was read but can't be continued: {0}")]
+    #[error("the log was read but cannot be opened for writing: {0}")]
     Write(#[from] WriteError),
     /// The directory can't be read.
     #[error("the data directory can't be read: {0}")]
@@ -45,7 +45,7 @@ pub enum StartError {
     )]
     Hole(Lsn, Lsn),
     /// No snapshot could be used, and the log alone does not begin early enough.
-    #[error("{log}. The snapshots that could have helped are unusable: {}", list(.rejected))]
+    #[error("{log}. These snapshots are also unusable: {}", list(.rejected))]
     NoSnapshot {
         /// What the log says.
         log: Box<RecoverError>,

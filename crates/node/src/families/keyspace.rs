@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         arity: -2,
         group: Group::Server,
         since: "7.2.0",
-        summary: "Groups the commands about keyspaces and their policies.",
+        summary: "Commands that manage keyspaces and their policies.",
         complexity: "Depends on subcommand.",
         ..Spec::BASE
     },
@@ -77,7 +77,7 @@ const INFO: Command<NodeHandler> = Command::new(
     Spec {
         name: "info",
         arity: -2,
-        summary: "Tells the policies and the size of a keyspace.",
+        summary: "Returns the policies and size of a keyspace.",
         args: &[NAME],
         ..ABOUT
     },
@@ -151,7 +151,7 @@ const ALTER: Command<NodeHandler> = Command::new(
         name: "alter",
         arity: -5,
         flags: ABOUT.flags.with(Flags::ADMIN).with(Flags::NOSCRIPT),
-        summary: "Changes policies of a keyspace: all that are given, or none.",
+        summary: "Changes a keyspace's policies atomically.",
         complexity: "O(N) in the number of policies",
         args: &[
             Arg::required("keyspace", ArgKind::String),
@@ -183,7 +183,7 @@ fn alter(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let is_option = |name: &[u8]| options().any(|o| name.eq_ignore_ascii_case(o.as_bytes()));
     if let Some([name, _]) = pairs.iter().find(|[name, _]| !is_option(name)) {
         let (name, options) = (shown(name), options().collect::<Vec<_>>().join(", "));
-        let text = format!("ERR '{name}' can't be altered; what can: {options}");
+        let text = format!("ERR '{name}' can't be altered; the policies are: {options}");
         return Err(CommandError::Detailed(text));
     }
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
@@ -224,7 +224,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    failover automatic|manual, max-loss <records>|any,",
             "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no.",
             "HELP",
-            "    These lines.",
+            "    Show this help.",
         ],
     )
 });
@@ -250,7 +250,7 @@ mod tests {
                 ),
                 (
                     "KEYSPACE ALTER default mode x",
-                    "-ERR 'mode' can't be altered; what can: fsync, acks, ack-level, on-lost-acks, \
+                    "-ERR 'mode' can't be altered; the policies are: fsync, acks, ack-level, on-lost-acks, \
                      degrade-after, r, w, sloppy, failover, max-loss",
                 ),
                 (
@@ -318,6 +318,6 @@ mod tests {
         );
         node.pass_ms(10_000);
         let answer = node.run(&mut client, "CONFIG SET min-replicas-to-write 1");
-        assert!(answer.starts_with("-UNKNOWN the order was given"), "{answer}");
+        assert!(answer.starts_with("-UNKNOWN the request was accepted"), "{answer}");
     }
 }

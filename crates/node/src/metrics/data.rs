@@ -20,16 +20,16 @@ pub(super) const METRICS: &[Metric] = &[
         by_database(seen, out, Keyspace::deadlines)
     })
     .labels(&["db"]),
-    counter("trefoil_keys_expired", "Keys deleted because their time was up.", |seen, out| {
+    counter("trefoil_keys_expired", "Keys deleted because they expired.", |seen, out| {
         out.put(seen.node.keyspace.sum(|tally| &tally.expired))
     }),
     counter("trefoil_keys_evicted", "Keys deleted to stay below maxmemory.", |seen, out| {
         out.put(seen.node.keyspace.sum(|tally| &tally.evicted))
     }),
-    counter("trefoil_keyspace_hits", "Look-ups that found their key.", |seen, out| {
+    counter("trefoil_keyspace_hits", "Key lookups that found the key.", |seen, out| {
         out.put(seen.node.keyspace.sum(|tally| &tally.hits))
     }),
-    counter("trefoil_keyspace_misses", "Look-ups that found nothing.", |seen, out| {
+    counter("trefoil_keyspace_misses", "Key lookups that missed.", |seen, out| {
         out.put(seen.node.keyspace.sum(|tally| &tally.misses))
     }),
     gauge(
@@ -46,45 +46,45 @@ pub(super) const METRICS: &[Metric] = &[
         out.put(seen.node.counters.memory_peak().max(seen.node.keyspace.used_memory()))
     })
     .bytes(),
-    gauge("trefoil_memory_max", "Memory of data at most (maxmemory); 0: no limit.", |seen, out| {
+    gauge("trefoil_memory_max", "The maxmemory limit; 0 means no limit.", |seen, out| {
         out.put(seen.node.settings.maxmemory.load(Relaxed))
     })
     .bytes(),
     gauge("trefoil_memory_system", "RAM of the host.", |_, out| out.put(host::total_bytes()))
         .bytes(),
-    counter("trefoil_log_records", "Records given to the log.", |seen, out| {
+    counter("trefoil_log_records", "Records appended to the write-ahead log.", |seen, out| {
         out.put(seen.node.keyspace.sum(|tally| &tally.records))
     }),
     counter(
         "trefoil_log_written",
-        "Bytes of log that there are since the last snapshot that was loaded.",
+        "Bytes of write-ahead log since the snapshot loaded at startup.",
         |seen, out| out.put(seen.node.log.bytes_logged()),
     )
     .bytes(),
-    gauge("trefoil_log_queued", "Bytes that wait to be written to the log.", |seen, out| {
+    gauge("trefoil_log_queued", "Bytes queued for the write-ahead log.", |seen, out| {
         out.put(seen.node.log.bytes())
     })
     .bytes(),
-    gauge("trefoil_log_last_lsn", "The last record that was numbered.", |seen, out| {
+    gauge("trefoil_log_last_lsn", "Highest log sequence number (LSN) assigned.", |seen, out| {
         out.put(seen.node.keyspace.sequencer().last_lsn().0)
     }),
     gauge(
         "trefoil_log_written_lsn",
-        "The last record that the operating system has.",
+        "Highest LSN written to the operating system.",
         |seen, out| out.put(seen.node.log.appended().0),
     ),
-    gauge("trefoil_log_durable_lsn", "The last record that survives power loss.", |seen, out| {
+    gauge("trefoil_log_durable_lsn", "Highest LSN synced to disk.", |seen, out| {
         out.put(seen.node.log.durable().0)
     }),
     gauge("trefoil_log_healthy", "1 if the log can be written.", |seen, out| {
         out.put(seen.node.log.health() == LogHealth::Writing)
     }),
-    gauge("trefoil_log_fsync", "1 for the policy by which the log is synced.", |seen, out| {
+    gauge("trefoil_log_fsync", "1 for the current fsync policy.", |seen, out| {
         let all = [Fsync::Always, Fsync::Everysec, Fsync::No].map(Fsync::name);
         out.put_state(&[], &all, seen.node.log.fsync().name())
     })
     .labels(&["policy"]),
-    gauge("trefoil_snapshot_in_progress", "1 while a snapshot is taken.", |seen, out| {
+    gauge("trefoil_snapshot_in_progress", "1 while a snapshot is in progress.", |seen, out| {
         out.put(seen.node.snapshots.in_progress())
     }),
     gauge("trefoil_snapshot_failed", "1 if the last attempt at a snapshot failed.", |seen, out| {
@@ -92,13 +92,13 @@ pub(super) const METRICS: &[Metric] = &[
     }),
     gauge(
         "trefoil_snapshot_last_success_time",
-        "When the last snapshot became valid, seconds since 1970; 0: none since the start.",
+        "Unix time of the last successful snapshot; 0 if there has been none since startup.",
         |seen, out| out.put(seen.node.snapshots.last_success_s()),
     )
     .seconds(),
     gauge(
         "trefoil_snapshot_last_duration",
-        "How long the last snapshot took; not shown before there is one.",
+        "Duration of the last snapshot; absent until one has been taken.",
         |seen, out| match seen.node.snapshots.last_duration_ms() {
             Some(millis) => out.put(seconds(millis)),
             None => Ok(()),

@@ -45,7 +45,7 @@ Policies:
   on-lost-acks   with too few followers: block (refuse writes) or degrade (fall back to async)
   degrade-after  milliseconds to wait before degrading
   failover       automatic, or manual (an operator starts each failover)
-  max-loss       records that an automatic failover may lose with acks=async; none means no limit
+  max-loss       records that an automatic failover may lose with acks=async, or any for no limit
 
 Examples:
   trefoil keyspace alter default acks=semi-sync:1 ack-level=flushed

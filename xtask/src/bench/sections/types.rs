@@ -80,7 +80,7 @@ const COMMANDS: [(&str, &str, f64); 20] = [
 
 /// Values whose memory is compared, each alone in its server, and the bytes of what they hold. Of small values each
 /// allocator rounds each size up differently, so they have all sizes.
-const VALUES: [(&str, &str, &str); 5] = [
+const VALUES: [(&str, &str, &str); 6] = [
     ("small hashes of 5 fields", HASHES, "8-64"),
     ("one hash", HASH, "64"),
     ("one set", SET, "64"),

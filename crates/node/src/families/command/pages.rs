@@ -122,8 +122,8 @@ fn row(entry: &Entry) -> String {
 /// docs/COMMANDS.md.
 fn commands() -> String {
     let mut text = String::from(
-        "# Commands\n\nWhat the server answers, by chapter. `COMMAND DOCS` tells the same. This page is written from \
-         the code: a test\ncompares it, and rewrites it with `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node pages`.\n",
+        "# Commands\n\nAll supported commands, by group, as reported by `COMMAND DOCS`.\nThis page is generated, and a \
+         test checks that it is current. Regenerate it with `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node pages`.\n",
     );
     for group in [
         Group::String,

@@ -249,7 +249,7 @@ mod tests {
         for (line, answer) in [
             (
                 "CONFIG SET acks sync",
-                "-ERR CONFIG SET failed (possibly related to argument 'acks') - the cluster agrees on it: \
+                "-ERR CONFIG SET failed (possibly related to argument 'acks') - this is a cluster-wide policy; use \
                  KEYSPACE ALTER default acks ...",
             ),
             ("CONFIG SET fsync always", "+OK"),
