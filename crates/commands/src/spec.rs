@@ -187,6 +187,8 @@ impl Flags {
     pub const ALLOW_BUSY: Flags = Flags(1 << 16);
     /// Not allowed while a follower loads its leader's data and still serves its own.
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
+    /// A call may have no keys at all.
+    pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
     /// Not shown: the command changes the replicated catalog, so followers forward it.
     pub const CATALOG: Flags = Flags(1 << 23);
     /// Ours, not shown: it walks over keys that it does not name, a stripe at a time.
@@ -228,7 +230,7 @@ impl Flags {
 
     /// The names that COMMAND INFO shows, in its order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        const NAMES: [(Flags, &str); 18] = [
+        const NAMES: [(Flags, &str); 19] = [
             (Flags::WRITE, "write"),
             (Flags::READONLY, "readonly"),
             (Flags::DENYOOM, "denyoom"),
@@ -243,6 +245,7 @@ impl Flags {
             (Flags::FAST, "fast"),
             (Flags::NO_AUTH, "no_auth"),
             (Flags::MAY_REPLICATE, "may_replicate"),
+            (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),
             (Flags::NO_ASYNC_LOADING, "no_async_loading"),
             (Flags::NO_MULTI, "no_multi"),
             (Flags::MOVABLE_KEYS, "movablekeys"),

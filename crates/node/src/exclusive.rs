@@ -126,6 +126,8 @@ pub struct Pass {
     claiming: bool,
     /// A command of this turn wanted to be alone and could not be yet.
     wanted: bool,
+    /// It never enters or claims, because its seat is in use by another pass.
+    is_barred: bool,
     wake: Wake,
 }
 
@@ -133,7 +135,20 @@ impl Pass {
     /// Outside.
     #[must_use]
     pub fn new(worker: usize) -> Pass {
-        Pass { worker, inside: false, claiming: false, wanted: false, wake: Wake::None }
+        Pass {
+            worker,
+            inside: false,
+            claiming: false,
+            wanted: false,
+            is_barred: false,
+            wake: Wake::None,
+        }
+    }
+
+    /// A pass that stays outside, for a worker that stands in for one that is alone.
+    #[must_use]
+    pub fn barred(worker: usize) -> Pass {
+        Pass { is_barred: true, ..Pass::new(worker) }
     }
 
     /// Whether commands may touch data.
@@ -158,7 +173,7 @@ impl Pass {
 
     #[inline]
     fn enter(&mut self, gate: &ExclusiveGate) {
-        if self.claiming {
+        if self.claiming || self.is_barred {
             return;
         }
         match gate.enter(self.worker) {
@@ -191,11 +206,22 @@ impl Pass {
     /// while it runs batches; the command is to be run again when the worker is woken.
     #[must_use]
     pub fn try_alone(&mut self, gate: &ExclusiveGate) -> bool {
+        if self.is_barred {
+            return false;
+        }
         self.leave(gate);
         let claim = gate.claim(self.worker);
         self.claiming = claim != Claim::Refused;
         self.wanted |= claim != Claim::Alone;
         claim == Claim::Alone
+    }
+
+    /// After [`Pass::try_alone`] succeeded: enters, and keeps the claim until the turn ends.
+    pub fn stay_alone(&mut self, gate: &ExclusiveGate) {
+        debug_assert!(self.claiming, "only the claimant is alone");
+        gate.inside[self.worker].store(true, SeqCst);
+        self.inside = true;
+        self.wanted = false;
     }
 
     /// Gives the gate back and goes on as one of many.

@@ -39,6 +39,7 @@ pub mod recovery;
 pub mod regions;
 pub mod release;
 pub mod replication;
+mod scripting;
 pub mod session;
 pub mod settings;
 pub mod snapshot;

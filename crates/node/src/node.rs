@@ -25,6 +25,7 @@ use crate::pubsub::hub::{Hub, Kind};
 use crate::pubsub::{Outbox, Posted};
 use crate::regions::{RegionMap, Regions};
 use crate::replication::Replication;
+use crate::scripting::Scripting;
 use crate::session::Restrictions;
 use crate::settings::{Quorums, Settings};
 use crate::snapshot::SnapshotStatus;
@@ -75,6 +76,7 @@ pub struct Node {
     pub outbox: Outbox,
     /// Commands that take long.
     pub long_calls: LongCalls,
+    pub(crate) scripting: Scripting,
     pub(crate) pause: Pause,
     /// Held by who finds out whether [`Node::RESTRAINED`] is to be set.
     restraint: Mutex<()>,
@@ -93,6 +95,8 @@ impl Node {
     pub const RESTRAINED: u64 = 2;
     /// In [`Node::special`]: several regions write, who can't merge all there is.
     pub const MERGES: u64 = 4;
+    /// In [`Node::special`]: a script has exceeded `busy-reply-threshold`.
+    pub const BUSY: u64 = 32;
 
     /// A node around what recovery found.
     #[must_use]
@@ -131,6 +135,7 @@ impl Node {
             hub: Hub::new(),
             outbox: Outbox::default(),
             long_calls: LongCalls::default(),
+            scripting: Scripting::new(workers),
             pause: Pause::default(),
             restraint: Mutex::default(),
             waiters: Waiters::default(),

@@ -87,6 +87,8 @@ pub struct Session {
     pub silence: Silence,
     /// Several commands have come at once.
     pub is_pipelined: bool,
+    /// The pending script gave up its stripe locks and has to run behind the exclusive gate.
+    pub(crate) restarts_script: bool,
     /// How far REPLICATION DIVERGED APPLY has come.
     pub(crate) reapply: Option<Box<Reapply>>,
     /// The same of REPLICATION DIVERGED DIFF.
@@ -205,6 +207,7 @@ impl Session {
             published: (NO_COMMAND, 0),
             silence: Silence::None,
             is_pipelined: false,
+            restarts_script: false,
             reapply: None,
             diff: None,
             waiting: None,

@@ -106,6 +106,10 @@ pub struct Settings {
     pub encodings: EncodingSettings,
     /// What is kept of what takes long.
     pub timing: TimingSettings,
+    /// How long a script may run before other clients get BUSY; 0 means never.
+    pub busy_reply_threshold_ms: AtomicU64,
+    /// The maximum size of each worker's Lua heap in bytes.
+    pub lua_memory_limit: AtomicU64,
     /// Level, destination and format of the server log.
     pub logging: LoggingSettings,
     save_points: RwLock<Vec<SavePoint>>,
@@ -239,6 +243,8 @@ impl Default for Settings {
             notify: AtomicU64::new(0),
             encodings: EncodingSettings::default(),
             timing: TimingSettings::default(),
+            busy_reply_threshold_ms: AtomicU64::new(5_000),
+            lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
             save_points: RwLock::default(),
             given: RwLock::default(),

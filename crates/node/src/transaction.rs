@@ -16,6 +16,7 @@ use trefoil_wire::{Args, Span};
 use crate::clients::Mark;
 use crate::session::{Restrictions, Session};
 use crate::table::{Entry, Locking, Run};
+use crate::worker::OwnedArgs;
 
 /// Databases that SELECT knows.
 const DATABASES: i64 = 16;
@@ -236,7 +237,7 @@ impl Queue {
             Run::Data(_, locking) => matches!(locking, Locking::Walks | Locking::Exclusive),
             // It may look into stripes by itself.
             Run::Node(_) => {
-                matches!(entry.spec.group, Group::Server | Group::Cluster)
+                matches!(entry.spec.group, Group::Server | Group::Cluster | Group::Scripting)
                     || entry.spec.flags.has(Flags::EXCLUSIVE)
             }
         };
@@ -245,6 +246,19 @@ impl Queue {
         {
             self.db = db as u8;
         }
+    }
+
+    /// Replaces the arguments of each command for which `replace` returns new ones.
+    pub(crate) fn rewrite(
+        &mut self,
+        mut replace: impl FnMut(&Entry, Args<'_>) -> Option<OwnedArgs>,
+    ) {
+        let mut queue = Queue::new(self.commands.first().map_or(self.db, |first| first.db));
+        for call in self.calls() {
+            let replacement = replace(call.entry, call.args);
+            queue.push(call.entry, replacement.as_ref().map_or(call.args, OwnedArgs::args));
+        }
+        *self = queue;
     }
 
     /// Bytes that it holds.
@@ -282,6 +296,10 @@ impl Queue {
 
     pub(crate) fn is_broken(&self) -> bool {
         self.broken
+    }
+
+    pub(crate) fn runs_script(&self) -> bool {
+        self.flags.has(Flags::NO_MANDATORY_KEYS)
     }
 
     pub(crate) fn needs_gate(&self) -> bool {

@@ -11,7 +11,7 @@ use super::Violation;
 use super::source::{Source, has_word};
 
 /// Folder, and the crates of ours that it may depend on (without `trefoil-`). A new crate gets a row.
-const ALLOWED: [(&str, &[&str]); 13] = [
+const ALLOWED: [(&str, &[&str]); 14] = [
     ("crates/check", &[]),
     ("crates/clock", &[]),
     ("crates/wire", &["clock"]),
@@ -20,7 +20,11 @@ const ALLOWED: [(&str, &[&str]); 13] = [
     ("crates/replication", &["clock", "wire"]),
     ("crates/cluster", &["clock", "replication"]),
     ("crates/commands", &["clock", "wire", "store"]),
-    ("crates/node", &["clock", "wire", "store", "commands", "log", "replication", "cluster"]),
+    ("crates/script", &["wire"]),
+    (
+        "crates/node",
+        &["clock", "script", "wire", "store", "commands", "log", "replication", "cluster"],
+    ),
     ("crates/bench", &["wire"]),
     (
         "crates/server",
@@ -39,13 +43,15 @@ const ALLOWED: [(&str, &[&str]); 13] = [
             "node",
             "bench",
             "check",
+            "script",
         ],
     ),
     ("xtask", &["check", "cluster"]),
 ];
 
 /// Crates that are functions of their inputs.
-const PURE: [&str; 8] = [
+const PURE: [&str; 9] = [
+    "crates/script",
     "crates/check",
     "crates/clock",
     "crates/cluster",

@@ -16,6 +16,7 @@ mod footer;
 mod form;
 mod input;
 mod intset;
+mod libraries;
 mod listpack;
 mod read;
 mod stream;
@@ -28,6 +29,7 @@ mod ziplist;
 mod zipmap;
 
 pub use footer::{REDIS_7, seal};
+pub use libraries::{decode_libraries, encode_libraries};
 pub use value::{Fields, Members, Value};
 pub use write::encode;
 

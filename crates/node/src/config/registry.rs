@@ -5,6 +5,7 @@ mod foreign;
 mod freshness;
 mod logging;
 mod replication;
+mod scripting;
 mod timing;
 
 use std::sync::atomic::AtomicU64;
@@ -20,6 +21,7 @@ use freshness::FRESHNESS;
 use logging::LOGGING;
 use replication::REPLICATION;
 pub(crate) use replication::is_host;
+use scripting::SCRIPTING;
 use timing::TIMING;
 
 /// What can be configured, by one name.
@@ -92,6 +94,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Read consistency and forwarding", FRESHNESS),
     ("Encodings", ENCODINGS),
     ("Slow log and latency", TIMING),
+    ("Scripting", SCRIPTING),
     ("Server log", LOGGING),
     ("Other", OTHERS),
     ("Redis compatibility", FOREIGN),

@@ -18,13 +18,14 @@ mod hints;
 mod info;
 mod keyspace;
 mod latency;
+mod module;
 mod monitor;
 mod ordered;
 mod persistence;
 mod pubsub;
 mod replication;
 mod role;
-mod scripts;
+mod scripting;
 mod sentinel;
 mod server;
 mod slowlog;
@@ -61,7 +62,8 @@ pub fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         keyspace::COMMANDS,
         replication::COMMANDS,
         role::COMMANDS,
-        scripts::COMMANDS,
+        module::COMMANDS,
+        scripting::COMMANDS,
         sentinel::COMMANDS,
         server::COMMANDS,
         slowlog::COMMANDS,

@@ -179,6 +179,11 @@ fn shutdown(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if options.abort {
         return Err(CommandError::Other("ERR No shutdown in progress."));
     }
+    if !options.nosave
+        && let Some(error) = call.worker.node.scripting.slow.busy_error()
+    {
+        return Err(CommandError::Other(error));
+    }
     if options.save {
         match snapshots.result_for(call.session.address.id) {
             // A snapshot for somebody else may lack what came since: wait, then take our own.

@@ -32,6 +32,14 @@ pub(super) const METRICS: &[Metric] = &[
             None => Ok(()),
         },
     ),
+    counter(
+        "trefoil_region_conflict_handler_failures",
+        "Conflict handler runs that failed or exceeded a limit.",
+        |seen, out| match &seen.node.regions {
+            Some(_) => out.put(crate::regions::handler_failures()),
+            None => Ok(()),
+        },
+    ),
     gauge(
         "trefoil_region_unsettled_keys",
         "Keys that currently carry CRDT metadata.",

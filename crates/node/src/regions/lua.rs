@@ -1,94 +1,65 @@
-//! Handlers of conflicts, written in Lua.
+//! Connects Lua conflict handlers to the store, and reports their failures.
 //!
-//! A handler sees the values that were written at once and returns the one that is shown. It runs in every region, and all have to come
-//! to the same: so it begins anew each time, and has no clock, no dice, no files, and nothing whose order or name differs
-//! between processes. It is held up after some hundred thousand instructions, and given a megabyte.
+//! [`trefoil_script::conflict`] runs them. When a handler fails, the latest value is shown.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value};
+use trefoil_script::conflict::{self, Conflict, Sibling};
 use trefoil_store::merge::{Decide, Siblings};
 
 use super::RegionMap;
 
-/// Bytes that one may use.
-const MEMORY_MAX: usize = 1 << 20;
-/// Instructions that it may take, and how often they are counted.
-const INSTRUCTIONS_MAX: u32 = 200_000;
-const COUNT_EVERY: u32 = 10_000;
+/// Bytes of a key or of an error message that are logged.
+const LOGGED_LEN_MAX: usize = 200;
 
-/// What a handler finds; the rest of Lua is taken away.
-const NAMES: [&str; 12] = [
-    "assert", "error", "ipairs", "select", "string", "table", "math", "tonumber", "tostring",
-    "type", "unpack", "siblings",
-];
-/// Nothing that looks for something: nobody counts what that takes.
-const STRINGS: [&str; 9] =
-    ["byte", "char", "format", "len", "lower", "rep", "reverse", "sub", "upper"];
-const TABLES: [&str; 4] = ["concat", "insert", "remove", "sort"];
-const MATHS: [&str; 8] = ["abs", "ceil", "floor", "fmod", "huge", "max", "min", "modf"];
+/// Process-wide, because handlers already run during recovery, before the node exists.
+static FAILURES: AtomicU64 = AtomicU64::new(0);
 
-/// Text of what is no text would be an address.
-const ONLY_PLAIN: &str = "
-    local plain = { string = true, number = true, boolean = true, ['nil'] = true }
-    local function check(...)
-        for i = 1, select('#', ...) do
-            if not plain[type((select(i, ...)))] then error('only strings, numbers, booleans and nil have a text') end
-        end
-        return ...
-    end
-    local format, text, match = string.format, tostring, string.match
-    string.format = function(as, ...)
-        if match(as, '%%[^%a%%]*p') then error('nothing has an address') end
-        return format(as, check(...))
-    end
-    tostring = function(value) return text((check(value))) end
-";
+/// The number of handler runs that have failed since the process started.
+pub(crate) fn handler_failures() -> u64 {
+    FAILURES.load(Relaxed)
+}
 
-/// See the module.
-pub(super) struct Handler {
+struct Handler {
     source: Vec<u8>,
-    /// Names of the regions.
+    /// Provides the names of the regions.
     map: RegionMap,
+    failures: AtomicU64,
 }
 
 impl Handler {
-    pub(super) fn new(source: &[u8], map: &RegionMap) -> Handler {
-        Handler { source: source.into(), map: map.clone() }
+    fn new(source: &[u8], map: &RegionMap) -> Handler {
+        Handler { source: source.into(), map: map.clone(), failures: AtomicU64::new(0) }
     }
 
-    fn run(&self, siblings: &Siblings<'_>) -> mlua::Result<Option<Vec<u8>>> {
-        let lua = sandbox()?;
-        let globals = lua.globals();
-        globals.set("key", lua.create_string(siblings.key)?)?;
-        globals.set("field", lua.create_string(siblings.name)?)?;
-        globals.set("siblings", self.list(&lua, siblings)?)?;
-        match load(&lua, &self.source)?.call(())? {
-            Value::String(text) => Ok(Some(text.as_bytes().to_vec())),
-            Value::Integer(number) => Ok(Some(number.to_string().into_bytes())),
-            Value::Number(number) => Ok(Some(number.to_string().into_bytes())),
-            _ => Ok(None),
+    /// Counts a failure. After the first ten, only every power of two is logged.
+    fn report(&self, key: &[u8], error: &str) {
+        FAILURES.fetch_add(1, Relaxed);
+        let count = self.failures.fetch_add(1, Relaxed) + 1;
+        if count <= 10 || count.is_power_of_two() {
+            let key = key[..key.len().min(LOGGED_LEN_MAX)].escape_ascii();
+            let error = &error[..error.floor_char_boundary(LOGGED_LEN_MAX)];
+            tracing::warn!(
+                "the conflict handler failed on key \"{key}\" (failure {count}): {error:?}. \
+                 The latest write is shown; fix the handler with CONFLICT HANDLER SET"
+            );
         }
-    }
-
-    /// `{ { value = ..., region = ..., time = ... }, ... }`, the latest one last.
-    fn list(&self, lua: &Lua, siblings: &Siblings<'_>) -> mlua::Result<Table> {
-        let list = lua.create_table()?;
-        for write in siblings.writes {
-            let one = lua.create_table()?;
-            one.set("value", lua.create_string(&write.value)?)?;
-            one.set("region", self.map.name(write.dot.origin.region()))?;
-            one.set("time", write.dot.stamp.millis() as f64)?;
-            list.push(one)?;
-        }
-        Ok(list)
     }
 }
 
 impl Decide for Handler {
-    fn decide(&self, siblings: &Siblings<'_>) -> Option<Vec<u8>> {
-        self.run(siblings).unwrap_or_default()
+    fn decide(&self, input: &Siblings<'_>) -> Option<Vec<u8>> {
+        let siblings = input.writes.iter().map(|write| Sibling {
+            value: &write.value,
+            region: self.map.name(write.dot.origin.region()),
+            time_ms: write.dot.stamp.millis(),
+        });
+        let siblings: Vec<_> = siblings.collect();
+        let conflict = Conflict { key: input.key, field: input.name, siblings: &siblings };
+        conflict::resolve(&self.source, &conflict)
+            .inspect_err(|error| self.report(input.key, error))
+            .unwrap_or_default()
     }
 }
 
@@ -99,44 +70,10 @@ pub fn handlers(map: &RegionMap) -> trefoil_store::merge::Compile {
     Box::new(move |source| Arc::new(Handler::new(source, &map)))
 }
 
-/// Whether a source can be a handler.
-///
-/// # Errors
-/// Why not, for people.
+/// Returns the compiler's message, on one line, if `source` is not a valid handler.
 pub(crate) fn check(source: &[u8]) -> Result<(), String> {
-    let loaded = sandbox().and_then(|lua| load(&lua, source).map(drop));
-    loaded.map_err(|error| error.to_string().replace(['\r', '\n'], " "))
-}
-
-fn load(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
-    lua.load(source).set_name("=handler").set_mode(mlua::chunk::ChunkMode::Text).into_function()
-}
-
-fn sandbox() -> mlua::Result<Lua> {
-    let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
-    let lua = Lua::new_with(libraries, LuaOptions::new())?;
-    lua.set_memory_limit(MEMORY_MAX)?;
-    lua.load(ONLY_PLAIN).exec()?;
-    let keep = |table: &Table, names: &[&str]| -> mlua::Result<()> {
-        let all: Vec<String> =
-            table.pairs::<String, Value>().filter_map(|pair| Some(pair.ok()?.0)).collect();
-        let others = all.iter().filter(|name| !names.contains(&name.as_str()));
-        others.into_iter().try_for_each(|name| table.set(name.as_str(), Value::Nil))
-    };
-    let globals = lua.globals();
-    keep(&globals, &NAMES)?;
-    keep(&globals.get::<Table>("math")?, &MATHS)?;
-    keep(&globals.get::<Table>("string")?, &STRINGS)?;
-    keep(&globals.get::<Table>("table")?, &TABLES)?;
-    let counted = AtomicU32::new(0);
-    lua.set_hook(HookTriggers::new().every_nth_instruction(COUNT_EVERY), move |_, _| {
-        if counted.fetch_add(COUNT_EVERY, Relaxed) >= INSTRUCTIONS_MAX {
-            Err(mlua::Error::runtime("it takes too long"))
-        } else {
-            Ok(mlua::VmState::Continue)
-        }
-    })?;
-    Ok(lua)
+    conflict::check(source)
+        .map_err(|error| format!("syntax error: {}", error.replace(['\r', '\n'], " ")))
 }
 
 #[cfg(test)]

@@ -58,6 +58,9 @@ impl Worker {
         if let Some(ran) = self.authorize(session, entry, args, out) {
             return Some(ran);
         }
+        if let Some(ran) = self.refuse_if_busy(session, entry, out) {
+            return Some(ran);
+        }
         if let Some(held) = self.node.held(self.writer.now_ms)
             && held.holds(entry)
         {

@@ -24,7 +24,7 @@ use crate::log::LogHealth;
 use crate::notify;
 use crate::session::Session;
 use crate::table::{Entry, Run};
-use crate::transaction::{Queue, Transaction};
+use crate::transaction::{Queue, QueuedCall, Transaction};
 
 use super::memory::Room;
 use super::serve::serve;
@@ -121,6 +121,7 @@ impl Worker {
         }
         let alone = self.collect_stripes(session);
         let may_run = match alone {
+            true if queue.runs_script() && self.defers_script(session) => false,
             true => self.try_alone(),
             false => self.pass.is_inside(),
         };
@@ -146,7 +147,7 @@ impl Worker {
     }
 
     /// Whether there is memory for a write, after evicting what the policy allows.
-    fn room(&mut self) -> Room {
+    pub(super) fn room(&mut self) -> Room {
         let limit = self.node.settings.maxmemory.load(Relaxed);
         if limit != 0 && self.pass.is_inside() { self.make_room(limit) } else { Room::Enough }
     }
@@ -172,6 +173,25 @@ impl Worker {
         alone: bool,
         out: &mut ReplyBuf,
     ) -> Ran {
+        let (flow, depends_on) = self.in_transaction(session.db, alone, |worker, txn| {
+            let is_lost = transaction.has_lost_watch(worker.node.replication.reign());
+            if !is_lost && transaction.is_untouched(txn) {
+                return worker.run_queued(session, queue, txn, out);
+            }
+            Reply::new(out, session.protocol).null_array();
+            Flow::Continue
+        });
+        Ran { flow, depends_on }
+    }
+
+    /// Runs `body` in one transaction, on `self.stripes` unless the worker is alone. Also returns the
+    /// record that the reply depends on.
+    pub(super) fn in_transaction<T>(
+        &mut self,
+        db: u8,
+        alone: bool,
+        body: impl FnOnce(&mut Worker, &mut Txn<'_>) -> T,
+    ) -> (T, Lsn) {
         let node = Arc::clone(&self.node);
         let classes = node.settings.notify.load(Relaxed);
         if notify::is_on(classes) {
@@ -181,17 +201,11 @@ impl Worker {
         let stand_in = self.writer.stand_in();
         let mut writer = std::mem::replace(&mut self.writer, stand_in);
         let mut txn = match alone {
-            true => Txn::exclusive(&node.keyspace, &mut writer, session.db),
-            false => Txn::several(&node.keyspace, &mut writer, session.db, &mut stripes),
+            true => Txn::exclusive(&node.keyspace, &mut writer, db),
+            false => Txn::several(&node.keyspace, &mut writer, db, &mut stripes),
         };
-        let mut flow = Flow::Continue;
         self.publications = Some(Vec::new());
-        let is_lost = transaction.has_lost_watch(node.replication.reign());
-        if !is_lost && transaction.is_untouched(&mut txn) {
-            flow = self.run_queued(session, queue, &mut txn, out);
-        } else {
-            Reply::new(out, session.protocol).null_array();
-        }
+        let result = body(self, &mut txn);
         if !txn.arrivals().is_empty() {
             serve(&node, &mut txn, &mut self.served);
             self.tell_taken(classes);
@@ -214,7 +228,7 @@ impl Worker {
         if !self.writer.arrivals.is_empty() {
             self.serve_left();
         }
-        Ran { flow, depends_on }
+        (result, depends_on)
     }
 
     fn run_queued(
@@ -224,42 +238,17 @@ impl Worker {
         txn: &mut Txn<'_>,
         out: &mut ReplyBuf,
     ) -> Flow {
-        let (mut flow, node) = (Flow::Continue, Arc::clone(&self.node));
+        let mut flow = Flow::Continue;
         let (reply_start, mut too_long) = (out.position(), None);
         Reply::new(out, session.protocol).array(queue.len());
         for call in queue.calls() {
             let (start, begun) = (out.position(), self.stopwatch.last());
             let allowed = self.authorize_queued(session, call.entry, call.args);
-            let result = match call.entry.run {
-                _ if allowed.is_err() => allowed,
-                Run::Data(..)
-                    if call.entry.spec.flags.has(Flags::WRITE)
-                        && txn.record_len() >= RECORD_LEN_MAX =>
-                {
-                    Err(RECORD_TOO_LONG)
-                }
-                Run::Data(handler, _) if session.db == call.db => {
-                    txn.select(call.db);
-                    let (classes, before) = (node.settings.notify.load(Relaxed), txn.record_len());
-                    let result = self.run_queued_data(handler, session, call.args, txn, out);
-                    if notify::is_on(classes) {
-                        let changes = txn.effects_since(before).to_vec();
-                        self.tell(classes, call.entry.spec.events(call.args), &changes);
-                    }
-                    result
-                }
-                Run::Data(..) => Err(SELECT_DENIED),
-                Run::Node(handler) => {
-                    // It must not meet a stripe that this very thread holds.
-                    txn.let_go();
-                    self.run_queued_node(handler, session, call.args, out).map(|ran| {
-                        if ran == Flow::Close {
-                            flow = Flow::Close;
-                        }
-                    })
-                }
-            };
-            match result.and_then(|()| Ok(out.check_len()?)) {
+            let result = allowed.and_then(|()| self.run_in_transaction(session, &call, txn, out));
+            if result == Ok(Flow::Close) {
+                flow = Flow::Close;
+            }
+            match result.and_then(|_| Ok(out.check_len()?)) {
                 Ok(()) => {}
                 // The rest is done all the same, as a whole.
                 Err(error @ CommandError::ReplyTooLong) => {
@@ -278,6 +267,47 @@ impl Worker {
             flow = self.flow_after(session, &error);
         }
         flow
+    }
+
+    /// Runs one command of EXEC or of a script.
+    pub(super) fn run_in_transaction(
+        &mut self,
+        session: &mut Session,
+        call: &QueuedCall<'_>,
+        txn: &mut Txn<'_>,
+        out: &mut ReplyBuf,
+    ) -> Result<Flow, CommandError> {
+        match call.entry.run {
+            Run::Data(..)
+                if call.entry.spec.flags.has(Flags::WRITE)
+                    && txn.record_len() >= RECORD_LEN_MAX =>
+            {
+                Err(RECORD_TOO_LONG)
+            }
+            Run::Data(handler, _) if session.db == call.db => {
+                txn.select(call.db);
+                let (classes, before) = (self.node.settings.notify.load(Relaxed), txn.record_len());
+                let result = self.run_queued_data(handler, session, call.args, txn, out);
+                if notify::is_on(classes) {
+                    let changes = txn.effects_since(before).to_vec();
+                    self.tell(classes, call.entry.spec.events(call.args), &changes);
+                }
+                result.map(|()| Flow::Continue)
+            }
+            Run::Data(..) => Err(SELECT_DENIED),
+            Run::Node(_) if call.entry.runs_script() => {
+                if session.db != call.db {
+                    return Err(SELECT_DENIED);
+                }
+                self.run_queued_script(session, call.entry, call.args, txn, out)
+                    .map(|()| Flow::Continue)
+            }
+            Run::Node(handler) => {
+                // It must not meet a stripe that this very thread holds.
+                txn.let_go();
+                self.run_queued_node(handler, session, call.args, out)
+            }
+        }
     }
 
     fn run_queued_data(

@@ -24,6 +24,7 @@ mod policy;
 mod publish;
 mod quorum;
 mod role;
+mod script;
 mod serve;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,7 @@ pub(crate) use errors::PANICKED;
 use publish::Publication;
 pub use role::NOT_DONE;
 pub(crate) use role::{LOST, UNBLOCKED};
+pub use script::{OwnedArgs, Supervision, Supervisor};
 use serve::Served;
 pub(crate) use waits::UNBLOCKED_BY_CLIENT;
 
@@ -79,6 +81,7 @@ pub struct Worker {
     insists: bool,
     /// Clients that commands of this turn have served; they hear of it when the log has that.
     served: Vec<Served>,
+    scripts: script::Scripts,
     spare: LogBatch,
     chores: tick::Chores,
     /// Data is served under a lease: replies wait until it was looked at.
@@ -155,6 +158,7 @@ impl Worker {
             stripes: Vec::new(),
             insists: false,
             served: Vec::new(),
+            scripts: script::Scripts::default(),
             spare: LogBatch::default(),
             chores: tick::Chores::default(),
             leased: false,

@@ -15,7 +15,7 @@ use crate::timing::{Event, Lap, SlowCommand};
 use super::Worker;
 
 /// As much as Redis keeps.
-const SLOW: Limits = Limits { args: 32, arg_len: 128, len: usize::MAX };
+pub(super) const SLOW: Limits = Limits { args: 32, arg_len: 128, len: usize::MAX };
 /// More than people read, less than what hurts.
 const MONITORED: Limits = Limits { args: usize::MAX, arg_len: 64 << 10, len: 1 << 20 };
 /// Bytes that are shown to monitors before the turn ends.
@@ -71,10 +71,12 @@ impl Worker {
     }
 
     /// Adds the line that monitors are shown of a command.
-    fn monitor(&mut self, entry: &Entry, session: &Session, args: Args<'_>) {
+    pub(super) fn monitor(&mut self, entry: &Entry, session: &Session, args: Args<'_>) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
-        let (db, peer) = (session.db, session.record.peer);
+        let db = session.db;
+        let peer: &dyn std::fmt::Display =
+            if self.scripts.is_running { &"lua" } else { &session.record.peer };
         write!(self.monitored, "+{seconds}.{micros:06} [{db} {peer}]")
             .expect("a vector takes every byte");
         for arg in shown(&entry.spec, args, MONITORED) {

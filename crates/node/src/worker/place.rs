@@ -20,6 +20,7 @@ use crate::regions::{Home, Nobody};
 use crate::session::{Restrictions, Session};
 use crate::settings::FollowerWrites;
 use crate::table::Entry;
+use crate::transaction::Queue;
 
 use super::quorum::WATCH;
 use super::role::Kind;
@@ -45,7 +46,9 @@ impl Worker {
         let kind = Kind::of(entry);
         self.writer.within = session.freshness.as_ref().and_then(|freshness| freshness.within);
         let policy = entry.spec.tips.iter().find_map(|tip| tip.strip_prefix("request_policy:"));
-        let is_about_all = policy == Some("all_shards") && !session.is_peer();
+        let is_about_all = policy == Some("all_shards")
+            && !entry.spec.flags.has(Flags::CATALOG)
+            && !session.is_peer();
         let (shards, shows_all) = match kind {
             _ if is_queued || self.is_in_exec() => return None,
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
@@ -58,6 +61,11 @@ impl Worker {
             }
         };
         if regions.quorum.here().includes(shards) {
+            // A script may use undeclared keys in any shard if this node stores them all.
+            let runs_script =
+                entry.runs_script() || session.queue().is_some_and(Queue::runs_script);
+            let shows_all =
+                shows_all || (runs_script && regions.quorum.here().includes(Shards::DATA));
             let is_known = !shows_all && !shards.is_empty();
             session.freshness.get_or_insert_default().shards = is_known.then_some(shards);
             return None;

@@ -13,6 +13,8 @@ pub(super) struct Publication {
     kind: Kind,
     channel: Box<[u8]>,
     payload: Box<[u8]>,
+    /// A keyspace notification, as opposed to a message from PUBLISH.
+    is_notification: bool,
 }
 
 impl Worker {
@@ -26,14 +28,24 @@ impl Worker {
         if let Some(publications) = &mut self.publications {
             let receivers = self.node.hub.receivers(kind, channel);
             let (channel, payload) = (channel.into(), payload.into());
-            publications.push(Publication { kind, channel, payload });
+            publications.push(Publication { kind, channel, payload, is_notification: false });
             return receivers;
         }
         self.node.tell(kind, channel, payload)
     }
 
+    /// Drops the messages of a script that is restarted. Keys that it found expired stay deleted,
+    /// so their notifications are kept.
+    pub(super) fn discard_script_messages(&mut self) {
+        if let Some(publications) = &mut self.publications {
+            publications.retain(|publication| publication.is_notification);
+        }
+    }
+
     pub(super) fn send_publications(&mut self) {
-        for Publication { kind, channel, payload } in self.publications.take().unwrap_or_default() {
+        for Publication { kind, channel, payload, .. } in
+            self.publications.take().unwrap_or_default()
+        {
             self.node.tell(kind, &channel, &payload);
         }
     }
@@ -70,6 +82,9 @@ impl Worker {
     fn send_notifications(&mut self, messages: &[(Vec<u8>, Vec<u8>)]) {
         for (channel, payload) in messages {
             self.publish_message(Kind::Plain, channel, payload);
+            if let Some(held) = self.publications.as_mut().and_then(|held| held.last_mut()) {
+                held.is_notification = true;
+            }
         }
     }
 

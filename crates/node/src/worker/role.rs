@@ -31,7 +31,7 @@ use crate::table::Entry;
 
 use super::{Ran, Worker};
 
-pub(super) use kind::Kind;
+pub(super) use kind::{Kind, is_about_connection};
 pub use peer::NOT_DONE;
 
 const NOREPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
@@ -43,7 +43,7 @@ const DEPOSED: &str =
 const NO_LEADER: &str = "MASTERDOWN this follower does not know its leader yet; nothing was done";
 const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
-const READONLY: &str = "READONLY You can't write against a read only replica.";
+pub(super) const READONLY: &str = "READONLY You can't write against a read only replica.";
 /// For sessions that have seen what is no part of the history.
 pub(crate) const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
      session with SESSION RESUME, RESET or a new connection";
@@ -248,13 +248,18 @@ impl Worker {
         if session.restrictions.has(Restrictions::IN_MULTI) {
             return self.queue_here(session, entry, kind, out);
         }
-        let forwards = self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
+        let writes = self.node.settings.freshness.follower_writes();
+        let forwards = writes == FollowerWrites::Forward;
         let watches = session.needs_leader();
         match kind {
             Kind::Local if self.alters_shared_policy(entry, args) => {
                 Some(self.forward(session, entry, Kind::Write, out))
             }
             Kind::Local | Kind::Multi | Kind::End => None,
+            // As on a Redis replica, the script runs until it tries to write.
+            Kind::Write if writes == FollowerWrites::Readonly && entry.runs_script() => {
+                self.admit_read(session, entry, Kind::Read, out)
+            }
             Kind::Write if !forwards => Some(self.refuse_write(session, entry, args, out)),
             Kind::Read | Kind::Scan if !watches => self.admit_read(session, entry, kind, out),
             Kind::Unwatch if !watches => None,

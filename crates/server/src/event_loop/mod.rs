@@ -14,6 +14,7 @@ mod heap;
 mod mailbox;
 mod outgoing;
 mod revoke;
+mod scripts;
 mod sleepers;
 mod timers;
 mod transport;
@@ -62,6 +63,7 @@ pub(crate) struct EventLoop {
     mailboxes: Arc<Mailboxes>,
     connections: Slab<Connection>,
     turn: Turn,
+    scripts: scripts::Scripts,
     /// Connections to be read from in the next turn.
     ready: Vec<usize>,
     /// Connections to be written to at the end of the turn.
@@ -94,8 +96,9 @@ pub(crate) struct EventLoop {
 
 impl EventLoop {
     /// A loop for a worker; `poll` has its mailbox's waker registered.
-    pub(crate) fn new(worker: Worker, poll: Poll, mailboxes: Arc<Mailboxes>) -> EventLoop {
+    pub(crate) fn new(mut worker: Worker, poll: Poll, mailboxes: Arc<Mailboxes>) -> EventLoop {
         EventLoop {
+            scripts: scripts::Scripts::new(&mut worker),
             worker,
             poll,
             mailboxes,
@@ -235,6 +238,7 @@ impl EventLoop {
         self.rouse_late(now_ms);
         self.run_parked();
         self.run_ready();
+        self.run_deferred_scripts();
         self.run_timers(now_ms);
         match self.worker.end_turn() {
             Wake::None => {}
@@ -252,13 +256,18 @@ impl EventLoop {
         self.receive();
         self.flush();
         self.impatient |= self.can_relay();
+        self.mark_ready();
+        if let Some(begun) = begun {
+            self.worker.node.timing.on_event(Slow::EventLoop, begun.elapsed());
+        }
+    }
+
+    /// Keeps events from listing a connection twice that still has more to read.
+    fn mark_ready(&mut self) {
         for &key in &self.ready {
             if let Some(connection) = self.connections.get_mut(key) {
                 connection.in_ready_list = true;
             }
-        }
-        if let Some(begun) = begun {
-            self.worker.node.timing.on_event(Slow::EventLoop, begun.elapsed());
         }
     }
 
@@ -338,6 +347,9 @@ impl EventLoop {
 
     /// Ends a connection. Everything that anybody keeps about it goes here.
     fn close(&mut self, key: usize) {
+        if self.scripts.running == Some(key) {
+            return self.connections[key].abort();
+        }
         let mut connection = self.connections.remove(key);
         self.freed = true;
         self.sleepers.remove(key, &connection.session);
@@ -374,6 +386,7 @@ impl EventLoop {
     fn on_mail(&mut self, mail: Mail) {
         match mail {
             Mail::Wake => {}
+            mail if self.scripts.running.is_some() => self.scripts.held_mail.push(mail),
             Mail::Deliver(delivery) => self.deliver(&delivery),
             Mail::Monitored(lines) => self.show(lines),
             Mail::Arrived(mut arrivals) => self.worker.writer.arrivals.append(&mut arrivals),

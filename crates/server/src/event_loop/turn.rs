@@ -41,7 +41,7 @@ pub(super) struct Turn {
     commands: Vec<Command>,
     spans: Vec<Span>,
     lines: Vec<Vec<u8>>,
-    limits: Limits,
+    pub(super) limits: Limits,
     /// Bytes of requests that a connection may have waiting.
     input_max: usize,
     /// Seconds of the worker's clock.
@@ -87,7 +87,13 @@ pub(super) struct Lists<'a> {
 impl Lists<'_> {
     /// Sets a connection aside until its command can run again. A blocking command whose client
     /// has gone is ended instead, or it would later pop an element that nobody receives.
-    fn park(&mut self, key: usize, connection: &mut Connection, flow: Flow, worker: &Worker) {
+    pub(super) fn park(
+        &mut self,
+        key: usize,
+        connection: &mut Connection,
+        flow: Flow,
+        worker: &Worker,
+    ) {
         if connection.peer_ended && connection.session.is_about_to_block() {
             worker.dismiss_peer(&mut connection.session, &mut connection.out);
             connection.closing = true;
@@ -105,7 +111,7 @@ impl Lists<'_> {
     }
 
     /// Replies from `position` on wait for a record.
-    fn wait(
+    pub(super) fn wait(
         &mut self,
         key: usize,
         connection: &mut Connection,

@@ -26,7 +26,6 @@ const FILES: &str = "The log and snapshots have fixed file names.";
 const FORMATS: &str = "The log and snapshots use Trefoil's own formats.";
 const REWRITES: &str = "Snapshots replace AOF rewrites; see `snapshot`.";
 const INDEX: &str = "The index always grows incrementally.";
-const SCRIPTS: &str = "Accepted and remembered; there are no scripts.";
 const PROCESS: &str = "Trefoil prints no logo and keeps its process title.";
 const CRASHES: &str = "Panics are always logged.";
 const CLUSTERS: &str = "Clusters are formed with `join`.";
@@ -59,7 +58,6 @@ pub(super) const FOREIGN: &[Parameter] = &[
         "A failed snapshot does not stop writes; a failed log write does.",
     ),
     switch("activerehashing", "yes", INDEX),
-    number("lua-time-limit", "5000", SCRIPTS).also(&["busy-reply-threshold"]),
     number("tracking-table-max-keys", "1000000", "Accepted and remembered; no keys are tracked."),
     number(
         "shutdown-timeout",

@@ -56,7 +56,7 @@ fn find_keys(call: &NodeCall<'_>) -> Result<Vec<(usize, Access)>, CommandError> 
         let key = key.filter(|&at| at > SKIPPED && at < words.len());
         found.extend(key.map(|at| (at + SKIPPED, Access::Overwrite)));
     }
-    if found.is_empty() {
+    if found.is_empty() && !entry.runs_script() {
         return Err(CommandError::Other("ERR The command has no key arguments"));
     }
     Ok(found)

@@ -173,6 +173,7 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("region_unsettled_keys", node.keyspace.unsettled());
     let conflicts = node.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
     lines.field("region_conflicts", conflicts);
+    lines.field("region_conflict_handler_failures", crate::regions::handler_failures());
     for region in map.others() {
         let Link { is_up, trouble, last_ms, records, .. } = regions.link(region);
         let state = if is_up { "up" } else { "down" };

@@ -126,6 +126,8 @@ fn memory(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("used_memory_peak_perc", format_args!("{percent:.2}%"));
     lines.field("used_memory_dataset", data);
     lines.bytes("used_memory_crdt_metadata", metadata);
+    lines.bytes("used_memory_lua", seen.node.scripting.heap_bytes());
+    lines.field("number_of_cached_scripts", seen.node.scripting.cache.count());
     lines.bytes("total_system_memory", host::total_bytes());
     lines.bytes("maxmemory", settings.maxmemory.load(Relaxed));
     let policy = config::POLICIES.get(usize::from(settings.maxmemory_policy.load(Relaxed)));
@@ -192,6 +194,7 @@ fn stats(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("evicted_clients", 0);
     lines.field("keyspace_hits", keyspace.sum(|tally| &tally.hits));
     lines.field("keyspace_misses", keyspace.sum(|tally| &tally.misses));
+    lines.field("exclusive_script_runs", seen.node.scripting.exclusive_runs.load(Relaxed));
     lines.field("pubsub_channels", hub.channels(Kind::Plain, None).len());
     lines.field("pubsub_patterns", hub.patterns());
     lines.field("pubsubshard_channels", hub.channels(Kind::Shard, None).len());

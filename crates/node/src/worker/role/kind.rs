@@ -32,7 +32,12 @@ impl Kind {
             Run::Data(..) if entry.spec.name == "scan" => Kind::Scan,
             Run::Data(..) => Kind::Read,
             Run::Node(_) if entry.spec.flags.has(Flags::CATALOG) => Kind::Write,
+            Run::Node(_) if entry.runs_script() => match entry.spec.flags.has(Flags::READONLY) {
+                true => Kind::Read,
+                false => Kind::Write,
+            },
             Run::Node(_) => match entry.full_name.as_str() {
+                "function|list" | "function|dump" => Kind::Read,
                 "watch" => Kind::Watch,
                 "multi" => Kind::Multi,
                 "exec" | "discard" => Kind::End,
@@ -46,7 +51,7 @@ impl Kind {
 
 /// Whether a command is about this node, or would change the connection to the leader instead of the
 /// client's if it were queued there.
-pub(super) fn is_about_connection(entry: &Entry) -> bool {
+pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
     let (flags, group) = (entry.spec.flags, entry.spec.group);
     if flags.has(Flags::ADMIN) {
         return !flags.has(Flags::CATALOG);

@@ -207,8 +207,10 @@ pub(super) fn forward(
     session: &mut Session,
     upstream: &mut Option<Box<Upstream>>,
     args: Args<'_>,
-    worker: &Worker,
+    worker: &mut Worker,
 ) -> bool {
+    let with_source = worker.attach_scripts(session, args);
+    let args = with_source.as_ref().map_or(args, |command| command.args());
     let now_ms = worker.writer.now_ms;
     let Some(mut errand) = session.take_errand() else { return false };
     let upstream = upstream.get_or_insert_default();

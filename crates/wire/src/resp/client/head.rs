@@ -56,7 +56,7 @@ pub enum ReplyKind {
 }
 
 /// What a first line says.
-pub(super) enum Head<'a> {
+pub enum Head<'a> {
     /// The whole reply is this text.
     Line(ReplyKind, &'a [u8]),
     /// A string of so many bytes and a line end follow.
@@ -69,7 +69,7 @@ pub(super) enum Head<'a> {
 
 /// Reads the line that begins at `at`; also returns where the next one begins. `None` while its
 /// end has not arrived.
-pub(super) fn read_head(input: &[u8], at: usize) -> Result<Option<(Head<'_>, usize)>, ReplyError> {
+pub fn read_head(input: &[u8], at: usize) -> Result<Option<(Head<'_>, usize)>, ReplyError> {
     let Some(&type_byte) = input.get(at) else {
         return Ok(None);
     };

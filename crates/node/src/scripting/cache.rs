@@ -1,0 +1,119 @@
+//! The node's cache of script sources. Like Redis's, it is neither persisted nor replicated.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
+
+use hashbrown::HashMap;
+use trefoil_script::{Script, Sha};
+
+use super::Plan;
+use crate::sync::lock;
+
+/// The number of scripts kept for EVAL. Scripts from SCRIPT LOAD do not count.
+const EVICTABLE_MAX: usize = 500;
+
+/// How long a script stays cached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Retention {
+    Evictable,
+    UntilFlush,
+}
+
+/// A script that is known to compile.
+pub(crate) struct CachedScript {
+    pub(crate) script: Script,
+    pub(crate) plan: Plan,
+    is_referenced: AtomicBool,
+    is_removed: AtomicBool,
+}
+
+impl CachedScript {
+    /// Protects the script from the next round of eviction.
+    pub(crate) fn touch(&self) {
+        if !self.is_referenced.load(Relaxed) {
+            self.is_referenced.store(true, Relaxed);
+        }
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed.load(Relaxed)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct ScriptCache {
+    state: Mutex<State>,
+    /// Increases after scripts are removed, so that workers drop their compiled copies.
+    generation: AtomicU64,
+}
+
+#[derive(Default)]
+struct State {
+    scripts: HashMap<Sha, Arc<CachedScript>>,
+    /// The queue for second-chance eviction.
+    evictable: VecDeque<Sha>,
+}
+
+impl ScriptCache {
+    pub(crate) fn get(&self, sha: &Sha) -> Option<Arc<CachedScript>> {
+        lock(&self.state).scripts.get(sha).cloned()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.state).scripts.len()
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+
+    /// Adds an evictable script, unless another worker just did.
+    pub(super) fn insert(&self, sha: Sha, script: Script) -> Arc<CachedScript> {
+        let plan = Plan::of(&script.analyze());
+        let mut state = lock(&self.state);
+        if let Some(cached) = state.scripts.get(&sha) {
+            return Arc::clone(cached);
+        }
+        while state.evictable.len() >= EVICTABLE_MAX
+            && let Some(oldest) = state.evictable.pop_front()
+        {
+            if state.scripts[&oldest].is_referenced.swap(false, Relaxed) {
+                state.evictable.push_back(oldest);
+            } else if let Some(evicted) = state.scripts.remove(&oldest) {
+                evicted.is_removed.store(true, Relaxed);
+                self.generation.fetch_add(1, Release);
+            }
+        }
+        let cached = Arc::new(CachedScript {
+            script,
+            plan,
+            is_referenced: false.into(),
+            is_removed: false.into(),
+        });
+        state.scripts.insert(sha, Arc::clone(&cached));
+        state.evictable.push_back(sha);
+        cached
+    }
+
+    /// Exempts a script from eviction.
+    pub(super) fn pin(&self, sha: &Sha) {
+        lock(&self.state).evictable.retain(|other| other != sha);
+    }
+
+    pub(crate) fn flush(&self) {
+        let mut state = lock(&self.state);
+        for cached in std::mem::take(&mut *state).scripts.values() {
+            cached.is_removed.store(true, Relaxed);
+        }
+        self.generation.fetch_add(1, Release);
+    }
+}
+
+/// Reads a digest in either case.
+pub(crate) fn parse_sha(text: &[u8]) -> Option<Sha> {
+    let mut sha = Sha::try_from(text).ok()?;
+    sha.make_ascii_lowercase();
+    Some(sha)
+}

@@ -1,0 +1,82 @@
+//! State for Lua scripts and functions. `worker::script` runs them.
+
+mod cache;
+mod plan;
+mod runtime;
+mod slow;
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crossbeam_utils::CachePadded;
+use trefoil_commands::Group;
+use trefoil_script::LogLevel;
+
+use crate::table::Entry;
+
+pub(crate) use cache::{Retention, ScriptCache, parse_sha};
+pub(crate) use plan::{Plan, needs_gate};
+pub(crate) use runtime::{Runtime, Target};
+pub(crate) use slow::{Flavor, SlowScript, SlowScripts};
+
+/// The scripting state that all workers share.
+pub(crate) struct Scripting {
+    pub(crate) cache: ScriptCache,
+    pub(crate) slow: SlowScripts,
+    /// Runs that needed the exclusive gate.
+    pub(crate) exclusive_runs: CachePadded<AtomicU64>,
+    /// The size of each worker's Lua heap.
+    heap_bytes: Box<[CachePadded<AtomicU64>]>,
+}
+
+impl Scripting {
+    pub(crate) fn new(workers: usize) -> Scripting {
+        Scripting {
+            cache: ScriptCache::default(),
+            slow: SlowScripts::default(),
+            exclusive_runs: CachePadded::default(),
+            heap_bytes: (0..workers).map(|_| CachePadded::default()).collect(),
+        }
+    }
+
+    pub(crate) fn heap_bytes(&self) -> u64 {
+        self.heap_bytes.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+
+    pub(crate) fn set_heap_bytes(&self, worker: usize, bytes: usize) {
+        self.heap_bytes[worker].store(bytes as u64, Relaxed);
+    }
+}
+
+/// How a command names the code that it runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lookup {
+    Source,
+    Digest,
+    FunctionName,
+}
+
+impl Entry {
+    /// Whether this is EVAL, EVALSHA, FCALL or one of their read-only forms.
+    pub(crate) fn runs_script(&self) -> bool {
+        self.spec.group == Group::Scripting && !self.spec.keys.is_empty()
+    }
+
+    /// Only meaningful if [`Entry::runs_script`].
+    pub(crate) fn script_lookup(&self) -> Lookup {
+        match self.spec.args.first().map(|arg| arg.name) {
+            Some("sha1") => Lookup::Digest,
+            Some("function") => Lookup::FunctionName,
+            _ => Lookup::Source,
+        }
+    }
+}
+
+/// Implements `redis.log`.
+pub(crate) fn log(level: LogLevel, message: &[u8]) {
+    let message = String::from_utf8_lossy(message);
+    match level {
+        LogLevel::Debug => tracing::debug!("script: {message:?}"),
+        LogLevel::Notice => tracing::info!("script: {message:?}"),
+        LogLevel::Warning => tracing::warn!("script: {message:?}"),
+    }
+}

@@ -1,0 +1,144 @@
+//! Forwards scripts to the leader, or to the node that stores their keys.
+//!
+//! That node may never have seen the script, so a forwarded EVALSHA carries the source directly
+//! after the 40 characters of the digest. It is not rewritten to EVAL, which the client's user may
+//! be denied. The forwarding node also caches every source that passes through it.
+
+use trefoil_commands::{CommandError, Group};
+use trefoil_script::Sha;
+use trefoil_wire::resp::ReplyBuf;
+use trefoil_wire::{Args, Span};
+
+use crate::handler::Flow;
+use crate::scripting::{Lookup, Retention, Runtime, Target, parse_sha};
+use crate::session::Session;
+use crate::settings::FollowerWrites;
+use crate::table::{Entry, TABLE};
+use crate::worker::Worker;
+use crate::worker::role::Kind;
+
+const NO_SCRIPT: CommandError =
+    CommandError::Other("NOSCRIPT No matching script. Please use EVAL.");
+
+/// How long a forwarded FCALL waits for a library that is still being replicated.
+const LIBRARY_WAIT_MS: u64 = 1_000;
+
+/// A command that owns its arguments.
+#[derive(Default)]
+pub struct OwnedArgs {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+impl OwnedArgs {
+    /// Borrows the arguments.
+    #[must_use]
+    pub fn args(&self) -> Args<'_> {
+        Args::new(&self.bytes, &self.spans)
+    }
+
+    fn push(&mut self, parts: &[&[u8]]) {
+        let start = self.bytes.len();
+        parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        self.spans.push(Span { start: start as u32, len: (self.bytes.len() - start) as u32 });
+    }
+}
+
+impl Worker {
+    /// Prepares a command that returned [`Flow::Forward`]. Returns its replacement, if it has one.
+    pub fn attach_scripts(&mut self, session: &mut Session, args: Args<'_>) -> Option<OwnedArgs> {
+        let errand = session.freshness.as_mut()?.errand.as_mut()?;
+        if let Some(queue) = &mut errand.queue
+            && queue.calls().any(|call| call.entry.spec.group == Group::Scripting)
+        {
+            queue.rewrite(|entry, args| self.attach_script(entry, args));
+        }
+        self.attach_script(TABLE.find(args.name())?, args)
+    }
+
+    fn attach_script(&mut self, entry: &Entry, args: Args<'_>) -> Option<OwnedArgs> {
+        let (source, retention) = match entry.script_lookup() {
+            _ if entry.full_name == "script|load" => (args.get(2), Retention::UntilFlush),
+            _ if !entry.runs_script() => return None,
+            Lookup::Source => (args.get(1), Retention::Evictable),
+            Lookup::Digest => return self.append_source(args),
+            Lookup::FunctionName => return None,
+        };
+        // The node that runs the command reports any error.
+        let _ = self
+            .with_runtime(|worker, runtime| runtime.add_script(&worker.node, source, retention));
+        None
+    }
+
+    fn append_source(&self, args: Args<'_>) -> Option<OwnedArgs> {
+        let cached = self.node.scripting.cache.get(&parse_sha(args.get(1))?)?;
+        cached.touch();
+        let mut command = OwnedArgs::default();
+        command.push(&[args.name()]);
+        command.push(&[args.get(1), &cached.script.source]);
+        args.skip(2).iter().for_each(|arg| command.push(&[arg]));
+        Some(command)
+    }
+
+    /// Resolves the first argument of EVALSHA, with or without an attached source.
+    pub(super) fn find_by_digest(
+        &self,
+        runtime: &mut Runtime,
+        session: &Session,
+        argument: &[u8],
+    ) -> Result<(Sha, Target), CommandError> {
+        let (digest, source) = argument.split_at_checked(size_of::<Sha>()).ok_or(NO_SCRIPT)?;
+        let sha = parse_sha(digest).ok_or(NO_SCRIPT)?;
+        match runtime.script(&self.node, &sha)? {
+            Some(script) if source.is_empty() || *script.cached.script.source == *source => {
+                Ok((sha, script.target))
+            }
+            None if may_attach(session) && trefoil_script::sha1_hex(source) == sha => {
+                runtime.add_script(&self.node, source, Retention::Evictable)
+            }
+            _ => Err(NO_SCRIPT),
+        }
+    }
+
+    /// A forwarded FCALL can overtake the replication of a library that its client just loaded.
+    pub(super) fn awaits_library(&mut self, session: &Session) -> bool {
+        let is_sharded =
+            self.node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some());
+        if !is_sharded || !session.is_peer() {
+            return false;
+        }
+        // One timer per worker is enough: it restarts after a pause in the calls that miss.
+        let now_ms = self.writer.now_ms;
+        let misses = &mut self.scripts.function_misses_ms;
+        if now_ms.abs_diff(misses.end) > LIBRARY_WAIT_MS {
+            misses.start = now_ms;
+        }
+        misses.end = now_ms;
+        let waits = now_ms.abs_diff(misses.start) < LIBRARY_WAIT_MS;
+        self.puts_off |= waits;
+        waits
+    }
+
+    /// Sends the current command to the leader, if that is where this node's scripts run.
+    pub(crate) fn forward_to_script_runner(
+        &mut self,
+        session: &mut Session,
+        out: &mut ReplyBuf,
+    ) -> Option<Flow> {
+        let forwards = self.writer.following_ms.is_some()
+            && self.follower.leader.is_some()
+            && self.node.settings.freshness.follower_writes() == FollowerWrites::Forward
+            && !self.is_in_exec();
+        let entry = TABLE.by_id(session.command).filter(|_| forwards)?;
+        Some(self.forward(session, entry, Kind::Asks, out).flow)
+    }
+}
+
+/// Any client can claim to be a peer, so that claim alone must not let it load code.
+fn may_attach(session: &Session) -> bool {
+    let mut load = OwnedArgs::default();
+    ["script", "load", ""].iter().for_each(|word| load.push(&[word.as_bytes()]));
+    let may_load =
+        TABLE.resolve(load.args()).is_some_and(|entry| session.login.allows(entry, load.args()));
+    session.is_peer() && (session.login.is_delegated || may_load)
+}

@@ -1,0 +1,327 @@
+//! The server side of a running script: `redis.call` and the checks on its running time.
+
+use std::borrow::Cow;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use trefoil_clock::Shards;
+use trefoil_commands::{Flags, Group};
+use trefoil_script::{Abort, Host, LogLevel};
+use trefoil_store::key::shard_of_slot;
+use trefoil_store::slot::slot_of;
+use trefoil_store::txn::Txn;
+use trefoil_wire::Args;
+use trefoil_wire::resp::{Protocol, Reply};
+
+use crate::acl::Caller;
+use crate::log::LogHealth;
+use crate::regions;
+use crate::scripting::{self, Flavor, SlowScript, needs_gate};
+use crate::session::Session;
+use crate::table::{Entry, Run, TABLE};
+use crate::timing::Lap;
+use crate::timing::shown::shown;
+use crate::transaction::QueuedCall;
+use crate::worker::Worker;
+use crate::worker::errors::{MISCONF, OUT_OF_MEMORY};
+use crate::worker::notice::SLOW;
+use crate::worker::role::{READONLY, is_about_connection};
+
+use super::{Ending, ScriptCall, Supervision};
+
+/// After this time a script can be killed, and one that holds stripes is restarted if possible.
+const SLOW_AFTER: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+const NOT_LOCKED: &str = "ERR Script attempted to access an undeclared key that another client is using; pass the key in KEYS";
+const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node; pass the key in KEYS, or give all keys the same {tag}";
+const NOT_ALL_LOCAL: &str =
+    "ERR Script attempted to access the whole keyspace, but this node stores only some shards";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Fast,
+    Slow,
+    Busy,
+    Restarting,
+}
+
+pub(super) struct ScriptHost<'h, 't> {
+    worker: &'h mut Worker,
+    session: &'h mut Session,
+    script: &'h ScriptCall<'h>,
+    txn: &'h mut Txn<'t>,
+    /// `None` if the user may do everything.
+    caller: Option<Caller>,
+    /// The connection's database and protocol, which a script changes only for itself.
+    client_db: u8,
+    client_protocol: Protocol,
+    has_written: bool,
+    phase: Phase,
+    started: Lap,
+    next_check: Duration,
+    published_bytes: u64,
+}
+
+impl<'h, 't> ScriptHost<'h, 't> {
+    pub(super) fn begin(
+        worker: &'h mut Worker,
+        session: &'h mut Session,
+        script: &'h ScriptCall<'h>,
+        txn: &'h mut Txn<'t>,
+    ) -> Self {
+        worker.scripts.is_running = true;
+        ScriptHost {
+            caller: session.restricted_caller(),
+            client_db: session.db,
+            client_protocol: session.protocol,
+            has_written: false,
+            phase: Phase::Fast,
+            started: worker.stopwatch.last(),
+            next_check: SLOW_AFTER,
+            published_bytes: 0,
+            worker,
+            session,
+            script,
+            txn,
+        }
+    }
+
+    pub(super) fn end(self) -> Ending {
+        self.worker.scripts.is_running = false;
+        self.session.protocol = self.client_protocol;
+        if self.session.db != self.client_db {
+            self.session.select(self.client_db);
+        }
+        let node = &self.worker.node;
+        match self.phase {
+            Phase::Fast => {}
+            Phase::Slow | Phase::Busy => node.scripting.slow.unregister(node, self.worker.index),
+            Phase::Restarting => {
+                self.worker.discard_script_messages();
+                return Ending::Restart;
+            }
+        }
+        Ending::Replied
+    }
+
+    fn flavor(&self) -> Flavor {
+        if self.script.sha.is_some() { Flavor::Script } else { Flavor::Function }
+    }
+
+    /// Aborts the run so that it starts again behind the gate, unless it is too late for that.
+    fn try_restart(&mut self) -> Result<(), Abort> {
+        if self.script.is_exclusive || self.has_written {
+            return Ok(());
+        }
+        self.phase = Phase::Restarting;
+        Err(Abort("ERR the script is restarted"))
+    }
+
+    fn admit(&mut self, entry: &Entry, args: Args<'_>) -> Result<(), Cow<'static, str>> {
+        let (node, flags) = (&*self.worker.node, entry.spec.flags);
+        if !entry.spec.takes(args.len()) {
+            return Err("ERR Wrong number of args calling command from script".into());
+        }
+        if !is_allowed_in_scripts(entry) {
+            return Err("ERR This Redis command is not allowed from script".into());
+        }
+        if let Some(caller) = &self.caller {
+            caller.check_script_call(node, entry, args, self.worker.writer.now_ms)?;
+        }
+        if flags.has_any(Flags::WRITE | Flags::MAY_REPLICATE) && self.script.is_read_only() {
+            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+        }
+        if flags.has(Flags::WRITE) && !self.has_written {
+            self.admit_first_write(flags)?;
+        }
+        if entry.spec.group == Group::Pubsub {
+            // Messages are held back until the script ends.
+            self.published_bytes += args.iter().map(|arg| arg.len() as u64 + 16).sum::<u64>();
+            if self.published_bytes > node.settings.lua_memory_limit.load(Relaxed) {
+                return Err(
+                    "ERR the messages published by the script exceed lua-memory-limit".into()
+                );
+            }
+        }
+        Ok(self.admit_in_region(entry, args)?)
+    }
+
+    /// Later writes are never refused for these reasons, which would leave the work half done.
+    fn admit_first_write(&self, flags: Flags) -> Result<(), &'static str> {
+        if self.worker.writer.following_ms.is_some() {
+            Err(READONLY)
+        } else if self.worker.node.log.health() != LogHealth::Writing {
+            Err(MISCONF)
+        } else if self.script.is_out_of_memory
+            && flags.has(Flags::DENYOOM)
+            && self.script.target.flags.is_none()
+        {
+            Err(OUT_OF_MEMORY)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn admit_in_region(&self, entry: &Entry, args: Args<'_>) -> Result<(), &'static str> {
+        let node = &*self.worker.node;
+        let Some(regions) = &node.regions else { return Ok(()) };
+        if let Some(refusal) = regions::refusal(node, regions, entry) {
+            return Err(refusal);
+        }
+        if regions.map().copies().is_none() {
+            return Ok(());
+        }
+        // The quorums of this call cover only the shards that it was routed by.
+        let routed = self.session.freshness.as_ref().and_then(|freshness| freshness.shards);
+        let shards = routed.unwrap_or_else(|| regions.quorum.here());
+        if matches!(entry.run, Run::Data(..))
+            && entry.spec.keys.is_empty()
+            && !shards.includes(Shards::DATA)
+        {
+            return Err(NOT_ALL_LOCAL);
+        }
+        let is_local = |at| shards.has(shard_of_slot(slot_of(args.get(at))));
+        if entry.key_indexes(args).all(is_local) { Ok(()) } else { Err(NOT_LOCAL) }
+    }
+
+    /// Returns whether the transaction holds the command's keys, after locking any that are free.
+    fn lock_keys(&mut self, entry: &Entry, args: Args<'_>) -> bool {
+        if self.script.is_exclusive {
+            return true;
+        }
+        let db = self.session.db;
+        !needs_gate(entry)
+            && entry.key_indexes(args).map(|at| args.get(at)).all(|key| {
+                (db == self.client_db && self.script.keys().any(|declared| declared == key))
+                    || self.txn.try_reach(db, &self.worker.node.keyspace.key(key))
+            })
+    }
+
+    fn check_killed(&self) -> Result<(), Abort> {
+        match self.worker.node.scripting.slow.is_killed(self.worker.index) {
+            true => Err(Abort(self.flavor().killed_error())),
+            false => Ok(()),
+        }
+    }
+
+    #[cold]
+    fn check_slow(&mut self, elapsed: Duration) -> Result<(), Abort> {
+        self.next_check = elapsed + CHECK_INTERVAL;
+        if self.phase == Phase::Fast {
+            // Other workers may be blocked on its stripes, and could not even serve SCRIPT KILL.
+            self.try_restart()?;
+            self.phase = Phase::Slow;
+            let script = SlowScript {
+                flavor: self.flavor(),
+                command: shown(&self.script.entry.spec, self.script.args, SLOW)
+                    .into_iter()
+                    .map(Into::into)
+                    .collect(),
+                started: Instant::now() - elapsed,
+                has_written: self.has_written,
+                is_killed: false,
+                is_busy: false,
+            };
+            self.worker.node.scripting.slow.register(self.worker.index, script);
+        }
+        let node = &*self.worker.node;
+        let threshold = Duration::from_millis(node.settings.busy_reply_threshold_ms.load(Relaxed));
+        if self.phase == Phase::Slow && !threshold.is_zero() && elapsed >= threshold {
+            tracing::warn!(
+                "script {} has run for {} ms; clients get BUSY until it ends or is killed",
+                self.script.name().escape_ascii(),
+                elapsed.as_millis()
+            );
+            self.phase = Phase::Busy;
+            node.scripting.slow.mark_busy(node, self.worker.index);
+        }
+        if self.phase == Phase::Busy && self.script.is_exclusive {
+            self.supervise()?;
+        }
+        self.check_killed()
+    }
+
+    fn supervise(&mut self) -> Result<(), Abort> {
+        let Some(supervisor) = self.worker.supervisor() else { return Ok(()) };
+        match supervisor.serve_clients() {
+            Supervision::Continue => Ok(()),
+            Supervision::Stop if self.txn.stamp().is_some() => supervisor.exit(),
+            Supervision::Stop => {
+                Err(Abort("ERR Script killed because the server is shutting down."))
+            }
+        }
+    }
+}
+
+impl Host for ScriptHost<'_, '_> {
+    fn call(&mut self, args: Args<'_>, mut reply: Reply<'_>) -> Result<(), Abort> {
+        let Some(entry) = TABLE.resolve(args) else {
+            reply.error("ERR Unknown command called from script");
+            return Ok(());
+        };
+        let mut admitted = self.admit(entry, args);
+        if admitted.is_ok() && !self.lock_keys(entry, args) {
+            self.try_restart()?;
+            // Only a mistake in the script's analysis leads here.
+            admitted = Err(NOT_LOCKED.into());
+        }
+        if let Err(error) = admitted {
+            self.worker.calls[usize::from(entry.id)].rejected.add(1);
+            reply.error(&error);
+            return Ok(());
+        }
+        if entry.spec.flags.has(Flags::WRITE) && !self.has_written {
+            if self.phase != Phase::Fast {
+                self.worker.node.scripting.slow.mark_written(self.worker.index);
+                self.check_killed()?;
+            }
+            self.has_written = true;
+        }
+        self.session.protocol = reply.protocol;
+        let (start, begun) = (reply.buf.position(), self.worker.stopwatch.last());
+        let call = QueuedCall { entry, db: self.session.db, args };
+        if let Err(error) = self.worker.run_in_transaction(self.session, &call, self.txn, reply.buf)
+        {
+            self.worker.calls[usize::from(entry.id)].failed.add(1);
+            reply.buf.truncate_to(start);
+            reply.error(&error.text());
+        }
+        self.worker.on_ran(entry, self.session, args, begun);
+        Ok(())
+    }
+
+    fn is_permitted(&mut self, args: Args<'_>) -> Result<bool, &'static str> {
+        let entry =
+            TABLE.resolve(args).ok_or("ERR Invalid command passed to server.acl_check_cmd()")?;
+        if !entry.spec.takes(args.len()) {
+            return Err("ERR Wrong number of args for server.acl_check_cmd()");
+        }
+        Ok(self.caller.as_ref().is_none_or(|caller| caller.allows(entry, args)))
+    }
+
+    fn poll(&mut self) -> Result<(), Abort> {
+        let elapsed = self.elapsed();
+        if elapsed < self.next_check { Ok(()) } else { self.check_slow(elapsed) }
+    }
+
+    fn log(&mut self, level: LogLevel, message: &[u8]) {
+        scripting::log(level, message);
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.worker.stopwatch.since(self.started)
+    }
+}
+
+fn is_allowed_in_scripts(entry: &Entry) -> bool {
+    let flags = entry.spec.flags;
+    match entry.run {
+        _ if flags.has_any(Flags::NOSCRIPT | Flags::NO_MULTI) => false,
+        Run::Data(..) => true,
+        // These would write a record of their own, or reconfigure the node or the connection.
+        Run::Node(_) => {
+            !flags.has_any(Flags::WRITE | Flags::CATALOG) && !is_about_connection(entry)
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! Runs a script or function as one transaction, and so as one log record (ADR 32).
+//!
+//! A script runs either under the stripe locks of its declared keys or behind the exclusive gate.
+//! One that starts with stripe locks and then needs more is restarted behind the gate, which is
+//! possible only before its first write.
+
+mod forward;
+mod host;
+mod supervise;
+
+use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_commands::{CommandError, Flags, parse_i64};
+use trefoil_script::{Invocation, ScriptFlags, Sha};
+use trefoil_store::txn::{StripeId, Txn};
+use trefoil_wire::Args;
+use trefoil_wire::resp::{Reply, ReplyBuf};
+
+use crate::handler::Flow;
+use crate::log::LogHealth;
+use crate::mail::Address;
+use crate::scripting::{Lookup, Plan, Retention, Runtime, Target};
+use crate::session::Session;
+use crate::settings::FollowerWrites;
+use crate::table::Entry;
+
+use super::errors::{MISCONF, OUT_OF_MEMORY};
+use super::exec::STRIPES_MAX;
+use super::memory::Room;
+use super::{Ran, UNDER_LEASE, Worker};
+pub use forward::OwnedArgs;
+use host::ScriptHost;
+pub use supervise::{Supervision, Supervisor};
+
+const NO_FUNCTION: CommandError = CommandError::Other("ERR Function not found");
+
+/// A worker's scripting state.
+#[derive(Default)]
+pub(super) struct Scripts {
+    /// Created on first use, and absent while it is in use.
+    runtime: Option<Box<Runtime>>,
+    /// Whether the command that runs now was called by a script.
+    pub(super) is_running: bool,
+    /// Connections that wait for [`Worker::run_supervised`]. `None` if the shell does not supervise.
+    deferred: Option<Vec<Address>>,
+    supervisor: Option<supervise::Attached>,
+    /// The first and the last of the recent calls to unknown functions, in Unix milliseconds.
+    function_misses_ms: Range<u64>,
+}
+
+/// A validated call of a script or function.
+#[derive(Clone, Copy)]
+struct ScriptCall<'a> {
+    entry: &'static Entry,
+    args: Args<'a>,
+    key_count: usize,
+    /// `None` for a function.
+    sha: Option<Sha>,
+    target: Target,
+    is_exclusive: bool,
+    is_out_of_memory: bool,
+}
+
+impl<'a> ScriptCall<'a> {
+    fn has_flag(&self, flag: ScriptFlags) -> bool {
+        self.target.flags.is_some_and(|flags| flags.has(flag))
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.entry.spec.flags.has(Flags::READONLY) || self.has_flag(ScriptFlags::NO_WRITES)
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.args.skip(3).iter().take(self.key_count)
+    }
+
+    fn name(&self) -> &[u8] {
+        self.sha.as_ref().map_or(self.args.get(1), |sha| sha)
+    }
+}
+
+/// How a run ended, unless it failed.
+enum Ending {
+    Replied,
+    /// Nothing was written, and the script has to start again behind the exclusive gate.
+    Restart,
+}
+
+impl Worker {
+    /// Takes the Lua runtime out of the worker. [`Worker::return_runtime`] puts it back.
+    pub(crate) fn take_runtime(&mut self) -> Box<Runtime> {
+        let mut runtime = self
+            .scripts
+            .runtime
+            .take()
+            .unwrap_or_else(|| Box::new(Runtime::new(self.writer.random())));
+        runtime.refresh(&self.node);
+        runtime
+    }
+
+    pub(crate) fn return_runtime(&mut self, runtime: Box<Runtime>) {
+        self.node.scripting.set_heap_bytes(self.index, runtime.engine.memory());
+        self.scripts.runtime = Some(runtime);
+    }
+
+    pub(crate) fn with_runtime<T>(
+        &mut self,
+        body: impl FnOnce(&mut Worker, &mut Runtime) -> T,
+    ) -> T {
+        let mut runtime = self.take_runtime();
+        let result = body(self, &mut runtime);
+        self.return_runtime(runtime);
+        result
+    }
+
+    /// Fails if `maxmemory` is exceeded and nothing can be evicted.
+    pub(crate) fn check_memory(&mut self) -> Result<(), CommandError> {
+        match self.room() {
+            Room::None => Err(CommandError::Other(OUT_OF_MEMORY)),
+            Room::Enough | Room::Soon => Ok(()),
+        }
+    }
+
+    /// Runs EVAL, EVALSHA, FCALL or a read-only form outside MULTI.
+    pub(crate) fn run_script(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+        out: &mut ReplyBuf,
+    ) -> Result<Ran, CommandError> {
+        self.with_runtime(|worker, runtime| {
+            let mut call = match worker.resolve(runtime, session, entry, args) {
+                Err(error) if error == NO_FUNCTION && worker.awaits_library(session) => {
+                    return Ok(Ran::independent(Flow::Retry));
+                }
+                resolved => resolved?,
+            };
+            while worker.lock_for_script(session, &mut call) {
+                if let Some(ran) = worker.run_locked(runtime, session, &call, out) {
+                    return Ok(ran);
+                }
+                session.restarts_script = true;
+            }
+            Ok(Ran::independent(Flow::Retry))
+        })
+    }
+
+    /// Runs a script within EXEC, which holds the exclusive gate.
+    pub(super) fn run_queued_script(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+        txn: &mut Txn<'_>,
+        out: &mut ReplyBuf,
+    ) -> Result<(), CommandError> {
+        self.with_runtime(|worker, runtime| {
+            let call =
+                ScriptCall { is_exclusive: true, ..worker.resolve(runtime, session, entry, args)? };
+            worker.execute_script(runtime, session, &call, txn, out).map(drop)
+        })
+    }
+
+    fn resolve<'a>(
+        &self,
+        runtime: &mut Runtime,
+        session: &Session,
+        entry: &'static Entry,
+        args: Args<'a>,
+    ) -> Result<ScriptCall<'a>, CommandError> {
+        let (key_count, sha, target) = match entry.script_lookup() {
+            Lookup::FunctionName => {
+                let target = runtime.function(&self.node, args.get(1)).ok_or(NO_FUNCTION)?;
+                (
+                    key_count(args, CommandError::Other("ERR Bad number of keys provided"))?,
+                    None,
+                    target,
+                )
+            }
+            lookup => {
+                let key_count = key_count(args, CommandError::NotInteger)?;
+                let (sha, target) = match lookup {
+                    Lookup::Digest => self.find_by_digest(runtime, session, args.get(1))?,
+                    _ => runtime.add_script(&self.node, args.get(1), Retention::Evictable)?,
+                };
+                (key_count, Some(sha), target)
+            }
+        };
+        Ok(ScriptCall {
+            entry,
+            args,
+            key_count,
+            sha,
+            target,
+            is_exclusive: false,
+            is_out_of_memory: false,
+        })
+    }
+
+    /// Collects the script's stripes or takes the gate. Returns false if the script has to wait.
+    fn lock_for_script(&mut self, session: &mut Session, call: &mut ScriptCall<'_>) -> bool {
+        let may_write = !call.is_read_only();
+        self.publish_much();
+        if may_write && self.node.log.is_behind() {
+            return false;
+        }
+        call.is_exclusive = session.restarts_script
+            || call.key_count > STRIPES_MAX
+            || (may_write && call.target.plan == Plan::Exclusive);
+        if call.is_exclusive {
+            let was_following = self.writer.following_ms.is_some();
+            if self.defers_script(session) || !self.try_alone() {
+                return false;
+            }
+            // The other workers wait for the end of this turn anyway, so its scripts share one claim.
+            self.pass.stay_alone(&self.node.exclusive);
+            let is_paused = may_write && self.node.held(self.writer.now_ms).is_some();
+            self.notice_role();
+            if was_following != self.writer.following_ms.is_some() || is_paused {
+                return false;
+            }
+        }
+        let belongs_on_leader = self.writer.following_ms.is_some()
+            && may_write
+            && self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
+        if !self.pass.is_inside() || belongs_on_leader {
+            return false;
+        }
+        match self.room() {
+            Room::Soon if may_write => return false,
+            room => call.is_out_of_memory = room == Room::None,
+        }
+        session.restarts_script = false;
+        let keyspace = &self.node.keyspace;
+        self.stripes.clear();
+        if !call.is_exclusive {
+            self.stripes.extend(
+                call.keys().map(|key| StripeId::of(keyspace, session.db, &keyspace.key(key))),
+            );
+        }
+        true
+    }
+
+    /// Returns `None` if the script has to be restarted.
+    fn run_locked(
+        &mut self,
+        runtime: &mut Runtime,
+        session: &mut Session,
+        call: &ScriptCall<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        let start = out.position();
+        let (ending, depends_on) =
+            self.in_transaction(session.db, call.is_exclusive, |worker, txn| {
+                worker.execute_script(runtime, session, call, txn, out)
+            });
+        // An error can reveal data or follow writes, so it waits for the log like any other reply.
+        let flow = match ending {
+            Ok(Ending::Restart) => return None,
+            Ok(Ending::Replied) => Flow::Continue,
+            Err(error) => self.fail(call.entry, session, &error, start, out),
+        };
+        Some(Ran {
+            flow,
+            depends_on: if self.leased { depends_on.max(UNDER_LEASE) } else { depends_on },
+        })
+    }
+
+    fn execute_script(
+        &mut self,
+        runtime: &mut Runtime,
+        session: &mut Session,
+        call: &ScriptCall<'_>,
+        txn: &mut Txn<'_>,
+        out: &mut ReplyBuf,
+    ) -> Result<Ending, CommandError> {
+        self.check_flags(call).map_err(CommandError::Other)?;
+        if call.is_exclusive {
+            self.node.scripting.exclusive_runs.fetch_add(1, Relaxed);
+        }
+        if self.node.timing.notice_ns() == 0 && !self.node.monitors.is_empty() {
+            self.monitor(call.entry, session, call.args);
+        }
+        let invocation = Invocation {
+            function: call.target.function,
+            name: call.name(),
+            args: call.args.skip(3),
+            key_count: call.key_count,
+        };
+        let reply = Reply::new(out, session.protocol);
+        let mut host = ScriptHost::begin(self, session, call, txn);
+        let result = runtime.engine.run(invocation, &mut host, reply);
+        if let Ending::Restart = host.end() {
+            return Ok(Ending::Restart);
+        }
+        result.map_err(CommandError::Detailed)?;
+        out.check_len()?;
+        Ok(Ending::Replied)
+    }
+
+    /// A script that declares flags is refused up front if its writes would fail.
+    fn check_flags(&self, call: &ScriptCall<'_>) -> Result<(), &'static str> {
+        let Some(flags) = call.target.flags else { return Ok(()) };
+        if flags.has(ScriptFlags::NO_CLUSTER)
+            && self.node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some())
+        {
+            Err("ERR Can not run script on cluster, 'no-cluster' flag is set.")
+        } else if flags.has(ScriptFlags::NO_WRITES) {
+            Ok(())
+        } else if call.entry.spec.flags.has(Flags::READONLY) {
+            Err("ERR Can not execute a script with write flag using *_ro command.")
+        } else if self.writer.following_ms.is_some() {
+            Err("READONLY Can not run script with write flag on readonly replica")
+        } else if self.node.log.health() != LogHealth::Writing {
+            Err(MISCONF)
+        } else if call.is_out_of_memory && !flags.has(ScriptFlags::ALLOW_OOM) {
+            Err(OUT_OF_MEMORY)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+fn key_count(args: Args<'_>, not_a_number: CommandError) -> Result<usize, CommandError> {
+    match usize::try_from(parse_i64(args.get(2)).ok_or(not_a_number)?) {
+        Ok(count) if count <= args.len() - 3 => Ok(count),
+        Ok(_) => {
+            Err(CommandError::Other("ERR Number of keys can't be greater than number of args"))
+        }
+        Err(_) => Err(CommandError::Other("ERR Number of keys can't be negative")),
+    }
+}

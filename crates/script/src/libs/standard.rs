@@ -1,0 +1,66 @@
+//! Replacements for `math.random`, `loadstring` and `os`.
+
+use std::ffi::CString;
+
+use crate::source::dialect;
+use crate::stack::{GLOBALS, Stack, native};
+
+pub(super) fn install(stack: Stack<'_>, seed: u32) {
+    set_seed(stack, seed);
+    stack.push_field(GLOBALS, "math");
+    for (name, function) in [("random", native!(random)), ("randomseed", native!(random_seed))] {
+        stack.push_native(function, 0);
+        stack.set_field(stack.top() - 1, name);
+    }
+    stack.pop(1);
+    stack.push_native(native!(load_string), 0);
+    stack.set_field(GLOBALS, "loadstring");
+    stack.push_module(&[("clock", native!(clock))]);
+    stack.set_field(GLOBALS, "os");
+}
+
+fn set_seed(stack: Stack<'_>, seed: u32) {
+    stack.context().random.set((u64::from(seed) << 16) | 0x330e);
+}
+
+fn random_seed(stack: Stack<'_>) -> i32 {
+    set_seed(stack, stack.check_number(1) as i64 as u32);
+    0
+}
+
+/// Uses POSIX `lrand48`, so a seed produces the same sequence as in Redis.
+fn random(stack: Stack<'_>) -> i32 {
+    let state = &stack.context().random;
+    state.update(|state| state.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & ((1 << 48) - 1));
+    let fraction = f64::from((state.get() >> 17) as i32 % i32::MAX) / f64::from(i32::MAX);
+    let bound = |index| stack.check_number(index).trunc();
+    let (low, high) = match stack.top() {
+        0 => {
+            stack.push_number(fraction);
+            return 1;
+        }
+        1 => (1.0, bound(1)),
+        2 => (bound(1), bound(2)),
+        _ => stack.fail("wrong number of arguments"),
+    };
+    if low > high {
+        stack.fail_argument(stack.top(), "random", "interval is empty");
+    }
+    stack.push_number((fraction * (high - low + 1.0)).floor() + low);
+    1
+}
+
+fn load_string(stack: Stack<'_>) -> i32 {
+    let source = stack.check_string(1);
+    let name = CString::new(stack.to_text(2).unwrap_or(source)).unwrap_or_default();
+    let Err(message) = dialect::load(stack, source, &name) else { return 1 };
+    stack.push_nil();
+    stack.push_string(message);
+    2
+}
+
+fn clock(stack: Stack<'_>) -> i32 {
+    let elapsed = stack.context().with_host(|host| host.elapsed());
+    stack.push_number(elapsed.unwrap_or_default().as_secs_f64());
+    1
+}

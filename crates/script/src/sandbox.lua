@@ -1,0 +1,135 @@
+-- Builds the environment of scripts and functions, and returns the table behind it.
+--
+-- All clients of a worker share one VM, so scripts see the globals and the libraries only through
+-- empty read-only proxies. Functions that bypass metatables are wrapped to respect the proxies.
+
+local G = _G
+local error, next, type, tostring, select = error, next, type, tostring, select
+local pairs, pcall, rawget, rawset, setmetatable = pairs, pcall, rawget, rawset, setmetatable
+local collectgarbage, loadstring = collectgarbage, loadstring
+local concat, insert, sort = table.concat, table.insert, table.sort
+
+local targets = {}
+local visible = {}
+
+local function refuse()
+  error("Attempt to modify a readonly table", 2)
+end
+
+local function protect(target, proxy, metatable)
+  targets[proxy] = target
+  return setmetatable(proxy, { __index = target, __newindex = refuse, __metatable = metatable })
+end
+
+local sealed = protect({}, {}, false)
+
+local function guarded(write)
+  return function(t, ...)
+    if targets[t] then return refuse() end
+    return write(t, ...)
+  end
+end
+
+visible.rawset = guarded(rawset)
+visible.setmetatable = guarded(setmetatable)
+table.insert = guarded(insert)
+table.sort = guarded(sort)
+
+function visible.rawget(t, key)
+  return rawget(targets[t] or t, key)
+end
+
+local function next_of_proxy(proxy, key)
+  return next(targets[proxy], key)
+end
+
+function visible.pairs(t)
+  if targets[t] then return next_of_proxy, t, nil end
+  return pairs(t)
+end
+
+-- redis.call raises a table, but scripts expect pcall to return a message.
+local function unwrap_error(ok, ...)
+  if not ok and type((...)) == "table" and type(rawget(..., "err")) == "string" then
+    return false, rawget(..., "err")
+  end
+  return ok, ...
+end
+
+function visible.pcall(...)
+  return unwrap_error(pcall(...))
+end
+
+-- The handler runs after unwinding. A real one could run inside the hook, where nothing stops it.
+local function handle_error(handler, ok, ...)
+  if ok then return true, ... end
+  return false, (select(2, pcall(handler, (...))))
+end
+
+function visible.xpcall(body, handler)
+  return handle_error(handler, pcall(body))
+end
+
+-- Each coroutine runs some Lua code, so that the hook sees how deeply they nest.
+for _, name in next, { "create", "wrap" } do
+  local start = coroutine[name]
+  coroutine[name] = function(body)
+    if type(body) ~= "function" then return start(body) end
+    return start(function(...) return body(...) end)
+  end
+end
+
+function visible.load(reader, name)
+  local pieces = {}
+  for piece in reader do
+    if piece == "" then break end
+    pieces[#pieces + 1] = piece
+  end
+  return loadstring(concat(pieces), name or "=(load)")
+end
+
+-- Tuning the collector would affect other clients' scripts.
+function visible.collectgarbage(option, size)
+  if option == nil or option == "collect" or option == "count" or option == "step" then
+    return collectgarbage(option, size)
+  end
+  return 0
+end
+
+function cjson.new()
+  return visible.cjson
+end
+
+-- Lua 5.1 has these aliases, and LuaJIT does not.
+math.mod = math.fmod
+string.gfind = string.gmatch
+
+for name in ([[_G _VERSION assert error gcinfo getmetatable ipairs loadstring next rawequal select
+    tonumber tostring type unpack]]):gmatch("%S+") do
+  visible[name] = G[name]
+end
+
+local table_functions = {}
+for name in ("concat foreach foreachi getn insert maxn remove sort"):gmatch("%S+") do
+  table_functions[name] = table[name]
+end
+table = table_functions
+string.dump = nil
+
+for name in ("bit cjson cmsgpack coroutine math os redis string struct table"):gmatch("%S+") do
+  visible[name] = protect(G[name], {}, sealed)
+end
+visible.server = visible.redis
+getmetatable("").__metatable = protect({ __index = visible.string }, {}, sealed)
+
+setmetatable(visible, {
+  __index = function(_, name)
+    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  end,
+})
+
+for name in next, G do
+  G[name] = nil
+end
+protect(visible, G, sealed)
+return visible

@@ -1,0 +1,195 @@
+//! Runs the scripts that need the exclusive gate, after the turn's other commands.
+//!
+//! While such a script runs, its worker and its session are outside the event loop, and a standby
+//! worker takes their place. If the script becomes busy, it calls back into the loop, which then
+//! answers BUSY, SCRIPT KILL and SHUTDOWN on this thread's other connections.
+//!
+//! Invariant: the script's connection is neither read from nor closed until its session is back.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mio::Events;
+use trefoil_clock::Lsn;
+use trefoil_node::handler::Flow;
+use trefoil_node::mail::Mail;
+use trefoil_node::session::{Restrictions, Session};
+use trefoil_node::worker::{Ran, Supervision, Supervisor, Worker};
+use trefoil_wire::Args;
+use trefoil_wire::resp::{Parsed, Parser, ReplyBuf};
+
+use super::turn::Lists;
+use super::upstream::forward;
+use super::{EVENTS_MAX, EventLoop};
+use crate::clock::wall_ms;
+
+/// How long a forced exit waits for earlier records to become durable.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Scripts {
+    standby: Option<Box<Worker>>,
+    /// The connection whose session is out of the loop.
+    pub(super) running: Option<usize>,
+    /// Mail that arrived meanwhile. It may concern that session or the real worker.
+    pub(super) held_mail: Vec<Mail>,
+}
+
+impl Scripts {
+    pub(super) fn new(worker: &mut Worker) -> Scripts {
+        Scripts {
+            standby: Some(Box::new(worker.enable_supervision())),
+            running: None,
+            held_mail: Vec::new(),
+        }
+    }
+}
+
+impl EventLoop {
+    pub(super) fn run_deferred_scripts(&mut self) {
+        let mut deferred = self.worker.take_deferred();
+        if deferred.is_empty() {
+            return;
+        }
+        self.mark_ready();
+        deferred.sort_unstable();
+        deferred.dedup();
+        self.parked.retain(|&key| {
+            deferred.binary_search_by_key(&key, |address| address.slot as usize).is_err()
+        });
+        let mut worker = self.scripts.standby.take().expect("scripts do not nest");
+        std::mem::swap(&mut self.worker, &mut *worker);
+        let mut has_run = false;
+        for address in deferred {
+            let key = address.slot as usize;
+            if self.connections.get(key).is_some_and(|it| it.session.address == address) {
+                has_run |= self.run_buffered(&mut worker, key);
+            }
+        }
+        std::mem::swap(&mut self.worker, &mut *worker);
+        self.scripts.standby = Some(worker);
+        for mail in std::mem::take(&mut self.scripts.held_mail) {
+            self.on_mail(mail);
+        }
+        if has_run {
+            // Commands that waited for the gate run before another worker can claim it again.
+            self.run_parked();
+            self.impatient |= !self.worker.take_deferred().is_empty();
+        }
+    }
+
+    /// Runs a parked connection's complete requests and parks it again. Returns whether any ran.
+    fn run_buffered(&mut self, worker: &mut Worker, key: usize) -> bool {
+        let mut input = std::mem::take(&mut self.connections[key].input);
+        let (mut at, mut flow) = (0, Flow::Retry);
+        let (mut spans, mut reply) = (Vec::new(), ReplyBuf::new());
+        worker.writer.now_ms = wall_ms();
+        while at < input.len()
+            && !self.connections[key].closing
+            && !self.connections[key].is_behind()
+        {
+            spans.clear();
+            let (consumed, line) =
+                match Parser::new().parse(&input[at..], &self.turn.limits, &mut spans) {
+                    Ok(Parsed::Command { consumed }) => (consumed, None),
+                    Ok(Parsed::Inline { consumed, line }) => (consumed, Some(line)),
+                    _ => break,
+                };
+            let args = Args::new(line.as_deref().unwrap_or(&input[at..]), &spans);
+            let ran = self.run_detached(worker, key, args, &mut reply);
+            self.deliver_reply(worker, key, ran, &mut reply);
+            let connection = &mut self.connections[key];
+            match ran.flow {
+                Flow::Continue => {}
+                Flow::Close => connection.closing = true,
+                Flow::Forward => {
+                    if forward(&mut connection.session, &mut connection.upstream, args, worker) {
+                        self.upstreams.touched.push(key);
+                    }
+                }
+                Flow::Retry | Flow::Wait => {
+                    flow = ran.flow;
+                    break;
+                }
+            }
+            at += consumed;
+        }
+        input.drain(..at);
+        let (connections, mut lists) = self.split_lists();
+        let connection = &mut connections[key];
+        connection.input = input;
+        lists.park(key, connection, flow, worker);
+        connection.enlist(key, lists.flush);
+        at > 0
+    }
+
+    fn run_detached(
+        &mut self,
+        worker: &mut Worker,
+        key: usize,
+        args: Args<'_>,
+        reply: &mut ReplyBuf,
+    ) -> Ran {
+        let slot = &mut self.connections[key].session;
+        let placeholder = Session::new(Arc::clone(&slot.record), Restrictions::default());
+        let mut session = std::mem::replace(slot, placeholder);
+        self.scripts.running = Some(key);
+        let ran = worker.run_supervised(&mut session, args, reply, self);
+        self.scripts.running = None;
+        self.connections[key].session = session;
+        ran
+    }
+
+    fn deliver_reply(&mut self, worker: &Worker, key: usize, ran: Ran, reply: &mut ReplyBuf) {
+        let (connections, mut lists) = self.split_lists();
+        let connection = &mut connections[key];
+        let position = connection.out.position();
+        while !reply.is_empty() {
+            let piece = reply.next_slice(reply.position());
+            connection.out.extend(piece);
+            reply.advance(piece.len());
+        }
+        if worker.gated && connection.out.position() > position {
+            if connection.waits(ran.depends_on, Lsn::ZERO) {
+                lists.wait(key, connection, (position, ran.depends_on), worker);
+            }
+            connection.count_reply();
+        }
+    }
+
+    fn split_lists(&mut self) -> (&mut slab::Slab<super::Connection>, Lists<'_>) {
+        let lists = Lists {
+            flush: &mut self.flush,
+            parked: &mut self.parked,
+            sleepers: &mut self.sleepers,
+            waiting: &mut self.waiting,
+            forwards: &mut self.upstreams.touched,
+            impatient: &mut self.impatient,
+        };
+        (&mut self.connections, lists)
+    }
+}
+
+impl Supervisor for EventLoop {
+    fn serve_clients(&mut self) -> Supervision {
+        // The main loop meets a lasting error again, and reports it.
+        let _ = self.wait(&mut Events::with_capacity(EVENTS_MAX), Duration::ZERO);
+        self.worker.begin_turn(wall_ms());
+        self.run_parked();
+        self.run_ready();
+        let _nobody = self.worker.end_turn();
+        self.receive();
+        self.flush();
+        self.mark_ready();
+        if self.stopping { Supervision::Stop } else { Supervision::Continue }
+    }
+
+    fn exit(&mut self) -> ! {
+        tracing::warn!("exiting while a script is running; all of its writes are discarded");
+        let (log, started) = (&self.worker.node.log, Instant::now());
+        while log.durable() < log.appended() && started.elapsed() < SYNC_TIMEOUT {
+            log.want_sync();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        std::process::exit(0)
+    }
+}
