@@ -19,6 +19,7 @@ const DEBIAN_PACKAGES: &[(&str, &str)] = &[
     ("memcached", "memcached"),
     ("node", "nodejs"),
     ("npm", "npm"),
+    ("sidekiq", "ruby-sidekiq"),
 ];
 
 /// The newest kevy that our toolchain builds.
