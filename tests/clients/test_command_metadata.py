@@ -37,9 +37,6 @@ DIFFERENT = {
     ("exec", "flags"): (["skip_commandlog"], ["skip_slowlog"]),
     ("publish", "flags"): ([], ["may_replicate"]),
     ("spublish", "flags"): ([], ["may_replicate"]),
-    # There are no functions, so nothing is written.
-    ("function|flush", "flags"): (["write"], []),
-    ("function|flush", "categories"): (["@write"], []),
 }
 
 

@@ -141,7 +141,11 @@ def test_a_restarted_script_publishes_once(client, server):
 
 def test_monitor_notifications_and_watch_see_a_script(start_server):
     server = start_server(notify_keyspace_events="KEA")
-    with RawConnection(server.port) as monitor, RawConnection(server.port) as events, RawConnection(server.port) as watcher:
+    with (
+        RawConnection(server.port) as monitor,
+        RawConnection(server.port) as events,
+        RawConnection(server.port) as watcher,
+    ):
         ask(events, "SUBSCRIBE", "__keyspace@0__:k")
         ask(watcher, "WATCH", "k")
         ask(monitor, "MONITOR")
@@ -187,7 +191,9 @@ def test_a_busy_script_can_be_killed_from_any_connection(start_server, threads):
 def test_a_function_in_a_transaction_can_be_killed_after_its_client_has_gone(start_server):
     server = start_server(threads=1, busy_reply_threshold=10)
     with RawConnection(server.port) as other:
-        ask(other, "FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('spin', function() while true do end end)")
+        ask(
+            other, "FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('spin', function() while true do end end)"
+        )
         with RawConnection(server.port) as runner:
             runner.ask([[b"MULTI"], [b"FCALL", b"spin", b"0"]])
             send(runner, "EXEC")
@@ -242,7 +248,23 @@ REFUSED = {
     "local _, t = pairs(redis) t.call = nil": "readonly",
     "string.dump(function() end)": "nil value",
     "os.getenv('HOME')": "nil value",
-    **{f"return {name}": "nonexistent global" for name in ["io", "ffi", "jit", "debug", "package", "require", "dofile", "loadfile", "getfenv", "setfenv", "newproxy", "print"]},
+    **{
+        f"return {name}": "nonexistent global"
+        for name in [
+            "io",
+            "ffi",
+            "jit",
+            "debug",
+            "package",
+            "require",
+            "dofile",
+            "loadfile",
+            "getfenv",
+            "setfenv",
+            "newproxy",
+            "print",
+        ]
+    },
 }
 
 

@@ -118,6 +118,8 @@ struct.size('s')
 
 def normalized(reply):
     """Removes the wording in which Valkey differs from Redis."""
+    reply = re.sub(rb" script: \w+, on @", b" script: on @", reply)
+    reply = reply.replace(b"ERR Error registering functions: ERR Function names", b"ERR Function names")
     return reply.replace(b"This Valkey command", b"This Redis command").replace(b" Please use EVAL.", b"")
 
 
@@ -142,7 +144,15 @@ def test_scripts(compare, scripts):
 def test_script_commands(compare):
     sha = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
     write = "return redis.call('set', 'k', 1)"
-    headers = ["", "#!lua\n", "#!lua flags=no-writes,allow-stale\n", "#!lua flags=\n", "#!lua flags=x\n", "#!lua x\n", "#!js\n"]
+    headers = [
+        "",
+        "#!lua\n",
+        "#!lua flags=no-writes,allow-stale\n",
+        "#!lua flags=\n",
+        "#!lua flags=x\n",
+        "#!lua x\n",
+        "#!js\n",
+    ]
     compare([
         *(["EVAL", "return 2", count] for count in (-1, 1, "x")),
         *([name, header + write, 0] for name in ("EVAL", "EVAL_RO") for header in headers),
@@ -163,11 +173,21 @@ def library(name, body):
 def test_function_commands(compare):
     reader = "redis.register_function{function_name='r', description='d', flags={'no-writes'}, callback=function(k) return redis.call('incr', k[1]) end}"
     writer = "redis.register_function('w', function(keys, args) return redis.call('incrby', keys[1], args[1]) end)"
-    wrong = ["()", "('a')", "('a', 1)", "({}, F)", "('a-b', F)", "{callback=F}", "{function_name='a'}", "{x=1}", "{function_name='a', callback=F, flags={'x'}}"]
+    wrong = [
+        "()",
+        "('a')",
+        "('a', 1)",
+        "({}, F)",
+        "('a-b', F)",
+        "{callback=F}",
+        "{function_name='a'}",
+        "{x=1}",
+        "{function_name='a', callback=F, flags={'x'}}",
+    ]
     sources = [
         "return 1", "#!lua\n", "#!lua name=a x\n", "#!js name=a\n", "#!lua name=a name=b\n", library("a-b", writer),
         library("a", ""), library("a", "("), library("a", "x = 1"), library("a", writer), library("one", writer),
-        *(library("a", "redis.register_function" + re.sub("F", "function() end", text)) for text in wrong),
+        *(library("a", "redis.register_function" + text.replace("F", "function() end")) for text in wrong),
     ]  # fmt: skip
     compare([
         ["FUNCTION", "LOAD", library("one", writer)], ["FUNCTION", "LIST", "WITHCODE"],
@@ -189,7 +209,9 @@ def test_function_dumps_are_interchangeable(server, valkey):
         for origin, target in ((ours, theirs), (theirs, ours)):
             dump = origin.ask([[b"FUNCTION", b"FLUSH"], [b"FUNCTION", b"LOAD", source], [b"FUNCTION", b"DUMP"]])[2]
             restore = [b"FUNCTION", b"RESTORE", dump.split(b"\r\n", 1)[1][:-2]]
-            replies = target.ask([[b"FUNCTION", b"FLUSH"], restore, [*restore, b"REPLACE"], [*restore, b"FLUSH"], restore])
+            replies = target.ask(
+                [[b"FUNCTION", b"FLUSH"], restore, [*restore, b"REPLACE"], [*restore, b"FLUSH"], restore]
+            )
             assert replies[:4] == [b"+OK\r\n"] * 4 and b"already exists" in replies[4]
             assert target.ask([[b"FCALL", b"f", b"0"]]) == [b":7\r\n"]
 

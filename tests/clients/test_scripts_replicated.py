@@ -2,11 +2,11 @@
 
 import pytest
 import redis
-from clusters import node, same_contents, until
+from clusters import node, until
 from raw_resp import RawConnection
 from test_failover_waiting import leader_of, nodes
 from test_quorums import Replicas
-from test_regions import regions
+from test_regions import regions, state
 from test_scripts import LIBRARY, ask, send
 
 pytestmark = pytest.mark.trefoil
@@ -28,8 +28,7 @@ def test_scripts_and_functions_work_through_a_follower_and_across_failover(nodes
     assert client.function_load(LIBRARY) == b"lib"
     assert len(client.function_list()) == 1
     assert (client.fcall("add", 1, "n", 8), client.fcall_ro("peek", 1, "n")) == (10, b"10")
-    for follower in followers:
-        same_contents(leader, follower)
+    until(lambda: all(state(follower) == state(leader) for follower in followers))
     leader.kill()
     leader_of(nodes)
     assert [each.evalsha(sha, 1, "n") for each in clients] == [11, 12]
@@ -48,7 +47,11 @@ def test_flush_kill_and_publish_through_a_follower(nodes):
     with pytest.raises(redis.exceptions.NoScriptError):
         client.evalsha(sha, 0)
     leader.one().config_set("busy-reply-threshold", 10)
-    with RawConnection(follower.port) as runner, RawConnection(follower.port) as killer, RawConnection(leader.port) as direct:
+    with (
+        RawConnection(follower.port) as runner,
+        RawConnection(follower.port) as killer,
+        RawConnection(leader.port) as direct,
+    ):
         send(runner, "EVAL", "while true do end", 0)
         until(lambda: ask(direct, "PING").startswith(b"-BUSY"))
         assert ask(killer, "SCRIPT", "KILL") == b"+OK\r\n"
