@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI32, AtomicU8, AtomicU16, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_wire::resp::Protocol;
@@ -109,6 +109,8 @@ pub struct ClientRecord {
     pub queued: AtomicI32,
     /// Keys that it watches.
     pub watched: AtomicU32,
+    /// The client that receives its invalidations; 0: itself, -1: tracking is off.
+    pub redirect: AtomicI64,
     /// Bytes of replies that its peer has not taken.
     pub output_bytes: AtomicU64,
     /// When it last sent something, Unix seconds.
@@ -175,13 +177,24 @@ impl Mark {
     pub const BLOCKED: Mark = Mark(1 << 5);
     /// MONITOR.
     pub const MONITOR: Mark = Mark(1 << 6);
+    /// CLIENT TRACKING is on.
+    pub const TRACKING: Mark = Mark(1 << 8);
+    /// Its REDIRECT target has disconnected.
+    pub const REDIRECT_BROKEN: Mark = Mark(1 << 9);
+    /// It tracks in BCAST mode.
+    pub const BROADCAST: Mark = Mark(1 << 10);
+    /// It has been sent an invalidation. Not shown.
+    pub const INVALIDATED: Mark = Mark(1 << 11);
 
     /// The letters, in Redis's order.
-    const LETTERS: [(Mark, u8); 7] = [
+    const LETTERS: [(Mark, u8); 10] = [
         (Mark::MONITOR, b'O'),
         (Mark::PUBSUB, b'P'),
         (Mark::IN_MULTI, b'x'),
         (Mark::BLOCKED, b'b'),
+        (Mark::TRACKING, b't'),
+        (Mark::REDIRECT_BROKEN, b'R'),
+        (Mark::BROADCAST, b'B'),
         (Mark::CLOSING, b'c'),
         (Mark::NO_EVICT, b'e'),
         (Mark::NO_TOUCH, b'T'),
@@ -200,6 +213,7 @@ impl ClientRecord {
             shard_channels: AtomicU32::new(0),
             queued: AtomicI32::new(-1),
             watched: AtomicU32::new(0),
+            redirect: AtomicI64::new(-1),
             output_bytes: AtomicU64::new(0),
             last_seen_s: AtomicU32::new((now_ms / 1_000) as u32),
             last_command: AtomicU16::new(NO_COMMAND),

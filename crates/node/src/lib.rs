@@ -47,6 +47,7 @@ mod sync;
 pub mod table;
 pub mod timing;
 mod topology;
+pub mod tracking;
 pub mod transaction;
 mod waiters;
 pub mod worker;

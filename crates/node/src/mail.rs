@@ -4,6 +4,7 @@ use trefoil_store::Arrival;
 
 use crate::monitors::Lines;
 use crate::pubsub::Delivery;
+use crate::tracking::Invalidation;
 
 /// What a worker is told by another thread.
 pub enum Mail {
@@ -11,6 +12,10 @@ pub enum Mail {
     Wake,
     /// A message for subscribers among this worker's connections.
     Deliver(Delivery),
+    /// Invalidations are queued for this tracking connection.
+    Invalidated(Address),
+    /// Invalidations that another connection redirects to this one.
+    Redirected(Address, Invalidation),
     /// This connection's command has what it waited for, or is to wait no more: it is run again.
     Resume(Address),
     /// Another region has written where somebody may wait.

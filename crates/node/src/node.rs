@@ -30,6 +30,7 @@ use crate::session::Restrictions;
 use crate::settings::{Quorums, Settings};
 use crate::snapshot::SnapshotStatus;
 use crate::timing::Timing;
+use crate::tracking::Tracking;
 use crate::waiters::Waiters;
 
 /// See the module.
@@ -72,6 +73,8 @@ pub struct Node {
     pub special: AtomicU64,
     /// Who listens to which channels.
     pub hub: Hub,
+    /// The keys that clients may have cached.
+    pub tracking: Arc<Tracking>,
     /// Messages that followers' clients are to get, or (of a follower) this node's.
     pub outbox: Outbox,
     /// Commands that take long.
@@ -133,6 +136,7 @@ impl Node {
             snapshots,
             special: AtomicU64::new(special),
             hub: Hub::new(),
+            tracking: Arc::default(),
             outbox: Outbox::default(),
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::Shards;
 use trefoil_replication::Consistency;
 
+use crate::acl::Source;
 use crate::log::LogHealth;
 use crate::node::Node;
 use crate::regions::Lack;
@@ -87,6 +88,13 @@ pub fn works_without_leader(node: &Node) -> bool {
     settings.freshness.follower_writes() != FollowerWrites::Forward
         && settings.freshness.consistency() == Consistency::Eventual
         && settings.replication.serve_stale_data.load(Relaxed)
+}
+
+/// Whether the default user comes from `aclfile`. Its commands are then forwarded with the client's
+/// own password, so the node may have no credentials to probe with.
+#[must_use]
+pub fn forwards_client_passwords(node: &Node) -> bool {
+    node.users().default_account().source == Source::File
 }
 
 fn has_quorum(node: &Node) -> Result<(), NotReady> {

@@ -12,6 +12,7 @@ use crate::freshness::Freshness;
 use crate::long_calls::Promised;
 use crate::mail::Address;
 use crate::pubsub::Subscriptions;
+use crate::tracking::ClientTracking;
 use crate::transaction::Transaction;
 use crate::waiters::Waiter;
 use trefoil_clock::Lsn;
@@ -101,6 +102,8 @@ pub struct Session {
     pub(crate) transaction: Option<Box<Transaction>>,
     /// What it listens to.
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
+    /// Set while CLIENT TRACKING is on.
+    pub(crate) tracking: Option<Box<ClientTracking>>,
     /// On a follower: how fresh its reads are to be, and what it has seen.
     pub(crate) freshness: Option<Box<Freshness>>,
 }
@@ -214,6 +217,7 @@ impl Session {
             promised: None,
             transaction: None,
             subscriptions: None,
+            tracking: None,
             freshness: None,
         }
     }

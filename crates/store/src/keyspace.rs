@@ -20,6 +20,7 @@ use crate::encodings::Encodings;
 use crate::index::BucketHint;
 use crate::key::{Key, KeyHash, KeyHasher, STRIPES};
 use crate::merge::{Holdings, Lately};
+use crate::observer::ObserverSlot;
 use crate::prefetch::prefetch;
 use crate::record::Stamp;
 use crate::record::codec::TABLES;
@@ -40,6 +41,7 @@ pub struct Keyspace {
     tallies: Box<[CachePadded<Tally>]>,
     access_mode: AccessMode,
     encodings: Encodings,
+    observer: ObserverSlot,
     catalog: Catalog,
     /// How many wait for a list or a sorted set.
     awaited: CachePadded<AtomicU64>,
@@ -66,6 +68,7 @@ impl Keyspace {
             tallies: (0..workers).map(|_| CachePadded::default()).collect(),
             access_mode: AccessMode::default(),
             encodings: Encodings::default(),
+            observer: ObserverSlot::default(),
             catalog: Catalog::default(),
             awaited: CachePadded::default(),
             most_rows: AtomicU64::new(0),
@@ -135,6 +138,13 @@ impl Keyspace {
     #[must_use]
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
+    }
+
+    /// Where changed keys are reported.
+    #[inline(always)]
+    #[must_use]
+    pub fn observer(&self) -> &ObserverSlot {
+        &self.observer
     }
 
     /// Numbers the records.
@@ -273,6 +283,7 @@ impl Keyspace {
     }
 
     pub(crate) fn swap_names(&self, a: u8, b: u8, version: u64) {
+        self.observer.on_all_changed();
         let (was_a, was_b) = (self.table_of(a), self.table_of(b));
         self.names[usize::from(a)].store(was_b, Relaxed);
         self.names[usize::from(b)].store(was_a, Relaxed);
@@ -283,6 +294,7 @@ impl Keyspace {
     /// counters of events stay, and stamps still rise. The caller holds the exclusive gate, and no
     /// other thread changes data or counts.
     pub fn reset(&self) {
+        self.observer.on_all_changed();
         crate::txn::drop_entries(self);
         self.catalog.reset();
         if let Some(lately) = self.lately() {

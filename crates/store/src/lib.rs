@@ -21,6 +21,7 @@ pub mod index;
 pub mod key;
 mod keyspace;
 pub mod merge;
+pub mod observer;
 mod prefetch;
 pub mod record;
 mod sequencer;

@@ -22,6 +22,7 @@ impl ClientRecord {
             [&self.channels, &self.patterns, &self.shard_channels].map(|count| count.load(Relaxed));
         let (db, multi) = (self.db.load(Relaxed), self.queued.load(Relaxed));
         let watch = self.watched.load(Relaxed);
+        let redirect = self.redirect.load(Relaxed);
         let omem = self.output_bytes.load(Relaxed);
         let tot_mem = size_of::<ClientRecord>() as u64 + omem;
         write_all(
@@ -29,7 +30,7 @@ impl ClientRecord {
             format_args!(
                 " db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} watch={watch} qbuf=0 \
                  qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={omem} tot-mem={tot_mem} \
-                 events=r cmd={} user={} redir=-1 resp={} lib-name=",
+                 events=r cmd={} user={} redir={redirect} resp={} lib-name=",
                 self.last_command_name(),
                 String::from_utf8_lossy(labels.user()),
                 self.resp.load(Relaxed),

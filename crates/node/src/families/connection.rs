@@ -122,6 +122,8 @@ fn reset(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let session = &mut *call.session;
     session.unsubscribe_all(&call.worker.node.hub);
     session.end_monitoring(&call.worker.node);
+    session.stop_tracking(&call.worker.node);
+    session.record.unmark(Mark::INVALIDATED);
     be_as_new(session);
     auth::log_out(&call.worker.node, session);
     call.reply().simple("RESET");

@@ -2,6 +2,7 @@
 //! READONLY, READWRITE and ASKING, which clients of clusters send, change nothing here.
 
 mod level;
+mod reads;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,7 +35,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
             ..BASE
         },
         run: container,
-        subcommands: &[HELP, LEADER, RESUME, ROUTE, SHARDS, TOKEN, USER],
+        subcommands: &[HELP, LEADER, reads::READS, RESUME, ROUTE, SHARDS, TOKEN, USER],
     },
 ];
 
@@ -357,6 +358,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Hosts and ports of the nodes that this user should read from, the best one first.",
             "LEADER <node-id>",
             "    Internal: bind a forwarding connection to the leader with this ID.",
+            "READS (START|STOP)",
+            "    Internal: record the keys read by forwarded scripts and transactions.",
             "SHARDS <bits>",
             "    Internal: restrict keyspace scans to these shards.",
             "USER <username> <proof>",

@@ -1,6 +1,7 @@
 //! SUBSCRIBE and its like, PUBLISH, PUBSUB.
 
 use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, Spec};
+use trefoil_wire::resp::Reply;
 
 use crate::handler::{Flow, NodeCall, NodeHandler};
 use crate::pubsub::hub::Kind;
@@ -139,14 +140,16 @@ fn unsubscribe(call: &mut NodeCall<'_>, topic: Topic, word: &str) -> Result<Flow
 
 fn confirm(call: &mut NodeCall<'_>, topic: Topic, word: &str, name: Option<&[u8]>) {
     let count = call.session.subscription_count(topic);
-    let mut reply = call.reply();
-    reply.push(3);
-    reply.bulk(word.as_bytes());
-    match name {
-        Some(name) => reply.bulk(name),
-        None => reply.null(),
+    for out in std::iter::once(&mut *call.out).chain(&mut call.worker.kept_pushes) {
+        let mut reply = Reply::new(out, call.session.protocol);
+        reply.push(3);
+        reply.bulk(word.as_bytes());
+        match name {
+            Some(name) => reply.bulk(name),
+            None => reply.null(),
+        }
+        reply.integer(count as i64);
     }
-    reply.integer(count as i64);
 }
 
 const PUBLISH: Command<NodeHandler> = Command::new(

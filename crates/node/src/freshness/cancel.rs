@@ -24,10 +24,14 @@ impl Session {
     /// example because writes are paused or there is no leader.
     #[must_use]
     pub fn is_about_to_block(&self) -> bool {
+        // A late XREAD consumes nothing, but a forwarding node waits for its cancellation.
+        let matters = |flags: Flags| {
+            flags.has(Flags::BLOCKING) && (flags.has(Flags::WRITE) || self.is_peer())
+        };
         self.waiting.is_none()
             && !self.restrictions.has(Restrictions::WAITS)
             && !self.restrictions.has(Restrictions::IN_FLIGHT)
-            && TABLE.by_id(self.command).is_some_and(|it| it.spec.flags.has(Flags::BLOCKING))
+            && TABLE.by_id(self.command).is_some_and(|it| matters(it.spec.flags))
     }
 
     /// Shows the client as blocked to INFO, CLIENT LIST and CLIENT UNBLOCK until the returned guard

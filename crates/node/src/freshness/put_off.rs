@@ -35,6 +35,11 @@ impl PutOff {
         })
     }
 
+    /// The last retry took this long, which is not idle time.
+    pub(crate) fn extend(&mut self, attempt_ms: u64) {
+        self.again_ms += attempt_ms;
+    }
+
     /// Whether this leader is not to be asked yet.
     pub(crate) fn holds(&self, leader: NodeId, now_ms: u64) -> bool {
         self.by == leader && now_ms < self.again_ms && self.since_ms <= now_ms

@@ -9,6 +9,7 @@ use trefoil_replication::Consistency;
 use crate::node::Node;
 use crate::session::{Restrictions, Session};
 use crate::settings::{QUORUMS, Quorums, Settings};
+use crate::tracking::ReadTracker;
 
 use super::put_off::PutOff;
 use super::sessions::Key;
@@ -65,6 +66,8 @@ pub struct Freshness {
     pub(crate) question: u64,
     /// What it is about.
     pub(crate) asked_about: Shards,
+    /// Set between SESSION READS START and STOP.
+    pub(crate) recorded_reads: Option<ReadTracker>,
 }
 
 /// Whether it is known where the leader stood after the connection was made.
@@ -272,6 +275,14 @@ impl Session {
         freshness.put_off.is_some()
     }
 
+    /// A forwarding connection failed to come up after this long. Without this, attempts that time
+    /// out would each look like the first one and be repeated forever.
+    pub fn on_connect_failed(&mut self, attempt_ms: u64) {
+        if let Some(put_off) = self.freshness.as_mut().and_then(|it| it.put_off.as_mut()) {
+            put_off.extend(attempt_ms);
+        }
+    }
+
     /// Whether a node has failed it lately, so that it is to stay with one that does not.
     pub(crate) fn stays(&self, now_ms: u64) -> bool {
         self.freshness.as_ref().is_some_and(|freshness| now_ms < freshness.stays_until_ms)
@@ -285,6 +296,7 @@ impl Session {
 
     /// A leader has carried out what it was sent.
     pub fn on_carried_out(&mut self) {
+        self.on_outstanding_answered();
         if let Some(freshness) = &mut self.freshness {
             freshness.put_off = None;
         }

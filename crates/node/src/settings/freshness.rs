@@ -26,6 +26,8 @@ pub struct FreshnessSettings {
     pub leader_wait_ms: AtomicU64,
     /// How long a reply waits for acknowledgements, milliseconds; 0: for ever.
     pub ack_timeout_ms: AtomicU64,
+    /// The most keys tracked for client-side caching; 0: no limit.
+    pub tracking_keys_max: AtomicU64,
 }
 
 /// What a follower does with a write.
@@ -90,6 +92,7 @@ impl Default for FreshnessSettings {
             follower_writes: AtomicU8::new(FollowerWrites::Forward as u8),
             forward_timeout_ms: AtomicU64::new(10_000),
             leader_wait_ms: AtomicU64::new(5_000),
+            tracking_keys_max: AtomicU64::new(1_000_000),
             ack_timeout_ms: AtomicU64::new(5_000),
         }
     }

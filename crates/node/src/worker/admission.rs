@@ -153,7 +153,9 @@ impl Worker {
         self.writer.no_touch = session.restrictions.has(Restrictions::NO_TOUCH) && !touches;
         session.restrictions.clear(Restrictions::SILENT);
         session.restrictions.clear(Restrictions::NO_TOUCH);
+        self.kept_pushes = Some(ReplyBuf::new());
         let ran = self.run(session, args, prepared, out);
+        let pushes = self.kept_pushes.take().map(ReplyBuf::into_bytes).unwrap_or_default();
         self.writer.no_touch = false;
         if matches!(ran.flow, Flow::Retry | Flow::Wait) {
             session.silence = before;
@@ -165,13 +167,12 @@ impl Worker {
         {
             errand.heard = false;
         }
-        match session.silence {
-            Silence::None | Silence::Next => {}
-            Silence::Always => out.truncate_to(start),
-            Silence::This => {
-                out.truncate_to(start);
-                session.silence = Silence::None;
-            }
+        if matches!(session.silence, Silence::Always | Silence::This) {
+            out.truncate_to(start);
+            out.extend(&pushes);
+        }
+        if session.silence == Silence::This {
+            session.silence = Silence::None;
         }
         if session.silence != Silence::None {
             session.restrictions.set(Restrictions::SILENT);

@@ -288,6 +288,9 @@ impl Worker {
                 txn.select(call.db);
                 let (classes, before) = (self.node.settings.notify.load(Relaxed), txn.record_len());
                 let result = self.run_queued_data(handler, session, call.args, txn, out);
+                if let Some(reads) = session.read_tracker() {
+                    reads.on_command(&self.node, call.entry, call.args);
+                }
                 if notify::is_on(classes) {
                     let changes = txn.effects_since(before).to_vec();
                     self.tell(classes, call.entry.spec.events(call.args), &changes);

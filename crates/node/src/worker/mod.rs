@@ -29,6 +29,7 @@ mod serve;
 #[cfg(test)]
 mod tests;
 mod tick;
+mod tracked;
 mod waits;
 
 use std::sync::Arc;
@@ -109,6 +110,8 @@ pub struct Worker {
     alone_since: Lap,
     /// What monitors are to be shown of this turn.
     monitored: Vec<u8>,
+    /// While a reply may be dropped (CLIENT REPLY): copies of its pushes, which are still sent.
+    pub(crate) kept_pushes: Option<trefoil_wire::resp::ReplyBuf>,
     /// When the counters are looked at next, Unix milliseconds.
     next_sample_ms: u64,
     /// While the node does not lead: what reads are judged by in this turn.
@@ -174,6 +177,7 @@ impl Worker {
             tracks_latency: true,
             alone_since: Lap::default(),
             monitored: Vec::new(),
+            kept_pushes: None,
             next_sample_ms: 0,
             follower: FollowerView::default(),
         }

@@ -94,6 +94,7 @@ impl Worker {
         self.node.forget_held(session.address.id);
         session.unsubscribe_all(&self.node.hub);
         session.end_monitoring(&self.node);
+        session.stop_tracking(&self.node);
         session.reset_transaction();
         self.node.wake(self.pass.abandon(&self.node.exclusive));
     }

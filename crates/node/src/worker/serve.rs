@@ -124,6 +124,8 @@ fn stripes(node: &Node, waiter: &Waiter) -> impl Iterator<Item = StripeId> {
 
 /// Runs the command of a client that has waited.
 fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
+    // From here on the changes are made for other clients.
+    crate::tracking::set_noloop_writer(None);
     let mut out = ReplyBuf::new();
     let string_len_max = node.settings.proto_max_bulk_len.load(Relaxed) as usize;
     let Run::Data(handler, _) = waiter.request.entry.run else {

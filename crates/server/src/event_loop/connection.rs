@@ -219,7 +219,7 @@ impl Connection {
         self.forget_released(released);
         let is_late = |wait: &Wait| wait.replies > 0 && wait.since_ms <= before_ms;
         let Some(first) = self.waits.iter().position(is_late) else { return 0 };
-        self.out.truncate_to(self.waits[first].position);
+        self.discard_output(self.waits[first].position);
         let unknown = self.waits.drain(first..).map(|wait| u64::from(wait.replies)).sum();
         for _ in 0..unknown {
             Reply::new(&mut self.out, self.session.protocol).error(UNKNOWN);
@@ -233,7 +233,7 @@ impl Connection {
         let has_lease = committed > Lsn::ZERO;
         self.forget_released(Released { usual: committed, has_lease, node: None });
         let Some(first) = self.waits.front() else { return 0 };
-        self.out.truncate_to(first.position);
+        self.discard_output(first.position);
         let unknown = self.waits.drain(..).map(|wait| u64::from(wait.replies)).sum();
         for _ in 0..unknown {
             Reply::new(&mut self.out, self.session.protocol).error(UNKNOWN);

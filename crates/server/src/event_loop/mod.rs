@@ -10,7 +10,9 @@
 
 mod backlog;
 mod connection;
+mod feeds;
 mod heap;
+mod invalidations;
 mod mailbox;
 mod outgoing;
 mod revoke;
@@ -38,6 +40,7 @@ use trefoil_node::worker::{Wake, Worker};
 use crate::clock::wall_ms;
 
 use connection::Connection;
+use feeds::Feeds;
 use heap::Heap;
 pub(crate) use mailbox::{Mailbox, Mailboxes, Message};
 use sleepers::Sleepers;
@@ -85,6 +88,8 @@ pub(crate) struct EventLoop {
     reign: u64,
     /// Connections to the leader.
     upstreams: Upstreams,
+    /// Used by the first worker only.
+    feeds: Feeds,
     /// A parked connection can go on without being woken.
     impatient: bool,
     /// The version of the ACL users that all connections were last checked against.
@@ -115,6 +120,7 @@ impl EventLoop {
             heap: Heap::default(),
             reign: 0,
             upstreams: Upstreams::default(),
+            feeds: Feeds::default(),
             impatient: false,
             users_version: 0,
             freed: false,
@@ -388,6 +394,8 @@ impl EventLoop {
             Mail::Wake => {}
             mail if self.scripts.running.is_some() => self.scripts.held_mail.push(mail),
             Mail::Deliver(delivery) => self.deliver(&delivery),
+            Mail::Invalidated(address) => self.invalidate(address, None),
+            Mail::Redirected(address, keys) => self.invalidate(address, Some(&keys)),
             Mail::Monitored(lines) => self.show(lines),
             Mail::Arrived(mut arrivals) => self.worker.writer.arrivals.append(&mut arrivals),
             Mail::Resume(address) => {

@@ -56,6 +56,10 @@ impl EventLoop {
     pub(super) fn run_timers(&mut self, now_ms: u64) {
         if self.timers.is_due(now_ms) {
             self.worker.on_tick();
+            if self.worker.index == 0 {
+                self.worker.node.tracking.on_tick(&self.worker.node);
+                self.feeds.on_tick(&self.worker.node);
+            }
             self.sweep(now_ms);
             self.heap.on_tick(&self.worker.node.keyspace, self.timers.now_s);
             self.look_at_slow();

@@ -307,17 +307,23 @@ impl Turn {
                     source.consumed = command.frame as usize;
                     continue;
                 }
+                let is_tracking = connection.session.is_tracking();
+                if is_tracking {
+                    connection.write_queued_invalidations(&worker.node);
+                }
                 let bytes =
                     bytes_of(command, source, &self.scratch, &self.lines, &connection.input);
                 let args = args_of(command, bytes, &self.spans);
                 let position = connection.out.position();
-                let ran = worker.run(&mut connection.session, args, prepared, &mut connection.out);
+                let Connection { session, out, upstream, .. } = connection;
+                let ran = match is_tracking {
+                    true => worker.run_tracked(session, args, prepared, out),
+                    false => worker.run(session, args, prepared, out),
+                };
                 match ran.flow {
                     Flow::Continue => {}
                     Flow::Close => connection.closing = true,
                     Flow::Forward => {
-                        let (session, upstream) =
-                            (&mut connection.session, &mut connection.upstream);
                         if forward(session, upstream, args, worker) {
                             lists.forwards.push(source.connection);
                         }

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use trefoil_node::node::Node;
-use trefoil_node::readiness::{NotReady, works_without_leader};
+use trefoil_node::readiness::{NotReady, forwards_client_passwords, works_without_leader};
 use trefoil_node::regions::{Home, Regions};
 use trefoil_node::settings::FollowerWrites;
 use trefoil_wire::resp::client::Value;
@@ -34,6 +34,8 @@ impl ForwardingProbe {
         }
         let result =
             if node.replication.is_leading() { probe_replicas(node) } else { probe_leader(node) };
+        let is_reachable = |why: &String| why.contains("NOAUTH") && forwards_client_passwords(node);
+        let result = result.or_else(|why| if is_reachable(&why) { Ok(()) } else { Err(why) });
         *last = Some((Instant::now(), result.clone()));
         result
     }

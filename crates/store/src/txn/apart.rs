@@ -12,8 +12,8 @@ use trefoil_clock::{Hlc, Lsn};
 
 use crate::entry::{self, Entry};
 use crate::keyspace::Keyspace;
-use crate::record::Stamp;
 use crate::record::codec::Table;
+use crate::record::{Cause, Stamp};
 
 use super::mutate::mutation;
 use super::{StripeId, Txn, Writer};
@@ -133,6 +133,7 @@ impl Txn<'_> {
             }
             self.select_table(known.table);
             let key = self.key(&known.key);
+            self.keyspace.observer().on_key_changed(&known.key, Cause::Command);
             match (self.look_up(&key), new) {
                 (found, Some(new)) => {
                     let content = entry::Content { version: stamp.lsn.0, ..new.content() };

@@ -70,6 +70,7 @@ impl Txn<'_> {
 
     /// Deletes what a flush at this stamp deletes: entries that were not changed after it.
     fn flush_table(&mut self, table: u8, stamp: Stamp) {
+        self.keyspace.observer().on_all_changed();
         if !self.keyspace.has_table(table) {
             return;
         }

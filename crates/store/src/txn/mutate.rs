@@ -141,6 +141,7 @@ impl<'a> Txn<'a> {
                 self.tell(effect, reach);
             }
             effect.encode(self.writer.log.effects());
+            self.keyspace.observer().on_effect(effect);
             if arrivals::may_bring(effect) && self.keyspace.is_awaited() {
                 arrivals::note(&mut self.writer.arrivals, effect);
             }

@@ -77,6 +77,7 @@ impl<'a> Txn<'a> {
         if touch == Touch::First && found.is_some_and(|(_, entry)| entry.version() >= stamp.lsn.0) {
             return false;
         }
+        self.keyspace.observer().on_effect(effect);
         mutation(|| match (*effect, found) {
             (Effect::PutString { value, deadline, raw, .. }, found) => {
                 let new = NewString { value: Value::Inline(value), raw };

@@ -58,7 +58,6 @@ pub(super) const FOREIGN: &[Parameter] = &[
         "A failed snapshot does not stop writes; a failed log write does.",
     ),
     switch("activerehashing", "yes", INDEX),
-    number("tracking-table-max-keys", "1000000", "Accepted and remembered; no keys are tracked."),
     number(
         "shutdown-timeout",
         "10",

@@ -77,4 +77,12 @@ pub(super) const FRESHNESS: &[Parameter] = &[
         "Whether unnamed connections from one host share a session, which gives connection \
          pools read-your-writes, or each connection has its own.",
     ),
+    parameter(
+        "tracking-table-max-keys",
+        COUNT,
+        Place::Number(|s| &s.freshness.tracking_keys_max),
+        "1000000",
+        "Maximum number of keys tracked for client-side caching. Beyond it, random keys are \
+         invalidated. 0 means no limit.",
+    ),
 ];

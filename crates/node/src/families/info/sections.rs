@@ -95,7 +95,7 @@ fn clients(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("client_recent_max_output_buffer", longest.unwrap_or(0));
     lines
         .field("blocked_clients", counters.waiting.load(Relaxed) + seen.node.held_clients() as u64);
-    lines.field("tracking_clients", 0);
+    lines.field("tracking_clients", seen.node.tracking.clients());
     lines.field("pubsub_clients", marked(Mark::PUBSUB));
     let watched = |record: &Arc<ClientRecord>| u64::from(record.watched.load(Relaxed));
     lines.field("watching_clients", records.iter().filter(|record| watched(record) > 0).count());
@@ -195,6 +195,9 @@ fn stats(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("keyspace_hits", keyspace.sum(|tally| &tally.hits));
     lines.field("keyspace_misses", keyspace.sum(|tally| &tally.misses));
     lines.field("exclusive_script_runs", seen.node.scripting.exclusive_runs.load(Relaxed));
+    lines.field("tracking_total_keys", seen.node.tracking.table.keys());
+    lines.field("tracking_total_items", seen.node.tracking.table.items());
+    lines.field("tracking_total_prefixes", seen.node.tracking.prefixes());
     lines.field("pubsub_channels", hub.channels(Kind::Plain, None).len());
     lines.field("pubsub_patterns", hub.patterns());
     lines.field("pubsubshard_channels", hub.channels(Kind::Shard, None).len());

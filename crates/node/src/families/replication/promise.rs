@@ -212,7 +212,7 @@ fn of_the_log(fsync: Fsync) -> &'static str {
     }
 }
 
-const NOT_LINEARIZABLE: &str = "not linearizable, even with CONSISTENCY linearizable: concurrent \
+const NOT_LINEARIZABLE: &str = "not linearizable, whatever r and w are: concurrent \
                                 writes on different replicas all succeed and are merged";
 
 /// Whose writes `CONSISTENCY linearizable` orders a read against.

@@ -11,7 +11,7 @@ use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Parser, Reply};
 
 use super::super::connection::Connection;
-use super::{Expected, Running, Upstream, What};
+use super::{Expected, Running, State, Upstream, What};
 
 const UNKNOWN: &str = "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been \
      executed";
@@ -136,19 +136,37 @@ impl Connection {
             if self.out.sent() > start {
                 self.abort();
             } else {
-                self.out.truncate_to(start);
+                self.discard_output(start);
             }
         }
+        if upstream.expected.iter().any(|it| matches!(it.what, What::Reads(_))) {
+            self.session.on_untracked_read(None);
+        }
         let commands = upstream.unsettled(loss);
+        self.session.on_forwarded_lost(commands.len());
         self.session.set_in_flight(0, 0);
         self.session.on_leader_lost();
         if commands.is_empty() {
             return GivenUp::default();
         }
+        if upstream.state != State::Up {
+            self.session.on_connect_failed(now_ms.saturating_sub(upstream.used_ms));
+        }
         let tries_again = !matches!(loss, Loss::Hopeless(_))
             && !self.closing
             && upstream.cancelled().is_none()
             && upstream.to.is_none_or(|to| self.session.put_off(node, to, now_ms));
+        self.answer_or_retry(&upstream, commands, loss, tries_again)
+    }
+
+    /// Answers each unsettled command with an error, or puts it back into the input.
+    fn answer_or_retry(
+        &mut self,
+        upstream: &Upstream,
+        commands: Vec<(Stage, Errand, Vec<u8>)>,
+        loss: &Loss,
+        tries_again: bool,
+    ) -> GivenUp {
         let stages: Vec<_> =
             commands.iter().map(|(stage, errand, _)| (*stage, errand.writes)).collect();
         let whom = match upstream.home {

@@ -15,7 +15,7 @@ mod names;
 mod relay;
 mod scan;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::Arc;
 
@@ -29,8 +29,8 @@ use trefoil_node::regions::Home;
 use trefoil_node::session::Session;
 use trefoil_node::worker::Worker;
 use trefoil_wire::Args;
-use trefoil_wire::resp::Protocol;
 use trefoil_wire::resp::client::encode_command;
+use trefoil_wire::resp::{Protocol, ReplyBuf};
 
 use cancel::Blocked;
 use scan::ReplyScan;
@@ -79,6 +79,8 @@ pub(super) struct Upstream {
     partial: Vec<u8>,
     /// Where the reply begins, in the client's output, that has come in part.
     begun_at: Option<u64>,
+    /// Pushes that wait for the end of that reply.
+    pushes: ReplyBuf,
     held: Option<Held>,
     /// How its connection is.
     like: Like,
@@ -159,6 +161,8 @@ enum What {
     Own,
     /// What one of several nodes says to its part of a command.
     Part,
+    /// The keys that a script has read. Holds the keys that are tracked already.
+    Reads(BTreeSet<Arc<[u8]>>),
 }
 
 /// Replies that have come and are not shown yet.
@@ -190,6 +194,7 @@ impl Default for Upstream {
             own: Vec::new(),
             partial: Vec::new(),
             begun_at: None,
+            pushes: ReplyBuf::new(),
             held: None,
             like: Like::default(),
             unasked: 0,
@@ -237,7 +242,15 @@ pub(super) fn forward(
     if errand.patient {
         upstream.blocked = Some(Blocked::new(session.block_remotely(&worker.node)));
     }
+    let declared = session.take_declared_reads();
+    let reads = |out: &mut Vec<u8>, action| encode_command(out, &[b"SESSION", b"READS", action]);
+    if declared.is_some() {
+        upstream.put(What::Own, now_ms, |out| reads(out, &b"START"[..]));
+    }
     upstream.push(args, errand, like, now_ms);
+    if let Some(declared) = declared {
+        upstream.put(What::Reads(declared), now_ms, |out| reads(out, &b"STOP"[..]));
+    }
     upstream.tell(session);
     !std::mem::replace(&mut upstream.touched, true)
 }
@@ -247,6 +260,11 @@ impl Upstream {
     #[inline]
     pub(super) fn held_from(&self) -> u64 {
         self.held.as_ref().map_or(u64::MAX, |held| held.from)
+    }
+
+    /// The buffer for pushes, while the client's output ends in the middle of a reply.
+    pub(super) fn after_reply(&mut self) -> Option<&mut ReplyBuf> {
+        self.begun_at.map(|_| &mut self.pushes)
     }
 
     /// Tells the session what is under way.

@@ -34,7 +34,7 @@ impl Upstream {
             let begins = !std::mem::replace(&mut self.within_reply, outcome.is_none());
             let heard = match self.expected.front().map(|expected| &expected.what) {
                 Some(What::Reply(errand)) => Some(errand.heard),
-                Some(What::Queued | What::Token | What::Own | What::Part) => None,
+                Some(What::Queued | What::Token | What::Own | What::Part | What::Reads(_)) => None,
                 None if self.state == State::Up => {
                     return Err(hopeless("it sent an unexpected reply"));
                 }
@@ -171,6 +171,13 @@ impl Upstream {
             // EXEC says so itself.
             (Some(What::Queued), _) => {}
             (_, Value::Error(text)) => return Err(hopeless(&String::from_utf8_lossy(text))),
+            (Some(What::Reads(declared)), Value::Array(keys)) => {
+                let keys = keys.iter().filter_map(Value::as_bytes);
+                for key in keys.filter(|key| !declared.contains(*key)) {
+                    client.session.on_untracked_read(Some(key));
+                }
+            }
+            (Some(What::Reads(_)), _) => client.session.on_untracked_read(None),
             (Some(What::Token), _) => {
                 let token = value.as_bytes().and_then(|text| Token::decode(text).ok());
                 let token = token.filter(|token| token.cluster == node.replication.cluster());
@@ -216,6 +223,9 @@ impl Upstream {
             return;
         }
         self.begun_at = None;
+        if !self.pushes.is_empty() {
+            client.out.extend(&std::mem::take(&mut self.pushes).into_bytes());
+        }
         client.count_reply();
         if self.home.is_none() {
             self.held.get_or_insert(Held { from, start });

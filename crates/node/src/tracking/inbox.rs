@@ -1,0 +1,100 @@
+//! Invalidations queued for one client. Any thread adds to them; the client's worker sends them.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use crate::mail::{Address, Mail, Post};
+use crate::sync::lock;
+
+use super::Name;
+
+/// Queued keys that need more memory than this are replaced by one full invalidation.
+const BYTES_MAX: usize = 8 << 20;
+/// Memory per queued key besides its name.
+const KEY_OVERHEAD_BYTES: usize = 48;
+
+/// A bounded set of keys that overflows into "all keys".
+#[derive(Default)]
+pub(super) struct KeySet {
+    /// If set, `keys` is empty.
+    pub(super) is_all: bool,
+    pub(super) keys: BTreeSet<Name>,
+    pub(super) bytes: usize,
+}
+
+impl KeySet {
+    fn all() -> KeySet {
+        KeySet { is_all: true, ..KeySet::default() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.is_all && self.keys.is_empty()
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.is_all || self.keys.contains(key)
+    }
+
+    pub(super) fn insert(&mut self, key: &Name) {
+        if !self.is_all && self.keys.insert(Arc::clone(key)) {
+            self.bytes += key.len() + KEY_OVERHEAD_BYTES;
+        }
+        if self.bytes > BYTES_MAX {
+            *self = KeySet::all();
+        }
+    }
+}
+
+/// The queue of one connection, from CLIENT TRACKING ON until OFF.
+pub(super) struct Inbox {
+    pub(super) address: Address,
+    /// The connection is another node's invalidation feed.
+    pub(super) is_feed: bool,
+    is_closed: AtomicBool,
+    pending: Mutex<KeySet>,
+    post: Arc<dyn Post>,
+}
+
+impl Inbox {
+    pub(super) fn new(address: Address, is_feed: bool, post: Arc<dyn Post>) -> Inbox {
+        let (is_closed, pending) = Default::default();
+        Inbox { address, is_feed, is_closed, pending, post }
+    }
+
+    pub(super) fn push(&self, key: &Name) {
+        self.update(|pending| pending.insert(key));
+    }
+
+    pub(super) fn push_all(&self) {
+        self.update(|pending| *pending = KeySet::all());
+    }
+
+    /// Only the first invalidation of a batch wakes the worker.
+    fn update(&self, change: impl FnOnce(&mut KeySet)) {
+        if self.is_closed() {
+            return;
+        }
+        let mut pending = lock(&self.pending);
+        let was_empty = pending.is_empty();
+        change(&mut pending);
+        drop(pending);
+        if was_empty {
+            self.post.post(self.address.worker, Mail::Invalidated(self.address));
+        }
+    }
+
+    pub(super) fn take(&self) -> KeySet {
+        std::mem::take(&mut *lock(&self.pending))
+    }
+
+    /// The key table drops its references to a closed inbox lazily.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Relaxed);
+        self.take();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Relaxed)
+    }
+}

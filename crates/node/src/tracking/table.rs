@@ -1,0 +1,166 @@
+//! The invalidation table: for each key, the clients that have read it since it last changed.
+//!
+//! It is bounded by `tracking-table-max-keys`. An evicted key is invalidated as if it had changed.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use crossbeam_utils::CachePadded;
+use hashbrown::HashTable;
+
+use crate::settings::Settings;
+use crate::sync::lock;
+
+use super::Name;
+use super::inbox::Inbox;
+
+const SHARDS: usize = 32;
+/// Eviction attempts per call, so that lowering the limit doesn't stall a worker.
+const EVICTIONS_MAX: usize = 10_000;
+
+/// A sharded hash table from key names to readers.
+#[derive(Default)]
+pub(crate) struct KeyTable {
+    hasher: RandomState,
+    shards: [CachePadded<Mutex<HashTable<Tracked>>>; SHARDS],
+    keys: AtomicUsize,
+    items: AtomicUsize,
+    evictions: AtomicUsize,
+}
+
+struct Tracked {
+    key: Name,
+    /// Sorted by pointer.
+    readers: Vec<Arc<Inbox>>,
+    /// A reader got the value from another node.
+    is_forwarded: bool,
+}
+
+/// Where a read is executed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Local,
+    Forwarded,
+}
+
+impl KeyTable {
+    /// The number of tracked keys.
+    pub(crate) fn keys(&self) -> usize {
+        self.keys.load(Relaxed)
+    }
+
+    /// The number of (key, client) pairs.
+    pub(crate) fn items(&self) -> usize {
+        self.items.load(Relaxed)
+    }
+
+    fn hash(&self, key: &[u8]) -> u64 {
+        self.hasher.hash_one(key)
+    }
+
+    fn shard(&self, hash: u64) -> MutexGuard<'_, HashTable<Tracked>> {
+        // The hash table itself uses the lowest and the highest bits.
+        lock(&self.shards[(hash >> 40) as usize % SHARDS])
+    }
+
+    pub(super) fn register(&self, key: &[u8], inbox: &Arc<Inbox>, source: Source) {
+        let hash = self.hash(key);
+        let mut shard = self.shard(hash);
+        let entry = shard.entry(hash, |it| *it.key == *key, |it| self.hash(&it.key));
+        let entry = entry.or_insert_with(|| {
+            self.keys.fetch_add(1, Relaxed);
+            Tracked { key: key.into(), readers: Vec::with_capacity(1), is_forwarded: false }
+        });
+        let Tracked { readers, is_forwarded, .. } = entry.into_mut();
+        *is_forwarded |= source == Source::Forwarded;
+        let Err(at) = readers.binary_search_by_key(&Arc::as_ptr(inbox), Arc::as_ptr) else {
+            return;
+        };
+        readers.insert(at, Arc::clone(inbox));
+        self.items.fetch_add(1, Relaxed);
+        // A key that never changes must not accumulate disconnected readers.
+        if readers.len() == readers.capacity() {
+            let before = readers.len();
+            readers.retain(|reader| !reader.is_closed());
+            self.items.fetch_sub(before - readers.len(), Relaxed);
+        }
+    }
+
+    /// Invalidates a key for all its readers, except for the client with the id `skipped`.
+    pub(super) fn invalidate(&self, key: &[u8], skipped: Option<u64>) {
+        let hash = self.hash(key);
+        if let Ok(entry) = self.shard(hash).find_entry(hash, |it| *it.key == *key) {
+            self.notify(&entry.remove().0, skipped);
+        }
+    }
+
+    /// Invalidates a key for one client, if that client has read it.
+    pub(super) fn invalidate_for(&self, key: &[u8], inbox: &Arc<Inbox>) {
+        let hash = self.hash(key);
+        let mut shard = self.shard(hash);
+        let Some(tracked) = shard.find_mut(hash, |it| *it.key == *key) else { return };
+        if let Ok(at) = tracked.readers.binary_search_by_key(&Arc::as_ptr(inbox), Arc::as_ptr) {
+            tracked.readers.remove(at).push(&tracked.key);
+            self.items.fetch_sub(1, Relaxed);
+        }
+    }
+
+    /// Invalidates a key if it was read from another node.
+    pub(super) fn invalidate_forwarded(&self, key: &[u8]) {
+        let hash = self.hash(key);
+        let is_it = |it: &Tracked| it.is_forwarded && *it.key == *key;
+        if let Ok(entry) = self.shard(hash).find_entry(hash, is_it) {
+            self.notify(&entry.remove().0, None);
+        }
+    }
+
+    pub(super) fn invalidate_all_forwarded(&self) {
+        for shard in &self.shards {
+            lock(shard).extract_if(|it| it.is_forwarded).for_each(|it| self.notify(&it, None));
+        }
+    }
+
+    /// Drops all entries. The caller notifies the clients.
+    pub(super) fn clear(&self) {
+        for shard in &self.shards {
+            let entries = std::mem::take(&mut *lock(shard));
+            self.keys.fetch_sub(entries.len(), Relaxed);
+            self.items.fetch_sub(entries.iter().map(|it| it.readers.len()).sum(), Relaxed);
+        }
+    }
+
+    /// Evicts random keys while there are too many.
+    pub(super) fn trim(&self, settings: &Settings) {
+        let limit = settings.freshness.tracking_keys_max.load(Relaxed);
+        for _ in 0..EVICTIONS_MAX {
+            if limit == 0 || self.keys() as u64 <= limit {
+                return;
+            }
+            self.evict(self.hasher.hash_one(self.evictions.fetch_add(1, Relaxed)));
+        }
+    }
+
+    fn evict(&self, random: u64) {
+        let mut shard = self.shard(random);
+        // Keeps the search for an occupied bucket short.
+        if shard.len() * 16 < shard.num_buckets() {
+            shard.shrink_to_fit(|it| self.hash(&it.key));
+        }
+        let start = random as usize % shard.num_buckets().max(1);
+        let mut buckets = (start..shard.num_buckets()).chain(0..start);
+        if let Some(at) = buckets.find(|&at| shard.get_bucket(at).is_some())
+            && let Ok(entry) = shard.get_bucket_entry(at)
+        {
+            self.notify(&entry.remove().0, None);
+        }
+    }
+
+    fn notify(&self, removed: &Tracked, skipped: Option<u64>) {
+        self.keys.fetch_sub(1, Relaxed);
+        self.items.fetch_sub(removed.readers.len(), Relaxed);
+        for reader in removed.readers.iter().filter(|it| Some(it.address.id) != skipped) {
+            reader.push(&removed.key);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Runs the commands of a connection that has CLIENT TRACKING on.
+
+use trefoil_commands::Flags;
+use trefoil_wire::Args;
+use trefoil_wire::resp::ReplyBuf;
+
+use crate::handler::Flow;
+use crate::session::{Restrictions, Session};
+use crate::table::Entry;
+use crate::tracking::set_noloop_writer;
+
+use super::{Prepared, Ran, Worker};
+
+impl Worker {
+    /// Like [`Worker::run`], and tracks the keys that the command reads.
+    #[inline(never)]
+    pub fn run_tracked(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        prepared: &Prepared,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        let entry = prepared.entry.filter(|entry| entry.spec.takes(args.len()));
+        let was_waiting = session.restrictions.has(Restrictions::WAITS);
+        session.login.refresh(&self.node);
+        let denied = entry.filter(|entry| !session.login.allows(entry, args));
+        if let (Some(entry), None) = (entry, denied) {
+            self.before_tracked(session, entry, args);
+        }
+        let ran = self.run(session, args, prepared, out);
+        set_noloop_writer(None);
+        if denied.is_some_and(|entry| session.login.allows(entry, args)) {
+            // The permission was granted in between, so the command ran untracked.
+            session.on_untracked_read(None);
+        }
+        let is_waiting = session.restrictions.has(Restrictions::WAITS);
+        if was_waiting && !is_waiting {
+            session.on_outstanding_answered();
+        }
+        let Some(tracking) = &mut session.tracking else { return ran };
+        match entry {
+            Some(entry) if ran.flow == Flow::Forward => {
+                let errand = session.freshness.as_ref().and_then(|it| it.errand.as_ref());
+                let calls = match errand.and_then(|errand| errand.queue.as_ref()) {
+                    Some(queue) => queue.calls().map(|call| (call.entry, call.args)).collect(),
+                    None => vec![(entry, args)],
+                };
+                tracking.declared_reads = tracking.on_forwarded(&self.node, &calls);
+            }
+            Some(entry) if is_waiting && !was_waiting => tracking.on_waiting(entry, args),
+            _ => {}
+        }
+        let keeps_caching = matches!(ran.flow, Flow::Retry | Flow::Wait)
+            || session.restrictions.has(Restrictions::IN_MULTI)
+            || args.name().eq_ignore_ascii_case(b"client");
+        if !keeps_caching {
+            tracking.end_command();
+        }
+        ran
+    }
+
+    fn before_tracked(&self, session: &Session, entry: &'static Entry, args: Args<'_>) {
+        if !entry.spec.flags.has(Flags::READONLY) {
+            let noloop = session.tracking.as_ref().is_some_and(|it| it.options.noloop);
+            set_noloop_writer(noloop.then_some(session.address.id));
+        } else if !session.restrictions.has(Restrictions::IN_MULTI)
+            && let Some(reads) = session.read_tracker()
+        {
+            reads.on_command(&self.node, entry, args);
+        }
+    }
+}

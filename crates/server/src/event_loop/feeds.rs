@@ -1,0 +1,96 @@
+//! Invalidation feeds, for client-side caching in a leaderless cluster with `n`.
+//!
+//! A node there doesn't receive writes to shards that it doesn't store. While it has tracking
+//! clients, it subscribes to the names of changed keys on every other node (CLIENT TRACKING BCAST),
+//! with one thread per feed.
+//!
+//! Invariant: when a feed starts or ends, everything read from other nodes is invalidated, so a gap
+//! in a feed leaves no stale value.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use trefoil_clock::NodeId;
+use trefoil_node::node::Node;
+use trefoil_node::regions::{Home, Regions};
+use trefoil_wire::resp::client::Value;
+
+use crate::node_client::NodeClient;
+
+/// The interval between PINGs, and the time that the other node has to answer.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Feeds outlive the last tracking client by this long, because clients often reconnect.
+const LINGER: Duration = Duration::from_secs(30);
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// The feed threads of this node, by the node that each one reads from.
+#[derive(Default)]
+pub(super) struct Feeds(BTreeMap<NodeId, JoinHandle<()>>);
+
+impl Feeds {
+    /// Starts the feeds that are needed and not running.
+    pub(super) fn on_tick(&mut self, node: &Arc<Node>) {
+        self.0.retain(|_, thread| !thread.is_finished());
+        if node.regions.is_none() || node.tracking.clients() == 0 {
+            return;
+        }
+        let mut missing: Vec<_> =
+            node.regions.iter().flat_map(Regions::forwarding_targets).collect();
+        missing.retain(|home| !self.0.contains_key(&home.node));
+        for home in missing {
+            let (id, shared) = (home.node, Arc::clone(node));
+            let thread = thread::Builder::new().name("invalidations".into());
+            match thread.spawn(move || run(&shared, &home)) {
+                Ok(thread) => drop(self.0.insert(id, thread)),
+                Err(error) => {
+                    tracing::warn!("Can't start a thread for an invalidation feed: {error}.");
+                    node.tracking.on_remote_all_changed();
+                }
+            }
+        }
+    }
+}
+
+fn run(node: &Node, home: &Home) {
+    let result = follow(node, home);
+    node.tracking.on_remote_all_changed();
+    if let Err(error) = result {
+        let Home { host, port, .. } = home;
+        tracing::debug!("Invalidation feed from {host}:{port} is down: {error}.");
+        thread::sleep(RETRY_AFTER);
+    }
+}
+
+fn follow(node: &Node, home: &Home) -> io::Result<()> {
+    let mut client = NodeClient::connect(node, home, HEARTBEAT)?;
+    client.call(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST"])?;
+    node.tracking.on_remote_all_changed();
+    let mut needed_at = Instant::now();
+    while needed_at.elapsed() < LINGER {
+        apply(node, &client.call(&[b"PING"])?);
+        let pinged_at = Instant::now();
+        while pinged_at.elapsed() < HEARTBEAT {
+            match client.receive() {
+                Err(error) if error.kind() == ErrorKind::TimedOut => break,
+                message => apply(node, &message?),
+            }
+        }
+        if node.tracking.clients() > 0 {
+            needed_at = Instant::now();
+        }
+    }
+    Ok(())
+}
+
+fn apply(node: &Node, message: &Value) {
+    let Value::Push(parts) = message else { return };
+    let Some(keys) = parts.get(1).and_then(Value::as_elements) else {
+        return node.tracking.on_remote_all_changed();
+    };
+    for key in keys.iter().filter_map(Value::as_bytes) {
+        node.tracking.on_remote_key_changed(key);
+    }
+}
