@@ -338,14 +338,15 @@ impl Life {
 
 /// A random command, mostly on one key.
 pub(crate) fn line(now_ms: u64, dice: &mut Dice) -> Line {
-    const KINDS: [(Kind, &str); 5] = [
+    const KINDS: [(Kind, &str); 6] = [
         (Kind::String, "string"),
         (Kind::List, "list"),
         (Kind::Hash, "hash"),
         (Kind::Set, "set"),
         (Kind::SortedSet, "sorted"),
+        (Kind::Stream, "stream"),
     ];
-    let (kind, name) = KINDS[dice.below(5) as usize];
+    let (kind, name) = KINDS[dice.below(KINDS.len() as u64) as usize];
     let (a, b) = (dice.below(KEYS_OF_KIND), dice.below(KEYS_OF_KIND));
     if !dice.one_in(8) {
         return Line::new(draw(kind, &format!("{name}:{a}"), now_ms, Lengths::Any, dice));

@@ -18,8 +18,13 @@ use crate::dice::Dice;
 
 /// How many there are.
 pub(crate) const COLLECTIONS: usize = KEYS.len();
-const KEYS: [(Kind, &str); 4] =
-    [(Kind::List, "list"), (Kind::Hash, "hash"), (Kind::Set, "set"), (Kind::SortedSet, "sorted")];
+const KEYS: [(Kind, &str); 5] = [
+    (Kind::List, "list"),
+    (Kind::Hash, "hash"),
+    (Kind::Set, "set"),
+    (Kind::SortedSet, "sorted"),
+    (Kind::Stream, "stream"),
+];
 
 /// See the module.
 pub(crate) struct Collections(Keyspace);

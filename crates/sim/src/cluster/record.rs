@@ -42,6 +42,9 @@ pub(crate) enum Change {
     Barrier,
 }
 
+/// The numbers of a [`Change`] in a message.
+type Operand = [u32; COLLECTIONS];
+
 impl Change {
     /// The keys that it changes.
     pub(crate) fn keys(self) -> &'static [u8] {
@@ -74,29 +77,30 @@ impl Change {
         }
     }
 
-    fn code(self) -> (u8, u8, u128) {
-        match self {
+    fn code(self) -> (u8, u8, Operand) {
+        let (kind, key, by) = match self {
             Change::Put(key) => (0, key, 0),
             Change::Remove(key) => (1, key, 0),
-            Change::Add(key, by) => (2, key, by.into()),
+            Change::Add(key, by) => (2, key, by),
             Change::Pair => (3, 0, 0),
             Change::Barrier => (4, 0, 0),
             Change::Command(key, print) => (5, key, print.into()),
-            Change::Transaction(numbers) => {
-                (6, 0, numbers.iter().rfold(0, |by, number| by << 32 | u128::from(*number)))
-            }
-        }
+            Change::Transaction(numbers) => return (6, 0, numbers),
+        };
+        let mut operand = Operand::default();
+        (operand[0], operand[1]) = (by as u32, (by >> 32) as u32);
+        (kind, key, operand)
     }
 
-    fn from_code(kind: u8, key: u8, by: u128) -> Option<Change> {
+    fn from_code(kind: u8, key: u8, by: Operand) -> Option<Change> {
         Some(match kind {
             0 => Change::Put(key),
             1 => Change::Remove(key),
-            2 => Change::Add(key, by as u64),
+            2 => Change::Add(key, u64::from(by[1]) << 32 | u64::from(by[0])),
             3 => Change::Pair,
             4 => Change::Barrier,
-            5 => Change::Command(key, by as u32),
-            6 => Change::Transaction([0, 32, 64, 96].map(|shift| (by >> shift) as u32)),
+            5 => Change::Command(key, by[0]),
+            6 => Change::Transaction(by),
             _ => return None,
         })
     }
@@ -130,7 +134,7 @@ pub(crate) fn encode_runs(records: &[Record], out: &mut Vec<u8>) {
             out.extend_from_slice(&record.id.to_le_bytes());
             out.push(kind);
             out.push(key);
-            out.extend_from_slice(&by.to_le_bytes());
+            out.extend_from_slice(by.map(u32::to_le_bytes).as_flattened());
             out.extend_from_slice(&(record.effects.len() as u32).to_le_bytes());
             out.extend_from_slice(&record.effects);
         }
@@ -151,9 +155,10 @@ pub(crate) fn decode_runs(mut bytes: &[u8]) -> Option<(Vec<RunHead>, Vec<Record>
             let id = take_u64(&mut bytes)?;
             let ([kind, key], rest) = bytes.split_first_chunk::<2>()?;
             bytes = rest;
-            let (by, rest) = bytes.split_first_chunk::<16>()?;
+            let (by, rest) = bytes.split_first_chunk::<{ size_of::<Operand>() }>()?;
+            let by = std::array::from_fn(|at| u32::from_le_bytes(by.as_chunks().0[at]));
             bytes = rest;
-            let change = Change::from_code(*kind, *key, u128::from_le_bytes(*by))?;
+            let change = Change::from_code(*kind, *key, by)?;
             let (len, rest) = bytes.split_first_chunk::<4>()?;
             let (effects, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
             bytes = rest;

@@ -26,6 +26,10 @@ impl Line {
         let name = text.split(' ').next().unwrap_or_default();
         let command = families::all().find(|one| one.spec.name.eq_ignore_ascii_case(name));
         let command = command.unwrap_or_else(|| panic!("no such command: {text}"));
+        let second = text.split(' ').nth(1).unwrap_or_default();
+        let mut subcommands = command.subcommands.iter();
+        let command =
+            subcommands.find(|one| one.spec.name.eq_ignore_ascii_case(second)).unwrap_or(command);
         Line { text, spans, command }
     }
 
