@@ -12,8 +12,10 @@ use super::StreamId;
 use super::bytes::{put_bytes, put_varint, take_bytes, take_varint};
 use crate::size_class;
 
-/// Appends start a new block at this many items. Lookups scan a block linearly.
-const ITEMS_MAX: u64 = 64;
+/// From this many items on, appends only fill up the block's allocation. Lookups scan a block linearly.
+const ITEMS_TARGET: u64 = 56;
+/// Spare bytes that encoding an id and a length needs in order not to reallocate.
+const ITEM_OVERHEAD: usize = 20;
 /// Appends start a new block rather than exceed this many bytes.
 const BYTES_MAX: usize = 4096;
 
@@ -59,7 +61,9 @@ impl Block {
     }
 
     pub(super) fn has_room_for(&self, item: Item<'_>) -> bool {
-        self.len < ITEMS_MAX && self.bytes.len() + item.body.len() + 8 <= BYTES_MAX
+        let limit = if self.len < ITEMS_TARGET { BYTES_MAX } else { size_class(self.bytes.len()) };
+        self.len < 2 * ITEMS_TARGET
+            && self.bytes.len() + item.body.len() + ITEM_OVERHEAD <= limit.min(BYTES_MAX)
     }
 
     /// Releases spare capacity and returns the size in bytes.
@@ -123,7 +127,7 @@ impl Block {
 
     /// Splits off the second half if inserts have grown the block to twice its normal size.
     pub(super) fn split(&mut self) -> Option<Block> {
-        if self.len < 2 || (self.len < 2 * ITEMS_MAX && self.bytes.len() < 2 * BYTES_MAX) {
+        if self.len < 2 || (self.len < 2 * ITEMS_TARGET && self.bytes.len() < 2 * BYTES_MAX) {
             return None;
         }
         let (kept, mut items) = (self.len / 2, self.items());

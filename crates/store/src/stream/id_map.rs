@@ -1,6 +1,6 @@
 //! An ordered map from ids to packed values, built for appending at the end and removing from the front.
 //!
-//! Blocks are grouped into pages, and both are shared copy-on-write: a clone copies one pointer per 4,096 items.
+//! Blocks are grouped into pages, and both are shared copy-on-write: a clone copies one pointer per page of about 4,000 items.
 //!
 //! Invariants: ids ascend across pages and blocks; no page and no block is empty.
 
@@ -80,8 +80,9 @@ impl IdMap {
     pub(super) fn descending(&self, end: StreamId) -> impl Iterator<Item = Item<'_>> {
         let first = self.locate(end).or_else(|| self.last_slot());
         std::iter::successors(first, |slot| self.slot_before(*slot)).flat_map(move |slot| {
-            let items = self.block(slot).items().take_while(|item| item.id <= end);
-            items.collect::<Vec<_>>().into_iter().rev()
+            let mut items = Vec::with_capacity(self.block(slot).len as usize);
+            items.extend(self.block(slot).items().take_while(|item| item.id <= end));
+            items.into_iter().rev()
         })
     }
 
@@ -147,7 +148,7 @@ impl IdMap {
                 return self.change(last, |block| block.push(item));
             }
             // The next block will probably be about as large.
-            capacity = crate::size_class(self.change(last, Block::seal) + 16);
+            capacity = crate::size_class(self.change(last, Block::seal));
         }
         if self.pages.back().is_none_or(|page| page.blocks.len() >= PAGE_BLOCKS) {
             self.pages.push_back(Page::default());
