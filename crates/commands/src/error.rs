@@ -46,6 +46,8 @@ pub enum CommandError {
     /// No mistake: it would go through so many elements, about, which takes too long where it was run. See
     /// [`crate::Hold`].
     TakesLong(u64),
+    /// Not a mistake: MIGRATE asks the node to perform its transfer. It is an error only where the client cannot be parked.
+    NeedsTransfer,
     /// Anything that only one command says. The text starts with the code (`ERR ...`).
     Other(&'static str),
     /// The same with details.
@@ -87,6 +89,9 @@ impl CommandError {
             }
             CommandError::ReplyTooLong => "ERR the reply exceeds client-output-buffer-limit",
             CommandError::TakesLong(_) => "ERR the command is too slow to run in this context",
+            CommandError::NeedsTransfer => {
+                "ERR MIGRATE is not allowed inside a transaction or a script; send it on its own"
+            }
             CommandError::Other(text) => text,
             CommandError::Detailed(text) => text,
         };

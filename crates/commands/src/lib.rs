@@ -28,10 +28,12 @@ mod words;
 pub use call::{Call, DataHandler};
 pub use error::CommandError;
 pub use families::stream::{is_stream_read_ready, pin_stream_read, stream_read_blocks};
-pub use families::{dumped, encoding_of};
+pub use families::{Migrate, dumped, encoding_of};
 pub use glob::glob_match;
 pub use hold::Hold;
 pub use numbers::{parse_f64, parse_i64, parse_u64};
-pub use spec::{Access, Arg, ArgKind, Command, Events, Flags, Form, Group, KeySpec, Spec};
+pub use spec::{
+    Access, Arg, ArgKind, Command, Events, Flags, Form, Group, KeySpec, LocateKeys, Spec,
+};
 pub use wait::Wait;
 pub use words::Words;

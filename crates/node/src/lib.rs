@@ -27,6 +27,7 @@ pub mod long_calls;
 pub mod mail;
 pub mod manifest;
 pub mod metrics;
+pub mod migration;
 pub mod monitors;
 pub mod node;
 pub mod notify;

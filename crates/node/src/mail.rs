@@ -2,6 +2,7 @@
 
 use trefoil_store::Arrival;
 
+use crate::migration::Transfer;
 use crate::monitors::Lines;
 use crate::pubsub::Delivery;
 use crate::tracking::Invalidation;
@@ -50,6 +51,11 @@ pub trait Post: Send + Sync {
 
     /// Makes the control thread look at what the cluster is asked.
     fn wake_control(&self) {}
+
+    /// Runs a transfer of MIGRATE on another thread.
+    fn start_transfer(&self, transfer: Box<Transfer>) {
+        transfer.refuse("ERR MIGRATE needs a network, and this node has none".into());
+    }
 
     /// Asks the process to stop cleanly, soon (SHUTDOWN).
     fn stop_process(&self) {}

@@ -15,6 +15,7 @@ use crate::pubsub::Subscriptions;
 use crate::tracking::ClientTracking;
 use crate::transaction::Transaction;
 use crate::waiters::Waiter;
+use crate::worker::Migration;
 use trefoil_clock::Lsn;
 use trefoil_wire::resp::{Protocol, ProtocolError};
 
@@ -98,6 +99,8 @@ pub struct Session {
     pub waiting: Option<Box<Waiting>>,
     /// What comes of a command that takes long; goes with [`Restrictions::WAITS`].
     pub(crate) promised: Option<Arc<Promised>>,
+    /// A MIGRATE in progress; goes with [`Restrictions::WAITS`].
+    pub(crate) migration: Option<Box<Migration>>,
     /// What WATCH and MULTI began.
     pub(crate) transaction: Option<Box<Transaction>>,
     /// What it listens to.
@@ -215,6 +218,7 @@ impl Session {
             diff: None,
             waiting: None,
             promised: None,
+            migration: None,
             transaction: None,
             subscriptions: None,
             tracking: None,

@@ -125,7 +125,15 @@ impl Table {
     fn build() -> Table {
         let mut next_id = 0;
         let data = trefoil_commands::families::all().map(|command| {
-            entry(command, "", &mut next_id, |run, spec| Run::Data(run, locking(spec)))
+            let mut data =
+                entry(command, "", &mut next_id, |run, spec| Run::Data(run, locking(spec)));
+            for (container, subcommand) in families::DATA_SUBCOMMANDS {
+                if *container == command.spec.name {
+                    let added = entry(subcommand, container, &mut next_id, |run, _| Run::Node(run));
+                    data.subcommands.push(added);
+                }
+            }
+            data
         });
         let mut entries: Vec<Entry> = data.collect();
         for command in families::all() {

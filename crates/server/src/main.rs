@@ -14,6 +14,7 @@ mod http;
 mod identity;
 mod log_tool;
 mod logging;
+mod migration;
 mod node_client;
 mod node_link;
 mod ops;

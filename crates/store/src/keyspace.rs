@@ -15,7 +15,7 @@ use trefoil_clock::{Hlc, Lsn, Origin};
 
 use crate::access::AccessMode;
 use crate::catalog::Catalog;
-use crate::collection::{Rubble, SharedLarge};
+use crate::collection::{LazyFreeCounts, Rubble, SharedLarge};
 use crate::encodings::Encodings;
 use crate::index::BucketHint;
 use crate::key::{Key, KeyHash, KeyHasher, STRIPES};
@@ -211,6 +211,12 @@ impl Keyspace {
     /// more.
     pub fn clear_away(&self, rows: usize) -> bool {
         self.has_rubble() && self.rubble.clear_away(rows)
+    }
+
+    /// The counters of the lazy-free queue.
+    #[must_use]
+    pub fn lazy_free(&self) -> &LazyFreeCounts {
+        &self.rubble.counts
     }
 
     /// The counters of a worker.

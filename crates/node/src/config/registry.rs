@@ -466,7 +466,13 @@ const ENCODINGS: &[Parameter] = &[
         .also(&["zset-max-ziplist-entries"]),
     compact("zset-max-listpack-value", |s| &s.encodings.sorted_set[1], "64")
         .also(&["zset-max-ziplist-value"]),
-    encoding("hll-sparse-max-bytes", "3000"),
+    parameter(
+        "hll-sparse-max-bytes",
+        Shape::Memory(0, ANY),
+        Place::Number(|s| &s.encodings.hll_sparse_bytes),
+        "3000",
+        "Size at which a HyperLogLog becomes dense. Applies in single-leader mode only.",
+    ),
     encoding("stream-node-max-bytes", "4096"),
     encoding("stream-node-max-entries", "100"),
 ];

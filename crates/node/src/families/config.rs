@@ -1,5 +1,7 @@
 //! CONFIG: the configuration by name.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 
 use super::help::{container, help, reply_help};
@@ -150,6 +152,7 @@ fn resetstat(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
         &tally.evicted
     });
+    call.worker.node.keyspace.lazy_free().freed.store(0, Relaxed);
     call.reply().ok();
     Ok(Flow::Continue)
 }

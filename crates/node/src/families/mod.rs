@@ -40,6 +40,10 @@ pub(crate) use command::describe::categories;
 
 pub(crate) use role::is_master;
 
+/// Subcommands that need the node although their container is a data command, with that container's name.
+pub(crate) const DATA_SUBCOMMANDS: &[(&str, Command<NodeHandler>)] =
+    &[("memory", info::MEMORY_STATS)];
+
 /// Every command that works on the connection or the node.
 pub fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
     [

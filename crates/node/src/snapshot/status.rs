@@ -237,6 +237,12 @@ impl SnapshotStatus {
     pub fn covered_log_bytes(&self) -> u64 {
         self.covered_log_bytes.load(Relaxed)
     }
+
+    /// The number of snapshots started since the process began.
+    #[must_use]
+    pub fn attempts(&self) -> u64 {
+        self.lock().begun
+    }
 }
 
 #[cfg(test)]

@@ -224,6 +224,9 @@ impl Worker {
             Ok(Err(CommandError::TakesLong(elements))) => {
                 return self.run_long(session, (entry, args), elements, out);
             }
+            Ok(Err(CommandError::NeedsTransfer)) => {
+                return self.start_migration(session, (entry, args), out);
+            }
             Ok(Err(error)) => flow = self.fail(entry, session, &error, start, out),
             Err(_) => flow = self.fail(entry, session, &PANICKED, start, out),
         }

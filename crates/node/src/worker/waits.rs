@@ -72,6 +72,9 @@ impl Worker {
             // The role may be about to change.
             return Some(Ran::independent(Flow::Retry));
         }
+        if let Some(ran) = self.resume_migration(session, call, out) {
+            return Some(ran);
+        }
         if session.promised.is_some() {
             return self.resume_long(session, call, out);
         }

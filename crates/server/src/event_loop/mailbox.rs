@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use mio::Waker;
 use trefoil_node::log::Progress;
 use trefoil_node::mail::{Mail, Post};
+use trefoil_node::migration::Transfer;
 
 use super::Transport;
 use crate::control::ControlMailbox;
@@ -171,6 +172,10 @@ impl Post for Mailboxes {
 
     fn wake_control(&self) {
         self.control.wake();
+    }
+
+    fn start_transfer(&self, transfer: Box<Transfer>) {
+        crate::migration::start(transfer);
     }
 
     fn stop_process(&self) {

@@ -20,6 +20,7 @@ mod tree;
 pub use element::Score;
 pub use large::{Content, Large, SharedLarge};
 pub use list::ListView;
+pub use rubble::LazyFreeCounts;
 pub(crate) use rubble::Rubble;
 pub use sorted::{Placed, Ranked, SortedView};
 pub use table::{Field, TableView};

@@ -3,7 +3,7 @@
 //! Whoever deletes one holds its key, and must not free millions of rows meanwhile: he leaves his share of it here.
 //! A worker takes it apart between commands. What somebody else still shares (a snapshot, a reply) is his to free.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use super::large::SharedLarge;
 use super::tree::Node;
@@ -16,11 +16,23 @@ pub(crate) struct Rubble {
     left: Mutex<Vec<SharedLarge>>,
     nodes: Mutex<Nodes>,
     is_there: AtomicBool,
+    pub(crate) counts: LazyFreeCounts,
+}
+
+/// Counts the collections that pass through the lazy-free queue.
+#[derive(Default)]
+pub struct LazyFreeCounts {
+    /// Waiting or partly freed.
+    pub pending: AtomicU64,
+    /// Freed since the statistics were reset.
+    pub freed: AtomicU64,
 }
 
 /// Parts of trees that nobody knows any more.
 #[derive(Default)]
 pub(super) struct Nodes {
+    /// A collection has been taken from the queue and is not yet counted as freed.
+    is_freeing: bool,
     pub(super) lists: Vec<Node<()>>,
     pub(super) tables: Vec<Node<u64>>,
     pub(super) sorted: Vec<Node<super::sorted::From>>,
@@ -33,6 +45,7 @@ impl Rubble {
 
     /// Takes a share of a collection; the caller lets go of his other ones at once.
     pub(crate) fn leave(&self, large: SharedLarge) {
+        self.counts.pending.fetch_add(1, Relaxed);
         lock(&self.left).push(large);
         self.is_there.store(true, Relaxed);
     }
@@ -50,12 +63,17 @@ impl Rubble {
             if nodes.free_one() {
                 continue;
             }
+            if std::mem::take(&mut nodes.is_freeing) {
+                self.counts.pending.fetch_sub(1, Relaxed);
+                self.counts.freed.fetch_add(1, Relaxed);
+            }
             let mut left = lock(&self.left);
             let Some(large) = left.pop() else {
                 self.is_there.store(false, Relaxed);
                 return false;
             };
             drop(left);
+            nodes.is_freeing = true;
             if let Some(large) = SharedLarge::into_inner(large) {
                 large.fell(&mut nodes);
             }
@@ -107,8 +125,12 @@ mod tests {
 
         rubble.leave(SharedLarge::clone(&mine));
         drop(mine);
+        let counts = || [&rubble.counts.pending, &rubble.counts.freed].map(|it| it.load(Relaxed));
+        assert!(rubble.clear_away(2));
+        assert_eq!(counts(), [1, 1]);
         let steps = (1..1_000).take_while(|_| rubble.clear_away(10)).count();
         assert!(steps > 10, "one call frees no more than it is asked to: {steps}");
+        assert_eq!(counts(), [0, 2]);
         assert!(!rubble.is_there());
     }
 }

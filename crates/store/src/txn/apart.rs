@@ -48,6 +48,11 @@ impl Apart {
         Txn::several(&self.keyspace, writer, db, &mut stripes)
     }
 
+    /// A transaction on one of the keys.
+    pub fn txn_on_key<'a>(&'a self, writer: &'a mut Writer, db: u8, key: &[u8]) -> Txn<'a> {
+        Txn::single(&self.keyspace, writer, db, &self.keyspace.key(key))
+    }
+
     pub(crate) fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }

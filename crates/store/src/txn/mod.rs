@@ -50,7 +50,7 @@ pub use merged::{
     Comparison, Fit, Foreign, Merged, begin_reign, clear_strays, compare, hold, merge, merge_state,
     prefetch_told, set_handler, stand, tell_digest, tell_holdings, tell_stripe,
 };
-pub use mutate::{Deadline, NewString};
+pub use mutate::{Deadline, INDEX_BYTES, NewString};
 pub use read::{Meta, StringView, WrongType};
 pub(crate) use replay::Touch;
 pub use room::RecordTooLong;

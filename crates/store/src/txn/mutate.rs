@@ -17,7 +17,7 @@ use super::{Kept, Mode, Txn};
 
 /// Bytes that a key costs in the index, counted for `maxmemory`: a slot of a bucket at its usual
 /// fill. A key with a deadline costs it twice.
-const INDEX_BYTES: i64 = 12;
+pub const INDEX_BYTES: i64 = 12;
 
 /// What becomes of a key's deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

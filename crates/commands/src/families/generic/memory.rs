@@ -73,6 +73,8 @@ fn help(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         call,
         &[
             "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+            "STATS",
+            "    Memory usage of this node by category.",
             "USAGE <key> [SAMPLES <count>]",
             "    Return the bytes used by the key and its value. SAMPLES is ignored, because the",
             "    size is not estimated.",
@@ -101,6 +103,6 @@ mod tests {
             ("MEMORY USAGE k FOO", "-ERR syntax error"),
             ("MEMORY foo", "-ERR unknown subcommand 'foo'. Try MEMORY HELP."),
         ]);
-        assert!(server.run("MEMORY HELP").starts_with("*6 +MEMORY"));
+        assert!(server.run("MEMORY HELP").starts_with("*8 +MEMORY"));
     }
 }

@@ -7,12 +7,14 @@ mod expire;
 mod flush;
 mod inspect;
 mod memory;
+mod migrate;
 mod object;
 mod sort;
 mod ttl;
 mod walk;
 
 pub use dump::dumped;
+pub use migrate::Migrate;
 pub use object::encoding_of;
 use trefoil_store::Kind;
 
@@ -44,6 +46,7 @@ pub(super) const COMMANDS: &[&Command<DataHandler>] = &[
     &carry::COPY,
     &carry::MOVE,
     &dump::DUMP,
+    &migrate::MIGRATE,
     &dump::RESTORE,
     &sort::SORT,
     &sort::SORT_RO,

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod commands;
+mod memory;
 mod replication;
 mod sections;
 mod text;
@@ -13,6 +14,7 @@ use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 
 use crate::handler::{Flow, NodeCall, NodeHandler};
 use crate::host;
+pub(super) use memory::MEMORY_STATS;
 use sections::{Section, Seen};
 use text::Lines;
 

@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::cluster::cluster;
 use super::commands::{commandstats, errorstats, latencystats};
 use super::host;
+use super::memory::memory;
 use super::replication::{self, replication};
 use super::text::Lines;
 use crate::acl::log::Cause;
 use crate::clients::{ClientRecord, Mark};
-use crate::config;
 use crate::counters::Totals;
 use crate::log::LogHealth;
 use crate::node::Node;
@@ -64,6 +64,10 @@ fn server(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("redis_version", release::REDIS_VERSION);
     lines.field("server_name", "trefoil");
     lines.field("trefoil_version", release::TREFOIL_VERSION);
+    let commit = release::GIT_COMMIT.trim_end_matches("-dirty");
+    lines.field("redis_git_sha1", commit);
+    lines.field("redis_git_dirty", u8::from(commit != release::GIT_COMMIT));
+    lines.field("redis_build_id", format_args!("{}+{commit}", release::TREFOIL_VERSION));
     lines.field("redis_mode", "standalone");
     lines.field("os", host::kernel());
     lines.field("arch_bits", usize::BITS);
@@ -78,6 +82,7 @@ fn server(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("hz", settings.hz.load(Relaxed));
     lines.field("configured_hz", settings.hz.load(Relaxed));
     lines.field("lru_clock", (seen.now_ms / 1_000) & 0x00ff_ffff);
+    lines.field("io_threads_active", u8::from(seen.node.workers > 1));
     lines.field("worker_threads", seen.node.workers);
     let file = settings.config_file().map(|path| path.display().to_string());
     let executable = std::env::current_exe().map(|path| path.display().to_string());
@@ -112,36 +117,6 @@ fn clients(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("paused_timeout_milliseconds", left_ms);
 }
 
-fn memory(seen: &Seen<'_>, lines: &mut Lines) {
-    let settings = &seen.node.settings;
-    let keyspace = &seen.node.keyspace;
-    let (data, metadata) = (keyspace.memory(), keyspace.metadata_memory());
-    let used = data + metadata;
-    let resident = host::resident_bytes();
-    lines.bytes("used_memory", used);
-    lines.bytes("used_memory_rss", resident);
-    let peak = seen.node.counters.memory_peak().max(used);
-    let percent = if peak == 0 { 100.0 } else { used as f64 * 100.0 / peak as f64 };
-    lines.bytes("used_memory_peak", peak);
-    lines.field("used_memory_peak_perc", format_args!("{percent:.2}%"));
-    lines.field("used_memory_dataset", data);
-    lines.bytes("used_memory_crdt_metadata", metadata);
-    lines.bytes("used_memory_lua", seen.node.scripting.heap_bytes());
-    lines.field("number_of_cached_scripts", seen.node.scripting.cache.count());
-    lines.bytes("total_system_memory", host::total_bytes());
-    lines.bytes("maxmemory", settings.maxmemory.load(Relaxed));
-    let policy = config::POLICIES.get(usize::from(settings.maxmemory_policy.load(Relaxed)));
-    lines.field("maxmemory_policy", policy.copied().unwrap_or_default());
-    let ratio = if used == 0 { 0.0 } else { resident as f64 / used as f64 };
-    lines.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
-    lines.field("mem_fragmentation_bytes", resident as i128 - i128::from(used));
-    lines.field("mem_log_buffer", seen.node.log.bytes());
-    lines.field("mem_aof_buffer", seen.node.log.bytes());
-    lines.field("mem_apply_queue", seen.node.applier.bytes());
-    lines.field("mem_conflict_log", keyspace.conflicts().map_or(0, |log| log.memory()));
-    lines.field("mem_allocator", "mimalloc");
-}
-
 fn persistence(seen: &Seen<'_>, lines: &mut Lines) {
     let Node { log, snapshots, keyspace, .. } = seen.node;
     let status = |ok: bool| if ok { "ok" } else { "err" };
@@ -159,9 +134,13 @@ fn persistence(seen: &Seen<'_>, lines: &mut Lines) {
     let running =
         snapshots.in_progress().then(|| seen.now_ms.saturating_sub(snapshots.last_attempt_ms()));
     lines.field("rdb_current_bgsave_time_sec", seconds(running));
+    lines.field("rdb_saves", snapshots.attempts());
     lines.field("aof_enabled", 1);
     lines.field("aof_rewrite_in_progress", 0);
     lines.field("aof_rewrite_scheduled", 0);
+    // The log is never rewritten, which Redis reports as -1.
+    lines.field("aof_last_rewrite_time_sec", -1);
+    lines.field("aof_current_rewrite_time_sec", -1);
     lines.field("aof_last_bgrewrite_status", "ok");
     lines.field("aof_last_write_status", status(writing));
     let log_bytes = log.extent().map_or(0, |extent| extent.end_bytes - extent.floor_bytes);
@@ -203,6 +182,8 @@ fn stats(seen: &Seen<'_>, lines: &mut Lines) {
     lines.field("pubsubshard_channels", hub.channels(Kind::Shard, None).len());
     lines.field("latest_fork_usec", 0);
     lines.field("total_forks", 0);
+    // MIGRATE closes its connection after each transfer.
+    lines.field("migrate_cached_sockets", 0);
     lines.field("slowlog_len", seen.node.timing.slow_log().len());
     lines.field("eventloop_cycles", counters.turns());
     lines.field("total_records_logged", keyspace.sum(|tally| &tally.records));
