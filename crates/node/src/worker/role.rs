@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
-use trefoil_commands::Flags;
+use trefoil_commands::{Flags, stream_read_blocks};
 use trefoil_replication::Consistency;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
@@ -261,6 +261,10 @@ impl Worker {
                 self.admit_read(session, entry, Kind::Read, out)
             }
             Kind::Write if !forwards => Some(self.refuse_write(session, entry, args, out)),
+            // Only the leader wakes blocked clients, so XREAD BLOCK waits there.
+            Kind::Read if entry.spec.flags.has(Flags::BLOCKING) && stream_read_blocks(args) => {
+                Some(self.forward(session, entry, kind, out))
+            }
             Kind::Read | Kind::Scan if !watches => self.admit_read(session, entry, kind, out),
             Kind::Unwatch if !watches => None,
             Kind::Watch if !forwards && !watches => None,
