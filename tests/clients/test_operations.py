@@ -263,7 +263,7 @@ def test_what_was_cut_off_is_compared_written_again_and_dropped(node):
     assert "apply would write it" in blocks['"only-old"']
     assert '  - "before"\n  + "old leader"' in blocks['"only-old"']
     assert "changed since" in blocks['"both"'] and '  - "new leader"\n  + "old leader"' in blocks['"both"']
-    assert '  - (not there)\n  + "old leader"' in blocks['"created"']
+    assert '  - (missing)\n  + "old leader"' in blocks['"created"']
     assert '  - "10"\n  + (deleted)' in blocks['"counted"']
     assert '[0] SET "both" "old leader"' in good("diverged", "show", name, "--commands", at=two)
     written = good("diverged", "apply", name, at=two)

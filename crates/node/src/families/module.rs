@@ -28,7 +28,7 @@ const MODULE: Command<NodeHandler> = Command {
                     "LIST",
                     "    List modules: none, nothing is loaded into this server.",
                     "HELP",
-                    "    These lines.",
+                    "    Show this help.",
                 ],
             )
         }),

@@ -37,14 +37,14 @@ pub(super) const STRIPES_MAX: usize = 64;
 const RECORD_LEN_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
 
 const RECORD_TOO_LONG: CommandError =
-    CommandError::Other("ERR the transaction has written too much for one record of the log");
+    CommandError::Other("ERR the transaction's writes exceed the maximum size of a log record");
 const BROKEN: CommandError =
     CommandError::Other("EXECABORT Transaction discarded because of previous errors.");
 const SELECT_DENIED: CommandError =
     CommandError::Other("NOPERM the command was not run because the SELECT before it was denied");
 const TOO_LONG: &str = "ERR the transaction is longer than client-query-buffer-limit";
 const CANNOT_WAIT: CommandError =
-    CommandError::Other("ERR the command would have to wait, which it can't within a transaction");
+    CommandError::Other("ERR the command would block, which is not allowed inside a transaction");
 
 impl Worker {
     /// Queues a command of a session within MULTI, or refuses it and with it the transaction.

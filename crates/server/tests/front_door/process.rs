@@ -41,7 +41,7 @@ fn it_says_what_to_do_when_it_does_not_start() {
         (&["--port", "0", "--data-dir", &used], "is in use by another process"),
         (&["--port", &port, "--data-dir", &free], "choose another with --port"),
         (&["--bind", "192.0.2.1", "--port", "0", "--data-dir", &free], "has no address 192.0.2.1"),
-        (&["--porridge", "hot"], "there is no parameter `porridge`"),
+        (&["--porridge", "hot"], "unknown parameter `porridge`"),
         (&["--port"], "a value is missing"),
         (&["--config", "/no/such/file"], "can't be read"),
         (&["--port", "0", "--tls-port", "70000"], "tls-port"),
@@ -50,7 +50,8 @@ fn it_says_what_to_do_when_it_does_not_start() {
         let output = server(words).output().expect("the binary runs");
         let told = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success(), "{words:?}");
-        assert!(told.starts_with("trefoil: ") && told.contains(expected), "{words:?}: {told}");
+        let last = told.lines().last().unwrap_or_default();
+        assert!(last.starts_with("trefoil: ") && last.contains(expected), "{words:?}: {told}");
     }
 }
 

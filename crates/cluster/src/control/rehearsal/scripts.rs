@@ -112,7 +112,7 @@ fn a_failover_is_aborted_at_once_while_the_next_leader_lacks_something() {
         "1: is to hand over to node 3",
         "1: may count 2 nodes",
         "1: leads on",
-        "2: is answered: the failover was aborted: the leader leads on",
+        "2: is answered: the failover was aborted; the leader is unchanged",
         "2: is answered: done",
         "2: is answered: No failover in progress.",
     ];
@@ -182,10 +182,10 @@ fn a_leader_that_starts_again_uncleanly_does_not_wait_to_be_missed() {
     world.machines.get_mut(&LEADER).expect("it exists").crash(0);
     world.start(LEADER).expect("nothing is broken");
     let expected = [
-        "2: node 1 started again",
-        "1: node 1 started again",
+        "2: node 1 restarted",
+        "1: node 1 restarted",
         "1: is to decline 1",
-        "3: node 1 started again",
+        "3: node 1 restarted",
         "2: shard 0: node 1 is no longer the leader of epoch 1: it did not shut down cleanly",
         "2: shard 0: the election is waiting: 0 of the electable nodes have \
          reported their log positions, 2 are needed",

@@ -117,6 +117,6 @@ mod tests {
         node.node.replication.set_members(vec![one]);
         node.check(&mut client, &[(&forget, "+OK")]);
         node.node.replication.set_role(Role::Following);
-        node.check(&mut client, &[(&forget, "-ERR only a leader forgets followers")]);
+        node.check(&mut client, &[(&forget, "-ERR only a leader can remove followers")]);
     }
 }

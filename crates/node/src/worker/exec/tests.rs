@@ -181,7 +181,7 @@ fn a_transaction_writes_no_more_than_a_record_takes() {
             ("EXISTS b c", "+QUEUED"),
             (
                 "EXEC",
-                "*3 :1 -ERR the transaction has written too much for one record of the log :1",
+                "*3 :1 -ERR the transaction's writes exceed the maximum size of a log record :1",
             ),
             ("MULTI", "+OK"),
             ("COPY a c", "+QUEUED"),
