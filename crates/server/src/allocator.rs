@@ -4,15 +4,47 @@
 //! that built up CRDT metadata and then went idle would keep the pages, so each such thread
 //! watches the metadata and collects its own heap once it has been dropped.
 
+use std::ffi::{c_int, c_long};
+use std::io;
+use std::sync::{Mutex, PoisonError, mpsc};
+use std::thread::{Builder, JoinHandle};
+
 use trefoil_store::Keyspace;
 
 /// Less metadata than this is not worth a collection.
 const PEAK_BYTES_MIN: u64 = 4 << 20;
+/// `mi_option_max_segment_reclaim`: the percentage of ownerless segments that a thread tries to adopt.
+const MAX_SEGMENT_RECLAIM: c_int = 21;
 
-// SAFETY: this is its signature in mimalloc, the allocator of this program, and any thread may call
-// it at any time.
+// SAFETY: these are their signatures in mimalloc, the allocator of this program. Any thread may
+// collect at any time. An option is one word, and either value that a racing reader sees is valid.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    safe fn mi_option_get(option: c_int) -> c_long;
+    safe fn mi_option_set(option: c_int, value: c_long);
+}
+
+/// Starts a thread with an empty heap.
+///
+/// A new thread would otherwise adopt a segment of up to 32 MB that the recovery threads filled.
+/// If it is mostly idle, as the acceptor is, memory freed there is never reused or released.
+pub(crate) fn spawn_with_empty_heap<T: Send + 'static>(
+    builder: Builder,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    static SPAWNING: Mutex<()> = Mutex::new(());
+    let _spawning = SPAWNING.lock().unwrap_or_else(PoisonError::into_inner);
+    let percent = mi_option_get(MAX_SEGMENT_RECLAIM);
+    mi_option_set(MAX_SEGMENT_RECLAIM, 0);
+    let (starting, started) = mpsc::sync_channel::<()>(0);
+    let thread = builder.spawn(move || {
+        let _first_block = std::hint::black_box(Box::new(0u8));
+        drop(starting);
+        body()
+    });
+    _ = started.recv();
+    mi_option_set(MAX_SEGMENT_RECLAIM, percent);
+    thread
 }
 
 /// Releases the free pages of the calling thread, and those of threads that have ended.

@@ -20,7 +20,7 @@ use trefoil_node::peers::{SavedMembers, SavedRole};
 use trefoil_node::recovery::{Loaded, Report, StartOptions};
 use trefoil_node::worker::Worker;
 
-use crate::allocator::MetadataWatch;
+use crate::allocator::{MetadataWatch, spawn_with_empty_heap};
 use crate::background::make_room_for_others;
 use crate::baton::{Baton, SharedDriver};
 use crate::control::{ControlMailbox, ControlPlace, ControlThread};
@@ -298,7 +298,7 @@ pub(crate) fn spawn<T: Send + 'static>(
         let _guard = AbortOnPanic;
         body()
     };
-    Ok(thread::Builder::new().name(name).spawn(guarded)?)
+    Ok(spawn_with_empty_heap(thread::Builder::new().name(name), guarded)?)
 }
 
 /// Without one of its threads a node is better restarted.

@@ -19,6 +19,7 @@
 //!   what it was. Nothing of it is forgotten until everybody knows.
 
 mod amount;
+mod arena_map;
 mod bytes;
 mod cell;
 mod cells;
