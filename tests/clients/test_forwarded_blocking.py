@@ -57,6 +57,16 @@ def test_a_disconnect_cancels_the_command(world, queue, worker, lines):
     until(lambda: not world.entry.one().client_list(client_id=[str(worker.id)]), "a closed connection")
 
 
+def test_a_disconnected_consumer_claims_no_stream_entry(world, queue, worker):
+    assert call(worker, f"XGROUP CREATE {queue} g $ MKSTREAM") == b"+OK\r\n"
+    block(world, worker, f"XREADGROUP GROUP g c BLOCK 0 STREAMS {queue} >")
+    worker.socket.close()
+    until(lambda: world.blocked() == 0, "cancellation")
+    client = world.origin.one()
+    client.xadd(queue, {"job": 1})
+    assert client.xpending(queue, "g")["pending"] == 0
+
+
 def test_client_kill_cancels_the_command(world, queue, worker):
     block(world, worker, f"BLPOP {queue} 0")
     assert world.entry.one().client_list(client_id=[str(worker.id)])[0]["flags"] == "b"

@@ -70,6 +70,19 @@ def test_a_sharded_cluster_is_not_ready_while_some_keys_lack_a_quorum(tmp_path):
         assert any(write(world.entry, at).startswith(b"-NOQUORUM") for at in range(100))
 
 
+def test_a_follower_with_the_wrong_masterauth_is_not_ready(tmp_path):
+    with deploy("follower", tmp_path, requirepass="secret", masterauth="secret") as world:
+        world.entry.ask("CONFIG", "SET", "masterauth", "wrong")
+        wait_not_ready(world.entry, "WRONGPASS")
+
+
+def test_a_witness_is_healthy_but_not_ready(tmp_path):
+    with deploy("alone", tmp_path) as world:
+        witness = world.add(member_kind="witness", join=f"127.0.0.1:{world.origin.peer_port}")
+        until(lambda: http_get(witness, "/healthz")[0] == 200, "a healthy witness")
+        wait_not_ready(witness, "witness")
+
+
 def test_a_paused_node_is_healthy_but_not_ready(tmp_path):
     with deploy("alone", tmp_path) as world:
         world.entry.ask("CLIENT", "PAUSE", 60_000, "WRITE")

@@ -20,9 +20,11 @@ SCENARIOS = {
     "databases": "T ON; GET a; !SELECT 1; !SET a 1; GET b; !FLUSHDB; !SET c 1; !FLUSHALL",
     "transaction": "T ON; MULTI; GET a; !SET a 0; INCR a; GET b; EXEC; !SET b 1; MULTI; GET c; DISCARD; !SET c 1",
     "script": "T ON; EVAL redis.call('GET','a') 1 b; !SET b 1; !SET a 1; GET a; !EVAL redis.call('DEL','a') 0",
+    "streams and sketches": "T ON; XLEN x; PFCOUNT p; GEOPOS g m; !XADD x 1 f v; !PFADD p a; !GEOADD g 1 1 m",
     "noloop": "T ON NOLOOP; I; MGET a b; SET a 1; !SET a 2; !SET b 1",
     "bcast": "T ON BCAST; I; !MSET b 1 a 1; SET c 1; !DEL a",
-    "prefixes": "T ON BCAST PREFIX b PREFIX a NOLOOP; !MSET a1 1 b1 1 a2 1 c 1; SET a3 1; T ON BCAST PREFIX c; I; DEL c",
+    "prefixes": "T ON BCAST PREFIX b PREFIX a NOLOOP; !MSET a1 1 b1 1 a2 1 c 1; SET a3 1;"
+    "T ON BCAST PREFIX c; I; DEL c",
     "optin": "T ON OPTIN; GET a; C YES; I; GET b; GET c; C YES; MULTI; GET d; GET e; EXEC; !MSET a 1 b 1 c 1 d 1 e 1",
     "optout": "T ON OPTOUT; GET a; C NO; I; GET b; GET c; I; !MSET a 1 b 1 c 1",
     "reset": "T ON; CLIENT GETREDIR; GET a; RESET; CLIENT GETREDIR; I; !SET a 1",
@@ -72,7 +74,8 @@ def test_messages_match_valkey(server, valkey, name, protocol):  # noqa: F811
 @pytest.mark.parametrize("seed", range(3))
 def test_random_commands_invalidate_as_in_valkey(server, valkey, seed):  # noqa: F811
     rng = random.Random(seed)
-    forms = ["GET @", "EXISTS @ #", "STRLEN @", "INCR @", "!INCR @", "!DEL @ #", "!APPEND @ 1", "!RENAME @ #", "!COPY @ #"]
+    forms = ["GET @", "EXISTS @ #", "STRLEN @", "INCR @"]
+    forms += ["!INCR @", "!DEL @ #", "!APPEND @ 1", "!RENAME @ #", "!COPY @ #"]
     steps = ["T ON" + " NOLOOP" * (seed % 2)]
     for _ in range(300):
         first, second = rng.sample("abcde", 2)
@@ -95,7 +98,9 @@ def test_redirection_matches_valkey(server, valkey, protocol):  # noqa: F811
             assert b" flags=tR " in call(client, "CLIENT INFO")
             return [message.replace(target_id, b"ID") for message in seen]
 
-    assert run(server.port) == run(valkey)
+    # Valkey encodes the null of a flush in the tracking client's protocol, even for a RESP2 target.
+    expected = [it.replace(b":invalidate\r\n_", b":invalidate\r\n$-1") for it in run(valkey)]
+    assert run(server.port) == expected
 
 
 @pytest.mark.parametrize(
@@ -116,6 +121,23 @@ def test_pushes_are_sent_while_replies_are_off(server, valkey, lines):  # noqa: 
     messages = run(server.port)
     assert any(message.startswith(b">") for message in messages)
     assert messages == run(valkey)
+
+
+def test_reads_pipelined_after_a_script_with_undeclared_keys_are_tracked(server):
+    with RawConnection(server.port, 3) as client:
+        send(client, "CLIENT TRACKING ON", "EVAL redis.call('SET','other',1) 0", "GET a", "SET a 1", "PING")
+        assert read_until(client, b"PONG")[-1] == INVALIDATE + b"*1\r\n$1\r\na\r\n"
+
+
+def test_long_commands_are_tracked_and_invalidate(server):
+    members = " ".join(map(str, range(30_000)))
+    steps = [f"!SADD s {members}", "T ON", "SINTERCARD 2 s s", "EXISTS t", "!SUNIONSTORE t s s", "!DEL s"]
+    assert transcript(server.port, steps)[-1][1] == {INVALIDATE + b"*1\r\n$1\r\n%c\r\n" % key for key in b"st"}
+
+
+def test_a_denied_read_is_not_tracked(start_server):
+    steps = ["!ACL SETUSER u on nopass +@all ~a", "AUTH u x", "T ON", "GET a", "GET b", "!MSET a 1 b 1"]
+    assert transcript(start_server().port, steps)[-1][1] == {INVALIDATE + b"*1\r\n$1\r\na\r\n"}
 
 
 def test_expiry_and_eviction_invalidate_even_with_noloop(start_server):

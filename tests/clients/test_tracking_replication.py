@@ -105,6 +105,15 @@ def test_reads_that_race_with_writes_end_with_the_last_value(world, key, read):
             until(lambda burst=burst: cache.get(key, lines) == str(burst.result()), "the last value")
 
 
+@pytest.mark.parametrize("write", ["HSET @ # v", "RPUSH @ #", "SADD @ #", "ZADD @ 1 #", "XADD @ * f #", "PFADD @ #"])
+def test_edits_of_every_type_invalidate(world, key, write):
+    with Cache(world.entry) as cache:
+        for exists in (":0", ":1"):
+            cache.settle(key, exists, ["EXISTS @"])
+            world.origin.ask(*write.replace("@", key).replace("#", exists).split())
+            until(lambda: not cache.has(key), "an invalidation")
+
+
 def test_a_blocked_client_receives_invalidations(world, key):
     with Cache(world.entry) as cache:
         cache.settle(key, "_")

@@ -78,7 +78,8 @@ impl Worker {
         let prepared = self.prepare(session, args);
         self.begin_commands();
         self.scripts.supervisor = Some(Attached(NonNull::from(supervisor)));
-        Detach(self).0.run(session, args, &prepared, out)
+        let run = if session.is_tracking() { Worker::run_tracked } else { Worker::run };
+        run(Detach(self).0, session, args, &prepared, out)
     }
 
     pub(super) fn supervisor(&mut self) -> Option<&mut (dyn Supervisor + 'static)> {
