@@ -8,6 +8,7 @@ import redis
 from clusters import caught_up, cluster, node, until  # noqa: F401
 from random_streams import sequence
 from raw_resp import RawConnection
+from test_failover_waiting import client_of, leader_of, nodes  # noqa: F401
 
 
 @contextlib.contextmanager
@@ -141,6 +142,60 @@ def test_snapshots_the_log_and_followers_hold_the_same_streams(node):  # noqa: F
     leader.kill()
     leader.restart()
     assert until(lambda: payloads(leader)) == expected
+
+
+@pytest.mark.trefoil
+def test_a_group_and_a_blocked_reader_survive_a_failover(nodes):  # noqa: F811
+    leader, follower, other = nodes
+    client = client_of(leader)
+    client.xgroup_create("s", "g", mkstream=True)
+    for entry in ("1-0", "2-0", "3-0"):
+        client.xadd("s", {"f": "v"}, entry)
+    client.xreadgroup("g", "ann", {"s": ">"}, count=2)
+    client.xack("s", "g", "1-0")
+    caught_up(*nodes)
+    with blocked(follower, "XREAD BLOCK 0 STREAMS s 3", leader) as reader:
+        leader.kill()
+        client = client_of(leader_of([follower, other]))
+        client.xadd("s", {"f": "v"}, "4-0")
+        assert reader() == entries("s", "4-0")
+    assert client.xautoclaim("s", "g", "bob", 0, justid=True) == [b"2-0"]
+    assert list(dict(client.xreadgroup("g", "bob", {"s": ">"})[0][1])) == [b"3-0", b"4-0"]
+
+
+@pytest.mark.trefoil
+def test_diverged_stream_writes_are_shown_and_can_be_reapplied(cluster):  # noqa: F811
+    old, new = cluster(2)
+    old.one().xgroup_create("s", "g", mkstream=True)
+    caught_up(old, new)
+    new.lead()
+    for line in ("XADD s 1-0 f v", "XREADGROUP GROUP g ann STREAMS s >", "XACK s g 1-0", "COPY s t"):
+        old.ask(*line.split())
+    expected = payloads(old)
+    old.follow(new)
+    caught_up(new, old)
+    assert old.one().xlen("s") == 0
+    [archive] = old.diverged()
+    shown = b" ".join(old.ask("REPLICATION", "DIVERGED", "SHOW", archive["id"]))
+    assert b'XADD "s" 1-0 "f" "v"' in shown
+    assert b'XACK "s" "g" 1-0' in shown
+    old.lead()
+    old.ask("REPLICATION", "DIVERGED", "APPLY", archive["id"], "IF-UNCHANGED")
+    assert payloads(old) == expected
+
+
+def test_the_digest_is_valkeys(start_server):
+    client = start_server(enable_debug_command="yes").client()
+    client.xadd("s", {"f": "v", "n": 7}, "1-2")
+    # Computed by Valkey 9.1.
+    assert client.execute_command("DEBUG", "DIGEST-VALUE", "s") == [b"1391394a65af8eeb215ccaf48a1c20c878891fab"]
+
+
+def test_the_granularity_of_approximate_trimming_is_configurable(start_server):
+    client = start_server(stream_node_max_entries=10).client()
+    for _ in range(40):
+        client.xadd("s", {"f": "v"})
+    assert client.xtrim("s", 15) == 20
 
 
 @pytest.mark.trefoil

@@ -65,7 +65,8 @@ def test_approximate_trimming_removes_the_same_entries(ports):
     commands = words(
         *(f"XADD s MAXLEN ~ 1234 {ms} f v" for ms in range(1, 1600)),
         "XLEN s",
-        *(f"XTRIM s {how}" for how in ["MINID ~ 555", "MAXLEN ~ 0 LIMIT 250", "MAXLEN ~ 0 LIMIT 5", "MAXLEN ~ 3 LIMIT 0"]),
+        *(f"XTRIM s {how}" for how in ["MINID ~ 555", "MAXLEN ~ 0 LIMIT 250", "MAXLEN ~ 0 LIMIT 5"]),
+        "XTRIM s MAXLEN ~ 3 LIMIT 0",
         "XRANGE s - +",
     )
     assert_same_replies(ports, commands)
@@ -88,8 +89,8 @@ def test_keyspace_notifications_are_the_same(ports):
 def test_dump_payloads_carry_entries_and_groups(ports, direction):
     source_port, target_port = ports[::direction]
     sizes = [63, 64, 125, 126, 4095, 4096, 16377, 16378, 16379]
-    long = words(*(f"XADD long {ms * 999}-{-ms % 7} f {ms}" for ms in range(1, 350)), "XGROUP CREATE empty g 5 MKSTREAM")
-    long += words(*(f"XADD long * f {'v' * size}" for size in sizes))
+    long = words(*(f"XADD long {ms * 999}-{-ms % 7} f {ms}" for ms in range(1, 350)))
+    long += words("XGROUP CREATE empty g 5 MKSTREAM", *(f"XADD long * f {'v' * size}" for size in sizes))
     with RawConnection(source_port) as source, RawConnection(target_port) as target:
         for seed in SEEDS:
             source.ask(words("FLUSHALL") + sequence(seed, 400) + long + words("XADD s * f v", "XADD t * f v"))

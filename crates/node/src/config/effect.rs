@@ -43,6 +43,7 @@ pub fn take_effect(node: &Node) {
     encodings.set_set(limits(&settings.set), settings.intset_entries.load(Relaxed));
     encodings.set_sorted_set(limits(&settings.sorted_set));
     encodings.set_sparse_len_max(settings.hll_sparse_bytes.load(Relaxed));
+    encodings.set_stream_trim_batch(settings.stream_node_entries.load(Relaxed));
     encodings.set_list(settings.list.load(Relaxed).cast_signed());
     let policy = usize::from(node.settings.maxmemory_policy.load(Relaxed));
     let lfu = POLICIES.get(policy).is_some_and(|policy| policy.ends_with("-lfu"));

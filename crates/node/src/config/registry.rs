@@ -474,7 +474,13 @@ const ENCODINGS: &[Parameter] = &[
         "Size at which a HyperLogLog becomes dense. Applies in single-leader mode only.",
     ),
     encoding("stream-node-max-bytes", "4096"),
-    encoding("stream-node-max-entries", "100"),
+    parameter(
+        "stream-node-max-entries",
+        Shape::Memory(0, ANY),
+        Place::Number(|s| &s.encodings.stream_node_entries),
+        "100",
+        "XADD and XTRIM with `~` remove entries in multiples of this number, at most 10000.",
+    ),
 ];
 
 const OTHERS: &[Parameter] = &[parameter(

@@ -107,7 +107,9 @@ impl Stream {
         }
         let first = self.first_id();
         let trimmed = added.saturating_sub(self.len());
-        (id <= first && max_deleted_id < first).then(|| trimmed + u64::from(id == first))
+        let precedes_gap = id != StreamId::MIN && id < max_deleted_id;
+        (id <= first && max_deleted_id < first && !precedes_gap)
+            .then(|| trimmed + u64::from(id == first))
     }
 
     fn is_merged(&self) -> bool {
