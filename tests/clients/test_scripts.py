@@ -14,7 +14,8 @@ __all__ = ["node"]
 LIBRARY = """#!lua name=lib
 local function add(keys, args) return redis.call('incrby', keys[1], args[1]) end
 redis.register_function('add', add)
-redis.register_function{function_name='peek', flags={'no-writes'}, callback=function(keys) return redis.call('get', keys[1]) end}
+redis.register_function{function_name='peek', flags={'no-writes'},
+    callback=function(keys) return redis.call('get', keys[1]) end}
 """
 
 
@@ -137,6 +138,11 @@ def test_a_restarted_script_publishes_once(client, server):
         assert exclusive_runs(client) == before + 1
         client.publish("c", "second")
         assert b"first" in subscriber.reply() and b"second" in subscriber.reply()
+
+
+def test_time_stands_still_during_a_script_and_moves_on_after_it(client):
+    slow = "redis.call('set', 'a', 1, 'px', 10) while os.clock() < 0.1 do end return redis.call('get', 'a')"
+    assert client.pipeline(transaction=False).eval(slow, 0).get("a").execute() == [b"1", None]
 
 
 def test_monitor_notifications_and_watch_see_a_script(start_server):

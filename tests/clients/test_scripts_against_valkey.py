@@ -25,7 +25,8 @@ return {verbatim_string = {format = 'txt', string = 'hello'}}
 return setmetatable({}, {__index = function() return 1 end})
 redis.setresp(3) return {true, false}
 return {redis.call('set', 'a', 1), redis.call('incr', 'a'), redis.call('get', 'b') == false}
-for _, n in ipairs{0.1, 1e15, 2^53, -7, 1/3, 1e100, 1/0} do redis.call('rpush', 'b', n) end return redis.call('lrange', 'b', 0, -1)
+for _, n in ipairs{0.1, 1e15, 2^53, -7, 1/3, 1e100, 1/0} do redis.call('rpush', 'b', n) end
+return redis.call('lrange', 'b', 0, -1)
 redis.call('hset', 'h', 'f', 'v') redis.setresp(3) return {redis.call('hgetall', 'h'), redis.call('get', 'no') == nil}
 redis.call('zadd', 'z', 1.5, 'm') redis.setresp(3) return redis.call('zrange', 'z', 0, -1, 'withscores')
 redis.call('sadd', 's', 'm') redis.setresp(3) return redis.call('smembers', 's')
@@ -88,17 +89,20 @@ local goto, continue, const = 1, 2, 3 return goto + continue + const
 """
 
 CODECS = r"""
-return cjson.encode{1, 0.1, 1e14, 1e-5, 2^53, -1/3, 'a/"\0\127\200', true, cjson.null, {}, {k = {}}, {[3] = 1}, {[1.5] = 1}}
+return cjson.encode{1, 0.1, 1e14, 1e-5, 2^53, -1/3, 'a/"\0\127\200', true, cjson.null}
+return cjson.encode{{}, {k = {}}, {[3] = 1}, {[1.5] = 1}}
 return cjson.encode({[100] = 1})
 return cjson.encode(1/0)
 return cjson.encode(type)
 return cjson.encode({[true] = 1})
 local t = {} t[1] = t return cjson.encode(t)
 return cjson.decode(('['):rep(100000))
-return {cjson.decode('null') == cjson.null, cjson.decode('[0x1f, +1, 01, 1., "\\ud83d\\ude00"]'), tostring(cjson.decode('-inf'))}
+return {cjson.decode('null') == cjson.null, cjson.decode('[0x1f, +1, 01, 1., "\\ud83d\\ude00"]')}
+return tostring(cjson.decode('-inf'))
 return {cjson.encode_sparse_array()}
 cjson.encode_number_precision(3) local text = cjson.encode{1234, 1.2345} cjson.encode_number_precision(14) return text
-return cmsgpack.pack(nil, 127, 128, 256, 65536, 2^32, -32, -33, -128, -129, -32769, -2^31 - 1, 0.5, 0.1, 1/0, {}, {[2] = 1})
+return cmsgpack.pack(nil, 127, 128, 256, 65536, 2^32, -32, -33, -128, -129, -32769, -2^31 - 1)
+return cmsgpack.pack(0.5, 0.1, 1/0, {}, {[2] = 1})
 return cmsgpack.pack(('x'):rep(31), ('x'):rep(32), ('x'):rep(256), ('x'):rep(65536))
 local t = {} t[1] = t return cmsgpack.pack(t)
 return {{cmsgpack.unpack_one('\1\2\3', 1)}, {cmsgpack.unpack_limit('\1\2\3', 5, 1)}, {cmsgpack.unpack('\1\2')}}
@@ -171,7 +175,8 @@ def library(name, body):
 
 
 def test_function_commands(compare):
-    reader = "redis.register_function{function_name='r', description='d', flags={'no-writes'}, callback=function(k) return redis.call('incr', k[1]) end}"
+    reader = """redis.register_function{function_name='r', description='d', flags={'no-writes'},
+        callback=function(k) return redis.call('incr', k[1]) end}"""
     writer = "redis.register_function('w', function(keys, args) return redis.call('incrby', keys[1], args[1]) end)"
     wrong = [
         "()",

@@ -68,5 +68,5 @@ fn are_declared(keys: &KeySpec, arguments: &[Argument]) -> bool {
         Argument::Literal(_) | Argument::Unknown => !is_key_position(at),
     };
     keys.access == Access::Channel
-        || (!keys.counted && arguments.iter().enumerate().all(is_declared))
+        || (!keys.counted && keys.locate.is_none() && arguments.iter().enumerate().all(is_declared))
 }

@@ -82,7 +82,6 @@ impl EventLoop {
         let mut input = std::mem::take(&mut self.connections[key].input);
         let (mut at, mut flow) = (0, Flow::Retry);
         let (mut spans, mut reply) = (Vec::new(), ReplyBuf::new());
-        worker.writer.now_ms = wall_ms();
         while at < input.len()
             && !self.connections[key].closing
             && !self.connections[key].is_behind()
@@ -135,6 +134,8 @@ impl EventLoop {
         self.scripts.running = Some(key);
         let ran = worker.run_supervised(&mut session, args, reply, self);
         self.scripts.running = None;
+        // After a slow script, the time at which the turn began would make new keys expire early.
+        worker.writer.now_ms = wall_ms();
         self.connections[key].session = session;
         ran
     }

@@ -133,7 +133,7 @@ pub(crate) fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + 
     let is_generic = is_of(Group::Generic) && !is_about_connections(spec);
     [
         ("keyspace", is_generic || (is_about_all(spec) && !administers)),
-        ("read", flags.has(Flags::READONLY)),
+        ("read", flags.has(Flags::READONLY) && !is_of(Group::Scripting)),
         ("write", flags.has(Flags::WRITE) && !administers),
         ("string", is_of(Group::String)),
         ("bitmap", is_of(Group::Bitmap)),

@@ -57,6 +57,9 @@ impl Worker {
     }
 
     fn attach_script(&mut self, entry: &Entry, args: Args<'_>) -> Option<OwnedArgs> {
+        if entry.full_name == "script|flush" {
+            self.node.scripting.cache.flush();
+        }
         let (source, retention) = match entry.script_lookup() {
             _ if entry.full_name == "script|load" => (args.get(2), Retention::UntilFlush),
             _ if !entry.runs_script() => return None,
