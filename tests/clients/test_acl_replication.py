@@ -64,6 +64,21 @@ def test_users_work_on_every_node_while_the_default_user_is_off(nodes):
     assert all(eventually_login(server, "late") for server in nodes)
 
 
+def test_forwarded_scripts_run_with_the_permissions_of_their_client(nodes):
+    admin = nodes[-1].one()
+    sha = admin.script_load("return redis.call('SET', ARGV[1], 'v')")
+    admin.function_load("#!lua name=l\nredis.register_function('f', function(_, a) return redis.call('SET', a[1], 'v') end)")
+    assert Client(nodes[-1].port)("ACL SETUSER app on >pw ~a* +set +evalsha +fcall") == OK
+    *_, app = (eventually_login(server, "app") for server in nodes)
+    for call in (f"EVALSHA {sha}", "FCALL f"):
+        for tag in (f"{{{at}}}" for at in range(10)):
+            assert app(f"{call} 1 a{tag} a{tag}") == OK
+            assert app(f"{call} 1 z{tag} a{tag}") == NO_KEY
+            assert "ACL failure in script: No permissions to access a key" in app(f"{call} 1 a{tag} z{tag}")
+    assert app("EVAL 'return 1' 0").startswith("-NOPERM") and admin.keys("z*") == []
+    assert any("$3 lua" in Client(server.port)("ACL LOG") for server in nodes)
+
+
 def test_a_change_through_a_follower_is_in_force_there_at_once(cluster):
     _, follower = cluster(2)
     admin, other = Client(follower.port), Client(follower.port)
