@@ -43,6 +43,13 @@ def read_until(connection, marker):
     return messages
 
 
+def one_per_key(push):
+    """Splits a BCAST batch, whose boundaries depend on timing."""
+    if not push.startswith(INVALIDATE + b"*"):
+        return [push]
+    return [INVALIDATE + b"*1\r\n$%d\r\n%s\r\n" % (len(key), key) for key in push.split()[5::2]]
+
+
 def transcript(port, steps, protocol=3):
     """The replies in order, each with the pushes that came since the reply before it."""
     seen = []
@@ -56,7 +63,7 @@ def transcript(port, steps, protocol=3):
             send(client, f"{SHORTHAND.get(name, name)} {rest}")
             pushes = set()
             while (reply := client.reply()).startswith(b">"):
-                pushes.add(reply)
+                pushes.update(one_per_key(reply))
             seen.append((step, pushes, reply))
     return seen
 
@@ -64,10 +71,8 @@ def transcript(port, steps, protocol=3):
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_messages_match_valkey(server, valkey, name, protocol):  # noqa: F811
     steps = SCENARIOS[name].split(";")
-    # Separates batches of invalidations, whose boundaries depend on timing.
+    # Attributes each invalidation to the write that caused it.
     steps = [part for step in steps for part in ([step, "PING"] if "!" in step else [step])]
-    if "BCAST" in SCENARIOS[name]:
-        steps = [part for step in steps for part in (step, "PING")]
     assert transcript(server.port, steps, protocol) == transcript(valkey, steps, protocol)
 
 
