@@ -67,7 +67,8 @@ def test_users_work_on_every_node_while_the_default_user_is_off(nodes):
 def test_forwarded_scripts_run_with_the_permissions_of_their_client(nodes):
     admin = nodes[-1].one()
     sha = admin.script_load("return redis.call('SET', ARGV[1], 'v')")
-    admin.function_load("#!lua name=l\nredis.register_function('f', function(_, a) return redis.call('SET', a[1], 'v') end)")
+    library = "#!lua name=l\nredis.register_function('f', function(_, a) return redis.call('SET', a[1], 'v') end)"
+    admin.function_load(library)
     assert Client(nodes[-1].port)("ACL SETUSER app on >pw ~a* +set +evalsha +fcall") == OK
     *_, app = (eventually_login(server, "app") for server in nodes)
     for call in (f"EVALSHA {sha}", "FCALL f"):
