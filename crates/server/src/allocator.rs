@@ -8,11 +8,14 @@ use std::ffi::{c_int, c_long};
 use std::io;
 use std::sync::{Mutex, PoisonError, mpsc};
 use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
 
 use trefoil_store::Keyspace;
 
 /// Less metadata than this is not worth a collection.
 const PEAK_BYTES_MIN: u64 = 4 << 20;
+/// By then, other threads have freed the buffers that this one filled during a catch-up.
+const REPEAT_AFTER: Duration = Duration::from_secs(3);
 /// `mi_option_max_segment_reclaim`: the percentage of ownerless segments that a thread tries to adopt.
 const MAX_SEGMENT_RECLAIM: c_int = 21;
 
@@ -60,12 +63,16 @@ pub(crate) struct MetadataWatch {
     last_bytes: u64,
     /// The last collection found some metadata left, which may have pinned many pages.
     was_partial: bool,
+    repeat_at: Option<Instant>,
 }
 
 impl MetadataWatch {
     /// Collects the calling thread's heap if most metadata has been dropped.
     pub(crate) fn poll(&mut self, keyspace: &Keyspace) {
         if self.is_due(keyspace.metadata_memory(), || keyspace.memory()) {
+            collect();
+            self.repeat_at = Some(Instant::now() + REPEAT_AFTER);
+        } else if self.repeat_at.take_if(|at| *at <= Instant::now()).is_some() {
             collect();
         }
     }

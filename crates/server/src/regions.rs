@@ -199,8 +199,7 @@ impl Ear {
                 continue;
             }
             looked = Instant::now();
-            self.regions().tick(&self.node, wall_ms());
-            self.metadata.poll(&self.node.keyspace);
+            self.tick();
             self.compare(&mut *link)?;
             if self.stuck > 0 && begun.elapsed() > ASK_ALL_FOR && !self.hears_state() {
                 self.stuck = 0;
@@ -224,6 +223,13 @@ impl Ear {
             }
         }
         Ok(())
+    }
+
+    /// Periodic work while the link is up.
+    fn tick(&mut self) {
+        // Before the tick drops metadata, so that the watch sees its peak.
+        self.metadata.poll(&self.node.keyspace);
+        self.regions().tick(&self.node, wall_ms());
     }
 
     /// Takes in a message that was sent in some epoch, and acknowledges it. False: see [`Ear::take`].

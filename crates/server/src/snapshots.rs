@@ -15,6 +15,7 @@ use trefoil_node::node::Node;
 use trefoil_node::replication::Order;
 use trefoil_node::snapshot::{Asked, Finished, Snapshot, Step, due};
 
+use crate::allocator::MetadataWatch;
 use crate::background::make_room_for_others;
 use crate::clock::wall_ms;
 
@@ -39,25 +40,28 @@ impl Snapshots {
         let status = &self.node.snapshots;
         status.on_start(wall_ms(), covered);
         make_room_for_others();
+        // A snapshot compacts the metadata that it writes, which allocates on this thread.
+        let mut metadata = MetadataWatch::default();
         loop {
+            metadata.poll(&self.node.keyspace);
             let take = match status.wait(LOOK_EVERY) {
                 Asked::Stop => return,
                 Asked::Take => true,
                 Asked::Nothing => due(&self.node, wall_ms()).is_some(),
             };
             if take {
-                self.take();
+                self.take(&mut metadata);
             }
         }
     }
 
-    fn take(&self) {
+    fn take(&self, metadata: &mut MetadataWatch) {
         let status = &self.node.snapshots;
         let log_bytes = self.node.log.bytes_logged();
         if !status.on_begun(wall_ms()) {
             return;
         }
-        let covered = match self.try_take() {
+        let covered = match self.try_take(metadata) {
             Ok(Some(finished)) => {
                 tracing::info!("saved a snapshot at record {}", finished.start_lsn);
                 Some((finished.start_lsn, log_bytes))
@@ -77,7 +81,7 @@ impl Snapshots {
     }
 
     /// None: the node stops.
-    fn try_take(&self) -> io::Result<Option<Finished>> {
+    fn try_take(&self, metadata: &mut MetadataWatch) -> io::Result<Option<Finished>> {
         let mut snapshot = loop {
             if self.node.snapshots.is_given_up() {
                 return Ok(None);
@@ -90,6 +94,7 @@ impl Snapshots {
         };
         let mut slice = Instant::now();
         loop {
+            metadata.poll(&self.node.keyspace);
             let rest = match snapshot.step() {
                 Ok(Step::Done(finished)) => return Ok(Some(finished)),
                 Ok(Step::Working) if slice.elapsed() < SLICE => continue,
