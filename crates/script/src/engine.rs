@@ -8,7 +8,7 @@ use crate::host::Host;
 use crate::libs::{self, RunOptions};
 use crate::source::{Script, dialect, shebang};
 use crate::stack::{REGISTRY, Stack, Value, native};
-use crate::vm::{OUT_OF_MEMORY, Vm};
+use crate::vm::{MEMORY_LIMIT_ERROR, OUT_OF_MEMORY, Vm};
 
 /// A run that grows the heap by this much is followed by a full collection.
 const COLLECT_AFTER_BYTES: usize = 16 << 20;
@@ -205,7 +205,7 @@ pub(crate) fn error_message(stack: Stack<'_>) -> String {
 
 fn with_error_code(message: &str) -> String {
     match message {
-        OUT_OF_MEMORY => format!("ERR {message}: the script exceeded lua-memory-limit."),
+        OUT_OF_MEMORY => MEMORY_LIMIT_ERROR.to_owned(),
         _ => format!("ERR {message}"),
     }
 }

@@ -27,8 +27,14 @@ const NATIVE_STACK_BYTES_MAX: usize = 512 << 10;
 /// The alignment that LuaJIT's own allocator provides.
 const ALIGNMENT: usize = 8;
 
+/// The size of LuaJIT's upvalue object. If allocating one fails, LuaJIT later frees the unfinished
+/// closure with the wrong size. Such blocks may therefore exceed the limit until the next hook.
+const UPVALUE_LEN: usize = 48;
+
 /// Lua's message for a failed allocation.
 pub(crate) const OUT_OF_MEMORY: &str = "not enough memory";
+pub(crate) const MEMORY_LIMIT_ERROR: &str =
+    "ERR not enough memory: the script exceeded lua-memory-limit.";
 
 /// State that the allocator, the hook and native functions share.
 #[derive(Default)]
@@ -211,6 +217,13 @@ unsafe extern "C-unwind" fn hook(state: *mut ffi::lua_State, _: *mut ffi::lua_De
         Some(budget) => budget.charge_interval(stack),
         None => stack.poll(),
     }
+    if context.memory_bytes.get() > context.memory_bytes_max.get() {
+        stack.abort(Abort(if context.budget.is_some() {
+            OUT_OF_MEMORY
+        } else {
+            MEMORY_LIMIT_ERROR
+        }));
+    }
 }
 
 unsafe extern "C" fn allocate(
@@ -223,7 +236,8 @@ unsafe extern "C" fn allocate(
     let context = unsafe { &*context.cast::<Context>() };
     let old_len = if block.is_null() { 0 } else { old_len };
     let total = (context.memory_bytes.get() - old_len).saturating_add(new_len);
-    if new_len > old_len && total > context.memory_bytes_max.get().min(usize::MAX / 4) {
+    let exceeds_limit = total > context.memory_bytes_max.get().min(usize::MAX / 4);
+    if exceeds_limit && new_len > old_len && new_len != UPVALUE_LEN {
         return null_mut();
     }
     if let Some(budget) = context.budget.as_ref().filter(|_| block.is_null()) {
