@@ -18,7 +18,7 @@ pub(crate) enum Lengths {
     Any,
 }
 
-/// A command on a key of this kind.
+/// A command on a key of this kind, or a script that runs several.
 pub(crate) fn draw(
     kind: Kind,
     key: &str,
@@ -26,6 +26,15 @@ pub(crate) fn draw(
     lengths: Lengths,
     dice: &mut Dice,
 ) -> String {
+    if !dice.one_in(8) {
+        return command(kind, key, now_ms, lengths, dice);
+    }
+    let commands: Vec<_> =
+        (0..2 + dice.below(3)).map(|_| command(kind, key, now_ms, lengths, dice)).collect();
+    format!("EVAL {key} {} ;", commands.join(" ; "))
+}
+
+fn command(kind: Kind, key: &str, now_ms: u64, lengths: Lengths, dice: &mut Dice) -> String {
     if dice.one_in(10) {
         return of_any_kind(key, now_ms, dice);
     }

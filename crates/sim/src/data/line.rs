@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use trefoil_commands::{Call, Command, DataHandler, Hold, families};
+use trefoil_commands::{Call, Command, CommandError, DataHandler, Hold, families};
 use trefoil_store::txn::Txn;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 use trefoil_wire::{Args, Span};
@@ -11,11 +11,12 @@ use trefoil_wire::{Args, Span};
 pub(crate) struct Line {
     text: String,
     spans: Vec<Span>,
-    command: &'static Command<DataHandler>,
+    /// `None` for a script.
+    command: Option<&'static Command<DataHandler>>,
 }
 
 impl Line {
-    /// Of words between blanks, the first one a command on data.
+    /// Of words between blanks, the first one a command on data, or `EVAL key command ; command ;`.
     pub(crate) fn new(text: String) -> Line {
         let mut spans = Vec::new();
         let mut start = 0;
@@ -24,12 +25,7 @@ impl Line {
             start += word.len() as u32 + 1;
         }
         let name = text.split(' ').next().unwrap_or_default();
-        let command = families::all().find(|one| one.spec.name.eq_ignore_ascii_case(name));
-        let command = command.unwrap_or_else(|| panic!("no such command: {text}"));
-        let second = text.split(' ').nth(1).unwrap_or_default();
-        let mut subcommands = command.subcommands.iter();
-        let command =
-            subcommands.find(|one| one.spec.name.eq_ignore_ascii_case(second)).unwrap_or(command);
+        let command = (name != "EVAL").then(|| find(Args::new(text.as_bytes(), &spans)));
         Line { text, spans, command }
     }
 
@@ -39,7 +35,8 @@ impl Line {
 
     /// The keys that it names.
     pub(crate) fn keys(&self) -> Vec<Vec<u8>> {
-        let specs = self.command.spec.keys.iter();
+        let Some(command) = self.command else { return vec![self.args().get(1).to_vec()] };
+        let specs = command.spec.keys.iter();
         let indexes = specs.flat_map(|keys| keys.indexes(self.args()));
         indexes.map(|at| self.args().get(at).to_vec()).collect()
     }
@@ -47,14 +44,32 @@ impl Line {
     /// Runs it on a database. `txn` holds the stripes of its keys. A command that is refused has changed
     /// nothing.
     pub(crate) fn run(&self, txn: &mut Txn<'_>, db: u8) {
-        let mut buf = ReplyBuf::new();
-        let out = Reply::new(&mut buf, Protocol::Resp2);
-        let (args, string_len_max) = (self.args(), 1 << 20);
-        let (hold, first_key, wait) = (Hold::Long, None, None);
-        let mut call = Call { args, txn, out, db, string_len_max, hold, first_key, wait };
+        let Some(command) = self.command else {
+            return super::script::run(self.args().skip(1), txn, db);
+        };
         // An error is an answer like others.
-        let _refused = (self.command.run)(&mut call).is_err();
+        let _refused = run_handler(command, self.args(), txn, db, &mut ReplyBuf::new());
     }
+}
+
+pub(super) fn find(args: Args<'_>) -> &'static Command<DataHandler> {
+    let (name, second) = (args.name(), args.iter().nth(1).unwrap_or_default());
+    let command = families::all().find(|one| one.spec.name.as_bytes().eq_ignore_ascii_case(name));
+    let command = command.unwrap_or_else(|| panic!("no such command: {}", name.escape_ascii()));
+    let mut subcommands = command.subcommands.iter();
+    subcommands.find(|one| one.spec.name.as_bytes().eq_ignore_ascii_case(second)).unwrap_or(command)
+}
+
+pub(super) fn run_handler(
+    command: &Command<DataHandler>,
+    args: Args<'_>,
+    txn: &mut Txn<'_>,
+    db: u8,
+    buf: &mut ReplyBuf,
+) -> Result<(), CommandError> {
+    let (out, string_len_max) = (Reply::new(buf, Protocol::Resp2), 1 << 20);
+    let (hold, first_key, wait) = (Hold::Long, None, None);
+    (command.run)(&mut Call { args, txn, out, db, string_len_max, hold, first_key, wait })
 }
 
 impl fmt::Debug for Line {

@@ -6,6 +6,7 @@
 
 mod draw;
 mod line;
+mod script;
 mod shown;
 
 pub(crate) use draw::{Lengths, draw};
