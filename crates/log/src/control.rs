@@ -109,6 +109,16 @@ impl<D: Disk> ControlLog<D> {
         Ok((log, recovered))
     }
 
+    /// Reads the store of `node` without changing any file.
+    ///
+    /// # Errors
+    /// It is missing, damaged, another node's, or from a later release.
+    pub fn inspect(disk: &D, node: NodeId) -> Result<Recovered, ControlLogError> {
+        let bytes = disk.open(CONTROL_LOG).and_then(|file| read_all(&file));
+        let scanned = read::scan(&bytes.map_err(ControlLogError::io)?, node)?;
+        Ok(scanned.contents.recovered(scanned.torn_bytes))
+    }
+
     fn create(
         disk: &D,
         node: NodeId,

@@ -18,10 +18,26 @@ use super::vote::Voting;
 use super::{Action, Control, ControlOptions, ControlStart, ControlWrite, LocalReport, snapshot};
 use crate::controller::Damping;
 use crate::lease::{Holder, Voter};
-use crate::raft::{Index, Options, Raft, Start, StartError};
-use crate::state::{Command, ControlState};
+use crate::raft::{Index, Options, Payload, Raft, Start, StartError};
+use crate::state::{Command, ControlState, Member};
 
 impl Control {
+    /// The member records in a stored control log, oldest first: one for each start that it retains.
+    #[must_use]
+    pub fn recorded_members(log: &Start) -> Vec<Member> {
+        let state = log.snapshot.as_ref().and_then(|kept| snapshot::decode(&kept.data));
+        let mut members: Vec<Member> =
+            state.into_iter().flat_map(|state| state.members.into_values()).collect();
+        for entry in &log.entries {
+            if let Payload::Command(bytes) = &entry.payload
+                && let Ok(Command::Join(member)) = Command::decode(bytes)
+            {
+                members.push(member);
+            }
+        }
+        members
+    }
+
     /// A control that goes on from what was written down, or founds a cluster of one.
     ///
     /// # Errors

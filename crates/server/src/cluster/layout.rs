@@ -195,8 +195,19 @@ impl Layout {
         }
         if self.exists && !self.regions.is_empty() && !stored::exists(&self.node_dir(node)) {
             command.args(["--region-joins", "yes"]);
-        }
-        if self.leaderless && needs_defaults {
+            if let Some(other) =
+                self.nodes().find_map(|other| stored::manifest(&self.node_dir(other)))
+            {
+                command.args([
+                    "--n",
+                    other.value("n"),
+                    "--r",
+                    other.value("r"),
+                    "--w",
+                    other.value("w"),
+                ]);
+            }
+        } else if self.leaderless && needs_defaults {
             command.args(["--r", "quorum", "--w", "quorum"]);
         }
         // The first node of each region leads it at first.

@@ -40,6 +40,7 @@ pub(crate) use mailbox::ControlMailbox;
 use seal::{DATAGRAM_BYTES_MAX, Sealer};
 pub(crate) use start::ControlPlace;
 use storage::Job;
+pub(crate) use storage::recorded_regions;
 
 const SOCKET: Token = Token(0);
 const MAILBOX: Token = Token(1);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use trefoil_clock::NodeId;
-use trefoil_cluster::control::{ControlWrite, Ticket};
+use trefoil_cluster::control::{Control, ControlWrite, Ticket};
 use trefoil_cluster::raft::{Entry, HardState, Snapshot, Start, Write};
 use trefoil_log::FsDisk;
 use trefoil_log::control::{
@@ -62,6 +62,13 @@ impl Storage {
         let (jobs, taken) = channel();
         (jobs, StorageThread { disk: self.disk, log: self.log, taken, mailbox })
     }
+}
+
+/// The values of `region` that a node has run with, as far as its control log is readable.
+pub(crate) fn recorded_regions(disk: &FsDisk, node: NodeId) -> Vec<String> {
+    let log = ControlLog::inspect(disk, node).ok().and_then(|recovered| decode(recovered).ok());
+    let members = Control::recorded_members(&log.unwrap_or_default()).into_iter();
+    members.filter(|member| member.node == node).map(|member| member.place.region).collect()
 }
 
 /// Whether a node has never started before.

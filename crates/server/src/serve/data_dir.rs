@@ -5,11 +5,12 @@ use std::sync::PoisonError;
 
 use anyhow::{Context as _, Result, bail};
 use trefoil_log::{FsDisk, Identity, resume_if_interrupted};
-use trefoil_node::manifest::{Manifest, reconcile};
+use trefoil_node::manifest::{Manifest, ManifestError, reconcile};
 use trefoil_node::peers::save_identity;
 use trefoil_node::settings::Settings;
 
 use crate::clock::wall_ms;
+use crate::control::recorded_regions;
 use crate::identity;
 
 /// A locked data directory that fits the settings.
@@ -38,7 +39,27 @@ impl DataDir {
 /// Checks the settings against a directory without changing it.
 pub(crate) fn check_flags(disk: &FsDisk, settings: &Settings) -> Result<Manifest> {
     reconcile(disk, settings, wall_ms())
+        .and_then(|manifest| check_inferred_name(disk, manifest))
         .with_context(|| format!("cannot start on {}; nothing was changed", disk.dir().display()))
+}
+
+/// The log shows only a member's position in the list. Its name is in the control log.
+fn check_inferred_name(disk: &FsDisk, manifest: Manifest) -> Result<Manifest, ManifestError> {
+    let given = manifest.value("region").to_owned();
+    let is_inferred = manifest.node.is_none() && !given.is_empty();
+    let Some(identity) = identity::of_dir(disk.dir()).filter(|_| is_inferred) else {
+        return Ok(manifest);
+    };
+    let names = recorded_regions(disk, identity.node);
+    match names.last() {
+        Some(name) if !names.contains(&given) => Err(ManifestError::Contradiction {
+            flag: "region",
+            given,
+            stored: format!("the data of {name:?}"),
+            remedy: "Start it once with the flags that it last ran with".into(),
+        }),
+        _ => Ok(manifest),
+    }
 }
 
 fn check_owner(dir: &Path, manifest: &Manifest) -> Result<()> {
