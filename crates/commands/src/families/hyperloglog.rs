@@ -54,11 +54,10 @@ const PFCOUNT: Command<DataHandler> = Command::new(
     pfcount,
 );
 
-/// Unlike Redis's, it does not cache the estimate in the value: a read must not write, or followers could not serve it.
 fn pfcount(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let count = if call.len() == 2 {
         let key = call.key(1);
-        call.txn.string(&key)?.map_or(Ok(0), |view| Sketch::parse(view.bytes())?.count())?
+        call.txn.count_sketch(&key)?
     } else {
         union(call)?.0.count()
     };

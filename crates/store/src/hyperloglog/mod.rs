@@ -12,6 +12,7 @@
 //! Replicas that merge concurrent writes must end with equal bytes. They keep sketches in a *canonical* form, which
 //! depends on the registers alone: not on the order of updates, nor on a node's configuration.
 
+mod cache;
 mod dense;
 mod estimate;
 mod hash;
@@ -19,6 +20,7 @@ mod sparse;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use cache::EstimateCache;
 pub use hash::update_for;
 
 /// Bits of an element's hash that select its register.

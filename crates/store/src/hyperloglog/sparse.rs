@@ -119,37 +119,52 @@ pub(super) fn is_canonical(body: &[u8], set_max: usize) -> bool {
     read.is_ok() && are_joined && shortest_len == body.len() && set <= set_max
 }
 
-/// Returns the registers covered by the next eight bytes, unless one of them starts a two-byte run.
+/// Skips the runs in the next eight bytes without branching on their types.
+/// Returns None near the end, and for adjacent two-byte runs whose starts are ambiguous.
 #[inline]
-fn span_of_eight(bytes: &[u8]) -> Option<usize> {
+fn skip_word(body: &[u8], cursor: Cursor) -> Option<Cursor> {
     const EACH_BYTE: u64 = u64::MAX / 0xff;
-    const EACH_PAIR: u64 = u64::MAX / 0xffff;
-    let word = u64::from_le_bytes(*bytes.first_chunk()?);
-    let zero_runs = !word >> 7 & EACH_BYTE;
-    if zero_runs & word >> 6 != 0 {
+    let word = u64::from_le_bytes(*body[cursor.offset..].first_chunk()?);
+    // Each mask has the lowest bit set in the bytes that it selects.
+    let zero_like = !word >> 7 & EACH_BYTE;
+    let long_like = zero_like & word >> 6;
+    if long_like & long_like << 8 & long_like << 16 != 0 {
         return None;
     }
-    let lens = word & ((3 * EACH_BYTE) | (0x3c * zero_runs));
-    let pair_sums = (lens + (lens >> 8)) & (0xff * EACH_PAIR);
-    Some(8 + (pair_sums.wrapping_mul(EACH_PAIR) >> 48) as usize)
+    let long_starts = long_like & !(long_like << 8);
+    let long_ends = long_starts << 8;
+    let singles = EACH_BYTE & !long_starts & !long_ends;
+    let low_bits = (3 * singles) | (0x3c * (singles & zero_like)) | (0xff * long_ends);
+    // A run that starts in the last byte has no end here and is left for the next word.
+    let complete_starts = long_ends >> 8;
+    // Lengths are stored minus one, so each run adds one in its first byte.
+    let low_sum = sum_bytes((word & low_bits) + (singles | complete_starts));
+    let high_sum = sum_bytes(word & (0x3f * complete_starts));
+    let offset = cursor.offset + 8 - (long_starts >> 56) as usize;
+    Some(Cursor { offset, index: cursor.index + 256 * high_sum + low_sum })
+}
+
+#[inline]
+fn sum_bytes(word: u64) -> usize {
+    const EACH_PAIR: u64 = u64::MAX / 0xffff;
+    const LOW_BYTES: u64 = 0xff * EACH_PAIR;
+    let pair_sums = (word & LOW_BYTES) + (word >> 8 & LOW_BYTES);
+    (pair_sums.wrapping_mul(EACH_PAIR) >> 48) as usize
 }
 
 /// Finds the run that holds a register.
 #[inline]
 fn seek(body: &[u8], index: usize) -> Result<(Cursor, Run), Invalid> {
     let mut cursor = Cursor::default();
+    while let Some(next) = skip_word(body, cursor)
+        && next.index <= index
+    {
+        cursor = next;
+    }
     loop {
-        while let Some(span) = span_of_eight(&body[cursor.offset..])
-            && cursor.index + span <= index
-        {
-            cursor = Cursor { offset: cursor.offset + 8, index: cursor.index + span };
-        }
-        // Small sketches consist of two-byte runs, so the shortcut is not retried after each one.
-        for _ in 0..8 {
-            let (start, run) = (cursor, cursor.read(body)?);
-            if cursor.index > index {
-                return Ok((start, run));
-            }
+        let (start, run) = (cursor, cursor.read(body)?);
+        if cursor.index > index {
+            return Ok((start, run));
         }
     }
 }

@@ -68,6 +68,25 @@ proptest! {
     }
 
     #[test]
+    fn a_search_agrees_with_full_decoding(runs in prop::collection::vec(any::<(u8, u8)>(), 0..30)) {
+        let (mut bytes, mut len) = (Encoding::Sparse.header().to_vec(), 0);
+        for (first, second) in runs {
+            let (run, stored_len) = match first >> 6 {
+                0 => (vec![first], first.into()),
+                1 => (vec![first & 0x41, second], u16::from_be_bytes([first & 1, second])),
+                _ => (vec![first], (first & 3).into()),
+            };
+            bytes.extend(run);
+            len += stored_len + 1;
+        }
+        bytes.extend((0x7fff - len).to_be_bytes());
+        let Registers(ranks) = parsed(&bytes).registers().expect("the last run fills the rest");
+        for index in 0..len {
+            prop_assert_eq!(parsed(&bytes).rank(index), Ok(ranks[usize::from(index)]));
+        }
+    }
+
+    #[test]
     fn arbitrary_runs_never_panic(body in prop::collection::vec(any::<u8>(), 0..40), update in update()) {
         let bytes = [&Encoding::Sparse.header()[..], &body].concat();
         let sketch = parsed(&bytes);

@@ -31,6 +31,7 @@ mod walks;
 use trefoil_clock::{Hlc, Lsn, Shards};
 
 use crate::arrivals::Arrival;
+use crate::hyperloglog::EstimateCache;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::record::{LogBuffer, Stamp};
@@ -83,6 +84,7 @@ pub struct Writer {
     edits: Vec<u8>,
     /// The same for the clock of a record that is merged.
     clock: Vec<u8>,
+    estimates: EstimateCache,
     random: u32,
 }
 
@@ -102,6 +104,7 @@ impl Writer {
             arrivals: Vec::new(),
             edits: Vec::new(),
             clock: Vec::new(),
+            estimates: EstimateCache::default(),
             random: seed | 1,
         }
     }

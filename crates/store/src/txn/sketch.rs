@@ -1,4 +1,4 @@
-//! The mutator for HyperLogLog sketches. It logs only the registers that rise.
+//! Reads and changes HyperLogLog sketches. A change logs only the registers that rise.
 
 use crate::entry::{Entry, Marks, Value};
 use crate::hyperloglog::{EMPTY, Encoding, Invalid, Sketch, Update, Updates, raise_dense};
@@ -9,7 +9,7 @@ use crate::record::{Effect, Stamp};
 use super::mutate::mutation;
 use super::{Deadline, NewString, Txn};
 
-/// Why a sketch was left unchanged.
+/// Why a key cannot be used as a sketch. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SketchError {
     /// The key does not hold a string.
@@ -25,6 +25,16 @@ impl From<Invalid> for SketchError {
 }
 
 impl Txn<'_> {
+    /// Estimates the cardinality of a key's sketch. A missing key counts as empty.
+    pub fn count_sketch(&mut self, key: &Key<'_>) -> Result<u64, SketchError> {
+        let Some(entry) = self.find_counting(key) else { return Ok(0) };
+        if !entry.is_string() {
+            return Err(SketchError::WrongType);
+        }
+        self.touch(entry);
+        Ok(self.writer.estimates.count(self.keyspace.hasher(), entry.value().bytes())?)
+    }
+
     /// Applies updates to a key's sketch, creating it if necessary. Returns whether the key is new or a register rose.
     ///
     /// [`Encoding::Dense`] converts a sparse sketch before its size requires it. A keyspace with several writers ignores

@@ -1,13 +1,15 @@
 //! Regions that write the same keys, with real transactions: they end with the same, and so do their followers.
 
+mod histories;
+
 use std::ops::ControlFlow;
 
-use proptest::prelude::*;
 use trefoil_clock::{Hlc, Horizon, Origin, RegionId};
 
 use super::*;
 use crate::apply::{Record, Stop, apply, apply_alone, apply_live, load_piece};
 use crate::collection::Direction;
+use crate::hyperloglog::{Encoding, Registers, Update};
 use crate::merge::clock_of_bytes;
 use crate::record::{LogBatch, Note, Stamp};
 use crate::txn::WrongType;
@@ -41,6 +43,10 @@ enum Command {
     Replace(u8, u8),
     /// From an index on, so many.
     Take(u8, u8),
+    /// Raises a register of a HyperLogLog to a rank. Rank 0 only creates the sketch.
+    Raise(u16, u8),
+    /// Writes a whole sketch with one register set, keeping the deadline. A dense one is not canonical.
+    SetSketch(u16, Encoding),
     Flush,
 }
 
@@ -277,9 +283,20 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
             }
         }
         Command::Take(start, count) => txn.edit_list(key)?.remove(start.into(), count.into()),
+        Command::Raise(index, rank) => {
+            let updates = Update::new(index, rank).into_iter();
+            txn.raise_registers(key, updates, Encoding::Sparse).map_err(|_| WrongType)?;
+        }
+        Command::SetSketch(index, encoding) => set_sketch(txn, key, index, encoding),
         Command::Flush => txn.flush(0),
     }
     Ok(())
+}
+
+fn set_sketch(txn: &mut Txn<'_>, key: &Key<'_>, index: u16, encoding: Encoding) {
+    let mut registers = Registers::default();
+    registers.extend(Update::new(index, 2));
+    txn.put(key, (&registers.encode(encoding)[..]).into(), Deadline::Keep);
 }
 
 /// The next record of one region comes to another, unless it has to wait for others. Whether one came.
@@ -583,117 +600,4 @@ fn scores_that_are_rounded_are_added_up_exactly() {
     deliver_all(&mut regions);
     let expected = b"10000000000000004\nm";
     assert!(regions.iter().all(|region| region.contents()[0].1 == expected));
-}
-
-#[derive(Clone, Debug)]
-enum Step {
-    Run(usize, u8, Vec<Command>),
-    Deliver(usize, usize),
-    Settle,
-    /// All hear all, and everybody knows it.
-    CatchUp,
-    /// A region's clock goes on.
-    Wait(usize, u8),
-    FailOver(usize),
-    /// See [`Region::restart`].
-    Restart(usize),
-    /// See [`transfer`].
-    Transfer(usize, usize),
-}
-
-fn command() -> impl Strategy<Value = Command> {
-    let name = || 0u8..3;
-    prop_oneof![
-        3 => any::<u8>().prop_map(Command::Set),
-        1 => any::<u8>().prop_map(Command::SetKeepingDeadline),
-        1 => Just(Command::Append),
-        4 => any::<i8>().prop_map(Command::Increase),
-        3 => Just(Command::Delete),
-        2 => prop::option::of(any::<u8>()).prop_map(Command::Expire),
-        1 => (name(), any::<u8>()).prop_map(|(name, after)| Command::ExpireField(name, after)),
-        4 => (name(), any::<u8>()).prop_map(|(name, value)| Command::SetField(name, value)),
-        3 => (name(), any::<i8>()).prop_map(|(name, by)| Command::IncreaseField(name, by)),
-        3 => name().prop_map(Command::RemoveField),
-        4 => name().prop_map(Command::AddMember),
-        3 => name().prop_map(Command::RemoveMember),
-        3 => (name(), any::<u8>()).prop_map(|(name, score)| Command::Score(name, score)),
-        3 => (name(), any::<i8>()).prop_map(|(name, by)| Command::IncreaseScore(name, by)),
-        2 => name().prop_map(Command::RemoveScored),
-        3 => any::<u8>().prop_map(Command::Push),
-        3 => (name(), any::<u8>()).prop_map(|(index, value)| Command::Insert(index, value)),
-        1 => (name(), any::<u8>()).prop_map(|(index, value)| Command::Replace(index, value)),
-        3 => (name(), 1u8..4).prop_map(|(start, count)| Command::Take(start, count)),
-        1 => Just(Command::Flush),
-    ]
-}
-
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let region = || 0..REGIONS;
-    let commands = prop::collection::vec(command(), 1..4);
-    let step = prop_oneof![
-        6 => (region(), 0u8..2, commands).prop_map(|(at, key, list)| Step::Run(at, key, list)),
-        8 => (region(), region()).prop_map(|(from, to)| Step::Deliver(from, to)),
-        1 => Just(Step::Settle),
-        1 => Just(Step::CatchUp),
-        1 => (region(), any::<u8>()).prop_map(|(at, ms)| Step::Wait(at, ms)),
-        1 => region().prop_map(Step::FailOver),
-        2 => region().prop_map(Step::Restart),
-        2 => (region(), region()).prop_map(|(from, to)| Step::Transfer(from, to)),
-    ];
-    prop::collection::vec(step, 1..60)
-}
-
-fn go_through(steps: &[Step], settles: bool) -> Vec<Region> {
-    let mut regions = regions();
-    regions.iter_mut().for_each(|region| region.remembers_all = !settles);
-    for step in steps {
-        match step {
-            Step::Run(at, key, commands) => regions[*at].run(&[b'k', *key], commands),
-            Step::Deliver(from, to) => drop(deliver(&mut regions, *from, *to)),
-            Step::Settle => settle(&mut regions),
-            Step::CatchUp => {
-                deliver_all(&mut regions);
-                (0..3).for_each(|_| settle(&mut regions));
-            }
-            Step::Wait(at, ms) => regions[*at].writer.now_ms += u64::from(*ms),
-            Step::FailOver(at) => regions[*at].fail_over(),
-            Step::Restart(at) => regions[*at].restart(),
-            Step::Transfer(from, to) => transfer(&mut regions, *from, *to),
-        }
-    }
-    // What has begun to be told is told.
-    for to in 0..REGIONS {
-        if regions[to].taking.is_some() {
-            transfer(&mut regions, to, to);
-        }
-    }
-    deliver_all(&mut regions);
-    // All that was to expire has, everywhere.
-    let last = regions.iter().map(|region| region.writer.now_ms).max().unwrap_or(0) + 256;
-    for region in &mut regions {
-        region.writer.now_ms = last;
-        for key in 0..2 {
-            let name = [b'k', key];
-            let key = region.keyspace.key(&name);
-            let mut txn = Txn::single(&region.keyspace, &mut region.writer, 0, &key);
-            while txn.expire_fields(&key) > 0 {}
-            txn.commit();
-        }
-        region.publish();
-    }
-    deliver_all(&mut regions);
-    regions
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4_000))]
-
-    #[test]
-    fn all_end_with_the_same_and_forgetting_changes_nothing(steps in steps()) {
-        let regions = go_through(&steps, true);
-        let contents: Vec<_> = regions.iter().map(Region::contents).collect();
-        prop_assert_eq!(&contents[0], &contents[1]);
-        prop_assert_eq!(&contents[0], &contents[2]);
-        prop_assert_eq!(&contents[0], &go_through(&steps, false)[0].contents());
-    }
 }
