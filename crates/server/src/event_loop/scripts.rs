@@ -128,6 +128,7 @@ impl EventLoop {
         args: Args<'_>,
         reply: &mut ReplyBuf,
     ) -> Ran {
+        self.connections[key].write_queued_invalidations(&worker.node);
         let slot = &mut self.connections[key].session;
         let placeholder = Session::new(Arc::clone(&slot.record), Restrictions::default());
         let mut session = std::mem::replace(slot, placeholder);
