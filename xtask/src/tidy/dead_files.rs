@@ -5,8 +5,17 @@ use super::source::{Source, declared_module, is_root_folder, module_folder};
 
 /// Checks all files together.
 pub(super) fn check(sources: &[Source]) -> Vec<Violation> {
+    let lines =
+        sources.iter().flat_map(|source| source.text.lines().map(move |line| (source, line)));
+    let inclusions: Vec<(&Source, &str)> =
+        lines.filter(|(_, line)| line.contains("#[path") || line.contains("include!")).collect();
+    let is_included = |file: &Source| {
+        let name = file.path.rsplit('/').next().unwrap_or(&file.path);
+        inclusions.iter().any(|(source, line)| source.path != file.path && line.contains(name))
+    };
     sources
         .iter()
+        .filter(|file| !is_included(file))
         .filter(|file| !is_root(file) && !sources.iter().any(|other| declares(other, &file.path)))
         .map(|file| Violation::new(&file.path, 1, "no file declares this module: it is dead"))
         .collect()
@@ -21,12 +30,6 @@ fn is_root(source: &Source) -> bool {
 }
 
 fn declares(parent: &Source, path: &str) -> bool {
-    let file = path.rsplit('/').next().unwrap_or(path);
-    let by_path =
-        |line: &str| (line.contains("#[path") || line.contains("include!")) && line.contains(file);
-    if parent.path != path && parent.text.lines().any(by_path) {
-        return true;
-    }
     let folder = module_folder(&parent.path);
     let Some(inside) = path.strip_prefix(&format!("{folder}/")) else { return false };
     let name = inside.strip_suffix("/mod.rs").or_else(|| inside.strip_suffix(".rs"));

@@ -59,8 +59,10 @@ struct Follower {
 impl Follower {
     fn new() -> Follower {
         let mut node = TestNode::with_workers(2);
+        let mut client = node.client();
+        // Only a connection's first command goes through admission here, which needs a leader.
+        node.run(&mut client, "PING");
         node.node.replication.set_role(Role::Following);
-        let client = node.client();
         let told = Arc::new(AtomicUsize::new(0));
         let on_applied = {
             let told = Arc::clone(&told);

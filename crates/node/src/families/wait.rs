@@ -246,6 +246,8 @@ mod tests {
     fn nobody_waits_on_a_follower() {
         let mut node = TestNode::new();
         let mut client = node.client();
+        // Only a connection's first command goes through admission here, which needs a leader.
+        node.run(&mut client, "PING");
         node.node.replication.set_role(Role::Following);
         for (line, start) in [
             ("WAIT 0 0", "-ERR WAIT cannot be used with replica instances."),

@@ -1,3 +1,5 @@
+//! The manifest's format, and the allowed changes of the member list.
+
 use trefoil_log::FaultDisk;
 
 use super::*;

@@ -174,10 +174,7 @@ impl Worker {
         };
         // What is done apart is not known to be anybody's, so it could not be merged.
         let insists = self.insists || self.node.regions.is_some();
-        let hold = match locks == Locks::Everything || insists {
-            true => Hold::Long,
-            false => Hold::Brief,
-        };
+        let hold = if locks == Locks::Everything || insists { Hold::Long } else { Hold::Brief };
         let node = &*self.node;
         let (keyspace, writer, db) = (&node.keyspace, &mut self.writer, session.db);
         let writer_ms = writer.now_ms;
@@ -203,13 +200,8 @@ impl Worker {
         let mut flow = Flow::Continue;
         if let Ok(Ok(Some(wait))) = result {
             // While the keys are held: whoever brings something to them knows that it is waited for.
-            begin_to_wait(
-                node,
-                session,
-                Request::blocked(entry, args, wait, &mut txn),
-                wait,
-                writer_ms,
-            );
+            let request = Request::blocked(entry, args, wait, &mut txn);
+            begin_to_wait(node, session, request, wait, writer_ms);
             out.truncate_to(start);
             flow = Flow::Wait;
         }
