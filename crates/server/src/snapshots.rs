@@ -149,6 +149,9 @@ mod tests {
         node.snapshots.stop();
         let snapshots =
             Snapshots { node, disk: FsDisk::open(dir.path()).expect("a directory"), workers: 1 };
-        assert_eq!(snapshots.try_take().expect("nothing is written"), None);
+        assert_eq!(
+            snapshots.try_take(&mut MetadataWatch::default()).expect("nothing is written"),
+            None
+        );
     }
 }
