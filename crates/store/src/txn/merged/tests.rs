@@ -1,6 +1,7 @@
 //! Regions that write the same keys, with real transactions: they end with the same, and so do their followers.
 
 mod histories;
+mod streams;
 
 use std::ops::ControlFlow;
 
@@ -48,6 +49,7 @@ enum Command {
     /// Writes a whole sketch with one register set, keeping the deadline. A dense one is not canonical.
     SetSketch(u16, Encoding),
     Flush,
+    Stream(streams::StreamCommand),
 }
 
 /// A region: a leader, and somebody who follows it.
@@ -87,7 +89,11 @@ impl Saving {
             let mut place = Some(0);
             while let Some(at) = place.filter(|_| keyspace.has_table(0)) {
                 let mut out = Vec::new();
-                place = piece(keyspace, 0, stripe, at, self.start.lsn, &mut out).next_place;
+                let taken = piece(keyspace, 0, stripe, at, self.start.lsn, &mut out);
+                for mut large in taken.large {
+                    while large.encode_part(&mut out) {}
+                }
+                place = taken.next_place;
                 self.pieces.push(out);
             }
         }
@@ -289,6 +295,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
         }
         Command::SetSketch(index, encoding) => set_sketch(txn, key, index, encoding),
         Command::Flush => txn.flush(0),
+        Command::Stream(command) => drop(streams::run(txn, key, command)?),
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 #[derive(Clone, Debug)]
-enum Step {
+pub(super) enum Step {
     Run(usize, u8, Vec<Command>),
     Deliver(usize, usize),
     Settle,
@@ -21,7 +21,7 @@ enum Step {
     Transfer(usize, usize),
 }
 
-fn command() -> impl Strategy<Value = Command> {
+pub(super) fn command() -> impl Strategy<Value = Command> {
     let name = || 0u8..3;
     prop_oneof![
         3 => any::<u8>().prop_map(Command::Set),
@@ -61,7 +61,9 @@ fn sketch_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn steps(command: impl Strategy<Value = Command> + 'static) -> impl Strategy<Value = Vec<Step>> {
+pub(super) fn steps(
+    command: impl Strategy<Value = Command> + 'static,
+) -> impl Strategy<Value = Vec<Step>> {
     let region = || 0..REGIONS;
     let commands = prop::collection::vec(command, 1..4);
     let step = prop_oneof![
@@ -77,23 +79,27 @@ fn steps(command: impl Strategy<Value = Command> + 'static) -> impl Strategy<Val
     prop::collection::vec(step, 1..60)
 }
 
+pub(super) fn take_step(regions: &mut [Region], step: &Step) {
+    match step {
+        Step::Run(at, key, commands) => regions[*at].run(&[b'k', *key], commands),
+        Step::Deliver(from, to) => drop(deliver(regions, *from, *to)),
+        Step::Settle => settle(regions),
+        Step::CatchUp => {
+            deliver_all(regions);
+            (0..3).for_each(|_| settle(regions));
+        }
+        Step::Wait(at, ms) => regions[*at].writer.now_ms += u64::from(*ms),
+        Step::FailOver(at) => regions[*at].fail_over(),
+        Step::Restart(at) => regions[*at].restart(),
+        Step::Transfer(from, to) => transfer(regions, *from, *to),
+    }
+}
+
 fn go_through(steps: &[Step], settles: bool) -> Vec<Region> {
     let mut regions = regions();
     regions.iter_mut().for_each(|region| region.remembers_all = !settles);
     for step in steps {
-        match step {
-            Step::Run(at, key, commands) => regions[*at].run(&[b'k', *key], commands),
-            Step::Deliver(from, to) => drop(deliver(&mut regions, *from, *to)),
-            Step::Settle => settle(&mut regions),
-            Step::CatchUp => {
-                deliver_all(&mut regions);
-                (0..3).for_each(|_| settle(&mut regions));
-            }
-            Step::Wait(at, ms) => regions[*at].writer.now_ms += u64::from(*ms),
-            Step::FailOver(at) => regions[*at].fail_over(),
-            Step::Restart(at) => regions[*at].restart(),
-            Step::Transfer(from, to) => transfer(&mut regions, *from, *to),
-        }
+        take_step(&mut regions, step);
     }
     // What has begun to be told is told.
     for to in 0..REGIONS {
@@ -119,7 +125,7 @@ fn go_through(steps: &[Step], settles: bool) -> Vec<Region> {
     regions
 }
 
-fn check_convergence(steps: &[Step]) -> Result<(), TestCaseError> {
+pub(super) fn check_convergence(steps: &[Step]) -> Result<(), TestCaseError> {
     let regions = go_through(steps, true);
     let contents: Vec<_> = regions.iter().map(Region::contents).collect();
     prop_assert_eq!(&contents[0], &contents[1]);
