@@ -22,7 +22,6 @@ const TURNS: u64 = 3;
 const HASHES: &str =
     "HSET hash:__key__ name __value__ mail __value__ city __value__ seen 1 count 1";
 const HASH: &str = "HSET hash __key__ __value__";
-const STREAM: &str = "XADD stream * sensor __number__ reading __value__";
 const SET: &str = "SADD set __key__";
 const SORTED_SET: &str = "ZADD zset __number__ __key__";
 
@@ -40,8 +39,7 @@ const MANY: [&str; 9] = [
 ];
 
 /// The same by so many requests.
-const FEW: [(&str, u64); 5] = [
-    ("XGROUP CREATE stream group 0 MKSTREAM", 1),
+const FEW: [(&str, u64); 4] = [
     ("RPUSH hundred:list __value__", 100),
     ("ZADD hundred:zset __number__ __key__", 100),
     ("SADD hundred:set __number__", 100),
@@ -54,7 +52,7 @@ const MSET: &str = concat!(
 );
 
 /// Rows: what is shown, what is sent, and how many times as long as most it takes, about.
-const COMMANDS: [(&str, &str, f64); 20] = [
+const COMMANDS: [(&str, &str, f64); 18] = [
     ("INCR", "INCR counter:__key__", 1.0),
     ("MSET of 10", MSET, 5.0),
     ("HSET, small hashes", "HSET hash:__key__ city __value__", 1.0),
@@ -63,9 +61,6 @@ const COMMANDS: [(&str, &str, f64); 20] = [
     ("HGET, one large key", "HGET hash __key__", 1.0),
     ("LPUSH", "LPUSH list __value__", 1.0),
     ("LPOP", "LPOP list", 1.0),
-    ("XADD", STREAM, 2.0),
-    // Reads as many entries as the row above adds.
-    ("XREADGROUP", "XREADGROUP GROUP group consumer COUNT 1 STREAMS stream >", 2.0),
     ("SADD, small sets", "SADD set:__key__ __key__", 1.0),
     ("SADD, one large key", "SADD set __number__:__number__", 2.0),
     ("SISMEMBER, small sets", "SISMEMBER set:__key__ blue", 1.0),
@@ -80,12 +75,11 @@ const COMMANDS: [(&str, &str, f64); 20] = [
 
 /// Values whose memory is compared, each alone in its server, and the bytes of what they hold. Of small values each
 /// allocator rounds each size up differently, so they have all sizes.
-const VALUES: [(&str, &str, &str); 6] = [
+const VALUES: [(&str, &str, &str); 5] = [
     ("small hashes of 5 fields", HASHES, "8-64"),
     ("one hash", HASH, "64"),
     ("one set", SET, "64"),
     ("one sorted set", SORTED_SET, "64"),
-    ("one stream", STREAM, "8-64"),
     ("one stream", XADD, "64"),
 ];
 
