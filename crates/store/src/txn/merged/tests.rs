@@ -228,8 +228,11 @@ fn follow(follower: &Keyspace, stamp: Stamp, effects: &[u8]) {
     }
 }
 
+fn text(value: u8) -> Vec<u8> {
+    value.to_string().into_bytes()
+}
+
 fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), WrongType> {
-    let text = |value: u8| value.to_string().into_bytes();
     let number = |text: &[u8]| std::str::from_utf8(text).ok().and_then(|it| it.parse().ok());
     match command {
         Command::Set(value) => drop(txn.put(key, (&text(value)[..]).into(), Deadline::None)),
