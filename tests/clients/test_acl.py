@@ -157,3 +157,12 @@ def test_the_operator_cli_logs_in_as_a_user(node):  # noqa: F811
     admin("ACL SETUSER default off")
     assert trefoil("status", at=server).code != 0
     assert trefoil("status", "--user", "operator", at=server, TREFOIL_PASSWORD="pw").code == 0
+
+
+def test_conflict_commands_respect_key_patterns(start_server):
+    run = start_server().client().execute_command
+    run("ACL", "SETUSER", "app", "+conflict", "~own", "%R~shared")
+    for call in ("SIBLINGS own", "SIBLINGS shared", "RESOLVE own value"):
+        assert run("ACL", "DRYRUN", "app", "CONFLICT", *call.split()) == b"OK"
+    for call in ("SIBLINGS other", "RESOLVE shared value"):
+        assert b"no permissions to access" in run("ACL", "DRYRUN", "app", "CONFLICT", *call.split())
