@@ -35,6 +35,17 @@ def test_scripts_and_functions_work_through_a_follower_and_across_failover(nodes
     assert [each.fcall("add", 1, "n", 1) for each in clients] == [13, 14]
 
 
+def test_a_scripts_own_error_does_not_disturb_forwarding(nodes):
+    script = "redis.call('incr', KEYS[1]) return redis.error_reply(ARGV[1])"
+    long_error = "INVALID " + "x" * 200_000
+    with RawConnection(nodes[1].port) as connection:
+        reply = ask(connection, "EVAL", script, 1, "n", "NOTDONE job is pending")
+        assert nodes[0].one().get("n") == b"1"
+        assert reply == b"-ERR NOTDONE job is pending\r\n"
+        assert ask(connection, "EVAL", script, 1, "n", long_error) == f"-{long_error}\r\n".encode()
+        assert ask(connection, "INCR", "n") == b":3\r\n"
+
+
 def test_flush_kill_and_publish_through_a_follower(nodes):
     leader, follower, _ = nodes
     client = follower.one()

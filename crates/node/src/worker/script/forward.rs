@@ -14,8 +14,8 @@ use crate::scripting::{Lookup, Retention, Runtime, Target, parse_sha};
 use crate::session::Session;
 use crate::settings::FollowerWrites;
 use crate::table::{Entry, TABLE};
-use crate::worker::Worker;
 use crate::worker::role::Kind;
+use crate::worker::{NOT_DONE, Worker};
 
 const NO_SCRIPT: CommandError =
     CommandError::Other("NOSCRIPT No matching script. Please use EVAL.");
@@ -135,6 +135,15 @@ impl Worker {
         let entry = TABLE.by_id(session.command).filter(|_| forwards)?;
         Some(self.forward(session, entry, Kind::Asks, out).flow)
     }
+}
+
+/// A script chooses its own error code. The forwarding node would take [`NOT_DONE`] to mean that
+/// neither the script nor the commands after it ran, and could send them again.
+pub(super) fn escape_refusal(session: &Session, error: CommandError) -> CommandError {
+    if session.is_peer() && error.text().trim_start_matches('-').starts_with(NOT_DONE) {
+        return CommandError::Detailed(format!("ERR {}", error.text()));
+    }
+    error
 }
 
 /// Any client can claim to be a peer, so that claim alone must not let it load code.

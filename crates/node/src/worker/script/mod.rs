@@ -260,7 +260,10 @@ impl Worker {
         let flow = match ending {
             Ok(Ending::Restart) => return None,
             Ok(Ending::Replied) => Flow::Continue,
-            Err(error) => self.fail(call.entry, session, &error, start, out),
+            Err(error) => {
+                let error = forward::escape_refusal(session, error);
+                self.fail(call.entry, session, &error, start, out)
+            }
         };
         Some(Ran {
             flow,

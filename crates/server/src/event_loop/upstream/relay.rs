@@ -13,10 +13,11 @@ use super::scan::Outcome;
 use super::{Held, Running, State, Upstream, What};
 use crate::clock::wall_ms;
 
-/// Replies for ourselves are short, and so are errors.
+/// The longest reply to a command that this node sends for itself.
 const OWN_BYTES_MAX: usize = 64 << 10;
-/// What several nodes say is put together here.
-const PART_BYTES_MAX: usize = 512 << 20;
+/// The longest reply that is buffered for a client: an error, which a script can make long, or one
+/// node's part of a combined reply.
+const BUFFERED_BYTES_MAX: usize = 512 << 20;
 
 impl Upstream {
     /// Takes bytes that came from the leader. An error: why it can't go on.
@@ -67,7 +68,7 @@ impl Upstream {
         client: &mut Connection,
     ) -> Result<(), Loss> {
         if !self.own.is_empty() || (begins && piece.first() == Some(&b'-')) {
-            self.collect(piece)?;
+            self.collect(piece, BUFFERED_BYTES_MAX)?;
             if outcome.is_none() {
                 return Ok(());
             }
@@ -128,19 +129,15 @@ impl Upstream {
         Ok(())
     }
 
-    fn collect(&mut self, piece: &[u8]) -> Result<(), Loss> {
+    fn collect(&mut self, piece: &[u8], bytes_max: usize) -> Result<(), Loss> {
         self.own.extend_from_slice(piece);
-        let is_part = self.running.is_some() && self.state == State::Up;
-        if self.own.len() > if is_part { PART_BYTES_MAX } else { OWN_BYTES_MAX } {
-            Err(hopeless("its reply is too long"))
-        } else {
-            Ok(())
-        }
+        if self.own.len() > bytes_max { Err(hopeless("its reply is too long")) } else { Ok(()) }
     }
 
     /// Collects a reply for ourselves; returns it once it is whole.
     fn take_own(&mut self, piece: &[u8], end: Option<Outcome>) -> Result<Option<Value>, Loss> {
-        self.collect(piece)?;
+        let is_part = self.running.is_some() && self.state == State::Up;
+        self.collect(piece, if is_part { BUFFERED_BYTES_MAX } else { OWN_BYTES_MAX })?;
         if end.is_none() {
             return Ok(None);
         }
