@@ -174,6 +174,7 @@ ENDLESS = [
     "local function spin() while true do end end while true do xpcall(spin, spin) end",
     "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
     "table.sort({1, 2}, function() while true do end end)",
+    "tostring(setmetatable({}, {__tostring = tostring}))",
 ]
 
 
@@ -181,7 +182,7 @@ ENDLESS = [
 def test_a_busy_script_can_be_killed_from_any_connection(start_server, threads):
     server = start_server(threads=threads, busy_reply_threshold=10)
     with contextlib.ExitStack() as stack:
-        runner, *others = [stack.enter_context(RawConnection(server.port)) for _ in range(6)]
+        runner, *others = [stack.enter_context(RawConnection(server.port)) for _ in range(len(ENDLESS) + 1)]
         for script, killer in zip(ENDLESS, others, strict=True):
             send(runner, "EVAL", script, 1, "k")
             send(runner, "ECHO", "next")
@@ -281,6 +282,8 @@ def test_limits_and_the_sandbox_refuse_and_leave_the_vm_usable(start_server):
             assert reply.startswith(b"-ERR") and error.encode() in reply, script[:100]
             assert ask(connection, "EVAL", "return (redis.call('echo', 'x')):rep(1e6):len()", 0) == b":1000000\r\n"
         assert b"timeout" in ask(connection, "FUNCTION", "LOAD", "#!lua name=l\nwhile true do end")
+        slow_steps = "#!lua name=l\nlocal s = ('x'):rep(1e5) while true do s:upper() end"
+        assert b"timeout" in ask(connection, "FUNCTION", "LOAD", slow_steps)
 
 
 def test_maxmemory_refuses_only_a_first_write(start_server):

@@ -40,15 +40,18 @@ pub struct LibraryFunction {
 
 impl Engine {
     /// Runs a library's top-level code and collects its functions, or returns the error reply.
+    /// The load fails once `is_overdue` returns true.
     pub fn load_library(
         &mut self,
         source: &[u8],
         log: fn(LogLevel, &[u8]),
+        is_overdue: &dyn Fn() -> bool,
     ) -> Result<Library, String> {
         check_len(source)?;
         let body = shebang::split(source).1;
         self.vm.context().registered.replace(Some(Vec::new()));
-        let loaded = self.vm.enter_with(&mut Loader { instructions: 0, log }, |stack| {
+        let mut loader = Loader { instructions: 0, log, is_overdue };
+        let loaded = self.vm.enter_with(&mut loader, |stack| {
             dialect::load(stack, body, c"@user_function")
                 .map_err(|error| format!("ERR Error compiling function: {error}"))?;
             if stack.try_call(0, 0) {
@@ -70,15 +73,16 @@ impl Engine {
 }
 
 /// The host of a library's top-level code, which has no access to data.
-struct Loader {
+struct Loader<'a> {
     instructions: i32,
     log: fn(LogLevel, &[u8]),
+    is_overdue: &'a dyn Fn() -> bool,
 }
 
 const NO_COMMANDS: &str =
     "ERR commands can be called only inside a function, not while its library loads";
 
-impl Host for Loader {
+impl Host for Loader<'_> {
     fn call(&mut self, _: Args<'_>, _: Reply<'_>) -> Result<(), Abort> {
         Err(Abort(NO_COMMANDS))
     }
@@ -89,7 +93,7 @@ impl Host for Loader {
 
     fn poll(&mut self) -> Result<(), Abort> {
         self.instructions += HOOK_INTERVAL;
-        if self.instructions > LOAD_INSTRUCTIONS_MAX {
+        if self.instructions > LOAD_INSTRUCTIONS_MAX || (self.is_overdue)() {
             return Err(Abort("ERR FUNCTION LOAD timeout"));
         }
         Ok(())

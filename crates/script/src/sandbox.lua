@@ -79,6 +79,11 @@ for _, name in next, { "create", "wrap" } do
   end
 end
 
+-- As a __tostring metamethod, the native function would tail-call itself without reaching the hook.
+function visible.tostring(...)
+  return tostring(...)
+end
+
 function visible.load(reader, name)
   local pieces = {}
   for piece in reader do
@@ -105,7 +110,7 @@ math.mod = math.fmod
 string.gfind = string.gmatch
 
 for name in ([[_G _VERSION assert error gcinfo getmetatable ipairs loadstring next rawequal select
-    tonumber tostring type unpack]]):gmatch("%S+") do
+    tonumber type unpack]]):gmatch("%S+") do
   visible[name] = G[name]
 end
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use trefoil_commands::CommandError;
@@ -13,6 +14,10 @@ use super::cache::CachedScript;
 use super::{Plan, Retention, log};
 use crate::node::Node;
 use crate::release::REDIS_VERSION;
+
+/// Bounds a new library's top-level code, which cannot be killed and whose instructions may each be
+/// slow. Stored libraries have no timeout, because they must load on every worker.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A script or function that is ready to run.
 #[derive(Clone, Copy)]
@@ -165,7 +170,10 @@ impl Runtime {
 
     /// Loads a library without keeping it, and returns the names of its functions.
     pub(crate) fn try_library(&mut self, source: &[u8]) -> Result<Vec<String>, CommandError> {
-        let library = self.engine.load_library(source, log).map_err(CommandError::Detailed)?;
+        let started = Instant::now();
+        let is_overdue = || started.elapsed() > LOAD_TIMEOUT;
+        let library =
+            self.engine.load_library(source, log, &is_overdue).map_err(CommandError::Detailed)?;
         library.functions.iter().for_each(|registered| self.engine.release(registered.function));
         Ok(library.functions.into_iter().map(|registered| registered.name).collect())
     }
@@ -173,7 +181,7 @@ impl Runtime {
 
 fn load(engine: &mut Engine, name: &[u8], source: Arc<[u8]>) -> LoadedLibrary {
     // The library's log messages were written once already, by FUNCTION LOAD.
-    match engine.load_library(&source, |_, _| {}) {
+    match engine.load_library(&source, |_, _| {}, &|| false) {
         Ok(library) => LoadedLibrary {
             source,
             plan: Plan::of(&library.analysis),
