@@ -87,6 +87,22 @@ def test_a_damaged_manifest_is_refused_and_can_be_rebuilt(tmp_path, cleanup):
     deployment.assert_whole()
 
 
+@pytest.mark.parametrize("promoted", [False, True])
+def test_a_single_leader_copy_of_a_region_opens_without_a_manifest(tmp_path, cleanup, node, promoted):
+    deployment = Deployment(tmp_path / "regions", "regions")
+    cleanup(deployment.kill)
+    copy = node()
+    copy.follow(deployment.start()[0])
+    until(lambda: copy.local().get("ready"), "a copy")
+    if promoted:
+        copy.lead()
+    copy.terminate()
+    (copy.data / "manifest").unlink()
+    copy.start()
+    until(lambda: copy.local().get("ready"), "the copied data")
+    assert pairs(copy.ask("KEYSPACE", "INFO"))["mode"] == "single-leader"
+
+
 def test_a_node_cannot_join_with_another_topology(node):
     peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     us, eu = (flags_of("regions", at, peers) for at in range(2))

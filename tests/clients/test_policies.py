@@ -94,3 +94,28 @@ def test_a_member_starts_with_its_rewritten_configuration(deployment, tmp_path):
     member.kill()
     member.start()
     assert_policy([member], fsync="always")
+
+
+@pytest.mark.parametrize("deployment", ["alone", "regions"], indirect=True)
+@pytest.mark.parametrize("flags", [{}, {"fsync": "everysec"}])
+def test_a_policy_altered_after_config_rewrite_outlives_the_file(deployment, tmp_path, flags):
+    config = tmp_path / "trefoil.conf"
+    config.touch()
+    first = deployment.start(config=config, **flags)[0]
+    first.alter(fsync="no", ack_level="applied")
+    first.ask("CONFIG", "REWRITE")
+    first.alter(fsync="always", ack_level="flushed")
+    for _ in range(2):
+        first.kill()
+        first.start()
+        assert_policy([first], fsync="always", ack_level="flushed")
+
+
+def test_a_flag_that_was_omitted_at_the_last_start_is_new(node):
+    alone = node(fsync="always")
+    alone.alter(fsync="no")
+    for options, fsync in (({}, "no"), ({"fsync": "always"}, "always")):
+        alone.kill()
+        alone.options = options
+        alone.start()
+        assert_policy([alone], fsync=fsync)

@@ -138,7 +138,7 @@ fn replace(path: &Path, settings: &Settings) -> std::io::Result<()> {
     file.write_all(rewritten(&old, settings).as_bytes())?;
     file.sync_all()?;
     // Otherwise the rewritten file would contradict the manifest at the next start.
-    crate::manifest::store_policies(settings, &crate::manifest::REPLICATED_POLICIES)?;
+    crate::manifest::store_rewritten_policies(settings)?;
     fs::rename(&unfinished, path)?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::File::open(dir)?.sync_all()

@@ -15,6 +15,7 @@ const OMIT_OR_CREATE: &str =
     "Omit the flag to use the stored data, or create the new cluster in an empty --data-dir";
 
 /// Completes `settings` from the directory, and returns the manifest that it should now have.
+/// `never_had_region` says whether the node is known to have always run without `--region`.
 ///
 /// # Errors
 /// A flag contradicts the directory, or its manifest cannot be read.
@@ -22,12 +23,14 @@ pub fn reconcile<D: Disk>(
     disk: &D,
     settings: &Settings,
     now_ms: u64,
+    never_had_region: impl FnOnce() -> bool,
 ) -> Result<Manifest, ManifestError> {
     let stored = Manifest::read(disk)?;
     let is_first = stored.is_none();
     let mut manifest = match stored {
         Some(manifest) => check_topology(&manifest, settings).map(|()| manifest)?,
-        None => legacy::infer(disk, settings)?.unwrap_or_else(|| new_manifest(settings, now_ms)),
+        None => legacy::infer(disk, settings, never_had_region())?
+            .unwrap_or_else(|| new_manifest(settings, now_ms)),
     };
     for name in ACK_POLICIES.into_iter().chain(REPLICATED_POLICIES) {
         take_policy_flag(&mut manifest, settings, name)?;
@@ -85,10 +88,11 @@ fn take_policy_flag(
     settings: &Settings,
     name: &'static str,
 ) -> Result<(), ManifestError> {
+    let previous = [manifest.flags.remove(name), manifest.rewritten.remove(name)];
     let Some(flag) = given(settings, name) else { return Ok(()) };
-    let previous = manifest.flags.insert(name.into(), flag.clone());
+    manifest.flags.insert(name.into(), flag.clone());
     let stored = manifest.value(name);
-    if flag != stored && previous.as_ref() == Some(&flag) {
+    if flag != stored && previous.iter().flatten().any(|old| *old == flag) {
         tracing::warn!("ignoring --{name} {flag}: the policy has since been changed to {stored}");
     } else if flag != stored && manifest.is_member {
         let remedy = format!(

@@ -13,7 +13,8 @@ pub(super) fn encode(manifest: &Manifest) -> String {
     lines.push(format!("created-ms {}", manifest.created_ms));
     lines.push(format!("founder {}", manifest.is_founder));
     lines.push(format!("member {}", manifest.is_member));
-    for (kind, values) in [("value", &manifest.values), ("flag", &manifest.flags)] {
+    let Manifest { values, flags, rewritten, .. } = manifest;
+    for (kind, values) in [("value", values), ("flag", flags), ("rewritten", rewritten)] {
         lines.extend(values.iter().map(|(name, value)| format!("{kind} {name} {value}")));
     }
     seal(&lines.join("\n"))
@@ -50,6 +51,7 @@ fn parse_fields(fields: &str) -> Option<Manifest> {
             ("member", text) => manifest.is_member = text.parse().ok()?,
             ("value", text) => manifest.values.extend([pair(text)?]),
             ("flag", text) => manifest.flags.extend([pair(text)?]),
+            ("rewritten", text) => manifest.rewritten.extend([pair(text)?]),
             _ => return None,
         }
     }

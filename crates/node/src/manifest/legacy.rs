@@ -33,6 +33,7 @@ struct Evidence {
 pub(super) fn infer<D: Disk>(
     disk: &D,
     settings: &Settings,
+    never_had_region: bool,
 ) -> Result<Option<Manifest>, ManifestError> {
     let mut evidence = Evidence::default();
     let has_snapshot = evidence.read_snapshot(disk)?;
@@ -40,7 +41,8 @@ pub(super) fn infer<D: Disk>(
         return Ok(None);
     }
     let mut manifest = Manifest::default();
-    match &evidence.progress {
+    // A single-leader node that followed a region with REPLICAOF has copied that region's progress.
+    match evidence.progress.as_ref().filter(|_| !never_had_region) {
         Some(progress) => check_member(disk, settings, progress, &evidence)?,
         None if evidence.has_keys => check_topology(&manifest, settings)?,
         None => {}

@@ -46,8 +46,11 @@ pub struct Manifest {
     is_member: bool,
     /// The topology, and every policy that was set.
     values: Values,
-    /// The policy flags as they were last given. An unchanged flag is not a new order.
+    /// The policy flags of the last start. An unchanged flag is not a new order.
     flags: Values,
+    /// The policies that CONFIG REWRITE put into the configuration file since the last start. They
+    /// are not new orders either. Kept beside `flags`, because the command line overrides the file.
+    rewritten: Values,
 }
 
 /// Why a node does not start on a data directory. No file was changed.
@@ -171,6 +174,18 @@ pub(crate) fn store_policies(settings: &Settings, names: &[&str]) -> io::Result<
     file.update(|manifest| {
         let values = names.iter().filter_map(|&name| Some((name.into(), given(settings, name)?)));
         manifest.values.extend(values);
+    })
+}
+
+/// Stores the policies that CONFIG REWRITE is about to put into the configuration file.
+pub(crate) fn store_rewritten_policies(settings: &Settings) -> io::Result<()> {
+    let Some(file) = settings.manifest.get() else { return Ok(()) };
+    file.update(|manifest| {
+        for name in ACK_POLICIES.into_iter().chain(REPLICATED_POLICIES) {
+            let Some(value) = given(settings, name) else { continue };
+            manifest.values.insert(name.into(), value.clone());
+            manifest.rewritten.insert(name.into(), value);
+        }
     })
 }
 

@@ -38,9 +38,16 @@ impl DataDir {
 
 /// Checks the settings against a directory without changing it.
 pub(crate) fn check_flags(disk: &FsDisk, settings: &Settings) -> Result<Manifest> {
-    reconcile(disk, settings, wall_ms())
+    reconcile(disk, settings, wall_ms(), || never_had_region(disk))
         .and_then(|manifest| check_inferred_name(disk, manifest))
         .with_context(|| format!("cannot start on {}; nothing was changed", disk.dir().display()))
+}
+
+/// Whether the control log records starts of this node, and none of them with a `--region`.
+fn never_had_region(disk: &FsDisk) -> bool {
+    let Some(identity) = identity::of_dir(disk.dir()) else { return false };
+    let names = recorded_regions(disk, identity.node);
+    !names.is_empty() && names.iter().all(String::is_empty)
 }
 
 /// The log shows only a member's position in the list. Its name is in the control log.
