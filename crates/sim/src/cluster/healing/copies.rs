@@ -1,6 +1,7 @@
 //! Disks that are lost, and old copies of them that come back: as another node, or, by somebody's mistake,
 //! as if nothing had happened (pitfalls 8, 11 and 19).
 
+use super::super::SHARD;
 use super::super::agenda::MS;
 use super::super::disk::Disk;
 use super::super::network::Told;
@@ -32,11 +33,16 @@ impl World {
         self.healing.as_ref().is_some_and(|healing| healing.gone.len() > 1)
     }
 
-    /// Somebody else holds data, so that it is not all lost.
+    /// Whether this is the last electable node with data. No failover, forced or not, survives its loss.
     fn is_spared(&self, slot: usize) -> bool {
+        let newest = self.healing.as_ref().and_then(|healing| healing.newest.as_ref());
+        let shard = newest.and_then(|view| view.state.shards.get(&SHARD));
         let holds = |other: usize| {
             let disk = &self.nodes[other].disk;
-            other != slot && disk.identity.cluster == CLUSTER && disk.log.end().lsn.0 > 0
+            other != slot
+                && shard.is_some_and(|shard| shard.electable.contains(&disk.identity.node))
+                && disk.identity.cluster == CLUSTER
+                && disk.log.end().lsn.0 > 0
         };
         !(0..self.nodes.len()).any(holds)
     }
