@@ -20,7 +20,8 @@ pytestmark = pytest.mark.trefoil
 
 MB = 1 << 20
 LIMIT_MB = int(os.environ.get("MAXMEMORY_MB", "8"))
-RESIDENT_MB_MAX = 2 * LIMIT_MB + 30
+# Below about 13 MB, the program text and the link buffers would leave no margin.
+RESIDENT_MB_MAX = 2 * max(LIMIT_MB, 13) + 30
 OPTIONS = {"maxmemory": LIMIT_MB * MB, "threads": 2}
 VALUE = "v" * 64
 DEADLINE_SECONDS = 180
@@ -156,8 +157,10 @@ def test_memory_is_released_after_an_outage(replicas):
     absent.restart()
     wait_until_stable(*nodes)
     data_mb = first.info("memory")["used_memory_dataset"] // MB
+    # Unreleased metadata would add about 70 MB. A node keeps more overhead after it has caught up.
+    overhead_mb = {first: 30, second: 30, absent: 50}
     try:
-        until(lambda: max(status_mb(server, "RssAnon") for server in nodes) < data_mb + 30, "released memory")
+        until(lambda: all(status_mb(one, "RssAnon") < data_mb + overhead_mb[one] for one in nodes), "released memory")
     finally:
         print(f"heap for {data_mb} MB of data: {[status_mb(server, 'RssAnon') for server in nodes]} MB")
 
