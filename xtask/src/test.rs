@@ -71,10 +71,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// The environment variables that size the seed sweeps, with their values in a soak run.
-const SOAK_SIZES: [(&str, &str); 5] = [
+const SOAK_SIZES: [(&str, &str); 6] = [
     ("TREFOIL_SIM_SEEDS", "2000"),
     ("TREFOIL_CONTROL_SEEDS", "1000"),
     ("TREFOIL_RAFT_SEEDS", "10000"),
+    ("PROPTEST_CASES", "5000"),
     ("TREFOIL_CASES", "50000"),
     ("TREFOIL_INTERLEAVINGS", "50000"),
 ];

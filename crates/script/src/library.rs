@@ -162,7 +162,7 @@ fn push_named_arguments(stack: Stack<'_>) -> Result<(), &'static str> {
     }
     let mut checked = Ok(());
     stack.for_each(1, |key, value| {
-        checked = checked.and(check_named(stack.get(key), stack.get(value)))
+        checked = checked.and(check_named(stack.get(key), stack.get(value)));
     });
     checked?;
     if stack.push_field(1, "function_name") == Value::Nil {

@@ -22,9 +22,20 @@ fn regions_end_with_the_same_and_nothing_is_lost() {
     assert!(rarest > Some(5), "the runs hardly meet what they are for: {met:?}");
 }
 
+/// Where the search for a rare defect starts. This only saves time: when the workload changes, copy
+/// the new seeds from the test's output.
+fn first_seed(defect: Defect) -> u64 {
+    match defect {
+        _ => 0,
+    }
+}
+
 #[test]
 fn every_defect_is_found() {
-    let find = |defect| (0..600).find(|&seed| run(seed, defect).is_err());
+    let find = |defect| {
+        let found = (first_seed(defect)..).take(600).find(|&seed| run(seed, defect).is_err());
+        found.inspect(|seed| println!("{defect:?} is found by seed {seed}"))
+    };
     thread::scope(|scope| {
         // Some take many runs.
         let searches = Defect::ALL.map(|defect| (defect, scope.spawn(move || find(defect))));

@@ -17,14 +17,32 @@ use crate::workspace::{self, cargo};
 use crate::{chaos, peers, tidy};
 
 /// Client tests mostly wait for servers, so even two cores keep this many busy.
-const CLIENT_WORKERS: &str = "3";
+const CLIENT_WORKERS: &str = "4";
 
-/// Name filters for the slow property tests and simulations that `--quick` leaves out.
-const SLOW_UNIT_TESTS: &[&str] = &["rehearsal", "merge::tests::network", "merged::tests"];
+/// Name filters for the slow property tests that `--quick` leaves out.
+const SLOW_UNIT_TESTS: &[&str] = &["tests::histories"];
 
 /// The client tests of `--quick`.
-const QUICK_CLIENT_TESTS: &[&str] =
-    &["smoke", "strings", "keys", "collections", "transactions", "blocking", "pubsub", "documents"];
+const QUICK_CLIENT_TESTS: &[&str] = &[
+    "smoke",
+    "strings",
+    "keys",
+    "collections",
+    "transactions",
+    "blocking",
+    "pubsub",
+    "documents",
+    "scripts",
+    "streams",
+    "against_valkey",
+    "replication_acks",
+    "split_brain",
+    "manual_links",
+];
+
+/// Client tests that race the server, and so run after the others on an idle machine.
+const SERIAL_CLIENT_TESTS: &str =
+    "before_a_long_command_is_done or a_transfer_goes_on_over_a_new_link";
 
 /// One step. They run in the order of declaration.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -161,10 +179,19 @@ pub(super) fn run_rust_tests(command: &mut Command) -> Result<Tally> {
 }
 
 fn clients(options: &Options) -> Result<Tally> {
+    let others = format!("not ({SERIAL_CLIENT_TESTS})");
+    let parallel = pytest(options, &["-n", CLIENT_WORKERS, "--dist", "loadfile", "-k", &others])?;
+    if options.quick || options.against == Against::Valkey {
+        return Ok(parallel);
+    }
+    Ok(parallel.and(&pytest(options, &["-k", SERIAL_CLIENT_TESTS])?))
+}
+
+fn pytest(options: &Options, selection: &[&str]) -> Result<Tally> {
     let mut command = Command::new(peers::python()?);
     command
         .args(["-m", "pytest", "-p", "no:cacheprovider", "--tb=short", "-ra", "--durations=10"])
-        .args(["-n", CLIENT_WORKERS, "--dist", "loadfile"])
+        .args(selection)
         .current_dir(workspace::root())
         .env("PYTHONUNBUFFERED", "1")
         .env("PYTHONDONTWRITEBYTECODE", "1");

@@ -35,6 +35,15 @@ impl Tally {
         Tally::default().plus(last.unwrap_or_default().trim_matches(['=', ' ']), ',')
     }
 
+    /// The sum of two runs.
+    pub(super) fn and(self, other: &Tally) -> Tally {
+        Tally {
+            passed: self.passed + other.passed,
+            failed: self.failed + other.failed,
+            skipped: self.skipped + other.skipped,
+        }
+    }
+
     /// Whether no test ran.
     pub(super) fn is_empty(&self) -> bool {
         self.passed + self.failed == 0

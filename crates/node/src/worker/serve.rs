@@ -49,7 +49,7 @@ pub(super) fn serve(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) {
                 }
                 Arrival::Swap { a, b } => recheck_all(node, txn, [*a, *b]),
                 Arrival::Flush { table } => {
-                    recheck_all(node, txn, [node.keyspace.db_of(*table); 2])
+                    recheck_all(node, txn, [node.keyspace.db_of(*table); 2]);
                 }
             }
         }

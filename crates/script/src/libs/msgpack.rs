@@ -79,7 +79,7 @@ impl Packer<'_> {
                 self.put(marker + width.ilog2() as u8, integer.cast_unsigned(), width as usize);
             }
             None if f64::from(number as f32) == number => {
-                self.put(0xca, (number as f32).to_bits().into(), 4)
+                self.put(0xca, (number as f32).to_bits().into(), 4);
             }
             None => self.put(0xcb, number.to_bits(), 8),
         }

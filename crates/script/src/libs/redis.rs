@@ -95,7 +95,8 @@ impl CallBuffers {
                 }
                 Value::Number(number) => match exact_integer(number) {
                     Some(integer) => {
-                        self.bytes.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes())
+                        self.bytes
+                            .extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
                     }
                     None => format_double(number, &mut self.bytes),
                 },

@@ -68,7 +68,7 @@ fn copy_quoted(text: &[u8], out: &mut Vec<u8>) {
     while let Some(byte) = bytes.next() {
         match if byte == b'\\' { bytes.next() } else { None } {
             Some(escaped) if b"abfnrtv\\\"'\r\n0123456789".contains(&escaped) => {
-                out.extend([byte, escaped])
+                out.extend([byte, escaped]);
             }
             Some(escaped) => out.push(escaped),
             None => out.push(byte),

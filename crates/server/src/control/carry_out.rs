@@ -130,7 +130,7 @@ impl ControlThread {
     fn tell(&self, event: &Event) {
         match event {
             Event::OldCopy(_) | Event::JoinRefused(_) | Event::Unreadable(_) => {
-                tracing::error!("{event}")
+                tracing::error!("{event}");
             }
             Event::Revoked { .. }
             | Event::ElectionWaits { .. }

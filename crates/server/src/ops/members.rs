@@ -107,7 +107,7 @@ pub(crate) fn run(command: &MembersCommand) -> Result<ExitCode> {
             change(options, "PROMOTE-VOTER", "is now a voter")?;
         }
         MembersCommand::DemoteVoter(options) => {
-            change(options, "DEMOTE-VOTER", "is no longer a voter")?
+            change(options, "DEMOTE-VOTER", "is no longer a voter")?;
         }
         MembersCommand::Remove(options) => remove(options)?,
     }

@@ -121,6 +121,7 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
     let place = match defect {
         Defect::HintsCount => Place { count: 5, copies: Some(3), sloppy: true, ..Place::default() },
         Defect::CountsOneSet => Place { count: 6, copies: Some(5), ..Place::default() },
+        Defect::HoldsInMemory => Place { count: 3, ..Place::default() },
         _ if defect.is_of_leases() => match dice.one_in(2) {
             true => Place { count: 4, copies: Some(3), ..Place::default() },
             false => Place { count: 3, ..Place::default() },
@@ -350,6 +351,12 @@ impl World {
     /// One thing happens.
     fn step(&mut self) -> Result<(), Failure> {
         self.serve()?;
+        if let Some(coordinator) = self.quorums.as_mut().and_then(|it| it.acknowledged_by.take())
+            && self.cuts_power_after_acks()
+            && self.dice.one_in(4)
+        {
+            self.cut_power_except(coordinator);
+        }
         let only_moves = self.only_moves();
         let is_often = only_moves || self.has_writer;
         if self.is_quick && self.dice.one_in(if is_often { 2 } else { 8 }) {
@@ -403,6 +410,20 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// This fault exposes an acknowledgement of unsynced data. Correct runs have to survive it too.
+    fn cuts_power_after_acks(&self) -> bool {
+        self.defect == Defect::HoldsInMemory || (self.defect == Defect::None && self.seed % 8 == 7)
+    }
+
+    /// Isolates a node and cuts the power of all others, so that reads depend on what those synced.
+    fn cut_power_except(&mut self, coordinator: usize) {
+        for other in self.members().into_iter().filter(|&other| other != coordinator) {
+            self.crash(other, true);
+        }
+        let links = self.links.iter_mut().filter(|link| link.is_of(coordinator));
+        links.for_each(|link| link.sever(self.now_ms + 1_000));
     }
 
     /// A client comes that needs several replicas.

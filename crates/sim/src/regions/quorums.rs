@@ -25,6 +25,8 @@ pub(super) struct Quorums {
     written: Vec<Written>,
     /// The latest write that was acknowledged.
     acknowledged: Option<Dot>,
+    /// The node that has just acknowledged a write.
+    pub(super) acknowledged_by: Option<usize>,
     /// Of all writes.
     dots: BTreeMap<Vec<u8>, Dot>,
     /// Reads that were compared with what was acknowledged.
@@ -120,8 +122,9 @@ impl Quorums {
         for written in std::mem::take(&mut self.written) {
             if !self.is_held(&written, &regions[written.region]) {
                 self.written.push(written);
-            } else if !self.is_sloppy {
-                self.acknowledged = self.acknowledged.max(Some(written.dot));
+            } else if !self.is_sloppy && Some(written.dot) > self.acknowledged {
+                self.acknowledged = Some(written.dot);
+                self.acknowledged_by = Some(written.region);
             }
         }
         Ok(())

@@ -303,7 +303,7 @@ fn read_as_member(
         reply_key(out, key.bytes());
         let ids = own_pending(stream.view(), member, after, count);
         reply::array(out, ids.into_iter(), |out, id| {
-            redeliver(&mut stream, out, member, id, now_ms)
+            redeliver(&mut stream, out, member, id, now_ms);
         })?;
     } else if has_new {
         reply_key(out, key.bytes());

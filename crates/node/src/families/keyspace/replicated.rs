@@ -14,7 +14,7 @@ pub(super) fn alter(
     call: &mut NodeCall<'_>,
     pairs: &[(&[u8], &[u8])],
 ) -> Result<bool, CommandError> {
-    let (names, pairs): (Vec<&str>, Vec<(&[u8], &[u8])>) =
+    let (names, pairs): (Vec<&str>, Vec<_>) =
         pairs.iter().filter_map(|pair| Some((policy::replicated(pair.0)?, *pair))).unzip();
     if names.is_empty() {
         return Ok(true);

@@ -135,7 +135,7 @@ pub(super) fn check_convergence(steps: &[Step]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4_000))]
+    #![proptest_config(ProptestConfig::with_cases(600))]
 
     #[test]
     fn all_end_with_the_same_and_forgetting_changes_nothing(steps in steps(command())) {
