@@ -1,5 +1,5 @@
 //! The locks and atomics of the protocols between workers: the standard ones, or shuttle's when a
-//! test explores their interleavings (`RUSTFLAGS="--cfg shuttle"`, see `cargo xtask test`).
+//! test explores their interleavings (`--cfg shuttle`, see `cargo xtask test`).
 
 #[cfg(not(shuttle))]
 pub(crate) use std::sync::{

@@ -26,6 +26,9 @@ fn regions_end_with_the_same_and_nothing_is_lost() {
 /// the new seeds from the test's output.
 fn first_seed(defect: Defect) -> u64 {
     match defect {
+        Defect::AnswersUnasked => 391,
+        Defect::LeasesUnpromised => 25,
+        Defect::MergedUnowed | Defect::OriginReused => 21,
         _ => 0,
     }
 }

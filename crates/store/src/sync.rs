@@ -1,5 +1,5 @@
 //! The locks and atomics of this crate: the standard ones, or shuttle's when a test explores their
-//! interleavings (`RUSTFLAGS="--cfg shuttle"`).
+//! interleavings (`--cfg shuttle`).
 
 pub(crate) use std::sync::{Mutex, MutexGuard, OnceLock};
 

@@ -134,8 +134,13 @@ pub(super) fn check_convergence(steps: &[Step]) -> Result<(), TestCaseError> {
     Ok(())
 }
 
+#[expect(clippy::disallowed_methods, reason = "`cargo xtask soak` sizes the test")]
+fn cases() -> u32 {
+    std::env::var("TREFOIL_HISTORIES").map_or(600, |text| text.parse().expect("a number"))
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(600))]
+    #![proptest_config(ProptestConfig::with_cases(cases()))]
 
     #[test]
     fn all_end_with_the_same_and_forgetting_changes_nothing(steps in steps(command())) {
