@@ -16,7 +16,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Place::Text(|s| &s.replication.acks),
         "async",
         "Followers that must acknowledge a write before the client gets its reply: `async` \
-         (none), `semi-sync:K`, or `sync` (all in-sync followers).",
+         (none), `semi-sync:K`, or `sync` (all in-sync followers). If it is never set, a cluster \
+         changes to `semi-sync:1` when its third data node joins.",
     ),
     parameter(
         "ack-level",
@@ -117,7 +118,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.peer_secret),
         "",
-        "Shared secret that nodes use to authenticate each other. It does not encrypt traffic.",
+        "Shared secret that nodes use to authenticate each other. It encrypts consensus and \
+         gossip datagrams, but not replication links.",
     )
     .at_start(),
     parameter(
