@@ -82,3 +82,18 @@ def test_an_unrelated_node_on_a_members_address_keeps_its_data(deployment, node,
     # The members send to this address many times a second.
     time.sleep(1)
     assert unrelated.ask("MGET", "mine", "k") == [b"1", None]
+
+
+def test_a_wiped_region_refuses_writes_that_could_never_replicate(tmp_path, request):
+    regions = Deployment(tmp_path, "regions")
+    request.addfinalizer(regions.kill)
+    us, eu = regions.start()
+    us.ask("DEL", "ready")
+    us.ask("SET", "k", "v")
+    until(lambda: eu.ask("GET", "k") and eu.ask("DEL", "ready") == 0, "replication")
+    until(lambda: eu.info()["region_unsettled_keys"] == 0, "causally stable writes")
+    wipe(us)
+    until(lambda: "has lost data" in str(us.lag()), "a rejected region")
+    with pytest.raises(redis.ResponseError, match="lost data"):
+        us.ask("SET", "k", "stranded")
+    assert eu.ask("GET", "k") == b"v"

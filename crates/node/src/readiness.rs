@@ -41,6 +41,9 @@ pub enum NotReady {
     /// Writes get MISCONF.
     #[error("the log can't be written")]
     LogFailed,
+    /// Writes get MISCONF.
+    #[error("the other members reject this node because it has lost data")]
+    LostData,
     /// Commands on some or all keys get NOQUORUM.
     #[error("{0}")]
     NoQuorum(Lack),
@@ -99,6 +102,9 @@ pub fn forwards_client_passwords(node: &Node) -> bool {
 
 fn has_quorum(node: &Node) -> Result<(), NotReady> {
     let Some(regions) = &node.regions else { return Ok(()) };
+    if regions.has_lost_data() {
+        return Err(NotReady::LostData);
+    }
     let (quorum, quorums) = (&regions.quorum, node.quorums());
     let lack = quorum
         .lacks(quorums, quorum.here().with(Shards::COMMON))

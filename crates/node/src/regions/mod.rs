@@ -30,7 +30,7 @@ mod stretch;
 mod teller;
 mod verify;
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -102,6 +102,8 @@ pub struct Regions {
     pub(crate) pressure: Pressure,
     /// This node's clock is wrong: nothing is written.
     is_fenced: AtomicBool,
+    /// One bit for each region that refuses to replicate to this one because it has lost data.
+    rejected_by: AtomicU64,
 }
 
 /// From which record on the log is needed to go on telling other regions.
@@ -161,6 +163,7 @@ impl Regions {
             quorum,
             pressure: Pressure::default(),
             is_fenced,
+            rejected_by: AtomicU64::new(0),
             map,
         }
     }
@@ -237,6 +240,11 @@ impl Regions {
 
     /// A link came up, or went down for a reason.
     pub fn set_link(&self, region: RegionId, trouble: Option<String>, wall_ms: u64) {
+        match trouble.as_deref() {
+            Some(speaker::LOST_DATA) => _ = self.rejected_by.fetch_or(1 << region.0, Relaxed),
+            Some(_) => {}
+            None => _ = self.rejected_by.fetch_and(!(1 << region.0), Relaxed),
+        }
         let mut links = lock(&self.links);
         let link = &mut links[region.0 as usize];
         if trouble.is_some() && (link.is_up || link.down_since_ms == 0) {
@@ -385,6 +393,12 @@ impl Regions {
         let relays = wanted.fold(0, |relays, region| relays | 1 << region.0);
         let serves = shards.without(takes).without(standing.holdings.keeps);
         Some(Wanted { origin: standing.origin, relays, shards, serves, takes, departures })
+    }
+
+    /// Whether the other regions have found that this one lost data, so that its writes would never
+    /// replicate. With `n`, a rejection can be temporary while shards move, and quorums guard writes.
+    pub(crate) fn has_lost_data(&self) -> bool {
+        self.rejected_by.load(Relaxed) != 0 && self.map.copies().is_none()
     }
 
     /// Whether this region is new and waits for the data of the others.
@@ -627,6 +641,8 @@ pub(crate) fn refusal(node: &Node, regions: &Regions, entry: &Entry) -> Option<&
         "LOADING this new region or replica is waiting for its initial sync; see REPLICATION LAG";
     const CLOCK: &str = "MISCONF this node's clock is ahead of most of its peers, so writes are refused until \
          it is corrected; REPLICATION LAG shows the offset";
+    const LOST: &str = "MISCONF this node has lost data, so its writes cannot replicate; restore its \
+         disk, or add it again under a new name";
     const SWAP: &str = "ERR databases cannot be swapped in multi-leader or leaderless mode";
     match entry.spec.name {
         _ if entry.spec.flags.has_any(Flags::WRITE | Flags::READONLY | Flags::CATALOG)
@@ -635,6 +651,9 @@ pub(crate) fn refusal(node: &Node, regions: &Regions, entry: &Entry) -> Option<&
             Some(JOINS)
         }
         "swapdb" => Some(SWAP),
+        _ if entry.spec.flags.has_any(Flags::WRITE | Flags::CATALOG) && regions.has_lost_data() => {
+            Some(LOST)
+        }
         _ if entry.spec.flags.has_any(Flags::WRITE | Flags::CATALOG)
             && regions.is_fenced.load(Relaxed) =>
         {

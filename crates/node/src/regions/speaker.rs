@@ -53,6 +53,10 @@ pub struct Speaker<D: Disk> {
     compared: VecDeque<(u8, u16)>,
 }
 
+/// The refusal that a receiver gets, and recognizes, if it lacks records that it once had.
+pub(super) const LOST_DATA: &str = "this node has lost data that it had written or acknowledged; \
+    restore its disk, or add it again under a new name (see docs/regions.md)";
+
 /// How far the log has come.
 #[derive(Clone, Copy, Debug)]
 pub struct Ends<'e> {
@@ -83,11 +87,7 @@ impl<D: Disk> Speaker<D> {
         };
         if node.keyspace.clock_within(serves).ends().any(is_reused) {
             // What it writes would be taken for what others have heard of it.
-            return Err(
-                "the sending region has lost data: its peers have records from it that it \
-                 lacks, so its disk was replaced or restored from an old copy; add it again \
-                 under a new name (see docs/regions.md)",
-            );
+            return Err(LOST_DATA);
         }
         // Whoever has nothing yet has lost nothing.
         let is_new = serves == Shards::COMMON
@@ -95,10 +95,7 @@ impl<D: Disk> Speaker<D> {
         let known = node.keyspace.held_by_all(serves);
         if !is_new && !holds.includes(&known) {
             // Others rely on it, and take what it writes for written by somebody who knows that.
-            return Err(
-                "the sending region has lost data that it had acknowledged; if the data cannot \
-                 be restored, it must be added again (see docs/regions.md)",
-            );
+            return Err(LOST_DATA);
         }
         let wants_state =
             listen.wants_state || is_less_than_log(node, &holds, shards.without(takes));
