@@ -78,7 +78,7 @@ impl Worker {
         }
     }
 
-    /// Whether stripes may be locked now. If not: [`Flow::Retry`].
+    /// Whether stripes may be locked now. If not: `Flow::Retry`.
     #[must_use]
     pub(crate) fn may_touch_data(&self) -> bool {
         self.pass.is_inside()
@@ -95,7 +95,7 @@ impl Worker {
         self.writer.following_ms.is_some() && entry.spec.flags.has(Flags::WRITE)
     }
 
-    /// Whether no other worker runs commands from now on. If not: [`Flow::Retry`].
+    /// Whether no other worker runs commands from now on. If not: `Flow::Retry`.
     pub(super) fn try_alone(&mut self) -> bool {
         let alone = self.pass.try_alone(&self.node.exclusive);
         if alone {
