@@ -238,7 +238,7 @@ fn every_seed_heals_itself_and_the_runs_meet_what_they_are_for() {
         "tails that diverged",
         "acknowledged writes lost where that is allowed",
     ];
-    let met = runs_that_meet(Family::Healing, sweep::seeds(100) + 1, &rare);
+    let met = runs_that_meet(Family::Healing, sweep::seeds(300) + 1, &rare);
     assert!(met.states.len() > 5_000, "hardly any states were seen:\n{met}");
 }
 
