@@ -1,7 +1,6 @@
 """The data directory is the authority: omitted flags mean "as stored", and contradictions are refused."""
 
 import contextlib
-import socket
 import stat
 import subprocess
 
@@ -9,7 +8,8 @@ import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import binary, free_port
-from topologies import SIZES, Deployment, fingerprint, flags_of, unpack
+from manual_examples import free_base_port
+from topologies import CLUSTER_PORT_OFFSETS, SIZES, Deployment, fingerprint, flags_of, unpack
 
 pytestmark = pytest.mark.trefoil
 
@@ -114,17 +114,8 @@ def test_a_node_cannot_join_with_another_topology(node):
     assert region.info()["connected_slaves"] == 1
 
 
-def free_base_port():
-    while True:
-        base = free_port()
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for port in (base + offset + at for offset in (0, 1000, 2000) for at in range(5)):
-                stack.enter_context(socket.create_server(("127.0.0.1", port)))
-            return base
-
-
 def test_a_local_cluster_reopens_as_stored_and_refuses_another_mode(tmp_path):
-    port, keys = free_base_port(), {f"k{at}": b"v" for at in range(100)}
+    port, keys = free_base_port(CLUSTER_PORT_OFFSETS), {f"k{at}": b"v" for at in range(100)}
     command = [binary(), "cluster", "--base-port", str(port), "--data-dir", tmp_path]
 
     @contextlib.contextmanager

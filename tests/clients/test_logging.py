@@ -1,19 +1,19 @@
 """The server log and SIGHUP, tested with real processes."""
 
-import contextlib
 import datetime
 import json
 import os
 import pathlib
 import re
 import signal
-import socket
 import subprocess
 
 import pytest
 import redis
 from clusters import node, until  # noqa: F401
 from conftest import binary, free_port
+from manual_examples import free_base_port
+from topologies import CLUSTER_PORT_OFFSETS
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.trefoil
@@ -137,18 +137,9 @@ def test_sighup_reopens_the_logfile_or_keeps_the_old_one(node, tmp_path):
     assert "stopped" in path.read_text() and "stopped" not in rotated.read_text()
 
 
-def free_base_port():
-    """A base port whose client, HTTP and peer ports are free for two nodes."""
-    while True:
-        base = free_port()
-        with contextlib.suppress(OSError):
-            for offset in (0, 1, 1000, 1001, 2000, 2001):
-                socket.create_server(("127.0.0.1", base + offset)).close()
-            return base
-
-
 def test_a_local_cluster_stops_its_nodes_cleanly_when_its_terminal_closes(tmp_path):
-    words = [binary(), "cluster", "--nodes", "2", "--base-port", str(free_base_port()), "--data-dir", tmp_path]
+    port = free_base_port(CLUSTER_PORT_OFFSETS)
+    words = [binary(), "cluster", "--nodes", "2", "--base-port", str(port), "--data-dir", tmp_path]
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as cluster:
         try:
             assert any("Ctrl-C" in line for line in cluster.stdout)
