@@ -149,7 +149,7 @@ pub(crate) fn seconds(millis: u64) -> u64 {
 /// Whether the key was there.
 pub(crate) fn give_deadline(txn: &mut Txn<'_>, key: &Key<'_>, deadline: Option<u64>) -> bool {
     match deadline {
-        Some(moment) if moment <= txn.now_ms() => txn.expire(key),
+        Some(moment) if moment <= txn.expiry_ms() => txn.expire(key),
         _ => txn.set_deadline(key, deadline),
     }
 }

@@ -26,11 +26,13 @@ pub enum Namespace {
     Functions = 1,
     /// Cluster-wide keyspace options.
     Policies = 2,
+    /// The Redis server that the cluster follows, and the position in its replication stream.
+    RedisSource = 3,
 }
 
 impl Namespace {
-    pub(crate) const ALL: [Namespace; 3] =
-        [Namespace::Users, Namespace::Functions, Namespace::Policies];
+    pub(crate) const ALL: [Namespace; 4] =
+        [Namespace::Users, Namespace::Functions, Namespace::Policies, Namespace::RedisSource];
 }
 
 /// A requested change to one entry.

@@ -11,7 +11,7 @@ mod sorted_set;
 pub(crate) mod stream;
 mod string;
 
-pub use generic::{Migrate, dumped, encoding_of};
+pub use generic::{Migrate, dumped, encoding_of, put_value, value_of};
 
 use crate::call::DataHandler;
 use crate::spec::{Command, Flags};

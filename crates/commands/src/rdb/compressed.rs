@@ -7,7 +7,7 @@ const RUN_LEN_MAX: u8 = 32;
 
 /// Unpacks a string of `len` bytes. None: it is none, or has another length.
 pub(super) fn unpack(packed: &[u8], len: usize) -> Option<Vec<u8>> {
-    let (mut input, mut out) = (Input::new(packed), Vec::new());
+    let (mut input, mut out) = (Input::new(packed), Vec::with_capacity(len.min(1_024)));
     while !input.is_empty() {
         let control = input.byte()?;
         if control < RUN_LEN_MAX {

@@ -2,7 +2,11 @@
 
 use super::checksum::crc64;
 
-/// The version of Redis 7.0 and 7.2; they and Valkey read nothing newer of Redis's line.
+/// Redis 7.0.
+pub(super) const REDIS_7_0: u16 = 10;
+/// Redis 7.4.
+pub(super) const REDIS_7_4: u16 = 12;
+/// The version of Redis 7.2. Valkey reads nothing newer of Redis's line.
 pub const REDIS_7: u16 = 11;
 /// Valkey 9.
 pub(super) const VALKEY_9: u16 = 80;

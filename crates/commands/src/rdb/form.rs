@@ -11,6 +11,8 @@ pub(super) const SORTED_SET_TEXT: u8 = 3;
 pub(super) const HASH: u8 = 4;
 /// A count, then the members, each with its score as a double.
 pub(super) const SORTED_SET: u8 = 5;
+/// A value of a module.
+pub(super) const MODULE: u8 = 7;
 /// Before Redis 2.6.
 pub(super) const HASH_ZIPMAP: u8 = 9;
 /// Before Redis 3.2.
@@ -41,3 +43,9 @@ pub(super) const HASH_DEADLINES: u8 = 22;
 pub(super) const HASH_LIFETIMES: u8 = 24;
 /// The first deadline, then a listpack of fields, values, and deadlines or 0. Redis 7.4.
 pub(super) const HASH_LISTPACK_DEADLINES: u8 = 25;
+/// A stream followed by the state of its idempotent producers. Redis 8.6.
+pub(super) const STREAM_PRODUCERS: u8 = 26;
+/// A stream whose groups also list the entries that XNACK released. Redis 8.8.
+pub(super) const STREAM_RELEASED: u8 = 27;
+/// A sparse array. Redis 8.8.
+pub(super) const ARRAY: u8 = 28;

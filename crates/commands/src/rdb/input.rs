@@ -5,6 +5,8 @@ pub(super) struct Input<'p> {
     rest: &'p [u8],
     /// Bytes that compressed strings may still unpack to.
     pub(super) room: usize,
+    /// The bytes that a failed read lacked; 0 if no read reached the end.
+    pub(super) missing: usize,
 }
 
 /// Bytes that the compressed strings of a payload may unpack to. The log takes no record of 4 GiB, so a value
@@ -13,19 +15,20 @@ const ROOM: usize = 2 << 30;
 
 impl<'p> Input<'p> {
     pub(super) fn new(bytes: &'p [u8]) -> Input<'p> {
-        Input { rest: bytes, room: ROOM }
+        Input { rest: bytes, room: ROOM, missing: 0 }
     }
 
     pub(super) fn take(&mut self, len: usize) -> Option<&'p [u8]> {
-        let (taken, rest) = self.rest.split_at_checked(len)?;
+        let (taken, rest) = self.rest.split_at_checked(len).or_else(|| {
+            self.missing = len - self.rest.len();
+            None
+        })?;
         self.rest = rest;
         Some(taken)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.rest.split_first_chunk()?;
-        self.rest = rest;
-        Some(*taken)
+        self.take(N)?.try_into().ok()
     }
 
     pub(super) fn byte(&mut self) -> Option<u8> {

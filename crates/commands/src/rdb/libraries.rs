@@ -6,7 +6,7 @@ use super::input::Input;
 use super::string::put_string;
 use super::{REDIS_7, Refused, footer, seal};
 
-const LIBRARY_OPCODE: u8 = 245;
+pub(super) const LIBRARY_OPCODE: u8 = 245;
 /// The total size to which compressed sources may expand.
 const UNPACKED_BYTES_MAX: usize = 64 << 20;
 const LIBRARIES_MAX: usize = 100_000;

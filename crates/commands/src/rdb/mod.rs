@@ -12,6 +12,7 @@
 
 mod checksum;
 mod compressed;
+pub mod file;
 mod footer;
 mod form;
 mod input;
@@ -23,6 +24,7 @@ mod stream;
 mod string;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unsupported;
 mod value;
 mod write;
 mod ziplist;
@@ -31,7 +33,7 @@ mod zipmap;
 pub use footer::{REDIS_7, seal};
 pub use libraries::{decode_libraries, encode_libraries};
 pub use value::{Fields, Members, Value};
-pub use write::encode;
+pub use write::{Flavor, encode, encode_portable};
 
 /// Why a payload is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

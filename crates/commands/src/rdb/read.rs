@@ -22,7 +22,7 @@ pub(super) fn value(body: &[u8]) -> Option<Value<'_>> {
     (input.is_empty() && is_sound(&value)).then_some(value)
 }
 
-fn of_form<'p>(form: u8, input: &mut Input<'p>) -> Option<Value<'p>> {
+pub(super) fn of_form<'p>(form: u8, input: &mut Input<'p>) -> Option<Value<'p>> {
     Some(match form {
         form::STRING => Value::String(input.string()?),
         form::LIST => Value::List(strings(input)?),
@@ -36,9 +36,11 @@ fn of_form<'p>(form: u8, input: &mut Input<'p>) -> Option<Value<'p>> {
         form::SORTED_SET_TEXT => Value::SortedSet(members(input, text_score)?),
         form::SORTED_SET_ZIPLIST => Value::SortedSet(scored(&packed(input, ziplist::read)?)?),
         form::SORTED_SET_LISTPACK => Value::SortedSet(scored(&packed(input, listpack::read)?)?),
-        form::STREAM | form::STREAM_COUNTED | form::STREAM_ACTIVE => {
-            Value::Stream(stream::read(form, input)?)
-        }
+        form::STREAM
+        | form::STREAM_COUNTED
+        | form::STREAM_ACTIVE
+        | form::STREAM_PRODUCERS
+        | form::STREAM_RELEASED => Value::Stream(stream::read(form, input)?),
         _ => Value::Hash(hash_of_form(form, input)?),
     })
 }
@@ -166,7 +168,7 @@ fn scored(words: &Words) -> Option<Members> {
 }
 
 /// Whether a collection has an element, none twice that may be there only once, and none that outlives all time.
-fn is_sound(value: &Value<'_>) -> bool {
+pub(super) fn is_sound(value: &Value<'_>) -> bool {
     match value {
         Value::String(_) | Value::Stream(_) => true,
         Value::List(values) => !values.is_empty(),

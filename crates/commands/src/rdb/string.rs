@@ -36,6 +36,10 @@ impl<'p> Input<'p> {
         if let Head::Len(count) = self.head()? { Some(count) } else { None }
     }
 
+    pub(super) fn skip_counts(&mut self, counts: usize) -> Option<()> {
+        (0..counts).try_for_each(|_| self.count().map(drop))
+    }
+
     pub(super) fn string(&mut self) -> Option<Cow<'p, [u8]>> {
         Some(match self.head()? {
             Head::Len(len) => self.take(len)?.into(),

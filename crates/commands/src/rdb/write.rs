@@ -3,37 +3,68 @@
 use super::string::{put_count, put_string};
 use super::{Fields, Value, footer, form, stream};
 
-/// The payload of a value, for Redis 7 and Valkey; of a hash whose fields expire, for Valkey 9.
+/// The server that will read a value. The two encode hash field expiry differently.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flavor {
+    /// Redis 7.4 or newer.
+    Redis,
+    /// Valkey 9 or newer.
+    Valkey,
+}
+
+/// The payload of a value, for Redis 7.2 and Valkey; of a hash whose fields expire, for Valkey 9.
 #[must_use]
 pub fn encode(value: &Value<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     let mut version = footer::REDIS_7;
     match value {
+        Value::Stream(value) => stream::write(&mut out, value, form::STREAM_ACTIVE),
+        _ => version = version.max(put_portable(&mut out, value, Flavor::Valkey)),
+    }
+    footer::seal(out, version)
+}
+
+/// A payload that Redis 7.0 reads too, unless hash fields expire. It omits consumers' active times.
+#[must_use]
+pub fn encode_portable(value: &Value<'_>, flavor: Flavor) -> Vec<u8> {
+    let mut out = Vec::new();
+    let version = put_portable(&mut out, value, flavor);
+    footer::seal(out, version)
+}
+
+/// Appends a form and a value, and returns the version that they need.
+pub(super) fn put_portable(out: &mut Vec<u8>, value: &Value<'_>, flavor: Flavor) -> u16 {
+    let mut version = footer::REDIS_7_0;
+    match value {
         Value::String(bytes) => {
             out.push(form::STRING);
-            put_string(&mut out, bytes);
+            put_string(out, bytes);
         }
-        Value::List(values) => put_strings(&mut out, form::LIST, values.len(), values.iter()),
-        Value::Set(members) => put_strings(&mut out, form::SET, members.len(), members.iter()),
+        Value::List(values) => put_strings(out, form::LIST, values.len(), values.iter()),
+        Value::Set(members) => put_strings(out, form::SET, members.len(), members.iter()),
+        Value::Hash(fields) if fields.expire() && flavor == Flavor::Redis => {
+            version = footer::REDIS_7_4;
+            put_lifetimes(out, fields);
+        }
         Value::Hash(fields) if fields.expire() => {
             version = footer::VALKEY_9;
-            put_expiring(&mut out, fields);
+            put_expiring(out, fields);
         }
         Value::Hash(fields) => {
             let words = fields.iter().flat_map(|field| [field.name, field.value]);
-            put_strings(&mut out, form::HASH, fields.len(), words);
+            put_strings(out, form::HASH, fields.len(), words);
         }
-        Value::Stream(value) => stream::write(&mut out, value),
+        Value::Stream(value) => stream::write(out, value, form::STREAM_COUNTED),
         Value::SortedSet(members) => {
             out.push(form::SORTED_SET);
-            put_count(&mut out, members.len());
+            put_count(out, members.len());
             for ranked in members.iter() {
-                put_string(&mut out, ranked.member);
+                put_string(out, ranked.member);
                 out.extend_from_slice(&ranked.score.value().to_le_bytes());
             }
         }
     }
-    footer::seal(out, version)
+    version
 }
 
 fn put_strings<'v>(
@@ -55,5 +86,17 @@ fn put_expiring(out: &mut Vec<u8>, fields: &Fields) {
         put_string(out, field.value);
         let deadline = field.deadline.and_then(|deadline| i64::try_from(deadline).ok());
         out.extend_from_slice(&deadline.unwrap_or(-1).to_le_bytes());
+    }
+}
+
+fn put_lifetimes(out: &mut Vec<u8>, fields: &Fields) {
+    let first = fields.iter().filter_map(|field| field.deadline).min().unwrap_or(0);
+    out.push(form::HASH_LIFETIMES);
+    out.extend_from_slice(&first.to_le_bytes());
+    put_count(out, fields.len());
+    for field in fields.iter() {
+        put_count(out, field.deadline.map_or(0, |deadline| deadline - first + 1) as usize);
+        put_string(out, field.name);
+        put_string(out, field.value);
     }
 }

@@ -88,7 +88,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     /// When fields are looked at that may have expired; 0: none has.
     fn now_ms(&self) -> u64 {
         match self.txn.mode {
-            Mode::Serving => passed(self.value().soonest(), self.txn.now_ms()),
+            Mode::Serving => passed(self.value().soonest(), self.txn.expiry_ms()),
             Mode::Replaying | Mode::Merging => 0,
         }
     }

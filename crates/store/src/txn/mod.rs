@@ -70,6 +70,8 @@ pub struct Writer {
     pub within: Option<Shards>,
     /// Expired keys that are met are not deleted, only not shown (CLIENT PAUSE); set per batch.
     pub hides_expired: bool,
+    /// Nothing counts as expired. Set to replay a Redis server's commands, which include its deletions.
+    pub ignores_expiry: bool,
     /// Some: the node follows another, and this is the leader's time as far as it is known, Unix
     /// milliseconds. Keys expire by it, are hidden and never deleted, and a mutator panics. Set per
     /// batch.
@@ -98,6 +100,7 @@ impl Writer {
             no_touch: false,
             within: None,
             hides_expired: false,
+            ignores_expiry: false,
             following_ms: None,
             record_len_max: room::RECORD_LEN_MAX,
             log: LogBuffer::default(),
@@ -285,6 +288,13 @@ impl<'a> Txn<'a> {
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.writer.data_ms()
+    }
+
+    /// Deadlines up to this time have passed. It is [`Txn::now_ms`], unless the writer ignores expiry.
+    #[inline]
+    #[must_use]
+    pub fn expiry_ms(&self) -> u64 {
+        if self.writer.ignores_expiry { 0 } else { self.writer.data_ms() }
     }
 
     /// A number for sampling, not for secrets.

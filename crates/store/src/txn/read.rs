@@ -103,7 +103,7 @@ impl<'a> Txn<'a> {
     /// Whether a deadline lies in the past. While replaying only the log decides.
     fn has_passed(&self, deadline: u64) -> bool {
         match self.mode {
-            Mode::Serving => deadline <= self.writer.data_ms(),
+            Mode::Serving => deadline <= self.expiry_ms(),
             Mode::Replaying | Mode::Merging => false,
         }
     }

@@ -50,8 +50,8 @@ pub fn dumped(txn: &mut Txn<'_>, key: &Key<'_>) -> Result<Option<Vec<u8>>, Comma
     Ok(value_of(txn, key, Hold::Long)?.map(|value| rdb::encode(&value)))
 }
 
-/// What a key holds, apart from it.
-fn value_of<'t>(
+/// Reads the value of a key, whatever its type.
+pub fn value_of<'t>(
     txn: &'t mut Txn<'_>,
     key: &Key<'_>,
     hold: Hold,
@@ -193,8 +193,8 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         ttl => Some(now_ms.saturating_add(ttl).min(i64::MAX as u64)),
     };
     call.txn.delete(&key);
-    if deadline.is_none_or(|deadline| deadline > now_ms) {
-        put(call.txn, &key, &value, deadline)?;
+    if deadline.is_none_or(|deadline| deadline > call.txn.expiry_ms()) {
+        put_value(call.txn, &key, &value, deadline)?;
         if let Some(used) = options.used {
             call.txn.pretend_use(&key, used);
         }
@@ -204,13 +204,13 @@ fn restore(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
 }
 
 /// Makes a key that holds nothing hold a value. Fields that have expired are left out.
-fn put(
+pub fn put_value(
     txn: &mut Txn<'_>,
     key: &Key<'_>,
     value: &Value<'_>,
     deadline: Option<u64>,
 ) -> Result<(), WrongType> {
-    let now_ms = txn.now_ms();
+    let now_ms = txn.expiry_ms();
     match value {
         Value::String(bytes) => {
             txn.put(

@@ -13,7 +13,7 @@ mod sort;
 mod ttl;
 mod walk;
 
-pub use dump::dumped;
+pub use dump::{dumped, put_value, value_of};
 pub use migrate::Migrate;
 pub use object::encoding_of;
 use trefoil_store::Kind;

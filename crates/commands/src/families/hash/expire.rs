@@ -109,7 +109,7 @@ pub(super) const HPEXPIREAT: Command<DataHandler> = Command::new(
 fn expire(call: &mut Call<'_, '_>, timing: Timing, name: &'static str) -> Result<(), CommandError> {
     let (conditions, at) = Conditions::parse(call, 3);
     let conditions = conditions.check()?;
-    let (names, now_ms) = (fields(call, at, 1)?, call.txn.now_ms());
+    let (names, now_ms) = (fields(call, at, 1)?, call.txn.expiry_ms());
     let moment = moment(call, 2, timing, name)?;
     let key = call.key(1);
     let mut hash = call.txn.edit_hash(&key)?;

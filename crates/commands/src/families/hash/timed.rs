@@ -134,7 +134,7 @@ fn hgetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let names = fields(call, at, 1)?;
     check_kind(call)?;
     let moment = wanted.moment(call, "hgetex")?;
-    let (key, now_ms) = (call.key(1), call.txn.now_ms());
+    let (key, now_ms) = (call.key(1), call.txn.expiry_ms());
     let mut hash = call.txn.edit_hash(&key)?;
     if wanted == Fate::Lasting || moment.is_some_and(|moment| moment > now_ms) {
         hash.check_room(names.clone().map(|at| call.args.get(at)))?;
@@ -226,7 +226,7 @@ fn hsetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (demands, wanted, words) = hsetex_options(call)?;
     check_kind(call)?;
     let moment = wanted.moment(call, "hsetex")?;
-    let (key, now_ms) = (call.key(1), call.txn.now_ms());
+    let (key, now_ms) = (call.key(1), call.txn.expiry_ms());
     let mut hash = call.txn.edit_hash(&key)?;
     let is_there = !hash.view().is_empty();
     let has = |at: usize| hash.view().get(call.args.get(at)).is_some();

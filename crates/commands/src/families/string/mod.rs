@@ -62,7 +62,7 @@ fn reply_string(out: &mut Reply<'_>, view: Option<StringView<'_>>) {
 #[inline]
 fn store(txn: &mut Txn<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline) {
     match deadline {
-        Deadline::At(moment) if moment <= txn.now_ms() => txn.delete(key),
+        Deadline::At(moment) if moment <= txn.expiry_ms() => txn.delete(key),
         _ => txn.put(key, value.into(), deadline),
     };
 }

@@ -1,4 +1,4 @@
-//! Parses and validates the stream formats of Redis 5.0, 7.0 and 7.2.
+//! Parses and validates the stream formats of Redis 5.0 to 8.8.
 //!
 //! A payload stores field, group and consumer names once, but the log repeats them for each entry. Every repetition is
 //! charged to [`Input::room`], so a small payload cannot expand without limit.
@@ -33,7 +33,23 @@ pub(in crate::rdb) fn read(form: u8, input: &mut Input<'_>) -> Option<Stream> {
     for _ in 0..input.count()? {
         read_group(form, input, &mut stream)?;
     }
+    if form >= form::STREAM_PRODUCERS {
+        skip_producers(input)?;
+    }
     Some(stream)
+}
+
+/// Skips the deduplication state of XADD IDMP: two limits, each producer's recent ids, two counters.
+fn skip_producers(input: &mut Input<'_>) -> Option<()> {
+    input.skip_counts(2)?;
+    for _ in 0..input.count()? {
+        input.string()?;
+        for _ in 0..input.count()? {
+            input.string()?;
+            id(input)?;
+        }
+    }
+    input.skip_counts(2)
 }
 
 fn read_node(input: &mut Input<'_>, stream: &mut Stream) -> Option<()> {
@@ -95,6 +111,14 @@ fn read_group(form: u8, input: &mut Input<'_>, stream: &mut Stream) -> Option<()
             let pending = unowned.remove(&StreamId::from_bytes(input.array()?))?;
             stream.put(Element::Pending(&group, Pending { consumer: &consumer, ..pending }));
         }
+    }
+    // Released entries stay claimable: they go to the consumer with the empty name.
+    let released = if form >= form::STREAM_RELEASED { input.count()? } else { 0 };
+    input.room = input.room.checked_sub(released.checked_mul(group.len())?)?;
+    for _ in 0..released {
+        let pending = unowned.remove(&StreamId::from_bytes(input.array()?))?;
+        stream.put(Element::Consumer(&group, b"", Activity::default()));
+        stream.put(Element::Pending(&group, pending));
     }
     require(unowned.is_empty())
 }

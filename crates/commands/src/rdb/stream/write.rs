@@ -1,4 +1,4 @@
-//! Writes the stream format of Redis 7.2.
+//! Writes the stream formats of Redis 7.0 and 7.2.
 
 use trefoil_store::stream::{ConsumerGroup, FieldValue, Stream, StreamEntry, StreamId};
 
@@ -11,7 +11,7 @@ use crate::rdb::string::{put_count, put_string};
 const NODE_ENTRIES_MAX: i64 = 100;
 const NODE_BYTES_MAX: usize = 4096;
 
-pub(in crate::rdb) fn write(out: &mut Vec<u8>, stream: &Stream) {
+pub(in crate::rdb) fn write(out: &mut Vec<u8>, stream: &Stream, form: u8) {
     let (mut nodes, mut count) = (Vec::new(), 0);
     let mut entries = stream.ascending(StreamId::MIN);
     while let Some(first) = entries.next() {
@@ -19,7 +19,7 @@ pub(in crate::rdb) fn write(out: &mut Vec<u8>, stream: &Stream) {
         put_string(&mut nodes, &node(first, &mut entries));
         count += 1;
     }
-    out.push(form::STREAM_ACTIVE);
+    out.push(form);
     put_count(out, count);
     out.append(&mut nodes);
     let counters = stream.counters();
@@ -34,7 +34,7 @@ pub(in crate::rdb) fn write(out: &mut Vec<u8>, stream: &Stream) {
         put_string(out, name);
         put_id(out, position.last_id);
         put_count(out, position.entries_read.unwrap_or(UNKNOWN) as usize);
-        put_pending(out, group);
+        put_pending(out, group, form);
     }
 }
 
@@ -79,7 +79,7 @@ fn put_entry(node: &mut Builder, first: StreamEntry<'_>, entry: StreamEntry<'_>)
     node.integer(if same_fields { fields + 3 } else { 2 * fields + 4 });
 }
 
-fn put_pending(out: &mut Vec<u8>, group: &ConsumerGroup) {
+fn put_pending(out: &mut Vec<u8>, group: &ConsumerGroup, form: u8) {
     put_count(out, group.pending_len() as usize);
     for pending in group.pending_from(StreamId::MIN) {
         out.extend_from_slice(&pending.id.to_bytes());
@@ -90,7 +90,9 @@ fn put_pending(out: &mut Vec<u8>, group: &ConsumerGroup) {
     for (name, consumer) in group.consumers() {
         put_string(out, name);
         out.extend_from_slice(&consumer.activity().seen_ms.to_le_bytes());
-        out.extend_from_slice(&consumer.activity().active_ms.unwrap_or(UNKNOWN).to_le_bytes());
+        if form >= form::STREAM_ACTIVE {
+            out.extend_from_slice(&consumer.activity().active_ms.unwrap_or(UNKNOWN).to_le_bytes());
+        }
         put_count(out, consumer.pending_len() as usize);
         consumer.pending_ids(StreamId::MIN).for_each(|id| out.extend_from_slice(&id.to_bytes()));
     }
