@@ -6,6 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use trefoil_node::acl::{NewChannels, User};
 
 fuzz_target!(|data: &[u8]| {
+    trefoil_admin::install_commands();
     let mut user = User::new(NewChannels::All);
     // Semicolons separate calls of ACL SETUSER, and commas separate their arguments.
     for call in data.split(|&byte| byte == b';') {

@@ -84,7 +84,7 @@ const SOAK_SIZES: [(&str, &str); 6] = [
 pub(crate) fn soak() -> Result<()> {
     let sizes = || SOAK_SIZES.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
     let tests = steps::run_rust_tests(steps::cargo_test().envs(sizes()))?;
-    let shuttle = steps::run_rust_tests(steps::shuttle()?.envs(sizes()))?;
+    let shuttle = steps::shuttle(&sizes().collect::<Vec<_>>())?;
     print_closing_lines(&[(Step::Test, tests), (Step::Shuttle, shuttle)]);
     Ok(())
 }

@@ -41,11 +41,11 @@ impl Horizon {
     /// other regions have told him nothing yet.
     pub fn continuing(
         held: VersionVector,
-        settled: VersionVector,
+        stable: VersionVector,
         others: impl IntoIterator<Item = RegionId>,
     ) -> Horizon {
         let others = others.into_iter().map(|other| (other, Told::default())).collect();
-        Horizon { others, floor: Told { holds: held, knows: settled, ..Told::default() } }
+        Horizon { others, floor: Told { holds: held, knows: stable, ..Told::default() } }
     }
 
     /// Only these shards lie in another region.
@@ -58,7 +58,7 @@ impl Horizon {
     /// The other regions that write. One that is new has told nothing: nothing more is held by everybody before it has.
     /// `own` is what is held here.
     pub fn set_others(&mut self, own: &VersionVector, others: impl IntoIterator<Item = RegionId>) {
-        self.floor = Told { holds: self.held(own), knows: self.settled(own), ..Told::default() };
+        self.floor = Told { holds: self.held(own), knows: self.stable(own), ..Told::default() };
         let mut known = std::mem::take(&mut self.others);
         let with = |other| (other, known.remove(&other).unwrap_or_default());
         self.others = others.into_iter().map(with).collect();
@@ -108,11 +108,11 @@ impl Horizon {
 
     /// What everybody is known to know that everybody holds it.
     #[must_use]
-    pub fn settled(&self, own: &VersionVector) -> VersionVector {
-        let mut settled = self.held(own);
-        self.others.values().for_each(|told| settled.meet(&told.knows, told.shards));
-        settled.join(&self.floor.knows);
-        settled
+    pub fn stable(&self, own: &VersionVector) -> VersionVector {
+        let mut stable = self.held(own);
+        self.others.values().for_each(|told| stable.meet(&told.knows, told.shards));
+        stable.join(&self.floor.knows);
+        stable
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_region_alone_has_everything_settled() {
-        assert_eq!(Horizon::default().settled(&up_to(9)), up_to(9));
+        assert_eq!(Horizon::default().stable(&up_to(9)), up_to(9));
     }
 
     #[test]
@@ -142,19 +142,19 @@ mod tests {
         horizon.on_holds(b, &up_to(5));
         assert_eq!(horizon.held(&up_to(9)), up_to(5));
         horizon.on_knows(a, &up_to(4));
-        assert_eq!(horizon.settled(&up_to(9)), VersionVector::default());
+        assert_eq!(horizon.stable(&up_to(9)), VersionVector::default());
         horizon.on_knows(b, &up_to(3));
-        assert_eq!(horizon.settled(&up_to(9)), up_to(3));
+        assert_eq!(horizon.stable(&up_to(9)), up_to(3));
         horizon.set_others(&up_to(9), [a]);
-        assert_eq!(horizon.settled(&up_to(9)), up_to(4), "who left holds nothing back");
+        assert_eq!(horizon.stable(&up_to(9)), up_to(4), "who left holds nothing back");
         horizon.set_others(&up_to(9), [a, b]);
         assert_eq!(horizon.held(&up_to(9)), up_to(7), "who is new does not take it back");
-        assert_eq!(horizon.settled(&up_to(9)), up_to(4));
+        assert_eq!(horizon.stable(&up_to(9)), up_to(4));
         horizon.set_shards(b, Shards::DATA);
         assert_eq!(horizon.held(&up_to(9)), up_to(7), "what it has no say in does not wait for it");
         horizon.on_holds(a, &up_to(8));
         assert_eq!(horizon.held(&up_to(9)), up_to(8));
         let next = Horizon::continuing(up_to(7), up_to(4), [a, b]);
-        assert_eq!((next.held(&up_to(9)), next.settled(&up_to(9))), (up_to(7), up_to(4)));
+        assert_eq!((next.held(&up_to(9)), next.stable(&up_to(9))), (up_to(7), up_to(4)));
     }
 }

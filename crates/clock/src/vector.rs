@@ -21,7 +21,7 @@ pub struct Dot {
 
 impl Dot {
     /// Before all records: the name of what everybody has long known.
-    pub const SETTLED: Dot = Dot { stamp: Hlc(0), origin: Origin(0) };
+    pub const STABLE: Dot = Dot { stamp: Hlc(0), origin: Origin(0) };
 }
 
 /// How far somebody holds the records of each origin.
@@ -185,7 +185,7 @@ mod tests {
         let vector = vector(&[(2, 7), (1, 9), (2, 5)]);
         assert!(vector.covers(dot(2, 7)) && vector.covers(dot(2, 6)) && vector.covers(dot(1, 9)));
         assert!(!vector.covers(dot(2, 8)) && !vector.covers(dot(3, 1)));
-        assert!(vector.covers(Dot::SETTLED) && VersionVector::default().covers(Dot::SETTLED));
+        assert!(vector.covers(Dot::STABLE) && VersionVector::default().covers(Dot::STABLE));
     }
 
     #[test]

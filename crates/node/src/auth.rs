@@ -3,7 +3,6 @@
 //! A node that forwards a client's commands logs in to the target as that client's user, so the
 //! target enforces the user's rules itself, inside scripts as well.
 
-use std::hint::black_box;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::hmac;
@@ -11,10 +10,11 @@ use trefoil_commands::CommandError;
 use trefoil_wire::resp::client::encode_command;
 
 use crate::acl::log::{Cause, Event};
-use crate::acl::{Account, DEFAULT_USER, Login, Source, has_requirepass, hex};
-use crate::handler::NodeCall;
+use crate::acl::{Account, Source, hex, is_same};
+use crate::clients::DEFAULT_USER;
 use crate::node::Node;
-use crate::session::{Restrictions, Session};
+use crate::session::{Login, Restrictions, Session};
+use crate::worker::NodeCall;
 
 /// Refusal of a user or a password, without a hint which.
 const WRONGPASS: CommandError =
@@ -25,22 +25,8 @@ const UNKNOWN_USER: CommandError = CommandError::Other(
     "MASTERDOWN the client's user has been deleted, or has not reached this node yet",
 );
 
-/// Returns whether new connections have to authenticate.
-#[must_use]
-pub fn is_required(node: &Node) -> bool {
-    !node.users().default_account().user.is_on || has_default_password(node)
-}
-
-/// Returns false if the default user is `nopass`.
-pub(crate) fn has_default_password(node: &Node) -> bool {
-    let users = node.users();
-    let account = users.default_account();
-    account.user.passwords.is_some()
-        || (account.uses_requirepass && has_requirepass(&node.settings))
-}
-
 /// Logs the session in if the user is on and has this password.
-pub(crate) fn authenticate(
+pub fn authenticate(
     call: &mut NodeCall<'_>,
     name: &[u8],
     password: &[u8],
@@ -57,7 +43,7 @@ pub(crate) fn authenticate(
 }
 
 /// Logs another node in as a user. This works for a user who is off, whose open connections stay.
-pub(crate) fn authenticate_node(
+pub fn authenticate_node(
     call: &mut NodeCall<'_>,
     name: &[u8],
     offered: &[u8],
@@ -74,9 +60,9 @@ pub(crate) fn authenticate_node(
 }
 
 /// Returns the session to the state of a new connection (RESET).
-pub(crate) fn log_out(node: &Node, session: &mut Session) {
+pub fn log_out(node: &Node, session: &mut Session) {
     log_in(session, node.users().default_account());
-    if is_required(node) {
+    if node.requires_auth() {
         session.restrictions.set(Restrictions::UNAUTHENTICATED);
     }
 }
@@ -96,7 +82,8 @@ fn record_failure(call: &mut NodeCall<'_>, name: &[u8]) {
     call.session.publish(now_ms);
     let context = if call.worker.is_in_exec() { "multi" } else { "toplevel" };
     let event = Event::new(Cause::Auth, context, call.args.name(), name);
-    event.record(&call.worker.node, &call.session.record, now_ms);
+    let node = &call.worker.node;
+    event.record(&node.acl.log, &node.settings, &call.session.record, now_ms);
 }
 
 /// Mixes in `peer-secret`, so that a copy of the data directory is not enough to log in.
@@ -145,27 +132,4 @@ fn masterauth_login(node: &Node) -> Option<Vec<u8>> {
 
 fn read(setting: &RwLock<Vec<u8>>) -> Vec<u8> {
     setting.read().unwrap_or_else(PoisonError::into_inner).clone()
-}
-
-/// Compares in a time that depends on the secret's length only.
-pub(crate) fn is_same(secret: &[u8], offered: &[u8]) -> bool {
-    let mut difference = u8::from(secret.len() != offered.len());
-    for (at, &byte) in secret.iter().enumerate() {
-        difference |= black_box(byte ^ offered.get(at).copied().unwrap_or_default());
-    }
-    black_box(difference) == 0
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_same_bytes_are_the_same_password() {
-        for (offered, same) in [("secret", true), ("secreT", false), ("secre", false)] {
-            assert_eq!(is_same(b"secret", offered.as_bytes()), same, "{offered}");
-        }
-        assert!(!is_same(b"secret", b"secret\0"));
-        assert!(!is_same(b"", b"\0"));
-    }
 }

@@ -139,8 +139,8 @@ pub struct Labels {
 }
 
 impl Labels {
-    pub(crate) fn user(&self) -> &[u8] {
-        self.user.as_deref().unwrap_or(crate::acl::DEFAULT_USER)
+    pub fn user(&self) -> &[u8] {
+        self.user.as_deref().unwrap_or(DEFAULT_USER)
     }
 }
 
@@ -276,7 +276,7 @@ impl ClientRecord {
     }
 
     /// It waits no more. How it stood until now: once, whoever asks again hears that there is none.
-    pub(crate) fn end_waiting(&self) -> Wait {
+    pub fn end_waiting(&self) -> Wait {
         self.unmark(Mark::BLOCKED);
         match self.wait.swap(Wait::None as u8, Relaxed) {
             0 => Wait::None,
@@ -287,12 +287,12 @@ impl ClientRecord {
     }
 
     /// Whether somebody has ended its wait.
-    pub(crate) fn is_unblocked(&self) -> bool {
+    pub fn is_unblocked(&self) -> bool {
         self.wait.load(Relaxed) > Wait::Waits as u8
     }
 
     /// Ends its wait, from any worker. Whether it waited.
-    pub(crate) fn unblock(&self, how: Wait) -> bool {
+    pub fn unblock(&self, how: Wait) -> bool {
         let waits = Wait::Waits as u8;
         self.wait.compare_exchange(waits, how as u8, Relaxed, Relaxed).is_ok()
     }
@@ -314,6 +314,9 @@ impl ClientRecord {
         change(&mut self.labels.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
+
+/// The user of connections that have not logged in. It cannot be deleted.
+pub const DEFAULT_USER: &[u8] = b"default";
 
 #[cfg(test)]
 mod tests {

@@ -22,7 +22,6 @@ use crate::mail::{Address, Mail, Post};
 use crate::sync::{Condvar, Mutex, MutexGuard};
 use crate::table::Run;
 use crate::waiters::Request;
-use crate::worker::PANICKED;
 
 /// The way to the thread.
 #[derive(Default)]
@@ -33,7 +32,7 @@ pub struct LongCalls {
 
 #[derive(Default)]
 struct State {
-    next: Option<(Box<LongCall>, Arc<Promised>)>,
+    next: Option<(Box<LongCall>, Arc<Completion>)>,
     /// The thread waits for something to do.
     is_idle: bool,
     is_stopped: bool,
@@ -60,7 +59,7 @@ pub(crate) struct Effort {
     /// So many times it was done for nothing, because its keys changed meanwhile.
     pub(crate) failures: u32,
     /// The reign in which its keys were set apart: in another one they may be as new, and others.
-    pub(crate) reign: u64,
+    pub(crate) role_generation: u64,
 }
 
 /// What came of it.
@@ -78,7 +77,7 @@ pub(crate) struct Finished {
 }
 
 /// Where what came of a command is put for its session.
-pub(crate) struct Promised {
+pub struct Completion {
     address: Address,
     finished: Mutex<Option<Finished>>,
 }
@@ -107,10 +106,10 @@ impl LongCall {
     }
 }
 
-impl Promised {
+impl Completion {
     /// What has come of it already.
-    pub(crate) fn kept(address: Address, finished: Finished) -> Arc<Promised> {
-        Arc::new(Promised { address, finished: Mutex::new(Some(finished)) })
+    pub(crate) fn kept(address: Address, finished: Finished) -> Arc<Completion> {
+        Arc::new(Completion { address, finished: Mutex::new(Some(finished)) })
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -128,12 +127,12 @@ impl LongCalls {
         &self,
         call: Box<LongCall>,
         address: Address,
-    ) -> Result<Arc<Promised>, Box<LongCall>> {
+    ) -> Result<Arc<Completion>, Box<LongCall>> {
         let mut state = lock(&self.state);
         if !state.is_idle || state.next.is_some() {
             return Err(call);
         }
-        let promised = Arc::new(Promised { address, finished: Mutex::new(None) });
+        let promised = Arc::new(Completion { address, finished: Mutex::new(None) });
         state.next = Some((call, Arc::clone(&promised)));
         self.filled.notify_one();
         Ok(promised)
@@ -147,7 +146,7 @@ impl LongCalls {
         }
     }
 
-    fn wait(&self) -> Option<(Box<LongCall>, Arc<Promised>)> {
+    fn wait(&self) -> Option<(Box<LongCall>, Arc<Completion>)> {
         let mut state = lock(&self.state);
         loop {
             state.is_idle = !state.is_stopped;
@@ -172,3 +171,7 @@ impl LongCalls {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+pub(crate) const PANICKED: CommandError = CommandError::Other(
+    "ERR internal error; any changes that the command had already made are kept",
+);

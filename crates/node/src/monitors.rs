@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_wire::resp::SharedBytes;
 
-use crate::mail::{Address, Mail, Post};
+use crate::mail::{Address, Lines, Mail, Monitor, Post};
 
 /// Bytes that may be on their way to a monitor.
 const BYTES_MAX: usize = 32 << 20;
@@ -20,34 +20,6 @@ const BYTES_MAX: usize = 32 << 20;
 /// All that are there.
 #[derive(Default)]
 pub struct Monitors(Mutex<Vec<Arc<Monitor>>>);
-
-/// A connection that gave MONITOR.
-struct Monitor {
-    address: Address,
-    /// Bytes that are on their way to it.
-    under_way: AtomicUsize,
-}
-
-/// Lines for a monitor.
-pub struct Lines {
-    to: Arc<Monitor>,
-    lines: SharedBytes,
-}
-
-impl Lines {
-    /// Who gets them.
-    #[must_use]
-    pub fn address(&self) -> Address {
-        self.to.address
-    }
-
-    /// They have arrived.
-    #[must_use]
-    pub fn take(self) -> SharedBytes {
-        self.to.under_way.fetch_sub(self.lines.len(), Relaxed);
-        self.lines
-    }
-}
 
 impl Monitors {
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Monitor>>> {

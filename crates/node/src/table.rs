@@ -3,21 +3,18 @@
 //! Built once. A name of up to 16 bytes is looked up as one integer; case is folded while it is
 //! loaded.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use trefoil_commands::{Access, Command, DataHandler, Flags, KeySpec, Spec};
-use trefoil_wire::Args;
-
-use crate::families;
-use crate::handler::NodeHandler;
+use trefoil_wire::{Args, Span};
 
 /// The code of a command, and what it runs under.
 #[derive(Clone, Copy)]
 pub enum Run {
     /// Works on data: the handler, and which locks it needs.
     Data(DataHandler, Locking),
-    /// Works on the connection or the node.
-    Node(NodeHandler),
+    /// Works on the connection or the node: an index into the handlers that were installed.
+    Node(usize),
 }
 
 /// Which locks a command on data needs.
@@ -118,26 +115,47 @@ impl Name {
     }
 }
 
-/// The table.
-pub static TABLE: LazyLock<Table> = LazyLock::new(Table::build);
+/// The table, once [`crate::worker::install_commands`] has run.
+pub static TABLE: Installed = Installed(OnceLock::new());
+
+/// A table that is set once, when the process starts.
+pub struct Installed(pub(crate) OnceLock<Table>);
+
+impl std::ops::Deref for Installed {
+    type Target = Table;
+
+    #[inline]
+    fn deref(&self) -> &Table {
+        self.0.get().expect("commands are installed when the process starts")
+    }
+}
 
 impl Table {
-    fn build() -> Table {
+    /// Returns the table of the data commands and these others, and the handlers of the latter.
+    pub(crate) fn build<H: Copy>(
+        commands: impl Iterator<Item = &'static Command<H>>,
+        data_subcommands: &'static [(&str, Command<H>)],
+    ) -> (Table, Vec<H>) {
+        let handlers = std::cell::RefCell::new(Vec::new());
+        let register = |handler, _: &Spec| {
+            handlers.borrow_mut().push(handler);
+            Run::Node(handlers.borrow().len() - 1)
+        };
         let mut next_id = 0;
         let data = trefoil_commands::families::all().map(|command| {
             let mut data =
                 entry(command, "", &mut next_id, |run, spec| Run::Data(run, locking(spec)));
-            for (container, subcommand) in families::DATA_SUBCOMMANDS {
+            for (container, subcommand) in data_subcommands {
                 if *container == command.spec.name {
-                    let added = entry(subcommand, container, &mut next_id, |run, _| Run::Node(run));
+                    let added = entry(subcommand, container, &mut next_id, register);
                     data.subcommands.push(added);
                 }
             }
             data
         });
         let mut entries: Vec<Entry> = data.collect();
-        for command in families::all() {
-            entries.push(entry(command, "", &mut next_id, |run, _| Run::Node(run)));
+        for command in commands {
+            entries.push(entry(command, "", &mut next_id, register));
         }
         let mut table = Table {
             slots: Box::new([None; SLOTS]),
@@ -158,7 +176,7 @@ impl Table {
             table.slots[slot] = Some(index as u16);
             table.names.push(name);
         }
-        table
+        (table, handlers.into_inner())
     }
 
     /// The command with this name, in any case.
@@ -262,24 +280,23 @@ fn locking(spec: &Spec) -> Locking {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// A command that owns its arguments.
+#[derive(Default)]
+pub struct OwnedArgs {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
 
-    #[test]
-    fn every_command_is_found_by_its_name_in_any_case() {
-        for entry in TABLE.entries() {
-            let upper = entry.spec.name.to_ascii_uppercase();
-            for name in [entry.spec.name, &upper] {
-                let found = TABLE.find(name.as_bytes()).expect("it is in the table");
-                assert_eq!(found.id, entry.id);
-                for entry in found.subcommands.iter().chain([found]) {
-                    assert_eq!(TABLE.by_id(entry.id).map(|e| &e.full_name), Some(&entry.full_name));
-                }
-            }
-        }
-        for name in ["", "gett", "ge", "get\0", "no-such-command", "a-name-longer-than-any-other"] {
-            assert!(TABLE.find(name.as_bytes()).is_none(), "{name}");
-        }
+impl OwnedArgs {
+    /// Borrows the arguments.
+    #[must_use]
+    pub fn args(&self) -> Args<'_> {
+        Args::new(&self.bytes, &self.spans)
+    }
+
+    pub(crate) fn push(&mut self, parts: &[&[u8]]) {
+        let start = self.bytes.len();
+        parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        self.spans.push(Span { start: start as u32, len: (self.bytes.len() - start) as u32 });
     }
 }

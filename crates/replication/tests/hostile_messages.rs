@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use trefoil_clock::{
     ClusterId, Epoch, EpochEntry, EpochTable, Hlc, Lsn, NodeId, Position, ShardId,
 };
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     AckLevel, AckPolicy, Acks, Follower, FollowerLog, FollowerOptions, Leader, LeaderOptions,
     LeaderStart, LinkId, LocalRule, LogState, OnLost, Recovering, RecoveringOptions, RunHead,
 };

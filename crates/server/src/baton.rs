@@ -10,7 +10,7 @@
 use std::sync::{Arc, Mutex};
 
 use trefoil_log::FsDisk;
-use trefoil_node::log::{LogDriver, LogQueue};
+use trefoil_replica::wal::{LogDriver, LogQueue};
 
 use crate::peers::SharedLinks;
 use crate::threads::give_up;
@@ -38,7 +38,7 @@ impl Baton {
     fn write(&self) {
         let is_awaited = self.queue.is_urgent() && self.queue.bytes() > 0;
         match is_awaited.then(|| self.driver.try_lock().ok()).flatten() {
-            Some(mut driver) => driver.write_in_passing().unwrap_or_else(|error| give_up(&error)),
+            Some(mut driver) => driver.write_inline().unwrap_or_else(|error| give_up(&error)),
             None => self.queue.pass_on(),
         }
     }

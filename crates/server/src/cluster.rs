@@ -19,8 +19,8 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use clap::Args;
+use trefoil_cli::MembersCommand;
 
-use crate::ops::{self, MembersCommand};
 use layout::Layout;
 use supervisor::Supervisor;
 
@@ -79,7 +79,7 @@ the data. Delete DIR to start from scratch.";
 /// Runs the cluster until it is told to stop, or does something with another one's members.
 pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     if let Some(command) = &options.command {
-        return ops::members(command);
+        return trefoil_cli::members(command);
     }
     let mut options = options.clone();
     stored::complete(&mut options);

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
-use trefoil_node::config::{self, ConfigError, Line};
-use trefoil_node::settings::Settings;
+use trefoil_config::settings::Settings;
+use trefoil_config::{ConfigError, Line};
 
 use crate::options::ServerOptions;
 
@@ -73,7 +73,9 @@ fn read_file(path: &Path, settings: &Settings) -> Result<()> {
     let mut save = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let place = || format!("{}, line {}", path.display(), number + 1);
-        let Line::Setting(name, mut value) = config::parse_line(line).with_context(place)? else {
+        let Line::Setting(name, mut value) =
+            trefoil_config::parse_line(line).with_context(place)?
+        else {
             continue;
         };
         // Lines of `save` add up, and an empty one begins anew.
@@ -93,7 +95,7 @@ fn read_file(path: &Path, settings: &Settings) -> Result<()> {
 }
 
 fn put(settings: &Settings, name: &str, value: &[u8]) -> Result<()> {
-    config::put(settings, &[(name.as_bytes(), value)]).map_err(|error| match error {
+    trefoil_config::put(settings, &[(name.as_bytes(), value)]).map_err(|error| match error {
         ConfigError::Unknown(name) => {
             anyhow!("unknown parameter `{name}`; see `trefoil server --help`")
         }
@@ -103,8 +105,9 @@ fn put(settings: &Settings, name: &str, value: &[u8]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::atomic::Ordering::Relaxed;
+
+    use super::*;
 
     fn words(line: &str) -> Vec<String> {
         line.split(' ').map(str::to_string).collect()

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use trefoil_clock::NodeId;
 use trefoil_log::{ClusterId, FsDisk, Identity};
-use trefoil_node::peers::save_identity;
+use trefoil_replica::data_dir::save_identity;
 
 const FILE: &str = "node.id";
 

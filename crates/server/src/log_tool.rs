@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use trefoil_log::{Frame, FrameBody, FsDisk, LogScan, Note, Verdict, repair, verify};
-use trefoil_node::diverged::line;
+use trefoil_replica::diverged::line;
 use trefoil_store::record::Effect;
 
 use crate::identity;

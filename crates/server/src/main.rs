@@ -17,28 +17,27 @@ mod logging;
 mod migration;
 mod node_client;
 mod node_link;
-mod ops;
 mod options;
 mod peers;
-mod pem;
 mod pid_file;
 mod regions;
 mod serve;
 mod snapshots;
 mod startup;
-mod terminal;
 mod threads;
 mod witness;
 
 use std::process::ExitCode;
 
 use anyhow::Result;
+
 use options::{Command, CommandLine, ServerOptions};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    trefoil_admin::install_commands();
     match run(CommandLine::parse_or_exit().command) {
         Ok(code) => code,
         Err(error) => {
@@ -55,11 +54,11 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Server(options)) => serve::serve(&options).map(done),
         Some(Command::Witness(options)) => witness::run(&options).map(done),
         Some(Command::Cluster(options)) => cluster::run(&options),
-        Some(Command::Status(options)) => ops::status(&options),
-        Some(Command::Failover(options)) => ops::failover(&options),
-        Some(Command::Keyspace(options)) => ops::keyspace(&options),
-        Some(Command::Diverged(options)) => ops::diverged(&options),
-        Some(Command::Receipts(options)) => ops::receipts(&options),
+        Some(Command::Status(options)) => trefoil_cli::status(&options),
+        Some(Command::Failover(options)) => trefoil_cli::failover(&options),
+        Some(Command::Keyspace(options)) => trefoil_cli::keyspace(&options),
+        Some(Command::Diverged(options)) => trefoil_cli::diverged(&options),
+        Some(Command::Receipts(options)) => trefoil_cli::receipts(&options),
         Some(Command::Bench(args)) => trefoil_bench::run(*args).map(done),
         Some(Command::Log(command)) => log_tool::run(command).map(done),
         Some(Command::Generate(command)) => generate::run(&command).map(done),

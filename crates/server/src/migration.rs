@@ -5,7 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use trefoil_node::migration::{Transfer, io_failure};
+use trefoil_node::mail::transfer::{Transfer, io_failure};
 
 const TRANSFERS_MAX: usize = 64;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use trefoil_node::auth;
 use trefoil_node::node::Node;
-use trefoil_node::regions::Home;
+use trefoil_replica::regions::Home;
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
 use crate::node_link;

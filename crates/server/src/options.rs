@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
-
-use crate::terminal::escape;
+use trefoil_cli::terminal::escape;
 
 /// An in-memory, durable, replicated data store that Redis clients use unchanged.
 ///
@@ -42,15 +41,15 @@ pub(crate) enum Command {
     /// Without a subcommand, starts one server process per node on this machine.
     Cluster(crate::cluster::ClusterOptions),
     /// Show a cluster's health, members, lag and guarantees.
-    Status(crate::ops::StatusOptions),
+    Status(trefoil_cli::StatusOptions),
     /// Transfer leadership to another node, or preview a failover.
-    Failover(crate::ops::FailoverOptions),
+    Failover(trefoil_cli::FailoverOptions),
     /// List, show or change keyspaces and their policies.
-    Keyspace(crate::ops::KeyspaceOptions),
+    Keyspace(trefoil_cli::KeyspaceOptions),
     /// Inspect, reapply or delete writes that were archived after a failover.
-    Diverged(crate::ops::DivergedOptions),
+    Diverged(trefoil_cli::DivergedOptions),
     /// List past truncations of diverged writes and the acknowledgement policy at the time.
-    Receipts(crate::ops::ReceiptsOptions),
+    Receipts(trefoil_cli::ReceiptsOptions),
     /// Put load on a RESP server and report throughput and latency.
     Bench(Box<trefoil_bench::BenchArgs>),
     /// Inspect or repair the write-ahead log of a stopped node.

@@ -1,5 +1,5 @@
 //! Threads that hear what other regions write, one for each: it dials their nodes until one answers that leads, and brings
-//! what he tells to [`trefoil_node::regions`]. It only reads, so it simply waits for its socket.
+//! what he tells to [`trefoil_replica::regions`]. It only reads, so it simply waits for its socket.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use trefoil_clock::{Epoch, Identity, RegionId};
-use trefoil_node::log::SHARD;
+use trefoil_config::region_map::Address;
 use trefoil_node::node::Node;
-use trefoil_node::regions::{Address, Heard, Hearing, Home, Regions, Wanted, unpack};
-use trefoil_store::merge::clock_to_bytes;
+use trefoil_replica::data_dir::SHARD;
+use trefoil_replica::regions::{Heard, Hearing, Home, Regions, Wanted, unpack};
+use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{
     ClusterSecret, Fence, FrameReader, Greeting, Hello, Listen, Message, PEER_VERSIONS, Peer,
     SecretState, Tell, encode,

@@ -14,16 +14,16 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use trefoil_clock::{Hlc, Lsn, VersionVector};
 use trefoil_cluster::control::{Force, Request};
+use trefoil_config::region_map::RegionMap;
+use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{Allocate, EpochCause, FsDisk, WriterOptions};
-use trefoil_node::config::take_effect;
-use trefoil_node::log::{Fsync, LogQueue, stream};
-use trefoil_node::manifest::ManifestFile;
 use trefoil_node::node::Node;
-use trefoil_node::peers::{SavedMembers, SavedRole};
-use trefoil_node::policy;
-use trefoil_node::recovery::{Loaded, Report, StartOptions, load_into};
-use trefoil_node::regions::{Home, RegionMap, handlers};
-use trefoil_node::settings::Settings;
+use trefoil_replica::data_dir::{SavedMembers, SavedRole, stream};
+use trefoil_replica::manifest::ManifestFile;
+use trefoil_replica::policy;
+use trefoil_replica::recovery::{Loaded, Report, StartOptions, load_into};
+use trefoil_replica::regions::{Home, handlers};
+use trefoil_replica::wal::LogQueue;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
@@ -87,14 +87,13 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     }
     let manifest =
         ManifestFile::create(disk.clone(), manifest).context("cannot write the manifest")?;
-    settings.manifest.get_or_init(|| manifest);
     // Otherwise members are asked first, or another node leads.
     let goes_on = place.1.nodes.is_empty() || loaded.report.cause == EpochCause::CleanRestart;
     if place.0 == SavedRole::Leader && goes_on && !managed {
         loaded.lead()?;
     }
     let took = begun.elapsed();
-    let start = Start { keyspace, loaded, place, options, disk, threads, control };
+    let start = Start { keyspace, loaded, place, options, disk, threads, control, manifest };
     run(settings, doors, start, |node, report| {
         startup::report(node, report, &dir, took);
     })
@@ -116,6 +115,7 @@ struct Start {
     disk: FsDisk,
     threads: usize,
     control: ControlPlace,
+    manifest: ManifestFile,
 }
 
 fn run(
@@ -124,17 +124,17 @@ fn run(
     start: Start,
     tell: impl FnOnce(&Node, &Report),
 ) -> Result<()> {
-    let Start { keyspace, loaded, place, options, disk, threads, control } = start;
+    let Start { keyspace, loaded, place, options, disk, threads, control, manifest } = start;
     let log = Arc::new(LogQueue::new(fsync(&settings), loaded.writer.appended(stream())));
     let wiring = Wiring::new(threads)?;
     let post = Arc::clone(&wiring.mailboxes);
     let identity = (options.identity, loaded.report.epochs.clone());
     let node = Arc::new(Node::new(keyspace, Arc::clone(&log), identity, threads, settings, post));
     crate::logging::identify(&node);
-    take_effect(&node);
-    trefoil_node::acl::load_at_start(&node).map_err(Error::msg)?;
-    node.agreement.lease.set_clock(uptime_ms);
-    node.agreement.set_managed(control.is_managed());
+    node.manifest.get_or_init(|| manifest);
+    trefoil_node::node::load_users(&node).map_err(Error::msg)?;
+    node.control_plane.lease.set_clock(uptime_ms);
+    node.control_plane.set_managed(control.is_managed());
     policy::apply(&node).context("cannot write the manifest")?;
     tell(&node, &loaded.report);
     log.add_bytes_logged(loaded.report.log.bytes);
@@ -225,11 +225,11 @@ fn open(
 
 /// A leader that stops lets another one lead first, if one can: clients wait, and lose nothing.
 fn hand_over(node: &Node) {
-    if !node.agreement.is_managed() || !node.replication.is_leading() {
+    if !node.control_plane.is_managed() || !node.replication.is_leading() {
         return;
     }
     let ask = || {
-        let asked = node.agreement.requests.ask(Request::Failover {
+        let asked = node.control_plane.requests.ask(Request::Failover {
             to: None,
             force: Force::No,
             within_ms: None,
@@ -241,7 +241,7 @@ fn hand_over(node: &Node) {
     let mut asked = ask();
     while node.replication.is_leading() && begun.elapsed() < HAND_OVER_MAX {
         thread::sleep(HAND_OVER_POLL);
-        if let Some(Err(error)) = asked.and_then(|id| node.agreement.requests.fetch(id)) {
+        if let Some(Err(error)) = asked.and_then(|id| node.control_plane.requests.fetch(id)) {
             // Whoever decides may have just begun to, and not have heard of those who follow yet.
             if !node.replication.followers().iter().any(|row| row.state.is_online()) {
                 tracing::warn!("shutting down without handing over leadership: {error}");

@@ -12,8 +12,9 @@ use trefoil_clock::Lsn;
 use trefoil_log::FsDisk;
 use trefoil_node::mail::Mail;
 use trefoil_node::node::Node;
-use trefoil_node::replication::Order;
-use trefoil_node::snapshot::{Asked, Finished, Snapshot, Step, due};
+use trefoil_replica::replication::PeerCommand;
+use trefoil_replica::snapshot::{Finished, Snapshot, Step, due};
+use trefoil_replica::snapshot_status::SnapshotWork;
 
 use crate::allocator::MetadataWatch;
 use crate::background::make_room_for_others;
@@ -45,9 +46,9 @@ impl Snapshots {
         loop {
             metadata.poll(&self.node.keyspace);
             let take = match status.wait(LOOK_EVERY) {
-                Asked::Stop => return,
-                Asked::Take => true,
-                Asked::Nothing => due(&self.node, wall_ms()).is_some(),
+                SnapshotWork::Stop => return,
+                SnapshotWork::Take => true,
+                SnapshotWork::Nothing => due(&self.node, wall_ms()).is_some(),
             };
             if take {
                 self.take(&mut metadata);
@@ -73,7 +74,7 @@ impl Snapshots {
             }
         };
         status.on_finished(wall_ms(), covered);
-        self.node.replication.orders.put(Order::SnapshotEnded);
+        self.node.replication.orders.put(PeerCommand::SnapshotEnded);
         self.node.post.wake_peers();
         for worker in 0..self.workers {
             self.node.post.post(worker as u32, Mail::Wake);
@@ -83,10 +84,10 @@ impl Snapshots {
     /// None: the node stops.
     fn try_take(&self, metadata: &mut MetadataWatch) -> io::Result<Option<Finished>> {
         let mut snapshot = loop {
-            if self.node.snapshots.is_given_up() {
+            if self.node.snapshots.is_cancelled() {
                 return Ok(None);
             }
-            let begun = Snapshot::begin(&self.node, self.disk.clone())?;
+            let begun = Snapshot::begin(&self.node.replica, self.disk.clone())?;
             match begun {
                 Some(snapshot) => break snapshot,
                 None => thread::sleep(GATE_WAIT),
@@ -106,7 +107,7 @@ impl Snapshots {
                     return Err(error);
                 }
             };
-            if self.node.snapshots.is_given_up() {
+            if self.node.snapshots.is_cancelled() {
                 snapshot.abandon()?;
                 return Ok(None);
             }
@@ -119,11 +120,11 @@ impl Snapshots {
 #[cfg(test)]
 mod tests {
     use trefoil_clock::{EpochTable, Hlc, NodeId};
+    use trefoil_config::settings::{Fsync, Settings};
     use trefoil_log::{ClusterId, Identity};
-    use trefoil_node::exclusive::Pass;
-    use trefoil_node::log::{Fsync, LogQueue};
     use trefoil_node::mail::Post;
-    use trefoil_node::settings::Settings;
+    use trefoil_replica::exclusive::GateHandle;
+    use trefoil_replica::wal::LogQueue;
     use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
     use super::*;
@@ -143,9 +144,10 @@ mod tests {
         let log = Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO));
         let identity = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let place = (identity, EpochTable::default());
+        trefoil_admin::install_commands();
         let node = Node::new(keyspace, log, place, 1, Settings::default(), Arc::new(NoPost));
         let node = Arc::new(node);
-        assert!(Pass::new(0).try_alone(&node.exclusive), "and it stays so");
+        assert!(GateHandle::new(0).try_exclusive(&node.exclusive), "and it stays so");
         node.snapshots.stop();
         let snapshots =
             Snapshots { node, disk: FsDisk::open(dir.path()).expect("a directory"), workers: 1 };

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use tracing::{info, warn};
+use trefoil_config::settings::Settings;
 use trefoil_log::EpochCause;
-use trefoil_node::log::stream;
 use trefoil_node::node::Node;
-use trefoil_node::recovery::Report;
-use trefoil_node::settings::Settings;
+use trefoil_replica::data_dir::stream;
+use trefoil_replica::recovery::Report;
 use trefoil_store::record::codec::TABLES;
 
 /// Logs what recovery found in the data directory.
@@ -51,8 +51,9 @@ fn found(report: &Report, keys: i64, took: Duration) -> String {
 
 /// Raises the limit of open files so that `maxclients` fit; if it can't be, fewer clients may come.
 pub(crate) fn make_room_for_clients(settings: &Settings) {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     use std::sync::atomic::Ordering::Relaxed;
+
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let setting = &settings.maxclients;
     let wanted = setting.load(Relaxed).saturating_add(OWN_FILES);

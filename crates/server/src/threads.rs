@@ -13,12 +13,13 @@ use anyhow::{Result, anyhow};
 use mio::Poll;
 use trefoil_clock::Lsn;
 use trefoil_log::{EpochCause, FsDisk, Writer};
-use trefoil_node::applier::Applier;
-use trefoil_node::log::{LogDriver, LogLost, Progress, Syncer, Turn, carry_out};
 use trefoil_node::node::Node;
-use trefoil_node::peers::{SavedMembers, SavedRole};
-use trefoil_node::recovery::{Loaded, Report, StartOptions};
 use trefoil_node::worker::Worker;
+use trefoil_replica::applier::Applier;
+use trefoil_replica::data_dir::{SavedMembers, SavedRole};
+use trefoil_replica::recovery::{Loaded, Report, StartOptions};
+use trefoil_replica::wal::{LogDriver, LogFailure, Progress, Syncer, Turn};
+use trefoil_replica::wal_tasks::carry_out;
 
 use crate::allocator::{MetadataWatch, spawn_with_empty_heap};
 use crate::background::make_room_for_others;
@@ -196,7 +197,7 @@ fn new_applier(node: &Arc<Node>, mailboxes: &Arc<Mailboxes>) -> Applier {
         wake.on_applied();
         metadata.borrow_mut().poll(&watched.keyspace);
     };
-    Applier::new(Arc::clone(node), Box::new(on_applied))
+    Applier::new(Arc::clone(&node.replica), Box::new(on_applied))
 }
 
 /// Others come first: who sent such a command knows that it takes its time.
@@ -263,7 +264,7 @@ impl LogKeeper {
             Turn::Continue if crowded => self.mailboxes.on_log(Progress::Room, false),
             Turn::Continue => {}
             Turn::Asked(task, ticket) => {
-                let place = (&*self.node, &self.disk);
+                let place = (&*self.node.replica, &self.disk);
                 let outcome = carry_out(task, &mut driver, place, &mut self.options);
                 ticket.tell(outcome.unwrap_or_else(|error| give_up(&error)));
                 self.node.post.wake_peers();
@@ -275,7 +276,7 @@ impl LogKeeper {
 }
 
 /// A log that can't be written any more ends the process.
-pub(crate) fn give_up(error: &LogLost) -> ! {
+pub(crate) fn give_up(error: &LogFailure) -> ! {
     tracing::error!("{error}");
     std::process::exit(1);
 }

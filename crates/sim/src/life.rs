@@ -6,16 +6,17 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use trefoil_clock::{Hlc, Lsn, NodeId, Shards};
+use trefoil_config::region_map::RegionMap;
+use trefoil_config::settings::{Fsync, QUORUM, Settings};
 use trefoil_log::{ClusterId, FaultDisk, Identity, WriterOptions};
-use trefoil_node::log::{Fsync, LogDriver, LogHealth, LogLost, LogQueue, Turn, stream};
 use trefoil_node::mail::{Mail, Post};
 use trefoil_node::node::Node;
-use trefoil_node::recovery::{Loaded, Report, StartError, StartOptions, load_into};
-use trefoil_node::regions::RegionMap;
-use trefoil_node::settings::{QUORUM, Settings};
-use trefoil_node::snapshot::{Snapshot, Step};
+use trefoil_replica::data_dir::stream;
+use trefoil_replica::recovery::{Loaded, Report, StartError, StartOptions, load_into};
+use trefoil_replica::snapshot::{Snapshot, Step};
+use trefoil_replica::wal::{LogDriver, LogFailure, LogHealth, LogQueue, Turn};
+use trefoil_store::crdt::{Resolver, Siblings, Write};
 use trefoil_store::expiry::{ExpiryCursor, expire_step};
-use trefoil_store::merge::{Decide, Siblings, Write};
 use trefoil_store::record::{Effect, LogBatch};
 use trefoil_store::txn::{StripeId, Txn, Writer, set_handler};
 use trefoil_store::walk::each_key;
@@ -61,7 +62,7 @@ pub(crate) struct Setting<'s> {
 /// Decides between values by their length, in this way or another.
 struct Handler(usize);
 
-impl Decide for Handler {
+impl Resolver for Handler {
     fn decide(&self, siblings: &Siblings<'_>) -> Option<Vec<u8>> {
         let by_length = |write: &&Write| (write.value.len() % self.0, write.value.clone());
         siblings.writes.iter().max_by_key(by_length).map(|write| write.value.to_vec())
@@ -141,6 +142,7 @@ impl Life {
             epochs.cut(Lsn(second.first_lsn.0 - 1));
         }
         let place = (identity, epochs);
+        trefoil_admin::install_commands();
         let node = Node::new(keyspace, Arc::clone(&queue), place, WORKERS, settings, post);
         let clock = Arc::clone(now_ms);
         let driver = LogDriver::new(queue, writer, epoch, Box::new(|_| {}))
@@ -277,7 +279,7 @@ impl Life {
     }
 
     /// A turn of the log thread.
-    fn drive(&mut self) -> Result<Turn, LogLost> {
+    fn drive(&mut self) -> Result<Turn, LogFailure> {
         self.driver.turn()
     }
 
@@ -295,7 +297,7 @@ impl Life {
     pub(crate) fn work_on_snapshot(&mut self, steps: u64) {
         for _ in 0..steps {
             let Some(snapshot) = &mut self.snapshot else {
-                let begun = Snapshot::begin(&self.node, self.disk.clone());
+                let begun = Snapshot::begin(&self.node.replica, self.disk.clone());
                 self.snapshot = begun.ok().flatten();
                 return;
             };
@@ -319,7 +321,7 @@ impl Life {
         for worker in 0..WORKERS {
             self.publish(worker);
         }
-        self.node.log.stop(trefoil_node::log::Stop::Clean);
+        self.node.log.stop(trefoil_replica::wal::Stop::Clean);
         for _ in 0..10 {
             match self.drive() {
                 Ok(Turn::Stopped) => return true,

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use trefoil_config::settings::Fsync;
 use trefoil_log::{FaultDisk, FaultPlan};
-use trefoil_node::log::Fsync;
-use trefoil_node::recovery::{Report, StartError};
+use trefoil_replica::recovery::{Report, StartError};
 
 use crate::dice::Dice;
 use crate::life::{Life, Setting, WORKERS};

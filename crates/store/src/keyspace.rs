@@ -16,10 +16,10 @@ use trefoil_clock::{Hlc, Lsn, Origin};
 use crate::access::AccessMode;
 use crate::catalog::Catalog;
 use crate::collection::{LazyFreeCounts, Rubble, SharedLarge};
+use crate::crdt::{CrdtState, ShardOwnership};
 use crate::encodings::Encodings;
 use crate::index::BucketHint;
 use crate::key::{Key, KeyHash, KeyHasher, STRIPES};
-use crate::merge::{Holdings, Lately};
 use crate::observer::ObserverSlot;
 use crate::prefetch::prefetch;
 use crate::record::Stamp;
@@ -52,7 +52,7 @@ pub struct Keyspace {
     /// Several regions write it, or what it was made for: values of lists have positions.
     is_merged: bool,
     /// Some: several regions write it, and it is remembered who wrote what.
-    lately: Option<Box<Lately>>,
+    crdt: Option<Box<CrdtState>>,
 }
 
 impl Keyspace {
@@ -74,7 +74,7 @@ impl Keyspace {
             most_rows: AtomicU64::new(0),
             rubble: Arc::default(),
             is_merged: false,
-            lately: None,
+            crdt: None,
         }
     }
 
@@ -82,22 +82,22 @@ impl Keyspace {
     #[must_use]
     pub fn written_by_regions(mut self, origin: Origin) -> Keyspace {
         self.is_merged = true;
-        self.lately = Some(Box::new(Lately::new(origin, None)));
+        self.crdt = Some(Box::new(CrdtState::new(origin, None)));
         self
     }
 
     /// The same where each region has some of its shards only, and this one begins with these.
     #[must_use]
-    pub fn written_in_shards(mut self, origin: Origin, holdings: Holdings) -> Keyspace {
+    pub fn written_in_shards(mut self, origin: Origin, holdings: ShardOwnership) -> Keyspace {
         self = self.written_by_regions(origin);
-        self.lately = Some(Box::new(Lately::new(origin, Some(holdings))));
+        self.crdt = Some(Box::new(CrdtState::new(origin, Some(holdings))));
         self
     }
 
     /// What was written lately, if several regions write.
     #[inline(always)]
-    pub(crate) fn lately(&self) -> Option<&Lately> {
-        self.lately.as_deref()
+    pub(crate) fn crdt(&self) -> Option<&CrdtState> {
+        self.crdt.as_deref()
     }
 
     /// Whether what it holds is written by several regions.
@@ -303,8 +303,8 @@ impl Keyspace {
         self.observer.on_all_changed();
         crate::txn::drop_entries(self);
         self.catalog.reset();
-        if let Some(lately) = self.lately() {
-            lately.reset();
+        if let Some(crdt) = self.crdt() {
+            crdt.reset();
         }
         self.restore_names(std::array::from_fn(|db| db as u8), 0);
         for tally in &self.tallies {
@@ -368,16 +368,16 @@ impl Keyspace {
         if let Some(stripes) = self.tables[usize::from(table)].get() {
             prefetch((&raw const stripes[key.stripe()]).cast());
         }
-        if let Some(lately) = self.lately() {
-            lately.prefetch(table, key.stripe());
+        if let Some(crdt) = self.crdt() {
+            crdt.prefetch(table, key.stripe());
         }
     }
 
     /// Starts to bring into the cache what a write to a key touches besides its entry, once its stripe is there.
     #[inline]
     pub fn prefetch_write(&self, db: u8, key: KeyHash) {
-        if let Some(lately) = self.lately() {
-            lately.prefetch_later(self.table_of(db), key.stripe());
+        if let Some(crdt) = self.crdt() {
+            crdt.prefetch_deferred(self.table_of(db), key.stripe());
         }
     }
 

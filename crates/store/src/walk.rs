@@ -361,7 +361,7 @@ pub fn piece(
 ) -> Piece {
     let held = keyspace.hold(table, stripe);
     let (mut entries, mut large) = (0, Vec::new());
-    let (mut changed, is_merged) = (BTreeSet::new(), keyspace.lately().is_some());
+    let (mut changed, is_merged) = (BTreeSet::new(), keyspace.crdt().is_some());
     let place_of = place_of(keyspace.hasher());
     let next_place = held.state().index.visit_segment(place, place_of, |pointer| {
         let entry = Entry::from_pointer(pointer);

@@ -118,7 +118,7 @@ impl Step {
             }
             Step::Build => workspace::run(cargo_test().arg("--no-run"))?,
             Step::Test => return rust_tests(options).map(Some),
-            Step::Shuttle => return run_rust_tests(&mut shuttle()?).map(Some),
+            Step::Shuttle => return shuttle(&[]).map(Some),
             Step::Clients => return clients(options).map(Some),
             Step::Chaos => {
                 for by_hand in [false, true] {
@@ -160,10 +160,16 @@ fn rust_tests(options: &Options) -> Result<Tally> {
     run_rust_tests(&mut command)
 }
 
-/// Builds the node's tests with shuttle's locks and returns the command that runs them. `cargo rustc`
+/// Runs the interleaving tests with these environment variables.
+pub(super) fn shuttle(env: &[(&str, &str)]) -> Result<Tally> {
+    let run = |package| run_rust_tests(shuttle_tests(package)?.envs(env.iter().copied()));
+    Ok(run("trefoil-replica")?.and(&run("trefoil-node")?))
+}
+
+/// Builds a crate's tests with shuttle's locks and returns the command that runs them. `cargo rustc`
 /// sets the cfg for that crate alone, where RUSTFLAGS would rebuild every dependency.
-pub(super) fn shuttle() -> Result<Command> {
-    let mut build = cargo(&["rustc", "--locked", "-p", "trefoil-node", "--lib", "--profile=test"]);
+fn shuttle_tests(package: &str) -> Result<Command> {
+    let mut build = cargo(&["rustc", "--locked", "-p", package, "--lib", "--profile=test"]);
     build.args(["--message-format=json-render-diagnostics", "--", "--cfg", "shuttle"]);
     let executable = workspace::output_of(&mut build)?.lines().find_map(|line| {
         let message: serde_json::Value = serde_json::from_str(line).ok()?;

@@ -10,43 +10,33 @@ use anyhow::{Context, Result};
 use super::Violation;
 use super::source::{Source, has_word};
 
-/// Folder, and the crates of ours that it may depend on (without `trefoil-`). A new crate gets a row.
-const ALLOWED: [(&str, &[&str]); 14] = [
-    ("crates/check", &[]),
-    ("crates/clock", &[]),
-    ("crates/wire", &["clock"]),
-    ("crates/store", &["clock"]),
-    ("crates/log", &["clock"]),
-    ("crates/replication", &["clock", "wire"]),
-    ("crates/cluster", &["clock", "replication"]),
-    ("crates/commands", &["clock", "wire", "store"]),
-    ("crates/script", &["wire"]),
+/// Each crate, and the crates that it may depend on (without `trefoil-`); `*` is any. A new crate needs a row.
+const ALLOWED: &[(&str, &str)] = &[
+    ("crates/check", ""),
+    ("crates/clock", ""),
+    ("crates/wire", "clock"),
+    ("crates/store", "clock"),
+    ("crates/log", "clock"),
+    ("crates/replication", "clock wire"),
+    ("crates/cluster", "clock replication"),
+    ("crates/commands", "clock store wire"),
+    ("crates/script", "wire"),
+    ("crates/config", "clock commands log replication store"),
+    ("crates/telemetry", "commands store wire"),
+    ("crates/replica", "clock cluster commands config log replication script store telemetry wire"),
     (
         "crates/node",
-        &["clock", "script", "wire", "store", "commands", "log", "replication", "cluster"],
-    ),
-    ("crates/bench", &["wire"]),
-    (
-        "crates/server",
-        &["clock", "wire", "store", "commands", "log", "replication", "cluster", "node", "bench"],
+        "clock cluster commands config log replica replication script store telemetry wire",
     ),
     (
-        "crates/sim",
-        &[
-            "clock",
-            "wire",
-            "store",
-            "commands",
-            "log",
-            "replication",
-            "cluster",
-            "node",
-            "bench",
-            "check",
-            "script",
-        ],
+        "crates/admin",
+        "clock cluster commands config log node replica replication script store telemetry wire",
     ),
-    ("xtask", &["check", "cluster"]),
+    ("crates/cli", "wire"),
+    ("crates/bench", ""),
+    ("crates/server", "*"),
+    ("crates/sim", "*"),
+    ("xtask", "check cluster"),
 ];
 
 /// Crates that are functions of their inputs.
@@ -109,7 +99,7 @@ fn check_manifest(manifest: &Manifest) -> Vec<Violation> {
     for name in dependencies(&table) {
         let line = line_of(&manifest.text, &name);
         if let Some(ours) = name.strip_prefix("trefoil-")
-            && !allowed.contains(&ours)
+            && !allowed.split(' ').any(|name| name == ours || name == "*")
         {
             let message = format!("{folder} must not depend on {name}: arrows point down only");
             violations.push(Violation::new(&path, line, message));

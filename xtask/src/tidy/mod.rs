@@ -6,6 +6,7 @@
 
 mod arrows;
 mod dead_files;
+mod layers;
 mod lengths;
 mod mask;
 mod source;
@@ -62,6 +63,7 @@ pub(crate) fn run() -> Result<()> {
 
 fn check(sources: &[Source]) -> Vec<Violation> {
     let mut violations = dead_files::check(sources);
+    violations.extend(layers::check(sources));
     for source in sources {
         violations.extend(lengths::check(source));
         violations.extend(words::check(source));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use trefoil_clock::{ClusterId, Epoch, NodeId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use super::{ControlView, Done, Event, RequestError, RequestId};
 use crate::raft;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use trefoil_clock::{Epoch, NodeId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use super::{Action, Control, Origin, Request};
 use crate::state::Granted;

@@ -49,7 +49,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use trefoil_clock::{Epoch, NodeId, Position, ShardId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Controller, Damping, Decision};
 use crate::lease::{Holder, Voter};

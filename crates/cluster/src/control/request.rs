@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use trefoil_clock::{Epoch, NodeId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Lack, Plan};
 use crate::raft::ConfigRefused;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{Epoch, NodeId, ShardId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use super::{KeyspacePolicy, Member};
 use crate::raft::Index;

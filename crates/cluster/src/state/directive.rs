@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use trefoil_clock::{Epoch, NodeId, ShardId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use super::{Addresses, ControlState, Granted, MemberKind};
 

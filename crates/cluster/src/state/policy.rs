@@ -2,7 +2,7 @@
 //! shard and follows when it is safe (rule 10).
 
 use serde::{Deserialize, Serialize};
-use trefoil_replication::{AckLevel, AckPolicy, Acks, OnLost};
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 /// Who decides that another node leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

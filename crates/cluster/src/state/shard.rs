@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{Epoch, NodeId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 /// Epochs that a shard remembers, for people who want to know what happened.
 pub(super) const REIGNS_MAX: usize = 64;

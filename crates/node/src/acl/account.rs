@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::sync::{Arc, PoisonError};
 
+use trefoil_config::settings::Settings;
 use trefoil_store::catalog::Change;
 
-use super::DEFAULT_USER;
 use super::rules::{InvalidRule, NewChannels};
 use super::user::{User, hash};
-use crate::settings::Settings;
+use crate::clients::DEFAULT_USER;
 
 /// A random secret that is made when a user first enters the catalog and is never shown. Nodes use
 /// it to forward commands as that user. It also tells a recreated user from a deleted one.
@@ -16,7 +16,7 @@ pub(super) type ForwardingKey = [u8; 32];
 
 /// Where an account is defined.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
     /// The unrestricted default user of a node without ACLs.
     BuiltIn,
     /// This node's `aclfile`, as read at start-up.
@@ -26,28 +26,28 @@ pub(crate) enum Source {
 
 /// A named user.
 #[derive(Clone)]
-pub(crate) struct Account {
-    pub(crate) name: Arc<[u8]>,
-    pub(crate) user: User,
+pub struct Account {
+    pub name: Arc<[u8]>,
+    pub user: User,
     pub(crate) source: Source,
     /// The password is each node's `requirepass`. Only the default user can have this.
-    pub(crate) uses_requirepass: bool,
+    pub uses_requirepass: bool,
 }
 
 impl Account {
-    pub(crate) fn built_in() -> Account {
+    pub fn built_in() -> Account {
         let (name, user) = (DEFAULT_USER.into(), User::unrestricted());
         Account { name, user, source: Source::BuiltIn, uses_requirepass: true }
     }
 
     /// An account that is not in the catalog yet.
-    pub(crate) fn local(name: &[u8], user: User) -> Account {
+    pub fn local(name: &[u8], user: User) -> Account {
         let uses_requirepass = name == DEFAULT_USER && user.passwords.is_none();
         Account { name: name.into(), user, source: Source::File, uses_requirepass }
     }
 
     /// Returns the user with the passwords that are in force on this node.
-    pub(crate) fn effective(&self, settings: &Settings) -> Cow<'_, User> {
+    pub fn effective(&self, settings: &Settings) -> Cow<'_, User> {
         let secret = settings.requirepass.read().unwrap_or_else(PoisonError::into_inner);
         if !self.uses_requirepass || secret.is_empty() {
             return Cow::Borrowed(&self.user);
@@ -59,11 +59,7 @@ impl Account {
 
     /// Applies the rules of ACL SETUSER. The default user keeps following `requirepass` until the
     /// rules give it other passwords.
-    pub(crate) fn with_rules(
-        &self,
-        rules: &[&[u8]],
-        settings: &Settings,
-    ) -> Result<Account, InvalidRule> {
+    pub fn with_rules(&self, rules: &[&[u8]], settings: &Settings) -> Result<Account, InvalidRule> {
         let before = self.effective(settings);
         let mut user = User::clone(&before).with_rules(rules, NewChannels::configured(settings))?;
         let adds_password = rules.iter().any(|rule| matches!(rule, [b'>' | b'#', ..]));
@@ -77,12 +73,12 @@ impl Account {
     }
 
     /// Returns the line of ACL LIST and of the ACL file.
-    pub(crate) fn line(&self, settings: &Settings) -> Vec<u8> {
+    pub fn line(&self, settings: &Settings) -> Vec<u8> {
         [b"user", &self.name[..], &self.effective(settings).describe()].join(&b' ')
     }
 
     /// Encodes the account for the catalog, keeping the forwarding key of the one that it replaces.
-    pub(crate) fn to_change(&self, replaced: Option<&Arc<Account>>) -> Change {
+    pub fn to_change(&self, replaced: Option<&Arc<Account>>) -> Change {
         let key = match replaced.map(|account| account.source) {
             Some(Source::Catalog(key)) => key,
             _ => random_bytes(),
@@ -109,12 +105,12 @@ impl Account {
     }
 }
 
-pub(crate) fn has_requirepass(settings: &Settings) -> bool {
+pub fn has_requirepass(settings: &Settings) -> bool {
     !settings.requirepass.read().unwrap_or_else(PoisonError::into_inner).is_empty()
 }
 
 /// Returns bytes from the operating system's secure generator.
-pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
+pub fn random_bytes<const N: usize>() -> [u8; N] {
     use ring::rand::{SecureRandom as _, SystemRandom};
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).expect("the operating system provides random bytes");

@@ -1,13 +1,13 @@
 //! The commands that a selector allows: `+get`, `-@admin`, `+config|get`, `+select|0`.
 
+use trefoil_commands::{Flags, Group, Spec};
 use trefoil_wire::Args;
 
 use super::rules::{Reason, is_word};
-use crate::families::categories;
 use crate::table::{Entry, TABLE};
 
 /// All categories, in the order of ACL CAT.
-pub(crate) const CATEGORIES: [&str; 21] = [
+pub const CATEGORIES: [&str; 21] = [
     "keyspace",
     "read",
     "write",
@@ -32,7 +32,7 @@ pub(crate) const CATEGORIES: [&str; 21] = [
 ];
 
 /// Returns the commands and subcommands of a category, or `None` if there is no such category.
-pub(crate) fn commands_in(name: &[u8]) -> Option<Vec<&'static Entry>> {
+pub fn commands_in(name: &[u8]) -> Option<Vec<&'static Entry>> {
     let name = CATEGORIES.into_iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))?;
     Some(TABLE.with_subcommands().filter(|entry| categories(entry).any(|it| it == name)).collect())
 }
@@ -117,4 +117,54 @@ fn parse_first_arg(name: &[u8]) -> Result<(u16, Vec<u8>), Reason> {
         return Err(Reason::UnknownName);
     }
     Ok((entry.id, first.to_vec()))
+}
+
+/// The categories of access control, in Redis's order.
+pub fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + use<> {
+    let (spec, flags) = (&entry.spec, entry.spec.flags);
+    // A container that can't be called by itself is in no chapter.
+    let is_container = spec.arity < -1 && !entry.subcommands.is_empty();
+    let has_elements = flags.has(Flags::ELEMENTS);
+    let is_of = |group: Group| spec.group == group && !is_container && !has_elements;
+    // `+@write` must not grant CONFLICT HANDLER, which installs code on every node.
+    let administers = spec.group == Group::Server && flags.has(Flags::ADMIN);
+    let is_generic = is_of(Group::Generic) && !is_about_connections(spec);
+    [
+        ("keyspace", is_generic || (is_about_all(spec) && !administers)),
+        ("read", flags.has(Flags::READONLY) && !is_of(Group::Scripting)),
+        ("write", flags.has(Flags::WRITE) && !administers),
+        ("string", is_of(Group::String)),
+        ("bitmap", is_of(Group::Bitmap)),
+        ("list", is_of(Group::List) || has_elements),
+        ("set", is_of(Group::Set) || has_elements),
+        ("hash", is_of(Group::Hash)),
+        ("sortedset", is_of(Group::SortedSet) || has_elements),
+        ("hyperloglog", is_of(Group::HyperLogLog)),
+        ("geo", is_of(Group::Geo)),
+        ("stream", is_of(Group::Stream)),
+        ("pubsub", is_of(Group::Pubsub) || flags.has(Flags::PUBSUB)),
+        ("admin", flags.has_any(Flags::ADMIN | Flags::REVEALS)),
+        ("fast", flags.has(Flags::FAST)),
+        ("slow", !flags.has(Flags::FAST)),
+        ("blocking", flags.has(Flags::BLOCKING)),
+        ("dangerous", flags.has_any(Flags::ADMIN | Flags::REVEALS | Flags::DANGEROUS)),
+        ("connection", is_of(Group::Connection) || is_about_connections(spec)),
+        ("transaction", is_of(Group::Transactions)),
+        ("scripting", is_of(Group::Scripting)),
+    ]
+    .into_iter()
+    .filter_map(|(name, is_in)| is_in.then_some(name))
+}
+
+/// COMMAND, WAIT and WAITAOF.
+fn is_about_connections(spec: &Spec) -> bool {
+    let waits = spec.group == Group::Generic && spec.flags.has(Flags::BLOCKING);
+    spec.flags.has(Flags::CONNECTION) || waits && spec.keys.is_empty()
+}
+
+/// Commands of the server's chapter that are about the data: FLUSHALL, SWAPDB, DBSIZE.
+fn is_about_all(spec: &Spec) -> bool {
+    spec.group == Group::Server
+        && spec.keys.is_empty()
+        && spec.flags.has_any(Flags::WRITE | Flags::READONLY)
 }

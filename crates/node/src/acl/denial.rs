@@ -9,7 +9,7 @@ use crate::table::Entry;
 /// The first requirement of a call that a selector does not meet. If every selector of a user
 /// denies the call, the greatest denial is reported: that selector came closest to allowing it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Denial {
+pub enum Denial {
     Command,
     /// The key at this argument index.
     Key(usize),
@@ -50,7 +50,7 @@ impl Denial {
     }
 
     /// The reply of ACL DRYRUN.
-    pub(crate) fn explain(self, user: &[u8], entry: &Entry, args: Args<'_>) -> Vec<u8> {
+    pub fn explain(self, user: &[u8], entry: &Entry, args: Args<'_>) -> Vec<u8> {
         let kind: &[u8] = match self {
             Denial::Key(_) => b"' key",
             Denial::Channel(_) => b"' channel",

@@ -9,21 +9,22 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
+use trefoil_config::settings::Settings;
+
 use super::account::{Account, random_bytes};
 use super::rules::{InvalidRule, NewChannels, RULES_MAX, check_name, words};
 use super::user::User;
-use crate::settings::Settings;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Returns the configured file, if there is one.
-pub(crate) fn path(settings: &Settings) -> Option<PathBuf> {
+pub fn path(settings: &Settings) -> Option<PathBuf> {
     let name = settings.aclfile.read().unwrap_or_else(PoisonError::into_inner);
     (!name.is_empty()).then(|| OsStr::from_bytes(&name).into())
 }
 
 /// Reads all users. An error names the line but does not quote it, since it may hold a password.
-pub(crate) fn read(path: &Path, settings: &Settings) -> Result<Vec<Account>, String> {
+pub fn read(path: &Path, settings: &Settings) -> Result<Vec<Account>, String> {
     let (name, mut text) = (path.display(), Vec::new());
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text))
@@ -63,7 +64,7 @@ fn parse_line(line: &[u8], channels: NewChannels) -> Result<Account, String> {
 }
 
 /// Replaces the file atomically and durably. Only its owner can read the new file.
-pub(crate) fn write(path: &Path, text: &[u8]) -> io::Result<()> {
+pub fn write(path: &Path, text: &[u8]) -> io::Result<()> {
     if text.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!("an ACL file is limited to {FILE_BYTES_MAX} bytes")));
     }

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use trefoil_config::settings::Settings;
+
 use crate::clients::ClientRecord;
-use crate::node::Node;
 
 /// A repeated event within this time only raises the count of its entry.
 const GROUPING_MS: u64 = 60_000;
@@ -16,7 +17,7 @@ const TEXT_BYTES_MAX: usize = 4_096;
 
 /// The kind of thing that was denied.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub enum Cause {
     Auth,
     Command,
     Key,
@@ -24,51 +25,51 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         ["auth", "command", "key", "channel"][self as usize]
     }
 }
 
 /// One denial.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Event {
-    pub(crate) cause: Cause,
+pub struct Event {
+    pub cause: Cause,
     /// `toplevel`, `multi` or `lua`.
-    pub(crate) context: &'static str,
-    pub(crate) object: Vec<u8>,
-    pub(crate) username: Vec<u8>,
+    pub context: &'static str,
+    pub object: Vec<u8>,
+    pub username: Vec<u8>,
 }
 
 /// A group of equal events.
 #[derive(Clone)]
-pub(crate) struct LogEntry {
-    pub(crate) event: Event,
-    pub(crate) id: u64,
-    pub(crate) count: u64,
-    pub(crate) created_ms: u64,
-    pub(crate) updated_ms: u64,
+pub struct LogEntry {
+    pub event: Event,
+    pub id: u64,
+    pub count: u64,
+    pub created_ms: u64,
+    pub updated_ms: u64,
     /// The CLIENT LIST line of the last client that was denied.
-    pub(crate) client_info: Vec<u8>,
+    pub client_info: Vec<u8>,
 }
 
 /// The log, newest first, and the counters of INFO.
 #[derive(Default)]
-pub(crate) struct DenialLog {
+pub struct DenialLog {
     entries: Mutex<VecDeque<LogEntry>>,
     next_id: AtomicU64,
     counts: [AtomicU64; 4],
 }
 
 impl DenialLog {
-    pub(crate) fn entries(&self) -> MutexGuard<'_, VecDeque<LogEntry>> {
+    pub fn entries(&self) -> MutexGuard<'_, VecDeque<LogEntry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn count(&self, cause: Cause) -> u64 {
+    pub fn count(&self, cause: Cause) -> u64 {
         self.counts[cause as usize].load(Relaxed)
     }
 
-    pub(crate) fn reset_counts(&self) {
+    pub fn reset_counts(&self) {
         self.counts.iter().for_each(|count| count.store(0, Relaxed));
     }
 }
@@ -79,8 +80,13 @@ impl Event {
     }
 
     /// Adds the event to the node's log.
-    pub(crate) fn record(self, node: &Node, client: &ClientRecord, now_ms: u64) {
-        let log = &node.acl.log;
+    pub(crate) fn record(
+        self,
+        log: &DenialLog,
+        settings: &Settings,
+        client: &ClientRecord,
+        now_ms: u64,
+    ) {
         log.counts[self.cause as usize].fetch_add(1, Relaxed);
         let mut line = Vec::new();
         client.describe(now_ms, &mut line);
@@ -101,7 +107,7 @@ impl Event {
             updated_ms: now_ms,
             client_info,
         });
-        entries.truncate(node.settings.acllog_max_len.load(Relaxed) as usize);
+        entries.truncate(settings.acllog_max_len.load(Relaxed) as usize);
     }
 }
 

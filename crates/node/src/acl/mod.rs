@@ -4,28 +4,24 @@
 //! names that the catalog has never held. The commands are in `families::acl`, and logging in is
 //! in [`crate::auth`].
 
-mod account;
+pub(crate) mod account;
 mod commands;
-mod denial;
-pub(crate) mod file;
-pub(crate) mod log;
-mod login;
+pub(crate) mod denial;
+pub mod file;
+pub mod log;
 mod needs;
 mod registry;
 mod rules;
-mod selector;
-#[cfg(test)]
-mod tests;
+pub(crate) mod selector;
 mod user;
 
-pub(crate) use account::{Account, Source, has_requirepass, random_bytes};
-pub(crate) use commands::{CATEGORIES, commands_in};
-pub use login::{Caller, Identity, Login};
-pub use registry::{Acl, load_at_start};
+pub use account::{Account, Source, has_requirepass, random_bytes};
+pub use commands::categories;
+pub use commands::{CATEGORIES, commands_in};
+pub use registry::Acl;
+pub use registry::Users;
 pub use rules::{InvalidRule, NewChannels};
-pub(crate) use rules::{check_name, excerpt, hex};
-pub(crate) use selector::Selector;
+pub use rules::{check_name, excerpt, hex};
+pub use selector::Selector;
 pub use user::User;
-
-/// The user of connections that have not logged in. It cannot be deleted.
-pub(crate) const DEFAULT_USER: &[u8] = b"default";
+pub(crate) use user::is_same;

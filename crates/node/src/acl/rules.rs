@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use thiserror::Error;
-
-use crate::settings::Settings;
+use trefoil_config::settings::Settings;
 
 /// The most rules in one command or one line of a file, counting those inside selectors.
 pub(super) const RULES_MAX: usize = 4_096;
@@ -21,7 +20,7 @@ pub enum NewChannels {
 }
 
 impl NewChannels {
-    pub(crate) fn configured(settings: &Settings) -> NewChannels {
+    pub fn configured(settings: &Settings) -> NewChannels {
         match settings.acl_pubsub_default.load(Relaxed) {
             0 => NewChannels::None,
             _ => NewChannels::All,
@@ -74,7 +73,7 @@ pub enum InvalidRule {
 }
 
 /// Returns the start of a rule, for an error reply.
-pub(crate) fn excerpt(rule: &[u8]) -> String {
+pub fn excerpt(rule: &[u8]) -> String {
     String::from_utf8_lossy(&rule[..rule.len().min(256)]).into_owned()
 }
 
@@ -114,13 +113,13 @@ pub(super) fn join_selectors(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, InvalidRul
 }
 
 /// Encodes bytes as lowercase hexadecimal digits.
-pub(crate) fn hex(bytes: &[u8]) -> Vec<u8> {
+pub fn hex(bytes: &[u8]) -> Vec<u8> {
     let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
     bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
 /// Checks the name of a new user.
-pub(crate) fn check_name(name: &[u8]) -> Result<(), &'static str> {
+pub fn check_name(name: &[u8]) -> Result<(), &'static str> {
     if !is_word(name) {
         return Err("Usernames can't contain spaces or null characters");
     }

@@ -11,7 +11,7 @@ use crate::table::Entry;
 
 /// A user's root permissions, or the rules between one pair of parentheses.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Selector {
+pub struct Selector {
     commands: CommandSet,
     /// `None` allows all keys.
     keys: Option<Vec<(Vec<u8>, Rights)>>,
@@ -29,7 +29,7 @@ impl Selector {
         Selector { commands: CommandSet::all(), keys: None, channels: None }
     }
 
-    pub(super) fn is_unrestricted(&self) -> bool {
+    pub(crate) fn is_unrestricted(&self) -> bool {
         self.keys.is_none() && self.channels.is_none() && self.commands.is_all()
     }
 
@@ -108,19 +108,19 @@ impl Selector {
         })
     }
 
-    pub(super) fn allows_channel(&self, channel: &[u8]) -> bool {
+    pub(crate) fn allows_channel(&self, channel: &[u8]) -> bool {
         self.channels.as_ref().is_none_or(|all| all.iter().any(|it| glob_match(it, channel)))
     }
 
-    pub(super) fn allows_pattern(&self, pattern: &[u8]) -> bool {
+    pub(crate) fn allows_pattern(&self, pattern: &[u8]) -> bool {
         self.channels.as_ref().is_none_or(|all| all.iter().any(|it| it == pattern))
     }
 
-    pub(crate) fn describe_commands(&self) -> Vec<u8> {
+    pub fn describe_commands(&self) -> Vec<u8> {
         self.commands.describe()
     }
 
-    pub(crate) fn describe_keys(&self) -> Vec<u8> {
+    pub fn describe_keys(&self) -> Vec<u8> {
         let Some(keys) = &self.keys else { return b"~*".to_vec() };
         let rules = keys.iter().map(|(pattern, rights)| {
             let prefix = match *rights {
@@ -133,7 +133,7 @@ impl Selector {
         rules.collect::<Vec<_>>().join(&b' ')
     }
 
-    pub(crate) fn describe_channels(&self) -> Vec<u8> {
+    pub fn describe_channels(&self) -> Vec<u8> {
         let Some(channels) = &self.channels else { return b"&*".to_vec() };
         let rules = channels.iter().map(|pattern| [b"&", &pattern[..]].concat());
         rules.collect::<Vec<_>>().join(&b' ')

@@ -2,6 +2,8 @@
 //!
 //! Invariant: parsing [`User::describe`] gives the same user. The catalog stores that text.
 
+use std::hint::black_box;
+
 use ring::digest::{SHA256, digest};
 use trefoil_wire::Args;
 
@@ -10,7 +12,6 @@ use super::rules::{
     InvalidRule, NewChannels, Reason, check_size, excerpt, hex, join_selectors, words,
 };
 use super::selector::Selector;
-use crate::auth::is_same;
 use crate::table::Entry;
 
 /// Everything that ACL rules say about a user.
@@ -18,11 +19,11 @@ use crate::table::Entry;
 pub struct User {
     pub(crate) is_on: bool,
     /// SHA-256 digests in hexadecimal. `None` is `nopass`.
-    pub(crate) passwords: Option<Vec<Vec<u8>>>,
+    pub passwords: Option<Vec<Vec<u8>>>,
     /// Only reported: RESTORE always validates its payload.
     skips_sanitizing: bool,
     /// Never empty. The first holds the root permissions.
-    pub(crate) selectors: Vec<Selector>,
+    pub selectors: Vec<Selector>,
 }
 
 impl User {
@@ -120,7 +121,7 @@ impl User {
     }
 
     /// Checks a call that has the right number of arguments.
-    pub(crate) fn check(&self, entry: &Entry, args: Args<'_>) -> Result<(), Denial> {
+    pub fn check(&self, entry: &Entry, args: Args<'_>) -> Result<(), Denial> {
         let mut closest = Denial::Command;
         for selector in &self.selectors {
             match selector.check(entry, args) {
@@ -131,7 +132,7 @@ impl User {
         Err(closest)
     }
 
-    pub(crate) fn flags(&self) -> Vec<&'static str> {
+    pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_on { "on" } else { "off" }];
         flags.extend(self.passwords.is_none().then_some("nopass"));
         flags.push(if self.skips_sanitizing {
@@ -161,4 +162,27 @@ pub(super) fn hash(password: &[u8]) -> Vec<u8> {
 fn parse_hash(text: &[u8]) -> Result<Vec<u8>, Reason> {
     let is_hex = text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     if text.len() == 64 && is_hex { Ok(text.to_vec()) } else { Err(Reason::BadHash) }
+}
+
+/// Compares in a time that depends on the secret's length only.
+pub(crate) fn is_same(secret: &[u8], offered: &[u8]) -> bool {
+    let mut difference = u8::from(secret.len() != offered.len());
+    for (at, &byte) in secret.iter().enumerate() {
+        difference |= black_box(byte ^ offered.get(at).copied().unwrap_or_default());
+    }
+    black_box(difference) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_bytes_are_the_same_password() {
+        for (offered, same) in [("secret", true), ("secreT", false), ("secre", false)] {
+            assert_eq!(is_same(b"secret", offered.as_bytes()), same, "{offered}");
+        }
+        assert!(!is_same(b"secret", b"secret\0"));
+        assert!(!is_same(b"", b"\0"));
+    }
 }

@@ -42,7 +42,7 @@ impl ClientRecord {
     }
 
     /// A letter for each of its marks, or `N`.
-    pub(crate) fn letters(&self) -> Vec<u8> {
+    pub fn letters(&self) -> Vec<u8> {
         let letters = Mark::LETTERS.iter().filter(|(mark, _)| self.is_marked(*mark));
         let letters: Vec<u8> = letters.map(|(_, letter)| *letter).collect();
         if letters.is_empty() { vec![b'N'] } else { letters }

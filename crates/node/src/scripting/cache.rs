@@ -6,24 +6,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use hashbrown::HashMap;
+use trefoil_replica::sync::lock;
 use trefoil_script::{Script, Sha};
 
 use super::Plan;
-use crate::sync::lock;
 
 /// The number of scripts kept for EVAL. Scripts from SCRIPT LOAD do not count.
 const EVICTABLE_MAX: usize = 500;
 
 /// How long a script stays cached.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Retention {
+pub enum Retention {
     Evictable,
     UntilFlush,
 }
 
 /// A script that is known to compile.
-pub(crate) struct CachedScript {
-    pub(crate) script: Script,
+pub struct CachedScript {
+    pub script: Script,
     pub(crate) plan: Plan,
     is_referenced: AtomicBool,
     is_removed: AtomicBool,
@@ -37,13 +37,13 @@ impl CachedScript {
         }
     }
 
-    pub(super) fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.is_removed.load(Relaxed)
     }
 }
 
 #[derive(Default)]
-pub(crate) struct ScriptCache {
+pub struct ScriptCache {
     state: Mutex<State>,
     /// Increases after scripts are removed, so that workers drop their compiled copies.
     generation: AtomicU64,
@@ -57,20 +57,20 @@ struct State {
 }
 
 impl ScriptCache {
-    pub(crate) fn get(&self, sha: &Sha) -> Option<Arc<CachedScript>> {
+    pub fn get(&self, sha: &Sha) -> Option<Arc<CachedScript>> {
         lock(&self.state).scripts.get(sha).cloned()
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         lock(&self.state).scripts.len()
     }
 
-    pub(super) fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
     /// Adds an evictable script, unless another worker just did.
-    pub(super) fn insert(&self, sha: Sha, script: Script) -> Arc<CachedScript> {
+    pub(crate) fn insert(&self, sha: Sha, script: Script) -> Arc<CachedScript> {
         let plan = Plan::of(&script.analyze());
         let mut state = lock(&self.state);
         if let Some(cached) = state.scripts.get(&sha) {
@@ -98,11 +98,11 @@ impl ScriptCache {
     }
 
     /// Exempts a script from eviction.
-    pub(super) fn pin(&self, sha: &Sha) {
+    pub(crate) fn pin(&self, sha: &Sha) {
         lock(&self.state).evictable.retain(|other| other != sha);
     }
 
-    pub(crate) fn flush(&self) {
+    pub fn flush(&self) {
         let mut state = lock(&self.state);
         for cached in std::mem::take(&mut *state).scripts.values() {
             cached.is_removed.store(true, Relaxed);
@@ -112,7 +112,7 @@ impl ScriptCache {
 }
 
 /// Reads a digest in either case.
-pub(crate) fn parse_sha(text: &[u8]) -> Option<Sha> {
+pub fn parse_sha(text: &[u8]) -> Option<Sha> {
     let mut sha = Sha::try_from(text).ok()?;
     sha.make_ascii_lowercase();
     Some(sha)

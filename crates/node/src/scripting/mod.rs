@@ -1,8 +1,7 @@
 //! State for Lua scripts and functions. `worker::script` runs them.
 
-mod cache;
+pub(crate) mod cache;
 mod plan;
-mod runtime;
 mod slow;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,17 +12,16 @@ use trefoil_script::LogLevel;
 
 use crate::table::Entry;
 
-pub(crate) use cache::{Retention, ScriptCache, parse_sha};
+pub use cache::{Retention, ScriptCache, parse_sha};
 pub(crate) use plan::{Plan, needs_gate};
-pub(crate) use runtime::{Runtime, Target};
-pub(crate) use slow::{Flavor, SlowScript, SlowScripts};
+pub use slow::{Flavor, SlowScript, SlowScripts};
 
 /// The scripting state that all workers share.
-pub(crate) struct Scripting {
-    pub(crate) cache: ScriptCache,
-    pub(crate) slow: SlowScripts,
+pub struct Scripting {
+    pub cache: ScriptCache,
+    pub slow: SlowScripts,
     /// Runs that needed the exclusive gate.
-    pub(crate) exclusive_runs: CachePadded<AtomicU64>,
+    pub exclusive_runs: CachePadded<AtomicU64>,
     /// The size of each worker's Lua heap.
     heap_bytes: Box<[CachePadded<AtomicU64>]>,
 }
@@ -38,7 +36,7 @@ impl Scripting {
         }
     }
 
-    pub(crate) fn heap_bytes(&self) -> u64 {
+    pub fn heap_bytes(&self) -> u64 {
         self.heap_bytes.iter().map(|bytes| bytes.load(Relaxed)).sum()
     }
 
@@ -57,7 +55,7 @@ pub(crate) enum Lookup {
 
 impl Entry {
     /// Whether this is EVAL, EVALSHA, FCALL or one of their read-only forms.
-    pub(crate) fn runs_script(&self) -> bool {
+    pub fn runs_script(&self) -> bool {
         self.spec.group == Group::Scripting && !self.spec.keys.is_empty()
     }
 

@@ -1,16 +1,16 @@
 //! Scripts that have been running for a while: BUSY, SCRIPT KILL and FUNCTION STATS.
 //!
 //! A script registers here only once it is slow, so short scripts touch no shared state.
-//! [`Node::BUSY`] is set exactly while a registered script is busy, and changes under the lock.
+//! [`Replica::BUSY`] is set exactly while a registered script is busy, and changes under the lock.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
-use crate::exclusive::Wake;
-use crate::node::Node;
-use crate::sync::lock;
+use trefoil_replica::Replica;
+use trefoil_replica::exclusive::Wake;
+use trefoil_replica::sync::lock;
 
 const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the \
@@ -19,7 +19,7 @@ const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write com
 
 /// Whether code was started by EVAL or by FCALL.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flavor {
+pub enum Flavor {
     Script,
     Function,
 }
@@ -45,10 +45,10 @@ impl Flavor {
 }
 
 #[derive(Clone)]
-pub(crate) struct SlowScript {
-    pub(crate) flavor: Flavor,
-    pub(crate) command: Vec<Vec<u8>>,
-    pub(crate) started: Instant,
+pub struct SlowScript {
+    pub flavor: Flavor,
+    pub command: Vec<Vec<u8>>,
+    pub started: Instant,
     pub(crate) has_written: bool,
     pub(crate) is_killed: bool,
     /// It has exceeded `busy-reply-threshold`.
@@ -57,25 +57,25 @@ pub(crate) struct SlowScript {
 
 /// The slow scripts by worker.
 #[derive(Default)]
-pub(crate) struct SlowScripts(Mutex<BTreeMap<usize, SlowScript>>);
+pub struct SlowScripts(Mutex<BTreeMap<usize, SlowScript>>);
 
 impl SlowScripts {
     pub(crate) fn register(&self, worker: usize, script: SlowScript) {
         lock(&self.0).insert(worker, script);
     }
 
-    pub(crate) fn unregister(&self, node: &Node, worker: usize) {
+    pub(crate) fn unregister(&self, node: &Replica, worker: usize) {
         let mut scripts = lock(&self.0);
         scripts.remove(&worker);
         if !scripts.values().any(|script| script.is_busy) {
-            node.special.fetch_and(!Node::BUSY, SeqCst);
+            node.special.fetch_and(!Replica::BUSY, SeqCst);
         }
     }
 
-    pub(crate) fn mark_busy(&self, node: &Node, worker: usize) {
+    pub(crate) fn mark_busy(&self, node: &Replica, worker: usize) {
         if let Some(script) = lock(&self.0).get_mut(&worker) {
             script.is_busy = true;
-            node.special.fetch_or(Node::BUSY, SeqCst);
+            node.special.fetch_or(Replica::BUSY, SeqCst);
         }
         node.wake(Wake::All);
     }
@@ -91,12 +91,12 @@ impl SlowScripts {
         lock(&self.0).get(&worker).is_some_and(|script| script.is_killed)
     }
 
-    pub(crate) fn oldest(&self) -> Option<SlowScript> {
+    pub fn oldest(&self) -> Option<SlowScript> {
         lock(&self.0).values().min_by_key(|script| script.started).cloned()
     }
 
     /// The error for commands that arrive while a script is busy.
-    pub(crate) fn busy_error(&self) -> Option<&'static str> {
+    pub fn busy_error(&self) -> Option<&'static str> {
         lock(&self.0)
             .values()
             .find(|script| script.is_busy)
@@ -104,7 +104,7 @@ impl SlowScripts {
     }
 
     /// Kills the oldest script, or returns the error reply.
-    pub(crate) fn kill(&self, flavor: Flavor) -> Result<(), &'static str> {
+    pub fn kill(&self, flavor: Flavor) -> Result<(), &'static str> {
         let mut scripts = lock(&self.0);
         let script = scripts.values_mut().min_by_key(|script| script.started).ok_or(NOT_BUSY)?;
         if script.has_written {

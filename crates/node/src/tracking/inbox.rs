@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use crate::mail::{Address, Mail, Post};
-use crate::sync::lock;
+use trefoil_replica::sync::lock;
 
 use super::Name;
+use crate::mail::{Address, Mail, Post};
 
 /// Queued keys that need more memory than this are replaced by one full invalidation.
 const BYTES_MAX: usize = 8 << 20;
@@ -16,11 +16,11 @@ const KEY_OVERHEAD_BYTES: usize = 48;
 
 /// A bounded set of keys that overflows into "all keys".
 #[derive(Default)]
-pub(super) struct KeySet {
+pub(crate) struct KeySet {
     /// If set, `keys` is empty.
-    pub(super) is_all: bool,
-    pub(super) keys: BTreeSet<Name>,
-    pub(super) bytes: usize,
+    pub(crate) is_all: bool,
+    pub(crate) keys: BTreeSet<Name>,
+    pub(crate) bytes: usize,
 }
 
 impl KeySet {
@@ -28,15 +28,15 @@ impl KeySet {
         KeySet { is_all: true, ..KeySet::default() }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.is_all && self.keys.is_empty()
     }
 
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.is_all || self.keys.contains(key)
     }
 
-    pub(super) fn insert(&mut self, key: &Name) {
+    pub(crate) fn insert(&mut self, key: &Name) {
         if !self.is_all && self.keys.insert(Arc::clone(key)) {
             self.bytes += key.len() + KEY_OVERHEAD_BYTES;
         }
@@ -47,7 +47,7 @@ impl KeySet {
 }
 
 /// The queue of one connection, from CLIENT TRACKING ON until OFF.
-pub(super) struct Inbox {
+pub(crate) struct Inbox {
     pub(super) address: Address,
     /// The connection is another node's invalidation feed.
     pub(super) is_feed: bool,
@@ -57,16 +57,16 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    pub(super) fn new(address: Address, is_feed: bool, post: Arc<dyn Post>) -> Inbox {
+    pub(crate) fn new(address: Address, is_feed: bool, post: Arc<dyn Post>) -> Inbox {
         let (is_closed, pending) = Default::default();
         Inbox { address, is_feed, is_closed, pending, post }
     }
 
-    pub(super) fn push(&self, key: &Name) {
+    pub(crate) fn push(&self, key: &Name) {
         self.update(|pending| pending.insert(key));
     }
 
-    pub(super) fn push_all(&self) {
+    pub(crate) fn push_all(&self) {
         self.update(|pending| *pending = KeySet::all());
     }
 
@@ -84,7 +84,7 @@ impl Inbox {
         }
     }
 
-    pub(super) fn take(&self) -> KeySet {
+    pub(crate) fn take(&self) -> KeySet {
         std::mem::take(&mut *lock(&self.pending))
     }
 

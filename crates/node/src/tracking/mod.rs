@@ -11,29 +11,24 @@
 //! * An invalidation that overtakes the reply to a read is repeated after that reply.
 //! * Lock order: stripe, registry, table shard, inbox, mailbox.
 
-mod client;
-mod inbox;
-mod message;
-mod table;
+pub(crate) mod inbox;
+pub(crate) mod table;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use trefoil_clock::{Epoch, Shards};
+use trefoil_replica::Replica;
+use trefoil_replica::readiness::replication_readiness;
 use trefoil_store::observer::Observer;
 use trefoil_store::record::Cause;
 
-use crate::node::Node;
-use crate::readiness::replication_readiness;
-
-pub(crate) use client::{ClientTracking, Mode, Options, ReadTracker};
 use inbox::Inbox;
-pub use message::Invalidation;
 use table::KeyTable;
 
 /// A key name. As in Redis, tracking doesn't distinguish databases.
-type Name = Arc<[u8]>;
+pub(crate) type Name = Arc<[u8]>;
 
 thread_local! {
     /// The NOLOOP client whose write this thread is running.
@@ -49,7 +44,7 @@ pub(crate) fn set_noloop_writer(client: Option<u64>) {
 #[derive(Default)]
 pub struct Tracking {
     registry: RwLock<Registry>,
-    pub(crate) table: KeyTable,
+    pub table: KeyTable,
 }
 
 #[derive(Default)]
@@ -72,9 +67,9 @@ struct Continuity {
 }
 
 impl Continuity {
-    fn of(node: &Node) -> Continuity {
+    fn of(node: &Replica) -> Continuity {
         Continuity {
-            role_generation: node.replication.reign(),
+            role_generation: node.replication.role_generation(),
             epoch: node.replication.epoch(),
             is_ready: replication_readiness(node).is_ok(),
             shards: node.regions.as_ref().map(|regions| regions.quorum.here()),
@@ -91,7 +86,7 @@ impl Tracking {
         self.registry.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add_client(self: &Arc<Self>, node: &Node, inbox: &Arc<Inbox>) {
+    pub(crate) fn add_client(self: &Arc<Self>, node: &Replica, inbox: &Arc<Inbox>) {
         let continuity = Continuity::of(node);
         let mut registry = self.write();
         registry.continuity.get_or_insert(continuity);
@@ -99,11 +94,11 @@ impl Tracking {
         node.keyspace.observer().enable(Arc::<Tracking>::clone(self));
     }
 
-    fn add_prefix(&self, prefix: Name, inbox: &Arc<Inbox>) {
+    pub(crate) fn add_prefix(&self, prefix: Name, inbox: &Arc<Inbox>) {
         self.write().prefixes.entry(prefix).or_default().push(Arc::clone(inbox));
     }
 
-    fn remove_client(&self, node: &Node, inbox: &Arc<Inbox>, prefixes: &[Name]) {
+    pub(crate) fn remove_client(&self, node: &Replica, inbox: &Arc<Inbox>, prefixes: &[Name]) {
         inbox.close();
         let mut registry = self.write();
         registry.clients.remove(&inbox.address.id);
@@ -128,13 +123,13 @@ impl Tracking {
     }
 
     /// The number of distinct BCAST prefixes.
-    pub(crate) fn prefixes(&self) -> usize {
+    pub fn prefixes(&self) -> usize {
         self.read().prefixes.len()
     }
 
     /// Periodic work: applies a lowered table limit, and invalidates all caches if replication was
     /// interrupted or has resumed.
-    pub fn on_tick(&self, node: &Node) {
+    pub fn on_tick(&self, node: &Replica) {
         let Some(before) = self.read().continuity else { return };
         self.table.trim(&node.settings);
         let now = Continuity::of(node);

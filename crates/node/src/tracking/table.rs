@@ -8,9 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crossbeam_utils::CachePadded;
 use hashbrown::HashTable;
-
-use crate::settings::Settings;
-use crate::sync::lock;
+use trefoil_config::settings::Settings;
+use trefoil_replica::sync::lock;
 
 use super::Name;
 use super::inbox::Inbox;
@@ -21,7 +20,7 @@ const EVICTIONS_MAX: usize = 10_000;
 
 /// A sharded hash table from key names to readers.
 #[derive(Default)]
-pub(crate) struct KeyTable {
+pub struct KeyTable {
     hasher: RandomState,
     shards: [CachePadded<Mutex<HashTable<Tracked>>>; SHARDS],
     keys: AtomicUsize,
@@ -39,19 +38,19 @@ struct Tracked {
 
 /// Where a read is executed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Local,
     Forwarded,
 }
 
 impl KeyTable {
     /// The number of tracked keys.
-    pub(crate) fn keys(&self) -> usize {
+    pub fn keys(&self) -> usize {
         self.keys.load(Relaxed)
     }
 
     /// The number of (key, client) pairs.
-    pub(crate) fn items(&self) -> usize {
+    pub fn items(&self) -> usize {
         self.items.load(Relaxed)
     }
 
@@ -64,7 +63,7 @@ impl KeyTable {
         lock(&self.shards[(hash >> 40) as usize % SHARDS])
     }
 
-    pub(super) fn register(&self, key: &[u8], inbox: &Arc<Inbox>, source: Source) {
+    pub(crate) fn register(&self, key: &[u8], inbox: &Arc<Inbox>, source: Source) {
         let hash = self.hash(key);
         let mut shard = self.shard(hash);
         let entry = shard.entry(hash, |it| *it.key == *key, |it| self.hash(&it.key));
@@ -96,7 +95,7 @@ impl KeyTable {
     }
 
     /// Invalidates a key for one client, if that client has read it.
-    pub(super) fn invalidate_for(&self, key: &[u8], inbox: &Arc<Inbox>) {
+    pub(crate) fn invalidate_for(&self, key: &[u8], inbox: &Arc<Inbox>) {
         let hash = self.hash(key);
         let mut shard = self.shard(hash);
         let Some(tracked) = shard.find_mut(hash, |it| *it.key == *key) else { return };
@@ -131,7 +130,7 @@ impl KeyTable {
     }
 
     /// Evicts random keys while there are too many.
-    pub(super) fn trim(&self, settings: &Settings) {
+    pub(crate) fn trim(&self, settings: &Settings) {
         let limit = settings.freshness.tracking_keys_max.load(Relaxed);
         for _ in 0..EVICTIONS_MAX {
             if limit == 0 || self.keys() as u64 <= limit {

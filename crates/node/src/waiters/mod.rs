@@ -20,12 +20,12 @@ use trefoil_store::Kind;
 
 use crate::sync::{Mutex, MutexGuard};
 
-pub(crate) use waiter::{Answer, Request, State, Waiter};
+pub use waiter::{Answer, Request, State, Waiter};
 
 const SHARDS: usize = 64;
 
 /// See the module.
-pub(crate) struct Waiters {
+pub struct Waiters {
     hasher: DefaultHashBuilder,
     shards: Box<[CachePadded<Mutex<Queues>>]>,
 }
@@ -110,7 +110,7 @@ impl Waiters {
     }
 
     /// How many keys anybody waits for.
-    pub(crate) fn keys(&self) -> usize {
+    pub fn keys(&self) -> usize {
         let shards = self.shards.iter();
         shards.map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len()).sum()
     }
@@ -128,7 +128,7 @@ impl Waiters {
     }
 
     /// The client with this id, if it waits. Looks at all: for those who ask by hand.
-    pub(crate) fn find(&self, id: u64) -> Option<Arc<Waiter>> {
+    pub fn find(&self, id: u64) -> Option<Arc<Waiter>> {
         self.shards.iter().find_map(|shard| {
             let queues = shard.lock().unwrap_or_else(PoisonError::into_inner);
             queues.values().flatten().find(|waiter| waiter.address.id == id).cloned()

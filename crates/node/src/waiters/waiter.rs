@@ -10,13 +10,13 @@ use trefoil_wire::resp::Protocol;
 use trefoil_wire::{Args, Span};
 
 use crate::mail::Address;
-use crate::session::Session;
-use crate::sync::{AtomicU8, Mutex, Ordering::SeqCst};
+use crate::sync::Ordering::SeqCst;
+use crate::sync::{AtomicU8, Mutex};
 use crate::table::Entry;
 
 /// See the module.
-pub(crate) struct Waiter {
-    pub(crate) address: Address,
+pub struct Waiter {
+    pub address: Address,
     pub(crate) db: u8,
     pub(crate) protocol: Protocol,
     pub(crate) request: Request,
@@ -29,7 +29,7 @@ pub(crate) struct Waiter {
 /// What has become of a client that began to wait. Whoever changes it from `Waiting` decides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub(crate) enum State {
+pub enum State {
     /// Nothing yet.
     Waiting,
     /// The command runs for it, on the worker that has brought what it waits for; the answer comes.
@@ -43,19 +43,19 @@ pub(crate) enum State {
 }
 
 /// A command of its own, without the buffer that it came in.
-pub(crate) struct Request {
+pub struct Request {
     pub(crate) entry: &'static Entry,
     bytes: Vec<u8>,
     spans: Vec<Span>,
 }
 
 /// The reply to a client that was served.
-pub(crate) struct Answer {
+pub struct Answer {
     pub(crate) reply: Vec<u8>,
     /// It may leave once this is durable, ...
     pub(crate) depends_on: Lsn,
     /// ... which is a record of this reign.
-    pub(crate) reign: u64,
+    pub(crate) role_generation: u64,
 }
 
 impl Request {
@@ -98,11 +98,15 @@ impl Request {
 }
 
 impl Waiter {
-    pub(crate) fn new(session: &Session, request: Request, wait: Wait) -> Waiter {
+    pub(crate) fn new(
+        (address, db, protocol): (Address, u8, Protocol),
+        request: Request,
+        wait: Wait,
+    ) -> Waiter {
         Waiter {
-            address: session.address,
-            db: session.db,
-            protocol: session.protocol,
+            address,
+            db,
+            protocol,
             request,
             kind: wait.kind,
             state: AtomicU8::new(State::Waiting as u8),
@@ -126,7 +130,7 @@ impl Waiter {
     }
 
     /// Decides what becomes of it. False: somebody else has decided already.
-    pub(crate) fn claim(&self, state: State) -> bool {
+    pub fn claim(&self, state: State) -> bool {
         let waiting = State::Waiting as u8;
         self.state.compare_exchange(waiting, state as u8, SeqCst, SeqCst).is_ok()
     }

@@ -5,21 +5,18 @@
 
 use std::sync::Arc;
 
-use trefoil_commands::Flags;
+use trefoil_commands::{Flags, Group};
+use trefoil_replica::{Held, regions};
 use trefoil_store::txn::Writer;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
-use crate::auth;
+use super::{Prepared, Ran, Worker};
 use crate::clients::Mark;
-use crate::handler::Flow;
 use crate::node::Node;
-use crate::pause::Held;
-use crate::regions;
 use crate::session::{Restrictions, Session, Silence};
 use crate::table::Entry;
-
-use super::{Prepared, Ran, Worker};
+use crate::worker::Flow;
 
 const NOAUTH: &str = "NOAUTH Authentication required.";
 
@@ -44,7 +41,7 @@ impl Worker {
             return Some(ran);
         }
         if restrictions.has(Restrictions::UNAUTHENTICATED) {
-            if !auth::is_required(&self.node) {
+            if !self.node.requires_auth() {
                 session.restrictions.clear(Restrictions::UNAUTHENTICATED);
             } else if !entry.spec.flags.has(Flags::NO_AUTH) {
                 return Some(self.reject(session, NOAUTH, out));
@@ -62,7 +59,7 @@ impl Worker {
             return Some(ran);
         }
         if let Some(held) = self.node.held(self.writer.now_ms)
-            && held.holds(entry)
+            && is_paused(held, entry)
         {
             self.node.note_held(session.address.id);
             return Some(Ran::independent(Flow::Retry));
@@ -74,7 +71,7 @@ impl Worker {
             return Some(self.reject(session, &not_for_subscribers(entry), out));
         }
         if let Some(regions) = &self.node.regions
-            && let Some(text) = regions::refusal(&self.node, regions, entry)
+            && let Some(text) = regions::refusal(&self.node, regions, &entry.spec)
         {
             return Some(self.reject(session, text, out));
         }
@@ -91,30 +88,30 @@ impl Worker {
 
     /// Begins a pause. False: a command that began before it may still be running on another worker;
     /// to be tried again when woken.
-    pub(crate) fn pause(&mut self, held: Held, until_ms: u64) -> bool {
+    pub fn pause(&mut self, held: Held, until_ms: u64) -> bool {
         // EXEC is alone already.
         let is_in_exec = self.is_in_exec();
-        if !is_in_exec && !self.try_alone() {
+        if !is_in_exec && !self.try_exclusive() {
             return false;
         }
         self.node.pause(held, until_ms);
         self.writer.hides_expired = true;
         if !is_in_exec {
-            self.leave_alone();
+            self.leave_exclusive();
         }
         true
     }
 
     /// Runs something that writes, and may touch all data. None: not now, to be tried again when woken.
-    pub(crate) fn run_alone<T>(&mut self, run: impl FnOnce(&Node, &mut Writer) -> T) -> Option<T> {
-        if !self.try_alone() {
+    pub fn run_alone<T>(&mut self, run: impl FnOnce(&Node, &mut Writer) -> T) -> Option<T> {
+        if !self.try_exclusive() {
             return None;
         }
         self.notice_role();
         let node = Arc::clone(&self.node);
         let may_write = self.writer.following_ms.is_none();
         let done = may_write.then(|| run(&node, &mut self.writer));
-        self.leave_alone();
+        self.leave_exclusive();
         done
     }
 
@@ -162,10 +159,10 @@ impl Worker {
         }
         if ran.flow == Flow::Forward
             && matches!(session.silence, Silence::Always | Silence::This)
-            && let Some(errand) =
-                session.freshness.as_mut().and_then(|freshness| freshness.errand.as_mut())
+            && let Some(forwarded) =
+                session.freshness.as_mut().and_then(|freshness| freshness.forwarded.as_mut())
         {
-            errand.heard = false;
+            forwarded.heard = false;
         }
         if matches!(session.silence, Silence::Always | Silence::This) {
             out.truncate_to(start);
@@ -206,4 +203,18 @@ fn not_for_subscribers(entry: &Entry) -> String {
          allowed in this context",
         entry.full_name
     )
+}
+
+/// Whether a command waits. Under `All`, those about the connection itself that scripts may not
+/// use (CLIENT, AUTH, HELLO, RESET, QUIT) do not: somebody must be able to end the pause. The next
+/// pause waits for the end of this one.
+pub(super) fn is_paused(held: Held, entry: &Entry) -> bool {
+    let (flags, group) = (entry.spec.flags, entry.spec.group);
+    match held {
+        Held::Writes => flags.has_any(Flags::WRITE | Flags::MAY_REPLICATE),
+        Held::All => {
+            let is_about_connection = group == Group::Connection && flags.has(Flags::NOSCRIPT);
+            !is_about_connection || entry.full_name == "client|pause"
+        }
+    }
 }

@@ -4,14 +4,13 @@ use trefoil_commands::{CommandError, Flags};
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use crate::handler::Flow;
+use super::{Ran, Worker};
 use crate::mail::Mail;
 use crate::node::Node;
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 use crate::waiters::State;
-
-use super::{Ran, Worker};
+use crate::worker::Flow;
 
 impl Worker {
     /// Returns `None` if the session's user may run the command now.

@@ -4,14 +4,13 @@
 
 use trefoil_clock::Shards;
 use trefoil_commands::CommandError;
+use trefoil_replica::wal::LogHealth;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::{Writer, change_catalog};
 
-use crate::handler::NodeCall;
-use crate::log::LogHealth;
-use crate::node::Node;
-
 use super::MISCONF;
+use crate::node::Node;
+use crate::worker::NodeCall;
 
 /// The most bytes of names and values that one command may write.
 const CHANGE_BYTES_MAX: usize = 64 << 20;

@@ -6,25 +6,26 @@ use std::sync::atomic::Ordering::Relaxed;
 use crossbeam_epoch::Guard;
 use trefoil_clock::Lsn;
 use trefoil_commands::{Call, CommandError, DataHandler, Events, Flags, Hold};
+use trefoil_config::event_classes;
+use trefoil_replica::wal::LogHealth;
 use trefoil_store::txn::{Outcome, Txn};
 use trefoil_store::{Key, KeyHash};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use crate::handler::{Flow, NodeCall, NodeHandler};
-use crate::log::LogHealth;
-use crate::node::Node;
-use crate::notify;
-use crate::session::Session;
-use crate::table::{Entry, Locking, Run, TABLE};
-use crate::waiters::Request;
-
-use super::errors::{MISCONF, PANICKED, unknown_command, wrong_arity};
+use super::errors::{MISCONF, unknown_command, wrong_arity};
+use super::handler::installed;
 use super::locks::Locks;
 use super::memory::Room;
 use super::serve::{Served, serve};
 use super::waits::begin_to_wait;
 use super::{Prepared, Ran, UNDER_LEASE, Worker};
+use crate::long_calls::PANICKED;
+use crate::node::Node;
+use crate::session::Session;
+use crate::table::{Entry, Locking, Run, TABLE};
+use crate::waiters::Request;
+use crate::worker::{Flow, NodeCall, NodeHandler};
 
 impl Worker {
     /// Looks a command up and starts to bring its key's stripe into the cache.
@@ -118,7 +119,7 @@ impl Worker {
                 }
                 self.run_data(session, args, (entry, handler, locking), prepared.hash, out)
             }
-            Run::Node(handler) => self.run_node(session, args, (entry, handler), out),
+            Run::Node(index) => self.run_node(session, args, (entry, installed(index)), out),
         }
     }
 
@@ -209,7 +210,7 @@ impl Worker {
         let Outcome { depends_on, written } = txn.commit();
         self.settle(entry.spec.events(args), written, own_len);
         if locks == Locks::Everything {
-            self.leave_alone();
+            self.leave_exclusive();
         }
         match result {
             Ok(Ok(_)) => {}
@@ -231,7 +232,7 @@ impl Worker {
     #[inline]
     pub(super) fn settle(&mut self, events: Events, written: Option<Lsn>, own_len: usize) {
         let classes = self.node.settings.notify.load(Relaxed);
-        if notify::is_on(classes) {
+        if event_classes::is_on(classes) {
             self.tell_of_records(classes, written.map(|_| (events, own_len)));
             self.tell_taken(classes);
         }

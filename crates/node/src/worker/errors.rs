@@ -4,15 +4,10 @@ use trefoil_commands::CommandError;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use crate::handler::Flow;
+use super::{Ran, Worker};
 use crate::session::Session;
 use crate::table::{Entry, TABLE};
-
-use super::{Ran, Worker};
-
-pub(crate) const PANICKED: CommandError = CommandError::Other(
-    "ERR internal error; any changes that the command had already made are kept",
-);
+use crate::worker::Flow;
 
 pub(super) const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or failing. Writes are refused until \
      it recovers; reads still work";

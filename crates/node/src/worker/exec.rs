@@ -14,27 +14,28 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Call, CommandError, DataHandler, Flags, Hold};
+use trefoil_config::event_classes;
+use trefoil_replica::wal::LogHealth;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use crate::handler::{Flow, NodeCall, NodeHandler};
-use crate::log::LogHealth;
-use crate::notify;
-use crate::session::Session;
-use crate::table::{Entry, Run};
-use crate::transaction::{Queue, QueuedCall, Transaction};
-
+use super::handler::installed;
 use super::memory::Room;
 use super::serve::serve;
-use super::{MISCONF, PANICKED, Ran, Worker};
+use super::{MISCONF, Ran, Worker};
+use crate::long_calls::PANICKED;
+use crate::session::Session;
+use crate::session::transaction::{Queue, QueuedCall, Transaction};
+use crate::table::{Entry, Run};
+use crate::worker::{Flow, NodeCall, NodeHandler};
 
 /// More stripes than this are not locked one by one.
 pub(super) const STRIPES_MAX: usize = 64;
 
 /// A record that has so many bytes takes no further command's effects: the log's frames end at 4 GiB.
-const RECORD_LEN_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
+pub const RECORD_LEN_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
 
 const RECORD_TOO_LONG: CommandError =
     CommandError::Other("ERR the transaction's writes exceed the maximum size of a log record");
@@ -83,11 +84,7 @@ impl Worker {
     }
 
     /// Runs what was queued since MULTI and forgets it.
-    pub(crate) fn exec(
-        &mut self,
-        session: &mut Session,
-        out: &mut ReplyBuf,
-    ) -> Result<Ran, CommandError> {
+    pub fn exec(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Result<Ran, CommandError> {
         let Some(queue) = session.queue() else {
             return Err(CommandError::Other("ERR EXEC without MULTI"));
         };
@@ -122,7 +119,7 @@ impl Worker {
         let alone = self.collect_stripes(session);
         let may_run = match alone {
             true if queue.runs_script() && self.defers_script(session) => false,
-            true => self.try_alone(),
+            true => self.try_exclusive(),
             false => self.pass.is_inside(),
         };
         if !may_run {
@@ -132,7 +129,7 @@ impl Worker {
         if self.writer.following_ms.is_some() && queue.flags().has(Flags::WRITE) {
             // The role has changed since the command was admitted.
             if alone {
-                self.leave_alone();
+                self.leave_exclusive();
             }
             return Ok(Ran::independent(Flow::Retry));
         }
@@ -141,7 +138,7 @@ impl Worker {
         let Some(queue) = transaction.take_queue() else { return Err(BROKEN) };
         let ran = self.exec_locked(session, &transaction, &queue, alone, out);
         if alone {
-            self.leave_alone();
+            self.leave_exclusive();
         }
         Ok(ran)
     }
@@ -174,7 +171,7 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Ran {
         let (flow, depends_on) = self.in_transaction(session.db, alone, |worker, txn| {
-            let is_lost = transaction.has_lost_watch(worker.node.replication.reign());
+            let is_lost = transaction.has_lost_watch(worker.node.replication.role_generation());
             if !is_lost && transaction.is_untouched(txn) {
                 return worker.run_queued(session, queue, txn, out);
             }
@@ -194,7 +191,7 @@ impl Worker {
     ) -> (T, Lsn) {
         let node = Arc::clone(&self.node);
         let classes = node.settings.notify.load(Relaxed);
-        if notify::is_on(classes) {
+        if event_classes::is_on(classes) {
             self.tell_of_records(classes, None);
         }
         let mut stripes = std::mem::take(&mut self.stripes);
@@ -291,7 +288,7 @@ impl Worker {
                 if let Some(reads) = session.read_tracker() {
                     reads.on_command(&self.node, call.entry, call.args);
                 }
-                if notify::is_on(classes) {
+                if event_classes::is_on(classes) {
                     let changes = txn.effects_since(before).to_vec();
                     self.tell(classes, call.entry.spec.events(call.args), &changes);
                 }
@@ -305,7 +302,8 @@ impl Worker {
                 self.run_queued_script(session, call.entry, call.args, txn, out)
                     .map(|()| Flow::Continue)
             }
-            Run::Node(handler) => {
+            Run::Node(index) => {
+                let handler = installed(index);
                 // It must not meet a stripe that this very thread holds.
                 txn.let_go();
                 self.run_queued_node(handler, session, call.args, out)
@@ -351,6 +349,3 @@ impl Worker {
 pub(super) fn aborted(reason: &str) -> CommandError {
     CommandError::Detailed(format!("EXECABORT Transaction discarded because of: {reason}"))
 }
-
-#[cfg(test)]
-mod tests;

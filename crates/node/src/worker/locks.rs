@@ -2,13 +2,12 @@
 
 use trefoil_commands::Flags;
 use trefoil_store::txn::StripeId;
+use trefoil_telemetry::timing::Event;
 use trefoil_wire::Args;
 
+use super::{Worker, exec};
 use crate::session::Session;
 use crate::table::{Entry, Locking};
-use crate::timing::Event;
-
-use super::{Worker, exec};
 
 /// A command with more keys runs alone, though they may lie in few stripes.
 const KEYS_MAX: usize = 1_000;
@@ -46,12 +45,12 @@ impl Worker {
                 return self.pass.is_inside().then_some(Locks::Several);
             }
         }
-        if !self.try_alone() {
+        if !self.try_exclusive() {
             return None;
         }
         self.notice_role();
         if self.may_not_write(entry) {
-            self.leave_alone();
+            self.leave_exclusive();
             return None;
         }
         Some(Locks::Everything)
@@ -80,13 +79,13 @@ impl Worker {
 
     /// Whether stripes may be locked now. If not: `Flow::Retry`.
     #[must_use]
-    pub(crate) fn may_touch_data(&self) -> bool {
+    pub fn may_touch_data(&self) -> bool {
         self.pass.is_inside()
     }
 
     /// The same for a command that only looks: within a transaction this worker is alone.
     #[must_use]
-    pub(crate) fn may_look_at_data(&self) -> bool {
+    pub fn may_look_at_data(&self) -> bool {
         self.may_touch_data() || self.is_in_exec()
     }
 
@@ -96,8 +95,8 @@ impl Worker {
     }
 
     /// Whether no other worker runs commands from now on. If not: `Flow::Retry`.
-    pub(super) fn try_alone(&mut self) -> bool {
-        let alone = self.pass.try_alone(&self.node.exclusive);
+    pub(super) fn try_exclusive(&mut self) -> bool {
+        let alone = self.pass.try_exclusive(&self.node.exclusive);
         if alone {
             self.alone_since = self.stopwatch.now();
         }
@@ -105,10 +104,10 @@ impl Worker {
     }
 
     /// Gives the gate back and goes on as one of many.
-    pub(super) fn leave_alone(&mut self) {
+    pub(super) fn leave_exclusive(&mut self) {
         self.publish();
         self.node.timing.on_event(Event::Exclusive, self.stopwatch.since(self.alone_since));
-        self.pass.leave_alone(&self.node.exclusive);
+        self.pass.leave_exclusive(&self.node.exclusive);
         self.notice_role();
     }
 

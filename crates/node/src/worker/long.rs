@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::Flags;
+use trefoil_replica::wal::LogHealth;
 use trefoil_store::txn::{Outcome, Txn};
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use crate::handler::Flow;
-use crate::log::LogHealth;
-use crate::long_calls::{Effort, Finished, LongCall, Promised};
+use super::admission::is_paused;
+use super::{Ran, UNDER_LEASE, Wake, Worker};
+use crate::long_calls::{Completion, Effort, Finished, LongCall};
 use crate::session::{Restrictions, Session};
 use crate::table::{Entry, Run};
 use crate::waiters::Request;
-
-use super::{Ran, UNDER_LEASE, Wake, Worker};
+use crate::worker::Flow;
 
 /// Elements from which on a command is worth the way to another thread: about a millisecond.
 const HANDED_OVER_MIN: u64 = 20_000;
@@ -36,7 +36,11 @@ impl Worker {
         elements: u64,
         out: &mut ReplyBuf,
     ) -> Ran {
-        let effort = Effort { elements, failures: 0, reign: self.node.replication.reign() };
+        let effort = Effort {
+            elements,
+            failures: 0,
+            role_generation: self.node.replication.role_generation(),
+        };
         self.try_long(session, (entry, args), effort, out)
     }
 
@@ -64,10 +68,10 @@ impl Worker {
 
     /// Runs a command while nobody but this worker's own clients waits: the log has what was written before, and who
     /// wants to be alone can be. What comes of it is adopted in the next turn, since by now anything may have changed.
-    fn run_outside(&mut self, session: &Session, call: LongCall) -> Arc<Promised> {
+    fn run_outside(&mut self, session: &Session, call: LongCall) -> Arc<Completion> {
         let wake = self.end_turn();
         self.node.wake(wake);
-        let promised = Promised::kept(session.address, call.run());
+        let promised = Completion::kept(session.address, call.run());
         self.node.wake(Wake::One(self.index));
         promised
     }
@@ -168,14 +172,14 @@ impl Worker {
             return Some(Ran::independent(Flow::Wait));
         }
         let writes = entry.spec.flags.has(Flags::WRITE);
-        let is_held = self.node.held(self.writer.now_ms).is_some_and(|held| held.holds(entry));
+        let is_held = self.node.held(self.writer.now_ms).is_some_and(|held| is_paused(held, entry));
         if is_held || (writes && self.node.log.is_behind()) {
             return Some(Ran::independent(Flow::Retry));
         }
         session.restrictions.clear(Restrictions::WAITS);
         let finished = session.promised.take()?.take()?;
         // What a follower may read was judged when its keys were set apart.
-        let is_of_now = finished.effort.reign == self.node.replication.reign();
+        let is_of_now = finished.effort.role_generation == self.node.replication.role_generation();
         let may_write =
             self.writer.following_ms.is_none() && self.node.log.health() == LogHealth::Writing;
         if !is_of_now || (writes && !may_write) {
@@ -184,6 +188,3 @@ impl Worker {
         Some(self.adopt(session, (entry, args), finished, out))
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -4,20 +4,21 @@
 //! may write during the transfer, and their writes are never lost.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{CommandError, Events, Migrate};
+use trefoil_replica::wal::LogHealth;
 use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
+use super::admission::is_paused;
 use super::{Ran, UNDER_LEASE, Worker};
-use crate::handler::Flow;
-use crate::log::LogHealth;
-use crate::migration::{Report, Reporter, SentKey, Transfer};
+use crate::mail::transfer::{Migration, Reporter, SentKey, Transfer};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
+use crate::worker::Flow;
 
 /// With REPLACE, a key that changes during its transfer is sent up to this many times.
 const ATTEMPTS_MAX: u32 = 3;
@@ -26,18 +27,6 @@ const NOT_WRITABLE: &str = "ERR MIGRATE cannot delete its keys because this node
                             for them; the target may have copies, so repeat the command with REPLACE";
 const CHANGED: &str = "TRYAGAIN a key was written or deleted during MIGRATE; this server kept that change \
                        and the target has the older value, so repeat the command with REPLACE";
-
-/// A MIGRATE whose client is parked.
-pub(crate) struct Migration {
-    request: Migrate,
-    report: Arc<OnceLock<Report>>,
-    attempts: u32,
-    /// Versions are comparable only while the role generation and the database's table stay the same.
-    reign: u64,
-    table: u8,
-    /// The newest record that the command has read or written.
-    depends_on: Lsn,
-}
 
 impl Worker {
     /// Starts a MIGRATE whose handler has accepted the arguments.
@@ -58,7 +47,7 @@ impl Worker {
             request,
             report: Arc::default(),
             attempts: 0,
-            reign: self.node.replication.reign(),
+            role_generation: self.node.replication.role_generation(),
             table: self.node.keyspace.table_of(session.db),
             depends_on: Lsn::ZERO,
         };
@@ -121,7 +110,8 @@ impl Worker {
     ) -> Option<Ran> {
         let slot = Arc::clone(&session.migration.as_ref()?.report);
         let Some(report) = slot.get() else { return Some(Ran::independent(Flow::Wait)) };
-        let is_paused = self.node.held(self.writer.now_ms).is_some_and(|held| held.holds(entry));
+        let is_paused =
+            self.node.held(self.writer.now_ms).is_some_and(|held| is_paused(held, entry));
         if is_paused || self.node.log.is_behind() {
             return Some(Ran::independent(Flow::Retry));
         }
@@ -161,7 +151,7 @@ impl Worker {
             .zip(shards)
             .is_none_or(|(regions, shards)| regions.quorum.here().includes(shards));
         owns_shards
-            && migration.reign == node.replication.reign()
+            && migration.role_generation == node.replication.role_generation()
             && migration.table == node.keyspace.table_of(session.db)
             && self.writer.following_ms.is_none()
             && !node.replication.is_blocked()

@@ -13,7 +13,9 @@ mod authorize;
 mod catalog;
 mod dispatch;
 mod errors;
-mod exec;
+pub mod exec;
+pub mod follower_read;
+mod handler;
 mod locks;
 mod long;
 mod memory;
@@ -25,10 +27,8 @@ mod policy;
 mod publish;
 mod quorum;
 mod role;
-mod script;
+pub mod script;
 mod serve;
-#[cfg(test)]
-mod tests;
 mod tick;
 mod tracked;
 mod waits;
@@ -37,31 +37,28 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
+use trefoil_config::event_classes;
+use trefoil_replica::exclusive::GateHandle;
+pub use trefoil_replica::exclusive::Wake;
+use trefoil_replica::follower_view::FollowerView;
 use trefoil_store::KeyHash;
 use trefoil_store::eviction::{Policy, Pool};
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::{StripeId, Writer};
+use trefoil_telemetry::counters::Calls;
+use trefoil_telemetry::timing::{Event, Lap, Stopwatch};
 
-use crate::counters::Calls;
-use crate::exclusive::Pass;
-pub use crate::exclusive::Wake;
-use crate::freshness::FollowerView;
-use crate::handler::Flow;
 use crate::node::Node;
-use crate::notify;
 use crate::table::Entry;
-use crate::timing::{Event, Lap, Stopwatch};
-
 use dispatch::serve_arrived;
 use errors::MISCONF;
-pub(crate) use errors::PANICKED;
-pub(crate) use migrate::Migration;
+pub use handler::{Flow, NodeCall, NodeHandler, install_commands};
 use publish::Publication;
 pub use role::NOT_DONE;
-pub(crate) use role::{LOST, UNBLOCKED};
-pub use script::{OwnedArgs, Supervision, Supervisor};
+pub use role::{LOST, UNBLOCKED};
+pub use script::{Supervision, Supervisor};
 use serve::Served;
-pub(crate) use waits::UNBLOCKED_BY_CLIENT;
+pub use waits::UNBLOCKED_BY_CLIENT;
 
 /// See the module.
 pub struct Worker {
@@ -76,7 +73,7 @@ pub struct Worker {
     /// Replies of this turn wait for the log.
     pub gated: bool,
     /// Its dealings with the exclusive gate.
-    pass: Pass,
+    pass: GateHandle,
     /// While EXEC runs: what it publishes, sent once it is known what that depends on.
     publications: Option<Vec<Publication>>,
     stripes: Vec<StripeId>,
@@ -86,12 +83,13 @@ pub struct Worker {
     served: Vec<Served>,
     scripts: script::Scripts,
     spare: LogBatch,
-    chores: tick::Chores,
+    /// The progress of background work.
+    pub chores: tick::Chores,
     /// Data is served under a lease: replies wait until it was looked at.
     leased: bool,
     /// Since when commands find nobody who leads, Unix milliseconds.
     unled_since_ms: Option<u64>,
-    /// [`crate::replication::Replication::changes`] before a command decided to wait for one, since this was looked at.
+    /// [`trefoil_replica::replication::Replication::changes`] before a command decided to wait for one, since this was looked at.
     changes_seen: Option<u64>,
     /// The same before this turn looked at who leads.
     changes_before: u64,
@@ -113,11 +111,11 @@ pub struct Worker {
     /// What monitors are to be shown of this turn.
     monitored: Vec<u8>,
     /// While a reply may be dropped (CLIENT REPLY): copies of its pushes, which are still sent.
-    pub(crate) kept_pushes: Option<trefoil_wire::resp::ReplyBuf>,
+    pub kept_pushes: Option<trefoil_wire::resp::ReplyBuf>,
     /// When the counters are looked at next, Unix milliseconds.
     next_sample_ms: u64,
     /// While the node does not lead: what reads are judged by in this turn.
-    pub(crate) follower: FollowerView,
+    pub follower: FollowerView,
 }
 
 /// What is known of a command before its turn comes.
@@ -158,7 +156,7 @@ impl Worker {
             index,
             writer,
             gated: false,
-            pass: Pass::new(index),
+            pass: GateHandle::new(index),
             publications: None,
             stripes: Vec::new(),
             insists: false,
@@ -198,7 +196,7 @@ impl Worker {
         // Inside, where no pause begins, and the role stays what it is: one that begins to lead has its gate by
         // then.
         self.writer.hides_expired = self.node.held(now_ms).is_some();
-        self.leased = self.node.agreement.lease.is_required();
+        self.leased = self.node.control_plane.lease.is_required();
         self.gated = self.node.is_gated();
         self.writer.following_ms = self.node.following_ms();
         if self.writer.following_ms.is_some() {
@@ -229,7 +227,7 @@ impl Worker {
     }
 
     /// Asks for a sync of everything that this worker has written so far.
-    pub(crate) fn sync_soon(&mut self) {
+    pub fn sync_soon(&mut self) {
         self.publish();
         self.node.log.want_sync();
     }
@@ -245,7 +243,7 @@ impl Worker {
     fn publish(&mut self) {
         if !self.writer.log.is_empty() {
             let classes = self.node.settings.notify.load(Relaxed);
-            if notify::is_on(classes) {
+            if event_classes::is_on(classes) {
                 self.tell_of_records(classes, None);
             }
             self.told_len = 0;
@@ -269,13 +267,13 @@ impl Worker {
     }
 
     /// A command waits for what changes after this turn began.
-    pub(crate) fn expect_change(&mut self) {
+    pub fn expect_change(&mut self) {
         self.expect_change_since(self.changes_before);
     }
 
-    /// A command waits for what changes: behind this one, as [`crate::replication::Replication::changes`] counts
+    /// A command waits for what changes: behind this one, as [`trefoil_replica::replication::Replication::changes`] counts
     /// them, each wakes it again.
-    pub(crate) fn expect_change_since(&mut self, seen: u64) {
+    pub fn expect_change_since(&mut self, seen: u64) {
         let others = self.changes_seen.unwrap_or(u64::MAX);
         self.changes_seen = Some(seen.min(others));
         self.node.replication.expect_change();

@@ -5,14 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use trefoil_commands::Flags;
+use trefoil_telemetry::timing::redact::{Limits, shown};
+use trefoil_telemetry::timing::{Event, Lap, SlowCommand};
 use trefoil_wire::Args;
 
+use super::Worker;
 use crate::session::Session;
 use crate::table::Entry;
-use crate::timing::shown::{Limits, shown};
-use crate::timing::{Event, Lap, SlowCommand};
-
-use super::Worker;
 
 /// As much as Redis keeps.
 pub(super) const SLOW: Limits = Limits { args: 32, arg_len: 128, len: usize::MAX };

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::{Flags, parse_u64};
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::regions::{Home, Nobody};
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_store::walk::shard_of_cursor;
@@ -13,18 +15,15 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 use trefoil_wire::resp::client::encode_command;
 
-use crate::freshness::{Errand, Merge, Part, Spread};
-use crate::handler::Flow;
-use crate::node::Node;
-use crate::regions::{Home, Nobody};
-use crate::session::{Restrictions, Session};
-use crate::settings::FollowerWrites;
-use crate::table::Entry;
-use crate::transaction::Queue;
-
 use super::quorum::WATCH;
 use super::role::Kind;
 use super::{Ran, Worker};
+use crate::fan_out::{Merge, Part, ScatterGather};
+use crate::node::Node;
+use crate::session::transaction::Queue;
+use crate::session::{ForwardedRequest, Restrictions, Session};
+use crate::table::Entry;
+use crate::worker::Flow;
 
 const APART: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
      use separate commands";
@@ -77,7 +76,7 @@ impl Worker {
         let (at, lot) = preferred(session, &node, shards, now_ms);
         let may_spread = is_about_all || policy == Some("multi_shard");
         let found = regions
-            .home_of((shards, may_spread), (at, lot), |node| session.is_put_off(node, now_ms));
+            .home_of((shards, may_spread), (at, lot), |node| session.is_backing_off(node, now_ms));
         let home = match found {
             Ok(home) => home,
             Err(Nobody::HasAll) if may_spread => {
@@ -114,7 +113,7 @@ impl Worker {
         let node = Arc::clone(&self.node);
         let homes = node.regions.as_ref().and_then(|regions| regions.spread(shards));
         let Some(homes) = homes else { return self.turn_down(session, entry, AWAY, out) };
-        if homes.iter().any(|(home, _)| session.is_put_off(home.node, self.writer.now_ms)) {
+        if homes.iter().any(|(home, _)| session.is_backing_off(home.node, self.writer.now_ms)) {
             self.expect_change();
             self.puts_off = true;
             return Ran::independent(Flow::Retry);
@@ -127,7 +126,7 @@ impl Worker {
         let parts = homes.into_iter().map(|(home, within)| part(args, &keys, (home, within)));
         let parts: Vec<Part> = parts.collect();
         let first = &parts[0].home;
-        let errand = Errand {
+        let forwarded = ForwardedRequest {
             to: first.node,
             home: Some(Arc::clone(first)),
             heard: true,
@@ -136,9 +135,9 @@ impl Worker {
             queue: None,
             watched: false,
             selects: None,
-            spread: Some(Box::new(Spread::new(parts, Merge::of(entry.spec.tips)))),
+            spread: Some(Box::new(ScatterGather::new(parts, Merge::of(entry.spec.tips)))),
         };
-        session.freshness.get_or_insert_default().errand = Some(errand);
+        session.freshness.get_or_insert_default().forwarded = Some(forwarded);
         Ran::independent(Flow::Forward)
     }
 }

@@ -1,14 +1,13 @@
-//! A worker's part in replicating policies; see [`crate::policy`].
+//! A worker's part in replicating policies; see [`trefoil_replica::policy`].
 
+use trefoil_replica::policy;
+use trefoil_replica::wal::LogHealth;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::txn::change_catalog;
 use trefoil_wire::Args;
 
-use crate::log::LogHealth;
-use crate::policy;
-use crate::table::Entry;
-
 use super::Worker;
+use crate::table::Entry;
 
 impl Worker {
     /// Whether this is a KEYSPACE ALTER that writes to the catalog, and so needs the leader. Other

@@ -1,12 +1,11 @@
 //! Messages to channels, and the end of a session.
 
 use trefoil_commands::Events;
-
-use crate::notify;
-use crate::pubsub::hub::Kind;
-use crate::session::Session;
+use trefoil_replica::notify;
+use trefoil_replica::outbox::Kind;
 
 use super::Worker;
+use crate::session::Session;
 
 /// A message that a transaction published.
 pub(super) struct Publication {
@@ -19,12 +18,12 @@ pub(super) struct Publication {
 
 impl Worker {
     /// Whether EXEC runs: the command is one of a transaction.
-    pub(crate) fn is_in_exec(&self) -> bool {
+    pub fn is_in_exec(&self) -> bool {
         self.publications.is_some()
     }
 
     /// Sends a message to all who listen; within a transaction, when that ends. How many there are.
-    pub(crate) fn publish_message(&mut self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
+    pub fn publish_message(&mut self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
         if let Some(publications) = &mut self.publications {
             let receivers = self.node.hub.receivers(kind, channel);
             let (channel, payload) = (channel.into(), payload.into());

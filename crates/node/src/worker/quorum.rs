@@ -5,16 +5,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Shards;
 use trefoil_commands::Flags;
+use trefoil_config::settings::Quorums;
 use trefoil_wire::resp::ReplyBuf;
-
-use crate::freshness::Verdict;
-use crate::handler::Flow;
-use crate::session::Session;
-use crate::settings::Quorums;
-use crate::table::Entry;
 
 use super::role::Kind;
 use super::{Ran, Worker};
+use crate::session::Session;
+use crate::table::Entry;
+use crate::worker::Flow;
+use crate::worker::follower_read::ReadRoute;
 
 pub(super) const WATCH: &str =
     "ERR WATCH is not supported in leaderless mode; use a single-leader cluster for check-and-set";
@@ -61,7 +60,7 @@ impl Worker {
             return Some(self.turn_down_or_abort(session, entry, &text, out));
         }
         // Behind the arrival of the command.
-        let steady_ms = self.node.agreement.lease.now_ms();
+        let steady_ms = self.node.control_plane.lease.now_ms();
         if is_write {
             regions.quorum.on_writes(shards, steady_ms);
         }
@@ -122,7 +121,7 @@ impl Worker {
             0 => u64::MAX,
             millis => millis,
         };
-        let waits = self.wait_or_forward(session, patience_ms) == Verdict::Wait;
+        let waits = self.wait_or_forward(session, patience_ms) == ReadRoute::Wait;
         if waits {
             self.expect_change();
         }

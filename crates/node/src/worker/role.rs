@@ -16,20 +16,19 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
 use trefoil_commands::{Flags, stream_read_blocks};
-use trefoil_replication::Consistency;
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::regions::Home;
+use trefoil_replica::replication::Role;
+use trefoil_replication::single_leader::Consistency;
 use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use crate::freshness::{Errand, Verdict};
-use crate::handler::Flow;
-use crate::regions::Home;
-use crate::replication::Role;
-use crate::session::{Restrictions, Session};
-use crate::settings::FollowerWrites;
-use crate::table::Entry;
-
 use super::{Ran, Worker};
+use crate::session::{ForwardedRequest, Restrictions, Session};
+use crate::table::Entry;
+use crate::worker::Flow;
+use crate::worker::follower_read::ReadRoute;
 
 pub(super) use kind::{Kind, is_about_connection};
 pub use peer::NOT_DONE;
@@ -45,7 +44,7 @@ const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 pub(super) const READONLY: &str = "READONLY You can't write against a read only replica.";
 /// For sessions that have seen what is no part of the history.
-pub(crate) const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
+pub const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
      session with SESSION RESUME, RESET or a new connection";
 const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
      node; nothing was done";
@@ -55,7 +54,7 @@ const WITNESS: &str =
     "ERR this node is a witness and holds no data; connect to a data node (see CLUSTER NODES)";
 const UNLED: &str = "MASTERDOWN there is currently no leader; nothing was done";
 /// For those that wait when the role changes.
-pub(crate) const UNBLOCKED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
+pub const UNBLOCKED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
                                     (master -> replica?)";
 const NOT_EXECUTED: &str =
     "EXECABORT Transaction discarded because of: MASTERDOWN no leader is known; nothing was done";
@@ -97,7 +96,7 @@ impl Worker {
             }
             Role::Loading => self.admit_idle(session, entry, LOADING, out),
             Role::Recovering => self.admit_idle(session, entry, RECOVERING, out),
-            Role::Deposed if self.node.agreement.is_managed() => {
+            Role::Deposed if self.node.control_plane.is_managed() => {
                 self.admit_unled(session, entry, UNLED, out)
             }
             Role::Deposed => self.admit_idle(session, entry, DEPOSED, out),
@@ -111,7 +110,7 @@ impl Worker {
             return None;
         }
         let waiting = session.waiting.take()?;
-        if waiting.target <= self.node.replication.parted_at(waiting.reign) {
+        if waiting.target <= self.node.replication.final_commit(waiting.role_generation) {
             return None;
         }
         Some(self.turn_down(session, entry, UNBLOCKED, out))
@@ -156,7 +155,7 @@ impl Worker {
 
     /// Whether a command may go on waiting for somebody to lead, or for a leader's followers.
     fn may_wait_for_leader(&mut self) -> bool {
-        if !self.node.agreement.is_managed() {
+        if !self.node.control_plane.is_managed() {
             return false;
         }
         let now_ms = self.writer.now_ms;
@@ -171,7 +170,7 @@ impl Worker {
     pub(super) fn notice_leader(&mut self) {
         let led = match self.node.replication.role() {
             Role::Leading => {
-                let has_lapsed = self.node.agreement.lease.lapsed_ms().is_some();
+                let has_lapsed = self.node.control_plane.lease.expired_for_ms().is_some();
                 !has_lapsed && !self.node.replication.is_blocked()
             }
             Role::Following => self.follower.leader.is_some(),
@@ -192,7 +191,8 @@ impl Worker {
             return Some(Ran::independent(Flow::Retry));
         }
         session.abandon_leader();
-        if self.node.agreement.lease.lapsed_ms().is_some() && needs_leader(session, entry) {
+        if self.node.control_plane.lease.expired_for_ms().is_some() && needs_leader(session, entry)
+        {
             if self.may_wait_for_leader() {
                 return Some(Ran::independent(Flow::Retry));
             }
@@ -293,17 +293,17 @@ impl Worker {
         if !self.follower.is_linked && !settings.serve_stale_data.load(Relaxed) {
             return Some(self.turn_down(session, entry, STALE, out));
         }
-        match self.judge_read(session) {
-            Verdict::Serve => None,
-            Verdict::Wait => {
+        match self.route_read(session) {
+            ReadRoute::Serve => None,
+            ReadRoute::Wait => {
                 self.expect_change();
                 Some(Ran::independent(Flow::Retry))
             }
-            Verdict::Lost => Some(self.turn_down(session, entry, LOST, out)),
-            Verdict::Forward if kind == Kind::Scan && !self.asks_leader_always(session) => {
+            ReadRoute::Lost => Some(self.turn_down(session, entry, LOST, out)),
+            ReadRoute::Forward if kind == Kind::Scan && !self.asks_leader_always(session) => {
                 Some(self.turn_down(session, entry, SCAN_BEHIND, out))
             }
-            Verdict::Forward => Some(self.forward(session, entry, kind, out)),
+            ReadRoute::Forward => Some(self.forward(session, entry, kind, out)),
         }
     }
 
@@ -362,7 +362,7 @@ impl Worker {
         kind: Kind,
         (to, home): (NodeId, Option<Arc<Home>>),
     ) -> Ran {
-        if session.is_put_off(to, self.writer.now_ms) {
+        if session.is_backing_off(to, self.writer.now_ms) {
             self.expect_change();
             self.puts_off = true;
             return Ran::independent(Flow::Retry);
@@ -377,7 +377,7 @@ impl Worker {
         let watched = session.needs_leader();
         let queue = if kind == Kind::End { session.take_queue() } else { None };
         let selects = queue.as_ref().map(|queue| queue.db()).filter(|&db| db != session.db);
-        let errand = Errand {
+        let forwarded = ForwardedRequest {
             to,
             home,
             heard: true,
@@ -393,7 +393,7 @@ impl Worker {
             Kind::End | Kind::Unwatch => session.end_watching(),
             _ => {}
         }
-        session.freshness.get_or_insert_default().errand = Some(errand);
+        session.freshness.get_or_insert_default().forwarded = Some(forwarded);
         Ran::independent(Flow::Forward)
     }
 
@@ -472,6 +472,3 @@ fn needs_leader(session: &Session, entry: &Entry) -> bool {
         Kind::End | Kind::Multi | Kind::Unwatch | Kind::Local => false,
     }
 }
-
-#[cfg(test)]
-mod tests;

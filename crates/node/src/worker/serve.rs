@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{Call, Events, Hold, is_stream_read_ready};
+use trefoil_config::event_classes;
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
+use super::Worker;
+use crate::long_calls::PANICKED;
 use crate::mail::Mail;
 use crate::node::Node;
-use crate::notify;
 use crate::table::Run;
 use crate::waiters::{Answer, Next, State, Waiter};
-
-use super::{PANICKED, Worker};
 
 /// A client that was served.
 pub(super) struct Served {
@@ -111,7 +111,7 @@ fn reach_keys(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> bool {
 /// Runs a claimed client's command. The record's bytes from `before` on count as its changes.
 fn serve_claimed(node: &Node, txn: &mut Txn<'_>, waiter: Arc<Waiter>, before: usize) -> Served {
     let answer = run_for(node, txn, &waiter);
-    let is_told = notify::is_on(node.settings.notify.load(Relaxed));
+    let is_told = event_classes::is_on(node.settings.notify.load(Relaxed));
     let changes = if is_told { txn.effects_since(before) } else { &[] }.to_vec();
     Served { waiter, answer, changes }
 }
@@ -146,7 +146,7 @@ fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
     Answer {
         reply: out.into_bytes(),
         depends_on: written.unwrap_or_else(|| node.keyspace.sequencer().last_lsn()),
-        reign: node.replication.reign(),
+        role_generation: node.replication.role_generation(),
     }
 }
 
@@ -181,7 +181,7 @@ impl Worker {
             let mut txn = Txn::several(&node.keyspace, &mut self.writer, 0, &mut self.stripes);
             serve(&node, &mut txn, &mut self.served);
             let written = txn.commit().written;
-            if notify::is_on(classes) {
+            if event_classes::is_on(classes) {
                 // All of it was done for others.
                 self.tell_of_records(classes, written.map(|_| (Events::default(), 0)));
                 self.tell_taken(classes);
@@ -212,13 +212,14 @@ impl Worker {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_store::txn::{Txn, Writer};
+    use trefoil_store::txn::Writer;
 
     use super::*;
-    use crate::harness::TestNode;
+    use crate::testing::{START_MS, TestNode};
 
     #[test]
     fn who_needs_a_stripe_that_somebody_holds_is_served_when_it_is_free() {
+        crate::worker::install_commands(std::iter::empty(), &[]);
         let mut test = TestNode::with_workers(2);
         let (mut first, mut second) = (test.client(), test.client());
         test.check(&mut first, &[("BLMOVE from to LEFT LEFT 0", "")]);
@@ -229,7 +230,7 @@ mod tests {
         let busy = Txn::single(&node.keyspace, &mut elsewhere, 0, &to);
 
         let worker = &mut test.workers[0];
-        worker.begin_turn(crate::harness::START_MS);
+        worker.begin_turn(START_MS);
         let mut txn = Txn::single(&node.keyspace, &mut worker.writer, 0, &from);
         txn.edit_list(&from).expect("nothing is there").push(b"x");
         serve(&node, &mut txn, &mut worker.served);

@@ -4,12 +4,11 @@ use trefoil_commands::Flags;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use crate::handler::Flow;
+use super::{Prepared, Ran, Worker};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 use crate::tracking::set_noloop_writer;
-
-use super::{Prepared, Ran, Worker};
+use crate::worker::Flow;
 
 impl Worker {
     /// Like [`Worker::run`], and tracks the keys that the command reads.
@@ -41,8 +40,8 @@ impl Worker {
         let Some(tracking) = &mut session.tracking else { return ran };
         match entry {
             Some(entry) if ran.flow == Flow::Forward => {
-                let errand = session.freshness.as_ref().and_then(|it| it.errand.as_ref());
-                let calls = match errand.and_then(|errand| errand.queue.as_ref()) {
+                let forwarded = session.freshness.as_ref().and_then(|it| it.forwarded.as_ref());
+                let calls = match forwarded.and_then(|forwarded| forwarded.queue.as_ref()) {
                     Some(queue) => queue.calls().map(|call| (call.entry, call.args)).collect(),
                     None => vec![(entry, args)],
                 };

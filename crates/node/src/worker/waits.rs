@@ -11,16 +11,15 @@ use trefoil_commands::Wait;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
+use super::{Ran, UNDER_LEASE, Worker};
 use crate::clients::Mark;
-use crate::handler::Flow;
 use crate::node::Node;
 use crate::session::{Restrictions, Session, Waiting};
 use crate::table::Entry;
 use crate::waiters::{Answer, Request, State, Waiter};
+use crate::worker::Flow;
 
-use super::{Ran, UNDER_LEASE, Worker};
-
-pub(crate) const UNBLOCKED_BY_CLIENT: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+pub const UNBLOCKED_BY_CLIENT: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 const UNKNOWN: &str = "UNKNOWN the leader changed after the command ran; the element may or may not have been \
      removed";
 
@@ -34,11 +33,12 @@ pub(super) fn begin_to_wait(
     now_ms: u64,
 ) {
     let until_ms = wait.timeout_ms.map_or(u64::MAX, |timeout_ms| now_ms.saturating_add(timeout_ms));
-    let waiter = Arc::new(Waiter::new(session, request, wait));
+    let waiter =
+        Arc::new(Waiter::new((session.address, session.db, session.protocol), request, wait));
     node.keyspace.begin_to_wait();
     node.waiters.add(&waiter);
     let mut waiting = Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting);
-    waiting.reign = node.replication.reign();
+    waiting.role_generation = node.replication.role_generation();
     waiting.waiter = Some(waiter);
     session.waiting = Some(Box::new(waiting));
     session.restrictions.set(Restrictions::WAITS);
@@ -81,7 +81,7 @@ impl Worker {
         let waiting = session.waiting.as_ref()?;
         let waiter = Arc::clone(waiting.waiter.as_ref()?);
         let replication = &self.node.replication;
-        if waiting.reign != replication.reign() || !replication.is_leading() {
+        if waiting.role_generation != replication.role_generation() || !replication.is_leading() {
             waiter.claim(State::Withdrawn);
         } else if self.writer.now_ms >= waiting.until_ms {
             waiter.claim(State::TimedOut);
@@ -104,8 +104,8 @@ impl Worker {
     /// The answer of another worker, unless what it depends on may not have come to be.
     fn pass_on(&mut self, session: &Session, answer: &Answer, out: &mut ReplyBuf) -> Ran {
         let replication = &self.node.replication;
-        let is_of_now = answer.reign == replication.reign();
-        if !is_of_now && answer.depends_on > replication.parted_at(answer.reign) {
+        let is_of_now = answer.role_generation == replication.role_generation();
+        if !is_of_now && answer.depends_on > replication.final_commit(answer.role_generation) {
             return self.refuse(session, UNKNOWN, out);
         }
         out.extend(&answer.reply);
@@ -114,6 +114,3 @@ impl Worker {
         Ran { flow: Flow::Continue, depends_on }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,7 +1,7 @@
 //! Actions in the words of the scripts.
 
 use trefoil_clock::{EpochEntry, NodeId, Position};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     AfterCut, FollowerAction, FollowerEvent, FollowerRow, LeaderAction, LeaderEvent,
 };
 use trefoil_wire::peer::{Message, SnapshotId};

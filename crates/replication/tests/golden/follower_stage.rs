@@ -1,7 +1,7 @@
 //! A follower, node F of cluster 1, on a stage. The leader is A, unless a line says otherwise.
 
 use trefoil_clock::{ClusterId, Epoch, EpochTable, Hlc, Lsn, NodeId, Position, ShardId};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     Follower, FollowerAction, FollowerLog, FollowerOptions, Installed, RunHead,
 };
 use trefoil_wire::peer::{

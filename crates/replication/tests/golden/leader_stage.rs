@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_clock::{ClusterId, Epoch, EpochTable, Lsn, NodeId, Position, ShardId};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     AckLevel, AckPolicy, Acks, Leader, LeaderAction, LeaderOptions, LeaderStart, LinkId, LocalRule,
     LogState, MaxLag, OnLost, SnapshotReady,
 };

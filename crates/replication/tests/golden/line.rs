@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position, ShardId};
-use trefoil_replication::{AckLevel, AckPolicy, Acks, OnLost, RunHead};
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost, RunHead};
 use trefoil_wire::peer::{Fence, SnapshotId};
 
 /// See the module.

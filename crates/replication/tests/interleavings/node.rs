@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use trefoil_clock::{ClusterId, Epoch, EpochTable, Hlc, Lsn, NodeId, Position, ShardId};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     Follower, FollowerAction, FollowerLog, FollowerOptions, Installed, LinkId, RunHead,
 };
 use trefoil_wire::peer::{Append, Fence, Message, Offer};

@@ -1,7 +1,7 @@
 //! The leader, the links and the followers of an interleaving.
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position, ShardId};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     AckLevel, AckPolicy, Acks, FollowerState, Leader, LeaderAction, LeaderOptions, LeaderStart,
     LinkId, LocalRule, LogState, OnLost, RowState, RunHead, SnapshotReady,
 };

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use owo_colors::OwoColorize as _;
+use trefoil_cli::terminal::{escape, print_line};
 
 use super::layout::Layout;
 use super::readiness::Readiness;
-use crate::terminal::{escape, print_line};
 
 /// The progress of a start.
 pub(super) struct Display {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use trefoil_log::FsDisk;
-use trefoil_node::manifest::Manifest;
+use trefoil_replica::manifest::Manifest;
 
 use super::ClusterOptions;
 use super::layout::{Layout, node_dir};

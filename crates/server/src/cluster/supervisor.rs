@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use trefoil_cli::terminal::{print_error, print_line};
 
 use super::ask::{self, Role};
 use super::child::{NodeProcess, describe};
 use super::display::{Display, greeting};
 use super::layout::Layout;
 use super::readiness::Readiness;
-use crate::terminal::{print_error, print_line};
 
 /// Between two looks at the nodes.
 const PACE: Duration = Duration::from_millis(100);

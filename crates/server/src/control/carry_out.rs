@@ -5,10 +5,10 @@ use std::io;
 use trefoil_clock::{Epoch, Lsn};
 use trefoil_cluster::control::{Action, Event, LocalReport};
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Directive, Failover, ResignReason};
-use trefoil_node::agreement::Electable;
-use trefoil_node::log::SHARD;
-use trefoil_node::pubsub::hub::Kind;
-use trefoil_node::replication::{FollowerState, Order};
+use trefoil_replica::control_plane::Electable;
+use trefoil_replica::data_dir::SHARD;
+use trefoil_replica::outbox::Kind;
+use trefoil_replica::replication::{FollowerState, PeerCommand};
 
 use super::storage::Job;
 use super::{ControlThread, OF_CONTROL};
@@ -42,30 +42,30 @@ impl ControlThread {
             Action::Lease { until_ms } => {
                 // It falls when others begin to vote, and when it is over.
                 if self.lease_until_ms.is_some_and(|before| until_ms < before)
-                    && node.agreement.lease.is_required()
+                    && node.control_plane.lease.is_required()
                 {
-                    node.agreement.lease.require();
+                    node.control_plane.lease.require();
                 }
                 self.lease_until_ms = Some(until_ms);
                 node.renew_lease(until_ms);
             }
             Action::Electable { epoch, electable, acks } => {
                 let published = Electable { epoch, nodes: electable, acks };
-                node.replication.orders.put(Order::Published(published));
+                node.replication.orders.put(PeerCommand::Published(published));
                 node.post.wake_peers();
             }
             Action::Pause { to, deadline_ms } => {
                 let within_ms = deadline_ms.saturating_sub(uptime_ms());
-                node.replication.orders.put(Order::HandOver { to, within_ms });
+                node.replication.orders.put(PeerCommand::HandOver { to, within_ms });
                 node.post.wake_peers();
             }
             Action::Resume => {
-                node.replication.orders.put(Order::LeadOn);
+                node.replication.orders.put(PeerCommand::LeadOn);
                 node.post.wake_peers();
             }
             Action::Answer { id, result } => {
                 if let Some(asked) = self.asked.remove(&id) {
-                    node.agreement.requests.answer(asked, result);
+                    node.control_plane.requests.answer(asked, result);
                     node.note_answer();
                 }
             }
@@ -108,11 +108,11 @@ impl ControlThread {
 
     /// The cluster decides from now on who leads.
     fn become_managed(&mut self, managed: bool) {
-        if !managed || self.node.agreement.is_managed() {
+        if !managed || self.node.control_plane.is_managed() {
             return;
         }
-        self.node.agreement.lease.require();
-        self.node.agreement.set_managed(true);
+        self.node.control_plane.lease.require();
+        self.node.control_plane.set_managed(true);
         self.look_at_lease();
     }
 
@@ -123,7 +123,7 @@ impl ControlThread {
         }
         let cluster = self.control.state().cluster;
         self.directive = Some(directive.clone());
-        self.node.replication.orders.put(Order::Agreed { cluster, directive });
+        self.node.replication.orders.put(PeerCommand::Agreed { cluster, directive });
         self.node.post.wake_peers();
     }
 
@@ -151,13 +151,13 @@ impl ControlThread {
         let free = self.node.settings.replication.failovers_free();
         self.control.limit_failovers(now_ms, free, &mut out);
         // Before its standing, which shows that it leads no more but not why.
-        if let Some(resigned) = self.node.agreement.wishes.take_resigned() {
+        if let Some(resigned) = self.node.control_plane.proposals.take_resigned() {
             self.lease_until_ms = None;
             let (epoch, end, to) = (resigned.epoch, resigned.end, resigned.to);
             self.control.resign(now_ms, epoch, end, to, resigned.reason, &mut out);
         }
-        let standing = self.node.agreement.wishes.standing();
-        if self.node.agreement.is_managed() {
+        let standing = self.node.control_plane.proposals.standing();
+        if self.node.control_plane.is_managed() {
             let report = self.report();
             self.control.on_local(now_ms, report, &mut out);
         } else if let Some(epoch) = standing.led
@@ -165,14 +165,14 @@ impl ControlThread {
         {
             self.control.advance(now_ms, epoch, &mut out);
         }
-        if let Some(wanted) = self.node.agreement.wishes.take_electable() {
+        if let Some(wanted) = self.node.control_plane.proposals.take_electable() {
             let Electable { epoch, nodes, acks } = wanted;
             self.control.propose_electable(now_ms, epoch, nodes, acks, &mut out);
         }
-        if self.node.agreement.wishes.take_kept() {
+        if self.node.control_plane.proposals.take_handover_aborted() {
             self.control.keep_leading(now_ms, &mut out);
         }
-        while let Some(asked) = self.node.agreement.requests.take() {
+        while let Some(asked) = self.node.control_plane.requests.take() {
             let id = self.control.request(now_ms, asked.request, &mut out);
             self.asked.insert(id, asked.id);
         }
@@ -187,7 +187,7 @@ impl ControlThread {
     }
 
     fn report(&mut self) -> LocalReport {
-        let standing = self.node.agreement.wishes.standing();
+        let standing = self.node.control_plane.proposals.standing();
         let followers = self.node.replication.followers();
         let caught_up =
             followers.iter().filter(|row| row.is_member && row.state == FollowerState::Streaming);
@@ -206,14 +206,14 @@ impl ControlThread {
     /// A leader that can't write, or whose loop stands still, lets another one lead.
     fn resign_if_sick(&mut self, now_ms: u64) {
         let trouble = self.health.look(&self.node, now_ms);
-        let leads = self.node.replication.is_leading() && self.node.agreement.is_managed();
+        let leads = self.node.replication.is_leading() && self.node.control_plane.is_managed();
         if let Some(reason) = trouble
             && leads
             && !self.is_led_by_people()
             && self.others_are_well()
         {
             tracing::warn!("stepping down as leader: {}", said(reason));
-            self.node.replication.orders.put(Order::StepDown(reason));
+            self.node.replication.orders.put(PeerCommand::StepDown(reason));
             self.node.post.wake_peers();
         }
     }

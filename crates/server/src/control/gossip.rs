@@ -87,12 +87,12 @@ impl ControlThread {
         }
         if *tell_at_ms <= now_ms {
             *tell_at_ms = now_ms + TELL_MS;
-            let raft_leader = self.node.agreement.view().and_then(|view| view.raft_leader);
+            let raft_leader = self.node.control_plane.view().and_then(|view| view.raft_leader);
             let about = self.node.about(own, raft_leader);
             if let Err(error) = gossip.set_own(now_ms, about, out) {
                 tracing::warn!("cannot update this node's gossip record: {error}");
             }
-            self.node.agreement.membership.set_seen(gossip.members().map(Into::into).collect());
+            self.node.control_plane.membership.set_seen(gossip.members().map(Into::into).collect());
         }
         self.carry_out_gossip()
     }

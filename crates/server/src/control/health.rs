@@ -4,8 +4,8 @@
 
 use trefoil_clock::Lsn;
 use trefoil_cluster::state::ResignReason;
-use trefoil_node::log::LogHealth;
 use trefoil_node::node::Node;
+use trefoil_replica::wal::LogHealth;
 
 /// A log that could not be written for so long is sick, milliseconds.
 const DISK_MS: u64 = 2_000;

@@ -28,9 +28,9 @@ use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 use trefoil_cluster::control::{Action, Control, ControlOptions, ControlStart, Region, RequestId};
 use trefoil_cluster::state::{Directive, KeyspacePolicy};
-use trefoil_node::log::SHARD;
-use trefoil_node::manifest::ManifestFile;
 use trefoil_node::node::Node;
+use trefoil_replica::data_dir::SHARD;
+use trefoil_replica::manifest::ManifestFile;
 
 use crate::clock::uptime_ms;
 use crate::threads::spawn;
@@ -115,7 +115,7 @@ impl ControlThread {
         let gossiping = Gossiping::new(own.clone());
         let options = ControlOptions {
             seed: rand::random(),
-            created_ms: node.settings.manifest.get().map_or(0, ManifestFile::created_ms),
+            created_ms: node.manifest.get().map_or(0, ManifestFile::created_ms),
             region: node.regions.as_ref().map(|regions| Region {
                 id: regions.map().own().0,
                 replication_factor: regions.map().copies(),
@@ -199,7 +199,7 @@ impl ControlThread {
 
     fn patience(&self) -> Duration {
         let now_ms = uptime_ms();
-        let tick_ms = if self.node.agreement.is_managed() { TICK_MS } else { ALONE_TICK_MS };
+        let tick_ms = if self.node.control_plane.is_managed() { TICK_MS } else { ALONE_TICK_MS };
         let lease = self.lease_until_ms.filter(|&until_ms| until_ms != u64::MAX);
         let lease = lease.filter(|&at| at > now_ms);
         let deadlines = [self.control.deadline(), self.gossiping.deadline(), lease];
@@ -269,8 +269,13 @@ impl ControlThread {
     /// A node that follows by hand, or is followed by hand, leads nothing that others could join.
     fn may_be_joined(&self) -> bool {
         let node = &self.node;
-        node.agreement.is_managed()
-            || (node.agreement.wishes.standing().led.is_some_and(|led| led <= self.agreed_epoch())
+        node.control_plane.is_managed()
+            || (node
+                .control_plane
+                .proposals
+                .standing()
+                .led
+                .is_some_and(|led| led <= self.agreed_epoch())
                 && node.replication.members().is_empty())
     }
 
@@ -298,7 +303,7 @@ impl ControlThread {
         if let Some(until_ms) = self.lease_until_ms {
             self.node.renew_lease(until_ms);
         }
-        if self.node.notice_lapse() {
+        if self.node.check_lease_expiry() {
             tracing::warn!(
                 "leader lease expired: not serving until a majority of the cluster is reachable"
             );

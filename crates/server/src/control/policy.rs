@@ -3,10 +3,8 @@
 
 use trefoil_cluster::control::{Action, Request};
 use trefoil_cluster::state::{ControlState, DEFAULT_KEYSPACE, KeyspacePolicy, Origin};
-use trefoil_node::config;
-use trefoil_node::manifest::ManifestFile;
-use trefoil_node::policy::ack_values;
-use trefoil_node::settings::Settings;
+use trefoil_config::settings::Settings;
+use trefoil_replica::manifest::{ManifestFile, ack_values};
 
 use super::ControlThread;
 
@@ -23,7 +21,7 @@ pub(super) fn own(settings: &Settings) -> KeyspacePolicy {
 
 impl ControlThread {
     fn is_member(&self) -> bool {
-        self.node.agreement.is_managed() || self.control.state().is_managed()
+        self.node.control_plane.is_managed() || self.control.state().is_managed()
     }
 
     /// The policy that is agreed upon is in force here, too.
@@ -33,7 +31,7 @@ impl ControlThread {
         if !self.control.is_start_agreed() || !self.is_member() {
             return;
         }
-        if let Some(Err(error)) = self.node.settings.manifest.get().map(ManifestFile::set_member) {
+        if let Some(Err(error)) = self.node.manifest.get().map(ManifestFile::set_member) {
             tracing::error!("cannot record cluster membership in the manifest: {error}");
         }
         if self.policy.replace(policy) == Some(policy) {
@@ -47,7 +45,7 @@ impl ControlThread {
         }
         let pairs: Vec<(&[u8], &[u8])> =
             pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
-        if let Err(error) = config::set(&self.node, &pairs) {
+        if let Err(error) = self.node.set_config(&pairs) {
             tracing::error!("cannot apply the cluster's policy: {error:?}");
         }
     }

@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use trefoil_clock::{Identity, NodeId};
 use trefoil_cluster::raft::Start;
 use trefoil_cluster::state::{Addresses, Member, MemberKind, Place, next_generation};
+use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
-use trefoil_node::peers::{load_generation, load_witness, save_generation, save_witness};
-use trefoil_node::settings::Settings;
+use trefoil_replica::data_dir::{load_generation, load_witness, save_generation, save_witness};
 
 use super::storage::{First, Storage};
 use crate::clock::wall_ms;

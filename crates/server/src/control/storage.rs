@@ -16,7 +16,7 @@ use trefoil_log::FsDisk;
 use trefoil_log::control::{
     CONTROL_LOG, ControlLog, ControlLogError, ControlLogOptions, ControlRecord, Recovered,
 };
-use trefoil_node::peers::save_generation;
+use trefoil_replica::data_dir::save_generation;
 
 use super::mailbox::ControlMailbox;
 

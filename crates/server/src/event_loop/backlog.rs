@@ -8,8 +8,8 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_config::settings::Settings;
 use trefoil_node::session::{Restrictions, Session};
-use trefoil_node::settings::Settings;
 
 use super::connection::{CONGESTED_BYTES, Connection};
 

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
 
 use trefoil_clock::Lsn;
-use trefoil_node::freshness::Holders;
 use trefoil_node::node::Node;
 use trefoil_node::session::{Restrictions, Session};
+use trefoil_replica::WriteQuorum;
 use trefoil_wire::resp::{Parser, Reply, ReplyBuf};
 
 use super::backlog::Backlog;
@@ -79,27 +79,30 @@ pub(super) struct Released<'n> {
 }
 
 impl<'n> Released<'n> {
-    pub(super) fn of(node: &'n Node, reign: u64, usual: Lsn) -> Released<'n> {
+    pub(super) fn of(node: &'n Node, role_generation: u64, usual: Lsn) -> Released<'n> {
         // In this order: a node that has stopped leading needs no lease.
         let has_lease = usual > Lsn::ZERO
-            || (node.agreement.lease.holds() && node.replication.reign() == reign);
-        Released { usual, has_lease, node: Some((node, reign)) }
+            || (node.control_plane.lease.holds()
+                && node.replication.role_generation() == role_generation);
+        Released { usual, has_lease, node: Some((node, role_generation)) }
     }
 
     /// Whether more replies may leave by now.
     pub(super) fn is_outdated(self, node: &Node) -> bool {
-        node.released() > self.usual || (!self.has_lease && node.agreement.lease.holds())
+        node.released() > self.usual || (!self.has_lease && node.control_plane.lease.holds())
     }
 
     fn covers(self, wait: &Wait) -> bool {
         if wait.lsn == Lsn::ZERO { self.has_lease } else { wait.lsn <= self.by(wait.holders) }
     }
 
-    /// The same where others have to hold it, see [`Session::holders`].
-    fn by(self, holders: Option<Holders>) -> Lsn {
+    /// The same where others have to hold it, see [`Session::write_quorum`].
+    fn by(self, holders: Option<WriteQuorum>) -> Lsn {
         match (holders, self.node) {
             // In another reign nothing leaves before that was noticed.
-            (Some(_), Some((node, reign))) => node.released_in(reign, holders).unwrap_or(Lsn::ZERO),
+            (Some(_), Some((node, role_generation))) => {
+                node.released_in(role_generation, holders).unwrap_or(Lsn::ZERO)
+            }
             _ => self.usual,
         }
     }
@@ -110,8 +113,8 @@ struct Wait {
     /// From here on.
     position: u64,
     lsn: Lsn,
-    /// What [`Session::holders`] said when the command ran.
-    holders: Option<Holders>,
+    /// What [`Session::write_quorum`] said when the command ran.
+    holders: Option<WriteQuorum>,
     /// Replies until the next wait begins.
     replies: u32,
     since_ms: u64,
@@ -182,7 +185,7 @@ impl Connection {
 
     /// Whether a reply may have to wait for this record, if others need not up to `released`.
     pub(super) fn waits(&self, lsn: Lsn, released: Lsn) -> bool {
-        let has_own = self.session.holders().is_some();
+        let has_own = self.session.write_quorum().is_some();
         lsn > if has_own { Lsn::ZERO } else { released }
     }
 
@@ -191,7 +194,7 @@ impl Connection {
         &mut self,
         position: u64,
         lsn: Lsn,
-        (holders, since_ms): (Option<Holders>, u64),
+        (holders, since_ms): (Option<WriteQuorum>, u64),
     ) {
         if self.waits.back().is_none_or(|last| last.lsn < lsn || last.holders != holders) {
             self.waits.push_back(Wait { position, lsn, holders, replies: 0, since_ms });

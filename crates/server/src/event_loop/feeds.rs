@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::NodeId;
 use trefoil_node::node::Node;
-use trefoil_node::regions::{Home, Regions};
+use trefoil_replica::regions::{Home, Regions};
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;

@@ -6,9 +6,8 @@
 //! a message, a full invalidation replaces it.
 
 use trefoil_node::clients::Mark;
-use trefoil_node::mail::Address;
+use trefoil_node::mail::{Address, Invalidation};
 use trefoil_node::node::Node;
-use trefoil_node::tracking::Invalidation;
 
 use super::EventLoop;
 use super::connection::Connection;

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mio::Waker;
-use trefoil_node::log::Progress;
+use trefoil_node::mail::transfer::Transfer;
 use trefoil_node::mail::{Mail, Post};
-use trefoil_node::migration::Transfer;
+use trefoil_replica::wal::Progress;
 
 use super::Transport;
 use crate::control::ControlMailbox;

@@ -34,11 +34,10 @@ use mio::{Events, Interest, Poll, Token};
 use slab::Slab;
 use trefoil_node::mail::Mail;
 use trefoil_node::session::Session;
-use trefoil_node::timing::Event as Slow;
 use trefoil_node::worker::{Wake, Worker};
+use trefoil_telemetry::timing::Event as Slow;
 
 use crate::clock::wall_ms;
-
 use connection::Connection;
 use feeds::Feeds;
 use heap::Heap;
@@ -85,7 +84,7 @@ pub(crate) struct EventLoop {
     timers: Timers,
     heap: Heap,
     /// The reign in which what waits was done.
-    reign: u64,
+    role_generation: u64,
     /// Connections to the leader.
     upstreams: Upstreams,
     /// Used by the first worker only.
@@ -118,7 +117,7 @@ impl EventLoop {
             slow: Vec::new(),
             timers: Timers::default(),
             heap: Heap::default(),
-            reign: 0,
+            role_generation: 0,
             upstreams: Upstreams::default(),
             feeds: Feeds::default(),
             impatient: false,
@@ -176,7 +175,7 @@ impl EventLoop {
     /// it. Nothing more is read.
     fn send_last_replies(&mut self, events: &mut Events) -> io::Result<()> {
         let begun = Instant::now();
-        let managed = self.worker.node.agreement.is_managed();
+        let managed = self.worker.node.control_plane.is_managed();
         let is_owed = |it: &Connection| it.is_waiting() || (managed && it.is_at_work());
         self.dismiss_peers();
         let owes = |(_, it): (usize, &Connection)| is_owed(it) && !it.is_write_blocked();
@@ -336,16 +335,16 @@ impl EventLoop {
 
     /// If the role has changed, it is unknown what becomes of what was not acknowledged before.
     fn notice_reign(&mut self) {
-        let reign = self.worker.node.replication.reign();
-        if reign == self.reign {
+        let role_generation = self.worker.node.replication.role_generation();
+        if role_generation == self.role_generation {
             return;
         }
-        let parted_at = self.worker.node.replication.parted_at(self.reign);
-        self.reign = reign;
+        let final_commit = self.worker.node.replication.final_commit(self.role_generation);
+        self.role_generation = role_generation;
         self.rouse_all();
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            let unknown = connection.give_replies_of_reign_up(parted_at);
+            let unknown = connection.give_replies_of_reign_up(final_commit);
             self.worker.node.replication.unknown.fetch_add(unknown, Relaxed);
             connection.enlist(key, &mut self.flush);
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
-use trefoil_node::monitors::Lines;
-use trefoil_node::pubsub::Delivery;
+use trefoil_node::mail::Lines;
+use trefoil_node::mail::delivery::Delivery;
 
 use super::EventLoop;
 use super::backlog::OutputLimits;
@@ -19,7 +19,7 @@ impl EventLoop {
     /// Replies may leave that depend on records up to this one.
     pub(super) fn released(&mut self) -> Lsn {
         loop {
-            match self.worker.node.released_in(self.reign, None) {
+            match self.worker.node.released_in(self.role_generation, None) {
                 Some(released) => return released,
                 None => self.notice_reign(),
             }
@@ -29,7 +29,7 @@ impl EventLoop {
     pub(super) fn flush(&mut self) {
         let (node, releases) = (Arc::clone(&self.worker.node), self.worker.node.releases());
         let usual = self.released();
-        let released = Released::of(&node, self.reign, usual);
+        let released = Released::of(&node, self.role_generation, usual);
         let mut flush = std::mem::take(&mut self.flush);
         self.take_listeners(&mut flush);
         let mut sent_bytes = 0;
@@ -123,12 +123,12 @@ impl EventLoop {
                 continue;
             }
             let position = connection.out.position();
-            if !delivery.write(&connection.session, &mut connection.out) {
+            if !connection.session.deliver(&delivery, &mut connection.out) {
                 continue;
             }
             if gated {
                 let now_ms = self.worker.writer.now_ms;
-                let holders = connection.session.holders_of_all();
+                let holders = connection.session.write_quorum_of_all();
                 connection.wait_for(position, delivery.depends_on, (holders, now_ms));
                 if !connection.in_waiting_list {
                     connection.in_waiting_list = true;

@@ -11,10 +11,9 @@ use std::time::{Duration, Instant};
 
 use mio::Events;
 use trefoil_clock::Lsn;
-use trefoil_node::handler::Flow;
 use trefoil_node::mail::Mail;
 use trefoil_node::session::{Restrictions, Session};
-use trefoil_node::worker::{Ran, Supervision, Supervisor, Worker};
+use trefoil_node::worker::{Flow, Ran, Supervision, Supervisor, Worker};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Parsed, Parser, ReplyBuf};
 

@@ -105,7 +105,7 @@ impl EventLoop {
         }
         let released = self.released();
         let node = &self.worker.node;
-        let released = Released::of(node, self.reign, released);
+        let released = Released::of(node, self.role_generation, released);
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let unknown = connection.give_replies_up(released, now_ms.saturating_sub(timeout_ms));

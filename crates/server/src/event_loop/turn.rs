@@ -7,10 +7,9 @@ use crossbeam_epoch as epoch;
 use rustix::buffer::spare_capacity;
 use slab::Slab;
 use trefoil_clock::Lsn;
-use trefoil_node::handler::Flow;
+use trefoil_config::settings::Settings;
 use trefoil_node::session::Restrictions;
-use trefoil_node::settings::Settings;
-use trefoil_node::worker::{Prepared, Worker};
+use trefoil_node::worker::{Flow, Prepared, Worker};
 use trefoil_wire::resp::{Limits, Parsed, Parser, Reply};
 use trefoil_wire::{Args, Span};
 
@@ -122,7 +121,11 @@ impl Lists<'_> {
         // so the reply waits for the lease alone.
         let lsn =
             if lsn == Lsn(1) { lsn.min(worker.node.keyspace.sequencer().last_lsn()) } else { lsn };
-        connection.wait_for(position, lsn, (connection.session.holders(), worker.writer.now_ms));
+        connection.wait_for(
+            position,
+            lsn,
+            (connection.session.write_quorum(), worker.writer.now_ms),
+        );
         if !connection.in_waiting_list {
             connection.in_waiting_list = true;
             self.waiting.push(key);

@@ -13,9 +13,8 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
 use rustls::{ServerConfig, ServerConnection};
 use socket2::{SockRef, TcpKeepalive};
-use trefoil_node::auth;
+use trefoil_config::settings::Settings;
 use trefoil_node::node::Node;
-use trefoil_node::settings::Settings;
 
 use crate::event_loop::{Mailboxes, Message, Transport};
 
@@ -126,7 +125,7 @@ fn admit(
     peer: SocketAddr,
 ) {
     let settings = &node.settings;
-    if is_denied(settings, peer, || auth::is_required(node)) {
+    if is_denied(settings, peer, || node.requires_auth()) {
         tracing::debug!(client = %peer, "rejected a connection: protected mode");
         return refuse(&mut stream, DENIED, tls);
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Context, Result, bail, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
-use trefoil_node::settings::Settings;
+use trefoil_config::settings::Settings;
 
 /// A bound socket.
 pub(crate) struct Listener {

@@ -6,9 +6,8 @@ use std::sync::{Arc, RwLock};
 use anyhow::{Context, Result};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use trefoil_node::settings::Settings;
-
-use crate::pem::NamedFile;
+use trefoil_cli::pem::NamedFile;
+use trefoil_config::settings::Settings;
 
 /// `tls-auth-clients`, as its words are numbered.
 const AUTH_NO: u8 = 0;

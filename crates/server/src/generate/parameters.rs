@@ -1,7 +1,7 @@
 //! Renders the parameter registry as help text, as clap options and as docs/configuration.md.
 
 use clap::Arg;
-use trefoil_node::config::{self, Change, Parameter, Place, SECTIONS, Shape};
+use trefoil_config::{Change, Parameter, Place, SECTIONS, Shape};
 
 const INTRODUCTION: &str = "\
 # Configuration reference
@@ -64,15 +64,17 @@ fn help_entry(parameter: &Parameter) -> String {
 
 /// The parameters as options, for completions and man pages.
 pub(super) fn options() -> impl Iterator<Item = Arg> {
-    config::all().filter(has_effect).map(|&Parameter { name, shape, doc, default, .. }| {
-        let option = Arg::new(name).long(name).value_name("VALUE").help(doc);
-        let option = if default.is_empty() { option } else { option.default_value(default) };
-        match shape {
-            Shape::Word(words) => option.value_parser(words.to_vec()),
-            Shape::Switch(off, on) => option.value_parser([off, on]),
-            _ => option,
-        }
-    })
+    trefoil_config::all().filter(has_effect).map(
+        |&Parameter { name, shape, doc, default, .. }| {
+            let option = Arg::new(name).long(name).value_name("VALUE").help(doc);
+            let option = if default.is_empty() { option } else { option.default_value(default) };
+            match shape {
+                Shape::Word(words) => option.value_parser(words.to_vec()),
+                Shape::Switch(off, on) => option.value_parser([off, on]),
+                _ => option,
+            }
+        },
+    )
 }
 
 /// The contents of docs/configuration.md.
@@ -88,7 +90,7 @@ pub(super) fn markdown() -> String {
         }
     }
     let (mut ignored, mut fixed) = (String::from(IGNORED), String::from(FIXED));
-    for parameter in config::all() {
+    for parameter in trefoil_config::all() {
         match parameter.place {
             Place::Remembered => ignored.push_str(&row(parameter, &[parameter.doc])),
             Place::Fixed(reason) => fixed.push_str(&row(parameter, &[reason])),

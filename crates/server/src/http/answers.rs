@@ -6,9 +6,9 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Response, StatusCode};
-use trefoil_node::metrics;
+use trefoil_admin::metrics;
 use trefoil_node::node::Node;
-use trefoil_node::readiness::readiness;
+use trefoil_replica::readiness::readiness;
 
 use super::probe::ForwardingProbe;
 

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::sync::PoisonError;
 
 use anyhow::{Context as _, Result, anyhow};
-use trefoil_node::settings::Settings;
+use trefoil_config::settings::Settings;
 
 /// The socket that `http` asks for. None: it says off, or it is the default and that port is taken:
 /// a second node on a host starts all the same.

@@ -15,8 +15,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Result;
+use trefoil_config::settings::Settings;
 use trefoil_node::node::Node;
-use trefoil_node::settings::Settings;
 
 use answers::{Answers, Stage};
 use serving::Serving;

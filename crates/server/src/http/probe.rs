@@ -7,10 +7,10 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use trefoil_config::settings::FollowerWrites;
 use trefoil_node::node::Node;
-use trefoil_node::readiness::{NotReady, forwards_client_passwords, works_without_leader};
-use trefoil_node::regions::{Home, Regions};
-use trefoil_node::settings::FollowerWrites;
+use trefoil_replica::readiness::{NotReady, works_without_leader};
+use trefoil_replica::regions::{Home, Regions};
 use trefoil_wire::resp::client::Value;
 
 use crate::node_client::NodeClient;
@@ -34,7 +34,8 @@ impl ForwardingProbe {
         }
         let result =
             if node.replication.is_leading() { probe_replicas(node) } else { probe_leader(node) };
-        let is_reachable = |why: &String| why.contains("NOAUTH") && forwards_client_passwords(node);
+        let is_reachable =
+            |why: &String| why.contains("NOAUTH") && node.forwards_client_passwords();
         let result = result.or_else(|why| if is_reachable(&why) { Ok(()) } else { Err(why) });
         *last = Some((Instant::now(), result.clone()));
         result

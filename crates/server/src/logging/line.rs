@@ -9,8 +9,7 @@ use tracing::Level;
 use tracing::field::{Field, Visit};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
-
-use crate::terminal::{escape, needs_escape};
+use trefoil_cli::terminal::{escape, needs_escape};
 
 /// How lines are written.
 #[derive(Clone, Copy, PartialEq, Eq)]

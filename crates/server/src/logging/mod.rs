@@ -20,10 +20,10 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
+use trefoil_cli::terminal::print_error;
+use trefoil_config::settings::LoggingSettings;
 use trefoil_node::node::Node;
-use trefoil_node::settings::LoggingSettings;
 
-use crate::terminal::print_error;
 use line::{Format, Line};
 use sink::Sink;
 

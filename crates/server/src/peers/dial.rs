@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_node::auth;
 use trefoil_node::node::Node;
-use trefoil_node::peers::{Door, LeaderAddress};
+use trefoil_replica::data_dir::{LeaderAddress, PortKind};
 use trefoil_wire::resp::client::encode_command;
 
 use super::PeersMailbox;
@@ -52,8 +52,8 @@ impl Dialler {
         let LeaderAddress { host, port, door } = leader;
         let stream = connect(host, *port)?;
         let stream = match door {
-            Door::Peers => stream,
-            Door::Clients => {
+            PortKind::Peers => stream,
+            PortKind::Clients => {
                 let port = self.ask(stream).map_err(|error| {
                     format!("cannot get the peer port from {host}:{port}: {error}")
                 })?;

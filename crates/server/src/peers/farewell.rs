@@ -11,7 +11,7 @@ use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
-use trefoil_replication::LinkId;
+use trefoil_replication::single_leader::LinkId;
 
 const FAREWELLS_MAX: usize = 64;
 const FAREWELL_WITHIN: Duration = Duration::from_secs(1);

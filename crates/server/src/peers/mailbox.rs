@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use mio::Waker;
-use trefoil_node::peers::LeaderAddress;
+use trefoil_replica::data_dir::LeaderAddress;
 
 thread_local! {
     /// Some: this thread holds its rings back; whether there were any.

@@ -1,6 +1,6 @@
 //! The peers thread: sockets to other nodes, and the core behind them.
 //!
-//! It moves bytes and dials; what they mean is `trefoil_node::peers`. One thread for all links: there
+//! It moves bytes and dials; what they mean is `trefoil_replica::single_leader`. One thread for all links: there
 //! are few, and what they carry is in large pieces.
 //!
 //! Invariants: the thread waits for nothing but its poll, and for who takes a turn in its place; what came over a link is looked at before its
@@ -27,8 +27,9 @@ use mio::{Events, Interest, Registry, Token};
 use trefoil_clock::Lsn;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
-use trefoil_node::peers::{Peers, PeersOptions, SavedMembers, SavedRole};
-use trefoil_replication::LinkId;
+use trefoil_replica::data_dir::{SavedMembers, SavedRole};
+use trefoil_replica::single_leader::{Peers, PeersOptions};
+use trefoil_replication::single_leader::LinkId;
 
 use crate::clock::wall_ms;
 use crate::event_loop::Transport;
@@ -99,7 +100,7 @@ impl PeersParts {
         let (began, epoch_ms) = (Instant::now(), wall_ms());
         let dialler = Dialler::new(Arc::clone(&node), Arc::clone(&mailbox));
         Ok(Links {
-            peers: Peers::new(node, disk, options, place, epoch_ms),
+            peers: Peers::new(Arc::clone(&node.replica), disk, options, place, epoch_ms),
             registry,
             door,
             mailbox,

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use mio::net::TcpStream;
 use trefoil_log::FsDisk;
-use trefoil_node::peers::{Outbound, Peers};
-use trefoil_replication::LinkId;
+use trefoil_replica::single_leader::{Outbound, Peers};
+use trefoil_replication::single_leader::LinkId;
 
 use crate::event_loop::Transport;
 

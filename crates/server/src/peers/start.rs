@@ -5,11 +5,11 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use anyhow::{Context as _, Result};
+use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
-use trefoil_node::peers::{
-    Door, LeaderAddress, SavedMembers, SavedRole, load_members, load_role, save_role,
+use trefoil_replica::data_dir::{
+    LeaderAddress, PortKind, SavedMembers, SavedRole, load_members, load_role, save_role,
 };
-use trefoil_node::settings::Settings;
 use trefoil_wire::peer::ClusterSecret;
 
 use super::PeerDoor;
@@ -84,7 +84,7 @@ pub(crate) fn role(
 /// The leader that the command line or the configuration file names.
 fn configured_leader(settings: &Settings) -> Option<LeaderAddress> {
     let leader = settings.replication.replicaof();
-    leader.map(|(host, port)| LeaderAddress { host, port, door: Door::Clients })
+    leader.map(|(host, port)| LeaderAddress { host, port, door: PortKind::Clients })
 }
 
 /// Proves that this node knows the cluster's secret.

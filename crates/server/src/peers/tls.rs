@@ -12,10 +12,10 @@ use rustls::pki_types::ServerName;
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
-use trefoil_node::settings::Settings;
+use trefoil_cli::pem::NamedFile;
+use trefoil_config::settings::Settings;
 
 use crate::event_loop::Transport;
-use crate::pem::NamedFile;
 use crate::regions::TlsStream;
 
 /// What all links of a node share.

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
 use anyhow::{Context as _, Result, bail};
+use trefoil_config::settings::Settings;
 use trefoil_log::{FsDisk, Identity, resume_if_interrupted};
-use trefoil_node::manifest::{Manifest, ManifestError, reconcile};
-use trefoil_node::peers::save_identity;
-use trefoil_node::settings::Settings;
+use trefoil_replica::data_dir::save_identity;
+use trefoil_replica::manifest::{Manifest, ManifestError, reconcile};
 
 use crate::clock::wall_ms;
 use crate::control::recorded_regions;

@@ -1,7 +1,7 @@
 //! Answers to clients: when they leave a node, with which token, and what is told to who waits in vain.
 
 use trefoil_clock::{ClusterId, Position};
-use trefoil_replication::SessionClock;
+use trefoil_replication::single_leader::SessionClock;
 
 use super::agenda::{MS, Micros};
 use super::client::{Answer, Reply, Request, Served};

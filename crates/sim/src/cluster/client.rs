@@ -1,7 +1,7 @@
 //! Clients: each has a session, asks one thing at a time, and takes silence for "unknown".
 
 use trefoil_clock::{ClusterId, Position};
-use trefoil_replication::Consistency;
+use trefoil_replication::single_leader::Consistency;
 
 use super::agenda::MS;
 use super::collections::COLLECTIONS;

@@ -1,7 +1,7 @@
 //! What goes wrong, by the seed. Names of pitfalls are those of the list of promises.
 
 use trefoil_clock::{ClusterId, Identity, NodeId};
-use trefoil_replication::{AckLevel, Acks, LocalRule};
+use trefoil_replication::single_leader::{AckLevel, Acks, LocalRule};
 
 use super::agenda::MS;
 use super::disk::{Disk, Duty};
@@ -56,7 +56,7 @@ impl World {
 
     /// Pitfall 34: a follower dies in the middle of a snapshot; 12: of a cut or an install.
     pub(crate) fn fault_kill_during_transfer(&mut self) {
-        use trefoil_replication::FollowerState::{Cutting, Fetching, Installing};
+        use trefoil_replication::single_leader::FollowerState::{Cutting, Fetching, Installing};
         let busy = (0..self.nodes.len()).find(|slot| {
             let process = self.nodes[*slot].process.as_ref();
             matches!(process.map(|p| &p.role), Some(super::process::Role::Following(following))

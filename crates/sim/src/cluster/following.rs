@@ -1,7 +1,7 @@
 //! A node that follows: the shell around the follower's core.
 
 use trefoil_clock::{EpochTable, Lsn, NodeId, Position};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     Follower, FollowerAction, FollowerCloseReason, FollowerEvent, FollowerLog, FollowerOptions,
     RunHead,
 };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::{Epoch, EpochEntry, Lsn, NodeId, Position};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     AckLevel, Acks, CloseReason, Leader, LeaderAction, LeaderEvent, LeaderOptions, LeaderStart,
     LinkId, LogState,
 };

@@ -1,7 +1,7 @@
 //! How processes start, stop and die, and what their snapshots are.
 
 use trefoil_clock::Lsn;
-use trefoil_replication::{AckLevel, LocalRule, SnapshotReady};
+use trefoil_replication::single_leader::{AckLevel, LocalRule, SnapshotReady};
 
 use super::agenda::MS;
 use super::disk::Duty;

@@ -5,7 +5,7 @@
 //! so many reports that each commit has a witness; a careless one does what comes to mind.
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
-use trefoil_replication::{AckLevel, AckPolicy, Acks, OnLost};
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 use super::agenda::{MS, Micros};
 use super::disk::Duty;

@@ -1,6 +1,6 @@
 //! What a seed decides before the run begins.
 
-use trefoil_replication::{AckLevel, AckPolicy, Acks, LocalRule, OnLost};
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, LocalRule, OnLost};
 
 use super::agenda::{MS, Micros};
 use crate::dice::Dice;

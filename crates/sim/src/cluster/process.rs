@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use trefoil_clock::{EpochTable, Lsn, Position};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     AckPolicy, Follower, FollowerAction, Leader, LeaderAction, LinkId, Recovering,
     RecoveringAction, SessionClock,
 };

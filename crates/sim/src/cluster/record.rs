@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::{Epoch, Lsn, Position};
-use trefoil_replication::RunHead;
+use trefoil_replication::single_leader::RunHead;
 
 use super::collections::COLLECTIONS;
 

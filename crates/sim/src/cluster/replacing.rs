@@ -3,7 +3,7 @@
 //! Each is several steps, and a process may die between any two (pitfall 12).
 
 use trefoil_clock::{Lsn, Position};
-use trefoil_replication::{AfterCut, Installed};
+use trefoil_replication::single_leader::{AfterCut, Installed};
 use trefoil_wire::peer::Offer;
 
 use super::agenda::MS;

@@ -1,7 +1,9 @@
 //! Which core a node's links and timers belong to, and how a node goes from one role to another.
 
 use trefoil_clock::{Lsn, NodeId};
-use trefoil_replication::{FollowerState, LinkId, Recovering, RecoveringAction, RecoveringOptions};
+use trefoil_replication::single_leader::{
+    FollowerState, LinkId, Recovering, RecoveringAction, RecoveringOptions,
+};
 use trefoil_wire::peer::{Fence, Message, Refuse, RefuseReason};
 
 use super::agenda::MS;

@@ -1,7 +1,7 @@
 //! How a node serves clients: the gate of the leader, the freshness of followers, forwarding.
 
 use trefoil_clock::{Lsn, Position};
-use trefoil_replication::{
+use trefoil_replication::single_leader::{
     Consistency, Decision, Judgement, ReadView, SessionClock, decide, judge,
 };
 

@@ -2,7 +2,7 @@
 
 use trefoil_clock::{EpochTable, Lsn, NodeId, Position};
 use trefoil_cluster::control::Ticket;
-use trefoil_replication::AfterCut;
+use trefoil_replication::single_leader::AfterCut;
 use trefoil_wire::peer::Offer;
 
 use super::agenda::MS;
@@ -161,7 +161,7 @@ impl World {
             .process
             .as_ref()
             .is_some_and(|process| matches!(process.role, Role::Leading(_)));
-        !leads || self.plan.local == trefoil_replication::LocalRule::Durable
+        !leads || self.plan.local == trefoil_replication::single_leader::LocalRule::Durable
     }
 
     /// The log thread asks for a sync, unless one runs; that one's end asks again.

@@ -374,7 +374,7 @@ fn summary(process: &Process, newest: trefoil_clock::Position, paused: bool) -> 
         Role::Following(following) => {
             let state = following.core.state();
             let kind = match state {
-                trefoil_replication::FollowerState::Fetching { .. } => 90,
+                trefoil_replication::single_leader::FollowerState::Fetching { .. } => 90,
                 other => format!("{other:?}").len() as u64,
             };
             let unapplied = process.received.len().min(8) as u64;

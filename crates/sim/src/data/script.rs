@@ -25,7 +25,7 @@ const SOURCE: &str = "
 thread_local! {
     /// The script keeps no state, so sharing an engine between runs does not affect determinism.
     static ENGINE: RefCell<(Engine, Function)> = {
-        let mut engine = Engine::new(0, trefoil_node::release::REDIS_VERSION);
+        let mut engine = Engine::new(0, trefoil_config::version::REDIS_VERSION);
         let function = Script::parse(SOURCE.as_bytes()).and_then(|script| engine.compile(&script));
         RefCell::new((engine, function.expect("the script compiles")))
     };

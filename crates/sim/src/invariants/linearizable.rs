@@ -4,7 +4,7 @@
 
 use trefoil_check::linearizable::{Limits, check};
 use trefoil_check::{Action, End, Operation as Asked, Reply};
-use trefoil_replication::Consistency;
+use trefoil_replication::single_leader::Consistency;
 
 use super::Judge;
 use super::sessions::Operation;

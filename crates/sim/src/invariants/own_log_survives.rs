@@ -1,7 +1,7 @@
 //! P1: with `fsync always` an acknowledged write survives the power loss of its node.
 
 use trefoil_clock::NodeId;
-use trefoil_replication::LocalRule;
+use trefoil_replication::single_leader::LocalRule;
 
 use super::Judge;
 use crate::cluster::Record;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_replication::Consistency;
+use trefoil_replication::single_leader::Consistency;
 
 use super::{Committed, Judge};
 use crate::cluster::{Answer, Ask, Care, Carries, KEYS, Micros, Reply};

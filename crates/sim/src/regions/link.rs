@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use trefoil_clock::{Epoch, Lsn, RegionId, Shards, VersionVector};
 use trefoil_log::FaultDisk;
-use trefoil_node::regions::{Ends, Heard, Hearing, Says, Speaker, Wanted};
-use trefoil_store::merge::clock_to_bytes;
+use trefoil_replica::regions::{Ends, Heard, Hearing, Says, Speaker, Wanted};
+use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{Listen, Tell};
 
 use super::region::{Region, steady_ms};

@@ -13,15 +13,14 @@ mod region;
 mod sabotage;
 
 use trefoil_clock::{Lsn, RegionId};
+use trefoil_config::settings::Fsync;
 use trefoil_log::FaultDisk;
-use trefoil_node::log::Fsync;
-use trefoil_node::regions::Heard;
+use trefoil_replica::regions::Heard;
 
 use crate::data::Line;
 use crate::dice::Dice;
 use crate::life::{Place, line};
 use crate::world::Failure;
-
 use checks::Ledger;
 use link::Link;
 use quorums::Quorums;

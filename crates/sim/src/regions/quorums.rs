@@ -6,14 +6,12 @@
 use std::collections::BTreeMap;
 
 use trefoil_clock::{Dot, Lsn};
-
-use crate::data::{Line, Shown};
-use crate::dice::Dice;
-
-use trefoil_node::freshness::Holders;
+use trefoil_replica::WriteQuorum;
 
 use super::region::{Region, steady_ms};
 use super::sabotage::Defect;
+use crate::data::{Line, Shown};
+use crate::dice::Dice;
 
 const DB: u8 = 0;
 pub(super) const REGISTER: &str = "register";
@@ -134,7 +132,7 @@ impl Quorums {
         let shards = region.shard_of(REGISTER);
         let held = match self.defect {
             Defect::CountsOneSet => region.regions().quorum.held(self.needed(region), shards),
-            _ => region.node().released_by(Some(Holders { word: None, shards: Some(shards) })),
+            _ => region.node().released_by(Some(WriteQuorum { word: None, shards: Some(shards) })),
         };
         held >= written.lsn
     }

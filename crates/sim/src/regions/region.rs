@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use trefoil_clock::{Lsn, RegionId, Shards, VersionVector};
+use trefoil_config::settings::{Fsync, majority};
 use trefoil_log::FaultDisk;
-use trefoil_node::log::Fsync;
 use trefoil_node::node::Node;
-use trefoil_node::recovery::StartError;
-use trefoil_node::regions::{Link, Regions};
-use trefoil_node::settings::majority;
+use trefoil_replica::recovery::StartError;
+use trefoil_replica::regions::{Link, Regions};
 
 use crate::data::Line;
 use crate::dice::Dice;
@@ -71,7 +70,7 @@ impl Region {
         let (fsync, now_ms) = (self.fsync, &self.clock);
         let setting = Setting { fsync, now_ms, region: Some(self.place), forgets_epochs };
         let (life, report) = Life::begin(&self.disk, setting, dice)?;
-        life.node.agreement.lease.set_clock(steady_ms);
+        life.node.control_plane.lease.set_clock(steady_ms);
         self.life = Some(life);
         self.regions().begin_reign(self.node(), self.now_ms());
         Ok(report.snapshot_lsn.0 > 0)

@@ -1,7 +1,7 @@
 //! Defects that are built in, to see that the checkers find them. They stand where regions talk to each other.
 
 use trefoil_clock::{Dot, Hlc, Shards, VersionVector};
-use trefoil_store::merge::{clock_of_bytes, clock_to_bytes};
+use trefoil_store::crdt::{clock_of_bytes, clock_to_bytes};
 use trefoil_store::record::{Effect, Note};
 
 use super::link::Told;
@@ -101,7 +101,7 @@ pub(super) fn spoil(
             unreachable!("only notes are told")
         };
         match note {
-            Note::Standing { clock, .. } if told.clock.is_none() => {
+            Note::Progress { clock, .. } if told.clock.is_none() => {
                 told.clock = clock_of_bytes(clock).ok();
                 note.encode(&mut out);
             }

@@ -90,7 +90,7 @@ fn look_ahead<'r>(keyspace: &Keyspace, records: &[Record<'r>], ahead: &mut [Ahea
     let mut keys = [None; AHEAD];
     for ((record, ahead), key) in records.iter().zip(&mut *ahead).zip(&mut keys) {
         let mut rest = record.effects;
-        if rest.is_empty() || rest.len() > HELD_LEN_MAX || keyspace.lately().is_some() {
+        if rest.is_empty() || rest.len() > HELD_LEN_MAX || keyspace.crdt().is_some() {
             continue;
         }
         if let Ok(effect) = Effect::decode(&mut rest)
@@ -143,7 +143,7 @@ fn apply_any(
                 stripes.push(StripeId::new(table, stripe));
                 continue;
             }
-            Effect::Note(Note::Standing { .. } | Note::Holds { .. } | Note::Begins { .. }) => {
+            Effect::Note(Note::Progress { .. } | Note::Holds { .. } | Note::Begins { .. }) => {
                 continue;
             }
             _ => {}

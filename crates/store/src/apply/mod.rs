@@ -86,8 +86,8 @@ pub fn load_piece(
     while !input.is_empty() {
         let version = decode_version(&mut input)?;
         let put = Effect::decode(&mut input)?;
-        if let Effect::Note(Note::Remembered { table, key, recent }) = put {
-            txn.recall(table, key, recent, Lsn(version))?;
+        if let Effect::Note(Note::Remembered { table, key, dots }) = put {
+            txn.recall(table, key, dots, Lsn(version))?;
             continue;
         }
         txn.restore(&put, version)?;

@@ -1,6 +1,6 @@
 //! Lists: values one behind the other, found by their index.
 //!
-//! Where several regions write, each value has its [position](crate::merge::position) before it. The values stand in the
+//! Where several regions write, each value has its [position](crate::crdt::position) before it. The values stand in the
 //! order of their positions.
 
 use std::cmp::Ordering;

@@ -7,10 +7,10 @@ use super::codec::{
     DecodeError, Effect, Scope, Table, put_bytes, take_byte, take_bytes, take_origin,
 };
 use super::varint;
+use crate::crdt::ShardOwnership;
 use crate::key::STRIPES;
-use crate::merge::Holdings;
 
-/// See the module. Clocks, sums and what is remembered are encoded as [`crate::merge`] does it.
+/// See the module. Clocks, sums and what is remembered are encoded as [`crate::crdt`] does it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Note<'a> {
     /// Writes to the [catalog](crate::catalog). Unlike the other notes, it occurs in every mode.
@@ -24,11 +24,11 @@ pub enum Note<'a> {
         table: Table,
         /// The key.
         key: &'a [u8],
-        /// A part of it, see [`crate::merge::Place`].
+        /// A part of it, see [`crate::crdt::Place`].
         place: &'a [u8],
         /// What of the key the next effect speaks of.
         scope: Scope,
-        /// What was added to the place, see [`crate::merge::Sum`].
+        /// What was added to the place, see [`crate::crdt::CounterRun`].
         sums: &'a [u8],
     },
     /// Who wrote the next effect of this key had seen this of it, besides what his region held.
@@ -58,7 +58,7 @@ pub enum Note<'a> {
         /// What that region held.
         clock: &'a [u8],
         /// What all are known to know to be held by all, there.
-        settled: &'a [u8],
+        stable: &'a [u8],
         /// Names of keys that are what everybody knows them to be, each as bytes.
         unchanged: &'a [u8],
         /// Values of the other keys, and what is remembered of them. What is not named at all is not there.
@@ -72,24 +72,24 @@ pub enum Note<'a> {
         clock: &'a [u8],
     },
     /// How this region stands among others.
-    Standing {
+    Progress {
         /// Who numbers its records from here on.
         origin: Origin,
         /// What it holds.
         clock: &'a [u8],
         /// What it vouches for: others may forget by it.
-        vouched: &'a [u8],
+        acked: &'a [u8],
         /// What all regions are known to hold.
         held: &'a [u8],
         /// What all are known to know that of.
-        settled: &'a [u8],
+        stable: &'a [u8],
         /// What lies there; nothing, where each region has everything.
-        holdings: Holdings,
+        holdings: ShardOwnership,
     },
     /// From here on this lies with this region. A record of its own, so that it is known who has heard of that.
     Lies {
         /// What.
-        holdings: Holdings,
+        holdings: ShardOwnership,
     },
     /// A record of another region that is only kept, for others that are away: it is about what does not lie here.
     Kept {
@@ -111,7 +111,7 @@ pub enum Note<'a> {
         /// Not one alone. None: it is no statement of this region, and concerns no other one.
         shards: Shards,
     },
-    /// Who decides from here on what is shown of values that were written at once, see [`crate::merge::Handler`].
+    /// Who decides from here on what is shown of values that were written at once, see [`crate::crdt::Handler`].
     Handler {
         /// The record that has set it.
         dot: Dot,
@@ -120,7 +120,7 @@ pub enum Note<'a> {
         /// Its source; empty: the latest value is shown.
         source: &'a [u8],
     },
-    /// A value gave way to another one, see [`crate::merge::Conflict`]. Only in snapshots.
+    /// A value gave way to another one, see [`crate::crdt::Conflict`]. Only in snapshots.
     Conflict {
         /// Where.
         table: Table,
@@ -144,14 +144,14 @@ pub enum Note<'a> {
         /// Names of keys, each as bytes, with 8 bytes that stand for what it holds.
         keys: &'a [u8],
     },
-    /// What is remembered of who wrote a key lately, see [`crate::merge::Recent`]. Only in snapshots and states.
+    /// What is remembered of who wrote a key lately, see [`crate::crdt::DotMap`]. Only in snapshots and states.
     Remembered {
         /// Where.
         table: Table,
         /// The key.
         key: &'a [u8],
         /// That.
-        recent: &'a [u8],
+        dots: &'a [u8],
     },
 }
 
@@ -183,7 +183,7 @@ impl<'a> Note<'a> {
             Note::Merged { .. }
             | Note::State { .. }
             | Note::Holds { .. }
-            | Note::Standing { .. }
+            | Note::Progress { .. }
             | Note::Handler { .. }
             | Note::Catalog { .. }
             | Note::Digest { .. }
@@ -214,10 +214,10 @@ impl<'a> Note<'a> {
                 put_dot(out, dot);
                 put_all(out, &[clock, effects]);
             }
-            Note::State { table, stripe, clock, settled, unchanged, effects, is_new } => {
+            Note::State { table, stripe, clock, stable, unchanged, effects, is_new } => {
                 out.extend_from_slice(&[STATE, table, u8::from(is_new)]);
                 varint::put(out, stripe.into());
-                put_all(out, &[clock, settled, unchanged, effects]);
+                put_all(out, &[clock, stable, unchanged, effects]);
             }
             Note::Digest { table, stripe, clock, keys } => {
                 out.extend_from_slice(&[DIGEST, table]);
@@ -232,10 +232,10 @@ impl<'a> Note<'a> {
                 out.extend_from_slice(&[HOLDS, 0]);
                 put_all(out, &[clock]);
             }
-            Note::Standing { origin, clock, vouched, held, settled, holdings } => {
+            Note::Progress { origin, clock, acked, held, stable, holdings } => {
                 out.extend_from_slice(&[STANDING, 0]);
                 varint::put(out, origin.0.into());
-                put_all(out, &[clock, vouched, held, settled]);
+                put_all(out, &[clock, acked, held, stable]);
                 put_holdings(out, holdings);
             }
             Note::Lies { holdings } => {
@@ -259,9 +259,9 @@ impl<'a> Note<'a> {
                 out.extend_from_slice(&[CONFLICT, table]);
                 put_all(out, &[key, name, kept, lost]);
             }
-            Note::Remembered { table, key, recent } => {
+            Note::Remembered { table, key, dots } => {
                 out.extend_from_slice(&[REMEMBERED, table]);
-                put_all(out, &[key, recent]);
+                put_all(out, &[key, dots]);
             }
         }
     }
@@ -290,9 +290,9 @@ impl<'a> Note<'a> {
             SEEN => Note::Seen { table, key: next()?, clock: next()? },
             STATE => {
                 let (is_new, stripe) = (take_byte(input)? != 0, take_stripe(input)?);
-                let (clock, settled) = (take_bytes(input)?, take_bytes(input)?);
+                let (clock, stable) = (take_bytes(input)?, take_bytes(input)?);
                 let (unchanged, effects) = (take_bytes(input)?, take_bytes(input)?);
-                Note::State { table, stripe, clock, settled, unchanged, effects, is_new }
+                Note::State { table, stripe, clock, stable, unchanged, effects, is_new }
             }
             DIGEST => {
                 let stripe = take_stripe(input)?;
@@ -302,9 +302,9 @@ impl<'a> Note<'a> {
             HOLDS => Note::Holds { clock: next()? },
             STANDING => {
                 let (origin, clock) = (take_origin(input)?, take_bytes(input)?);
-                let (vouched, held) = (take_bytes(input)?, take_bytes(input)?);
-                let (settled, holdings) = (take_bytes(input)?, take_holdings(input)?);
-                Note::Standing { origin, clock, vouched, held, settled, holdings }
+                let (acked, held) = (take_bytes(input)?, take_bytes(input)?);
+                let (stable, holdings) = (take_bytes(input)?, take_holdings(input)?);
+                Note::Progress { origin, clock, acked, held, stable, holdings }
             }
             LIES => Note::Lies { holdings: take_holdings(input)? },
             KEPT => {
@@ -321,7 +321,7 @@ impl<'a> Note<'a> {
                 let (key, name) = (next()?, next()?);
                 Note::Conflict { table, key, name, kept: next()?, lost: next()? }
             }
-            REMEMBERED => Note::Remembered { table, key: next()?, recent: next()? },
+            REMEMBERED => Note::Remembered { table, key: next()?, dots: next()? },
             unknown => return Err(DecodeError::UnknownOpcode(unknown)),
         })
     }
@@ -332,13 +332,13 @@ fn take_stripe(input: &mut &[u8]) -> Result<u16, DecodeError> {
     stripe.filter(|&stripe| usize::from(stripe) < STRIPES).ok_or(DecodeError::NotAValue)
 }
 
-fn put_holdings(out: &mut Vec<u8>, Holdings { serves, takes, keeps }: Holdings) {
+fn put_holdings(out: &mut Vec<u8>, ShardOwnership { serves, takes, keeps }: ShardOwnership) {
     [serves, takes, keeps].into_iter().for_each(|shards| varint::put(out, shards.bits()));
 }
 
-fn take_holdings(input: &mut &[u8]) -> Result<Holdings, DecodeError> {
+fn take_holdings(input: &mut &[u8]) -> Result<ShardOwnership, DecodeError> {
     let mut next = || Ok::<_, DecodeError>(Shards::of_bits(varint::take(input)?));
-    Ok(Holdings { serves: next()?, takes: next()?, keeps: next()? })
+    Ok(ShardOwnership { serves: next()?, takes: next()?, keeps: next()? })
 }
 
 pub(super) fn put_dot(out: &mut Vec<u8>, dot: Dot) {
@@ -368,8 +368,8 @@ mod tests {
         let (key, table, clock) = (&b"key"[..], 3, &b"clock"[..]);
         let dot = Dot { stamp: Hlc(u64::MAX), origin: Origin(u32::MAX) };
         let [serves, takes, keeps] = [1, 2, SHARDS].map(|shard| ShardId(shard).into());
-        let holdings = Holdings { serves, takes, keeps };
-        let (origin, held, settled) = (Origin(300), &b"held"[..], &b"settled"[..]);
+        let holdings = ShardOwnership { serves, takes, keeps };
+        let (origin, held, stable) = (Origin(300), &b"held"[..], &b"settled"[..]);
         let (stripe, unchanged, effects) = (STRIPES as u16 - 1, &b"\x01k"[..], &[7; 300][..]);
         let details = Scope::ALL.map(|scope| {
             let (place, sums) = (&b"\x03f"[..], &b"sums"[..]);
@@ -378,17 +378,17 @@ mod tests {
         let others = [
             Note::Seen { table, key, clock },
             Note::Merged { dot, clock, effects },
-            Note::State { table, stripe, clock, settled, unchanged, effects, is_new: true },
+            Note::State { table, stripe, clock, stable, unchanged, effects, is_new: true },
             Note::Digest { table, stripe, clock, keys: b"keys" },
             Note::Holds { clock },
-            Note::Standing { origin, clock, vouched: b"vouched", held, settled, holdings },
+            Note::Progress { origin, clock, acked: b"vouched", held, stable, holdings },
             Note::Lies { holdings },
             Note::Kept { dot, clock, effects: b"effects" },
             Note::Spans { shards: Shards::DATA },
             Note::Begins { after: Hlc(5) },
             Note::Handler { dot, name: b"name", source: b"source" },
             Note::Conflict { table, key, name: b"name", kept: b"kept", lost: b"lost" },
-            Note::Remembered { table, key, recent: b"recent" },
+            Note::Remembered { table, key, dots: b"recent" },
         ];
         for note in details.into_iter().chain(others) {
             let mut bytes = Vec::new();

@@ -1,9 +1,9 @@
 //! The editors that handlers see: of a list, a hash, a set, a sorted set. Each can do what its kind can.
 
 use crate::collection::{Field, ListView, Placed, Score, SortedView, TableView};
+use crate::crdt::Amount;
 use crate::entry::Kind;
 use crate::key::Key;
-use crate::merge::Amount;
 
 use super::edit::Editor;
 use super::{RecordTooLong, Txn, WrongType};

@@ -345,9 +345,8 @@ impl<'a> Txn<'a> {
             None => self.held(id.stripe).state().last_delete,
         };
         self.table = table;
-        let lately = self.keyspace.lately();
-        let may_be_of_record =
-            lately.is_none_or(|lately| self.spans.has(lately.shard_of(key.stripe())));
+        let crdt = self.keyspace.crdt();
+        let may_be_of_record = crdt.is_none_or(|crdt| self.spans.has(crdt.shard_of(key.stripe())));
         self.stamp.is_none_or(|stamp| changed <= stamp.lsn.0 && may_be_of_record)
     }
 

@@ -107,16 +107,16 @@ impl<'a> Txn<'a> {
             return stamp;
         }
         let next = || self.keyspace.sequencer().next(self.writer.now_ms);
-        let (Some(lately), Mode::Serving) = (self.keyspace.lately(), &self.mode) else {
+        let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else {
             let stamp = next();
             self.open_record(stamp, size_hint);
             return stamp;
         };
-        self.spans = self.may_span(lately);
-        let stamp = lately.number(self.spans, next);
+        self.spans = self.may_span(crdt);
+        let stamp = crdt.number(self.spans, next);
         self.open_record(stamp, size_hint);
         // Who is alone has effects that name no key.
-        if self.spans.len() > 1 || (self.exclusive && lately.is_divided() && !self.is_common) {
+        if self.spans.len() > 1 || (self.exclusive && crdt.is_divided() && !self.is_common) {
             Note::Spans { shards: self.spans }.encode(self.writer.log.effects());
         }
         stamp
@@ -137,7 +137,7 @@ impl<'a> Txn<'a> {
     #[inline]
     pub(super) fn encode_as(&mut self, effect: &Effect<'_>, reach: Reach<'_>) {
         if self.logs() {
-            if self.keyspace.lately().is_some() {
+            if self.keyspace.crdt().is_some() {
                 self.tell(effect, reach);
             }
             effect.encode(self.writer.log.effects());
@@ -224,7 +224,7 @@ impl<'a> Txn<'a> {
     /// Appends to the string of a key that has one. `find` has shown it.
     pub fn append(&mut self, key: &Key<'_>, suffix: &[u8]) {
         self.assert_may_change();
-        if self.keyspace.lately().is_some() {
+        if self.keyspace.crdt().is_some() {
             return self.rewrite(key, |value| value.extend_from_slice(suffix));
         }
         mutation(|| {
@@ -239,7 +239,7 @@ impl<'a> Txn<'a> {
     /// Writes `bytes` from `offset` on into the string of a key that has one, padding with zeros.
     pub fn set_range(&mut self, key: &Key<'_>, offset: usize, bytes: &[u8]) {
         self.assert_may_change();
-        if self.keyspace.lately().is_some() {
+        if self.keyspace.crdt().is_some() {
             return self.rewrite(key, |value| write_range(value, offset, bytes));
         }
         mutation(|| {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
-use trefoil_replication::{AckPolicy, Acks};
+use trefoil_replication::single_leader::{AckPolicy, Acks};
 
 use super::defect::Defect;
 use super::replica::Replica;

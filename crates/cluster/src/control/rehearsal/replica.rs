@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 /// What is replicated: the epoch, and something to tell records apart.
 pub(super) type Record = (Epoch, u64);

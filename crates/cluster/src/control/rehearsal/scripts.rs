@@ -1,7 +1,7 @@
 //! What three nodes are told and say, step by step, when nothing but the one thing happens.
 
 use trefoil_clock::NodeId;
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use super::nemesis::Temper;
 use super::world::World;

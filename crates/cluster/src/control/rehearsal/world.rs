@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use trefoil_clock::{Epoch, NodeId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use super::defect::Defect;
 use super::dice::Dice;

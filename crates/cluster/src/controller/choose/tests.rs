@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use super::{Ballot, Choice, Terms, Wanted, choose, lacks};
 use crate::controller::Lack;

@@ -1,7 +1,7 @@
 //! HINCRBY and HINCRBYFLOAT.
 
 use trefoil_store::collection::Field;
-use trefoil_store::merge::Amount;
+use trefoil_store::crdt::Amount;
 
 use super::{FIELD, KEY, about};
 use crate::call::{Call, DataHandler};

@@ -1,6 +1,6 @@
 //! Strings that are numbers.
 
-use trefoil_store::merge::Amount;
+use trefoil_store::crdt::Amount;
 
 use crate::call::{Call, DataHandler};
 use crate::error::CommandError;

@@ -4,13 +4,12 @@
 //! Invariant: behind a command of such a connection that was refused none is run: the connection ends.
 
 use trefoil_clock::{Lsn, Position};
-use trefoil_replication::Token;
+use trefoil_replication::single_leader::Token;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use crate::handler::Flow;
 use crate::session::Session;
 use crate::waiters::State;
-use crate::worker::{Ran, Worker};
+use crate::worker::{Flow, Ran, Worker};
 
 /// The error's code that says to a node that its command was not carried out, nor any behind it. A
 /// session token may follow: all that was answered before is part of the history up to there.
@@ -25,8 +24,8 @@ const LAPSED_MS_MAX: u64 = 300;
 
 impl Worker {
     /// Whether other nodes' commands are run here.
-    pub(crate) fn serves_peers(&self) -> bool {
-        let lapsed_ms = self.node.agreement.lease.lapsed_ms();
+    pub fn serves_peers(&self) -> bool {
+        let lapsed_ms = self.node.control_plane.lease.expired_for_ms();
         self.node.replication.is_leading() && lapsed_ms.is_none_or(|ms| ms < LAPSED_MS_MAX)
     }
 
@@ -38,9 +37,10 @@ impl Worker {
         session: &mut Session,
         out: &mut ReplyBuf,
     ) -> Option<Ran> {
-        let reign = session.freshness.as_ref().and_then(|freshness| freshness.peer_of_reign)?;
+        let role_generation =
+            session.freshness.as_ref().and_then(|freshness| freshness.peer_generation)?;
         let replication = &self.node.replication;
-        if replication.reign() == reign && self.serves_peers() {
+        if replication.role_generation() == role_generation && self.serves_peers() {
             return None;
         }
         Some(self.send_peer_away(session, out))
@@ -60,7 +60,8 @@ impl Worker {
     /// Tells another node that none of its commands that are not answered will be. Whether the session is
     /// that of one; the connection then ends.
     pub fn dismiss_peer(&self, session: &mut Session, out: &mut ReplyBuf) -> bool {
-        let Some(reign) = session.freshness.as_ref().and_then(|it| it.peer_of_reign) else {
+        let Some(role_generation) = session.freshness.as_ref().and_then(|it| it.peer_generation)
+        else {
             return false;
         };
         if let Some(waiter) = session.end_waiting(&self.node)
@@ -70,7 +71,7 @@ impl Worker {
             Reply::new(out, session.protocol).error(STOPPED);
         }
         let replication = &self.node.replication;
-        let text = match replication.parted_at(reign) {
+        let text = match replication.final_commit(role_generation) {
             Lsn::ZERO => format!("{NOT_DONE} this node is no longer the leader"),
             last => {
                 let position: Position = replication.epochs().position(last);

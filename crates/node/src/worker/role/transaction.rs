@@ -5,17 +5,15 @@
 //! comes to nothing, as if a key had changed.
 
 use trefoil_commands::Flags;
+use trefoil_config::settings::FollowerWrites;
 use trefoil_wire::resp::{Reply, ReplyBuf};
-
-use crate::freshness::Verdict;
-use crate::handler::Flow;
-use crate::session::Session;
-use crate::settings::FollowerWrites;
-use crate::table::Entry;
-use crate::worker::{Ran, Worker};
 
 use super::kind::{Kind, is_about_connection};
 use super::{NOT_QUEUED, READONLY};
+use crate::session::Session;
+use crate::table::Entry;
+use crate::worker::follower_read::ReadRoute;
+use crate::worker::{Flow, Ran, Worker};
 
 impl Worker {
     /// Within a transaction that is queued on this node.
@@ -59,9 +57,9 @@ impl Worker {
             session.abandon_leader();
             return None;
         }
-        let reign = self.node.replication.reign();
+        let role_generation = self.node.replication.role_generation();
         let forwards = writes == FollowerWrites::Forward;
-        if session.has_lost_watch(reign) || (forwards && session.watched() > 0) {
+        if session.has_lost_watch(role_generation) || (forwards && session.watched() > 0) {
             session.abandon_leader();
             session.reset_transaction();
             Reply::new(out, session.protocol).null_array();
@@ -80,13 +78,13 @@ impl Worker {
             session.break_transaction();
             return None;
         }
-        match self.judge_read(session) {
-            Verdict::Serve => None,
-            Verdict::Wait => {
+        match self.route_read(session) {
+            ReadRoute::Serve => None,
+            ReadRoute::Wait => {
                 self.expect_change();
                 Some(Ran::independent(Flow::Retry))
             }
-            Verdict::Lost | Verdict::Forward => {
+            ReadRoute::Lost | ReadRoute::Forward => {
                 session.break_transaction();
                 None
             }

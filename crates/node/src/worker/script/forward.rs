@@ -5,17 +5,17 @@
 //! be denied. The forwarding node also caches every source that passes through it.
 
 use trefoil_commands::{CommandError, Group};
+use trefoil_config::settings::FollowerWrites;
 use trefoil_script::Sha;
+use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
-use trefoil_wire::{Args, Span};
 
-use crate::handler::Flow;
-use crate::scripting::{Lookup, Retention, Runtime, Target, parse_sha};
+use crate::scripting::{Lookup, Retention, parse_sha};
 use crate::session::Session;
-use crate::settings::FollowerWrites;
-use crate::table::{Entry, TABLE};
+use crate::table::{Entry, OwnedArgs, TABLE};
 use crate::worker::role::Kind;
-use crate::worker::{NOT_DONE, Worker};
+use crate::worker::script::runtime::{Runtime, Target};
+use crate::worker::{Flow, NOT_DONE, Worker};
 
 const NO_SCRIPT: CommandError =
     CommandError::Other("NOSCRIPT No matching script. Please use EVAL.");
@@ -23,32 +23,11 @@ const NO_SCRIPT: CommandError =
 /// How long a forwarded FCALL waits for a library that is still being replicated.
 const LIBRARY_WAIT_MS: u64 = 1_000;
 
-/// A command that owns its arguments.
-#[derive(Default)]
-pub struct OwnedArgs {
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
-}
-
-impl OwnedArgs {
-    /// Borrows the arguments.
-    #[must_use]
-    pub fn args(&self) -> Args<'_> {
-        Args::new(&self.bytes, &self.spans)
-    }
-
-    fn push(&mut self, parts: &[&[u8]]) {
-        let start = self.bytes.len();
-        parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
-        self.spans.push(Span { start: start as u32, len: (self.bytes.len() - start) as u32 });
-    }
-}
-
 impl Worker {
     /// Prepares a command that returned [`Flow::Forward`]. Returns its replacement, if it has one.
     pub fn attach_scripts(&mut self, session: &mut Session, args: Args<'_>) -> Option<OwnedArgs> {
-        let errand = session.freshness.as_mut()?.errand.as_mut()?;
-        if let Some(queue) = &mut errand.queue
+        let forwarded = session.freshness.as_mut()?.forwarded.as_mut()?;
+        if let Some(queue) = &mut forwarded.queue
             && queue.calls().any(|call| call.entry.spec.group == Group::Scripting)
         {
             queue.rewrite(|entry, args| self.attach_script(entry, args));
@@ -123,7 +102,7 @@ impl Worker {
     }
 
     /// Sends the current command to the leader, if that is where this node's scripts run.
-    pub(crate) fn forward_to_script_runner(
+    pub fn forward_to_script_runner(
         &mut self,
         session: &mut Session,
         out: &mut ReplyBuf,

@@ -6,28 +6,26 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group};
+use trefoil_replica::regions;
+use trefoil_replica::wal::LogHealth;
 use trefoil_script::{Abort, Host, LogLevel};
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_store::txn::Txn;
+use trefoil_telemetry::timing::Lap;
+use trefoil_telemetry::timing::redact::shown;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply};
 
-use crate::acl::Caller;
-use crate::log::LogHealth;
-use crate::regions;
+use super::{Ending, ScriptCall, Supervision};
 use crate::scripting::{self, Flavor, SlowScript, needs_gate};
-use crate::session::Session;
+use crate::session::transaction::QueuedCall;
+use crate::session::{Caller, Session};
 use crate::table::{Entry, Run, TABLE};
-use crate::timing::Lap;
-use crate::timing::shown::shown;
-use crate::transaction::QueuedCall;
 use crate::worker::Worker;
 use crate::worker::errors::{MISCONF, OUT_OF_MEMORY};
 use crate::worker::notice::SLOW;
 use crate::worker::role::{READONLY, is_about_connection};
-
-use super::{Ending, ScriptCall, Supervision};
 
 /// After this time a script can be killed, and one that holds stripes is restarted if possible.
 const SLOW_AFTER: Duration = Duration::from_millis(50);
@@ -166,7 +164,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
     fn admit_in_region(&self, entry: &Entry, args: Args<'_>) -> Result<(), &'static str> {
         let node = &*self.worker.node;
         let Some(regions) = &node.regions else { return Ok(()) };
-        if let Some(refusal) = regions::refusal(node, regions, entry) {
+        if let Some(refusal) = regions::refusal(node, regions, &entry.spec) {
             return Err(refusal);
         }
         if regions.map().copies().is_none() {

@@ -6,30 +6,30 @@
 
 mod forward;
 mod host;
+pub mod runtime;
 mod supervise;
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{CommandError, Flags, parse_i64};
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::wal::LogHealth;
 use trefoil_script::{Invocation, ScriptFlags, Sha};
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use crate::handler::Flow;
-use crate::log::LogHealth;
-use crate::mail::Address;
-use crate::scripting::{Lookup, Plan, Retention, Runtime, Target};
-use crate::session::Session;
-use crate::settings::FollowerWrites;
-use crate::table::Entry;
-
 use super::errors::{MISCONF, OUT_OF_MEMORY};
 use super::exec::STRIPES_MAX;
 use super::memory::Room;
 use super::{Ran, UNDER_LEASE, Worker};
-pub use forward::OwnedArgs;
+use crate::mail::Address;
+use crate::scripting::{Lookup, Plan, Retention};
+use crate::session::Session;
+use crate::table::Entry;
+use crate::worker::Flow;
+use crate::worker::script::runtime::{Runtime, Target};
 use host::ScriptHost;
 pub use supervise::{Supervision, Supervisor};
 
@@ -89,7 +89,7 @@ enum Ending {
 
 impl Worker {
     /// Takes the Lua runtime out of the worker. [`Worker::return_runtime`] puts it back.
-    pub(crate) fn take_runtime(&mut self) -> Box<Runtime> {
+    pub fn take_runtime(&mut self) -> Box<Runtime> {
         let mut runtime = self
             .scripts
             .runtime
@@ -99,15 +99,12 @@ impl Worker {
         runtime
     }
 
-    pub(crate) fn return_runtime(&mut self, runtime: Box<Runtime>) {
+    pub fn return_runtime(&mut self, runtime: Box<Runtime>) {
         self.node.scripting.set_heap_bytes(self.index, runtime.engine.memory());
         self.scripts.runtime = Some(runtime);
     }
 
-    pub(crate) fn with_runtime<T>(
-        &mut self,
-        body: impl FnOnce(&mut Worker, &mut Runtime) -> T,
-    ) -> T {
+    pub fn with_runtime<T>(&mut self, body: impl FnOnce(&mut Worker, &mut Runtime) -> T) -> T {
         let mut runtime = self.take_runtime();
         let result = body(self, &mut runtime);
         self.return_runtime(runtime);
@@ -115,7 +112,7 @@ impl Worker {
     }
 
     /// Fails if `maxmemory` is exceeded and nothing can be evicted.
-    pub(crate) fn check_memory(&mut self) -> Result<(), CommandError> {
+    pub fn check_memory(&mut self) -> Result<(), CommandError> {
         match self.room() {
             Room::None => Err(CommandError::Other(OUT_OF_MEMORY)),
             Room::Enough | Room::Soon => Ok(()),
@@ -123,7 +120,7 @@ impl Worker {
     }
 
     /// Runs EVAL, EVALSHA, FCALL or a read-only form outside MULTI.
-    pub(crate) fn run_script(
+    pub fn run_script(
         &mut self,
         session: &mut Session,
         entry: &'static Entry,
@@ -211,11 +208,11 @@ impl Worker {
             || (may_write && call.target.plan == Plan::Exclusive);
         if call.is_exclusive {
             let was_following = self.writer.following_ms.is_some();
-            if self.defers_script(session) || !self.try_alone() {
+            if self.defers_script(session) || !self.try_exclusive() {
                 return false;
             }
             // The other workers wait for the end of this turn anyway, so its scripts share one claim.
-            self.pass.stay_alone(&self.node.exclusive);
+            self.pass.stay_exclusive(&self.node.exclusive);
             let is_paused = may_write && self.node.held(self.writer.now_ms).is_some();
             self.notice_role();
             if was_following != self.writer.following_ms.is_some() || is_paused {

@@ -8,16 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::Flags;
+use trefoil_replica::Replica;
+use trefoil_replica::exclusive::GateHandle;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use crate::exclusive::Pass;
-use crate::handler::Flow;
 use crate::mail::Address;
-use crate::node::Node;
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
-use crate::worker::{Ran, Worker};
+use crate::worker::{Flow, Ran, Worker};
 
 /// The shell's side of a supervised run.
 pub trait Supervisor {
@@ -58,7 +57,7 @@ impl Worker {
     pub fn enable_supervision(&mut self) -> Worker {
         self.scripts.deferred = Some(Vec::new());
         let mut standby = Worker::new(Arc::clone(&self.node), self.index, self.writer.random());
-        standby.pass = Pass::barred(self.index);
+        standby.pass = GateHandle::barred(self.index);
         standby
     }
 
@@ -106,7 +105,7 @@ impl Worker {
         entry: &Entry,
         out: &mut ReplyBuf,
     ) -> Option<Ran> {
-        if self.node.special.load(Relaxed) & Node::BUSY == 0
+        if self.node.special.load(Relaxed) & Replica::BUSY == 0
             || entry.spec.flags.has(Flags::ALLOW_BUSY)
             || session.is_peer()
             || entry.full_name == "session|leader"

@@ -8,8 +8,7 @@
 use std::net::Shutdown;
 
 use trefoil_node::clients::Wait;
-use trefoil_node::freshness::Errand;
-use trefoil_node::session::{Session, Waiting};
+use trefoil_node::session::{ForwardedRequest, Session, Waiting};
 use trefoil_wire::resp::Reply;
 
 use super::super::connection::Connection;
@@ -63,15 +62,15 @@ impl Upstream {
         let (Some(cancel), Some(first)) = (self.cancelled(), self.expected.front()) else {
             return false;
         };
-        let What::Reply(errand) = &first.what else { return false };
-        let is_replaced = errand.patient
+        let What::Reply(forwarded) = &first.what else { return false };
+        let is_replaced = forwarded.patient
             && match cancel {
                 Cancel::Timeout => false,
                 Cancel::Disconnected => outcome == Outcome::Null,
-                Cancel::Error => outcome == Outcome::Null || !errand.writes,
+                Cancel::Error => outcome == Outcome::Null || !forwarded.writes,
             };
         if is_replaced {
-            client.answer_cancelled(errand, cancel);
+            client.answer_cancelled(forwarded, cancel);
         }
         is_replaced
     }
@@ -111,13 +110,13 @@ impl Connection {
     }
 
     /// Answers a cancelled command that has changed nothing.
-    pub(super) fn answer_cancelled(&mut self, errand: &Errand, cancel: Cancel) {
+    pub(super) fn answer_cancelled(&mut self, forwarded: &ForwardedRequest, cancel: Cancel) {
         let mut reply = Reply::new(&mut self.out, self.session.protocol);
         match cancel {
             // As on a single node, the commands pipelined after it are dropped too.
             Cancel::Disconnected => self.closing = true,
-            _ if !errand.heard => {}
-            Cancel::Timeout if errand.writes => reply.null_array(),
+            _ if !forwarded.heard => {}
+            Cancel::Timeout if forwarded.writes => reply.null_array(),
             // Only the leader knows the count that WAIT would have returned.
             Cancel::Timeout | Cancel::Error => reply.error(UNBLOCKED),
         }

@@ -11,7 +11,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Token};
 use trefoil_clock::NodeId;
 use trefoil_node::node::Node;
-use trefoil_node::replication::LeaderLink;
+use trefoil_replica::replication::LeaderLink;
 
 use super::super::EventLoop;
 use super::loss::Loss;

@@ -4,9 +4,8 @@
 //! again; replies keep the order of the commands, so that what is run again comes last.
 
 use trefoil_clock::Position;
-use trefoil_node::freshness::Errand;
 use trefoil_node::node::Node;
-use trefoil_node::session::Silence;
+use trefoil_node::session::{ForwardedRequest, Silence};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Parser, Reply};
 
@@ -41,7 +40,7 @@ enum Stage {
 
 /// What becomes of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
+enum Disposition {
     /// It is run again.
     Again,
     /// The client hears that it may have been carried out.
@@ -51,14 +50,14 @@ enum Fate {
 }
 
 /// What becomes of commands, in their order: how far each has come, and whether it may change data.
-fn fates(commands: &[(Stage, bool)], tries_again: bool) -> Vec<Fate> {
+fn fates(commands: &[(Stage, bool)], tries_again: bool) -> Vec<Disposition> {
     let is_unknown = |&(stage, writes): &(Stage, bool)| writes && stage != Stage::Undone;
     // Behind the last one that has to be answered now.
     let again_from = commands.iter().rposition(is_unknown).map_or(0, |last| last + 1);
     let fate = |(at, command): (usize, &(Stage, bool))| match is_unknown(command) {
-        true => Fate::Unknown,
-        false if tries_again && at >= again_from => Fate::Again,
-        false => Fate::Failed,
+        true => Disposition::Unknown,
+        false if tries_again && at >= again_from => Disposition::Again,
+        false => Disposition::Failed,
     };
     commands.iter().enumerate().map(fate).collect()
 }
@@ -92,7 +91,7 @@ impl Upstream {
     }
 
     /// The commands of the client that are not settled, each with how far it has come and its frame.
-    fn unsettled(&mut self, loss: &Loss) -> Vec<(Stage, Errand, Vec<u8>)> {
+    fn unsettled(&mut self, loss: &Loss) -> Vec<(Stage, ForwardedRequest, Vec<u8>)> {
         let answered = std::mem::take(&mut self.answered);
         let expected = std::mem::take(&mut self.expected);
         let stages: Vec<Stage> = answered
@@ -103,13 +102,17 @@ impl Upstream {
         let mut commands = Vec::new();
         for (stage, expected) in stages.into_iter().zip(answered.into_iter().chain(expected)) {
             let (start, end) = (expected.start - self.base, expected.end - self.base);
-            if let What::Reply(errand) = expected.what {
-                commands.push((stage, errand, self.output[start as usize..end as usize].to_vec()));
+            if let What::Reply(forwarded) = expected.what {
+                commands.push((
+                    stage,
+                    forwarded,
+                    self.output[start as usize..end as usize].to_vec(),
+                ));
             }
         }
-        if let Some(Running { spread, errand, frame }) = self.running.take() {
+        if let Some(Running { spread, forwarded, frame }) = self.running.take() {
             let is_undone = !spread.has_begun() && (loss.is_refusal() || self.head == 0);
-            commands.push((if is_undone { Stage::Undone } else { Stage::Sent }, errand, frame));
+            commands.push((if is_undone { Stage::Undone } else { Stage::Sent }, forwarded, frame));
         }
         commands
     }
@@ -163,37 +166,38 @@ impl Connection {
     fn answer_or_retry(
         &mut self,
         upstream: &Upstream,
-        commands: Vec<(Stage, Errand, Vec<u8>)>,
+        commands: Vec<(Stage, ForwardedRequest, Vec<u8>)>,
         loss: &Loss,
         tries_again: bool,
     ) -> GivenUp {
         let stages: Vec<_> =
-            commands.iter().map(|(stage, errand, _)| (*stage, errand.writes)).collect();
+            commands.iter().map(|(stage, forwarded, _)| (*stage, forwarded.writes)).collect();
         let whom = match upstream.home {
             None => "the leader",
             Some(_) => "the replica",
         };
         let (mut given_up, mut frames) = (GivenUp::default(), Vec::new());
-        for (fate, (_, errand, frame)) in fates(&stages, tries_again).into_iter().zip(commands) {
-            let cancel = upstream.cancelled().filter(|_| errand.patient && fate != Fate::Unknown);
+        for (fate, (_, forwarded, frame)) in fates(&stages, tries_again).into_iter().zip(commands) {
+            let cancel =
+                upstream.cancelled().filter(|_| forwarded.patient && fate != Disposition::Unknown);
             if let Some(cancel) = cancel {
-                self.answer_cancelled(&errand, cancel);
+                self.answer_cancelled(&forwarded, cancel);
                 continue;
             }
             match fate {
-                Fate::Again => self.put_back(errand, &frame, &mut frames),
-                Fate::Unknown => {
+                Disposition::Again => self.put_back(forwarded, &frame, &mut frames),
+                Disposition::Unknown => {
                     given_up.unknown += 1;
-                    self.tell_lost(&errand, UNKNOWN);
+                    self.tell_lost(&forwarded, UNKNOWN);
                 }
-                Fate::Failed => {
-                    let code = if errand.queue.is_some() {
+                Disposition::Failed => {
+                    let code = if forwarded.queue.is_some() {
                         "EXECABORT Transaction discarded because of: MASTERDOWN"
                     } else {
                         "MASTERDOWN"
                     };
                     let text = format!("{code} cannot forward to {whom}: {}", loss.why());
-                    self.tell_lost(&errand, &text);
+                    self.tell_lost(&forwarded, &text);
                 }
             }
         }
@@ -207,21 +211,21 @@ impl Connection {
         given_up
     }
 
-    fn tell_lost(&mut self, errand: &Errand, text: &str) {
-        if errand.heard {
+    fn tell_lost(&mut self, forwarded: &ForwardedRequest, text: &str) {
+        if forwarded.heard {
             Reply::new(&mut self.out, self.session.protocol).error(text);
         }
     }
 
     /// A command is as good as just received; a transaction is as good as just queued.
-    fn put_back(&mut self, errand: Errand, frame: &[u8], frames: &mut Vec<u8>) {
-        if errand.watched {
+    fn put_back(&mut self, forwarded: ForwardedRequest, frame: &[u8], frames: &mut Vec<u8>) {
+        if forwarded.watched {
             self.session.lose_watch();
         }
-        if let Some(queue) = errand.queue {
+        if let Some(queue) = forwarded.queue {
             self.session.put_queue_back(*queue);
         }
-        if !errand.heard && self.session.silence != Silence::Always {
+        if !forwarded.heard && self.session.silence != Silence::Always {
             encode_command(frames, &[b"CLIENT", b"REPLY", b"SKIP"]);
         }
         frames.extend_from_slice(frame);
@@ -230,7 +234,7 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
-    use super::Fate::{Again, Failed, Unknown};
+    use super::Disposition::{Again, Failed, Unknown};
     use super::Stage::{Answered, Sent, Undone};
     use super::*;
 

@@ -21,13 +21,12 @@ use std::sync::Arc;
 
 use mio::net::TcpStream;
 use trefoil_clock::{NodeId, Shards};
-use trefoil_node::acl::Identity;
 use trefoil_node::auth;
-use trefoil_node::freshness::{Errand, Part, Spread};
+use trefoil_node::fan_out::{Part, ScatterGather};
 use trefoil_node::node::Node;
-use trefoil_node::regions::Home;
-use trefoil_node::session::Session;
+use trefoil_node::session::{ForwardedRequest, Identity, Session};
 use trefoil_node::worker::Worker;
+use trefoil_replica::regions::Home;
 use trefoil_wire::Args;
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Protocol, ReplyBuf};
@@ -103,7 +102,7 @@ pub(super) struct Upstream {
 struct Like {
     db: u8,
     protocol: Protocol,
-    /// CONSISTENCY R and W, as [`Session::quorums_said`] has them.
+    /// CONSISTENCY R and W, as [`Session::quorum_overrides`] has them.
     quorums: [Option<&'static str>; 2],
     /// What counts of what its commands walk over; none: everything.
     within: Shards,
@@ -117,8 +116,8 @@ impl Default for Like {
 
 /// See [`Upstream::running`].
 struct Running {
-    spread: Spread,
-    errand: Errand,
+    spread: ScatterGather,
+    forwarded: ForwardedRequest,
     /// The command as it came.
     frame: Vec<u8>,
 }
@@ -152,7 +151,7 @@ struct Expected {
 
 enum What {
     /// For the client.
-    Reply(Errand),
+    Reply(ForwardedRequest),
     /// That a command is queued: the client has heard that already.
     Queued,
     /// Where the leader stands.
@@ -217,29 +216,29 @@ pub(super) fn forward(
     let with_source = worker.attach_scripts(session, args);
     let args = with_source.as_ref().map_or(args, |command| command.args());
     let now_ms = worker.writer.now_ms;
-    let Some(mut errand) = session.take_errand() else { return false };
+    let Some(mut forwarded) = session.take_forwarded_request() else { return false };
     let upstream = upstream.get_or_insert_default();
-    upstream.follow_login(session, &errand);
-    if let Some(spread) = errand.spread.take() {
+    upstream.follow_login(session, &forwarded);
+    if let Some(spread) = forwarded.spread.take() {
         let mut frame = Vec::new();
         put_command(&mut frame, args);
-        upstream.running = Some(Running { spread: *spread, errand, frame });
+        upstream.running = Some(Running { spread: *spread, forwarded, frame });
         upstream.go_on(session, now_ms);
         return !std::mem::replace(&mut upstream.touched, true);
     }
-    let is_elsewhere = upstream.to != Some(errand.to) && upstream.expected.is_empty();
-    if session.gives_leader_up() {
+    let is_elsewhere = upstream.to != Some(forwarded.to) && upstream.expected.is_empty();
+    if session.take_reconnect() {
         upstream.disconnect();
     } else if is_elsewhere {
-        upstream.turn_to(errand.to);
+        upstream.turn_to(forwarded.to);
     }
-    if errand.home.is_some() {
-        (upstream.to, upstream.home) = (Some(errand.to), errand.home.clone());
+    if forwarded.home.is_some() {
+        (upstream.to, upstream.home) = (Some(forwarded.to), forwarded.home.clone());
     }
-    let quorums = if errand.home.is_some() { session.quorums_said() } else { [None; 2] };
+    let quorums = if forwarded.home.is_some() { session.quorum_overrides() } else { [None; 2] };
     let (db, protocol, within) = (session.db, session.protocol, Shards::NONE);
     let like = Like { db, protocol, quorums, within };
-    if errand.patient {
+    if forwarded.patient {
         upstream.blocked = Some(Blocked::new(session.block_remotely(&worker.node)));
     }
     let declared = session.take_declared_reads();
@@ -247,7 +246,7 @@ pub(super) fn forward(
     if declared.is_some() {
         upstream.put(What::Own, now_ms, |out| reads(out, &b"START"[..]));
     }
-    upstream.push(args, errand, like, now_ms);
+    upstream.push(args, forwarded, like, now_ms);
     if let Some(declared) = declared {
         upstream.put(What::Reads(declared), now_ms, |out| reads(out, &b"STOP"[..]));
     }
@@ -284,7 +283,7 @@ impl Upstream {
             self.turn_to(home.node);
         }
         (self.to, self.home) = (Some(home.node), Some(home));
-        let (db, protocol, quorums) = (session.db, session.protocol, session.quorums_said());
+        let (db, protocol, quorums) = (session.db, session.protocol, session.quorum_overrides());
         self.become_like(Like { db, protocol, quorums, within }, now_ms);
         self.put(What::Part, now_ms, |out| out.extend_from_slice(&command));
         self.used_ms = now_ms;
@@ -292,13 +291,13 @@ impl Upstream {
         true
     }
 
-    fn push(&mut self, args: Args<'_>, errand: Errand, like: Like, now_ms: u64) {
+    fn push(&mut self, args: Args<'_>, forwarded: ForwardedRequest, like: Like, now_ms: u64) {
         // Earlier replies must not be held back for as long as a command blocks.
-        if self.unasked >= BATCH_MAX || errand.patient {
+        if self.unasked >= BATCH_MAX || forwarded.patient {
             self.ask(now_ms);
         }
         self.become_like(like, now_ms);
-        if let Some(queue) = &errand.queue {
+        if let Some(queue) = &forwarded.queue {
             self.put(What::Queued, now_ms, |out| encode_command(out, &[b"MULTI"]));
             for queued in queue.commands() {
                 // The queue is borrowed from what comes last.
@@ -307,8 +306,8 @@ impl Upstream {
                 self.expect(What::Queued, start, now_ms);
             }
         }
-        let since_ms = if errand.patient { u64::MAX } else { now_ms };
-        self.put(What::Reply(errand), since_ms, |out| put_command(out, args));
+        let since_ms = if forwarded.patient { u64::MAX } else { now_ms };
+        self.put(What::Reply(forwarded), since_ms, |out| put_command(out, args));
         self.unasked += 1;
         self.used_ms = now_ms;
     }
@@ -324,11 +323,11 @@ impl Upstream {
     /// Drops the connections if they are logged in as another user. Nothing is in flight then,
     /// because AUTH waits for earlier replies. New credentials of the same user can wait until the
     /// connection is idle.
-    fn follow_login(&mut self, session: &Session, errand: &Errand) {
+    fn follow_login(&mut self, session: &Session, forwarded: &ForwardedRequest) {
         if self.identity.matches(&session.login) {
             return;
         }
-        let is_idle = self.expected.is_empty() && !errand.watched && !session.needs_leader();
+        let is_idle = self.expected.is_empty() && !forwarded.watched && !session.needs_leader();
         if is_idle || !self.identity.has_name_of(&session.login) {
             self.disconnect();
             self.spares.clear();

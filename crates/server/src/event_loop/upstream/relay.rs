@@ -3,7 +3,7 @@
 use trefoil_node::clients::Mark;
 use trefoil_node::node::Node;
 use trefoil_node::worker::NOT_DONE;
-use trefoil_replication::Token;
+use trefoil_replication::single_leader::Token;
 use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, decode};
 
@@ -34,7 +34,7 @@ impl Upstream {
             rest = behind;
             let begins = !std::mem::replace(&mut self.within_reply, outcome.is_none());
             let heard = match self.expected.front().map(|expected| &expected.what) {
-                Some(What::Reply(errand)) => Some(errand.heard),
+                Some(What::Reply(forwarded)) => Some(forwarded.heard),
                 Some(What::Queued | What::Token | What::Own | What::Part | What::Reads(_)) => None,
                 None if self.state == State::Up => {
                     return Err(hopeless("it sent an unexpected reply"));
@@ -91,20 +91,20 @@ impl Upstream {
     }
 
     fn on_replied(&mut self, outcome: Outcome, client: &mut Connection) {
-        client.session.on_carried_out();
+        client.session.on_forward_succeeded();
         let Some(expected) = self.expected.pop_front() else { return };
         if let Some(next) = self.expected.front_mut().filter(|_| expected.since_ms == u64::MAX) {
             // The time spent blocking doesn't count against the forwarding timeout.
             next.since_ms = wall_ms();
         }
-        let What::Reply(errand) = &expected.what else { return };
-        if let (Outcome::Value, Some(db)) = (outcome, errand.selects) {
+        let What::Reply(forwarded) = &expected.what else { return };
+        if let (Outcome::Value, Some(db)) = (outcome, forwarded.selects) {
             client.session.select(db);
             self.like.db = db;
         }
         if self.home.is_some() {
             self.forget_settled();
-        } else if errand.heard && self.held.is_some() {
+        } else if forwarded.heard && self.held.is_some() {
             self.answered.push_back(expected);
         }
     }
@@ -189,9 +189,9 @@ impl Upstream {
 
     /// All parts of a command were answered.
     fn end_running(&mut self, client: &mut Connection) {
-        let Some(Running { spread, errand, .. }) = self.running.take() else { return };
-        client.session.on_carried_out();
-        if errand.heard {
+        let Some(Running { spread, forwarded, .. }) = self.running.take() else { return };
+        client.session.on_forward_succeeded();
+        if forwarded.heard {
             spread.reply(&mut Reply::new(&mut client.out, client.session.protocol));
             client.count_reply();
         }

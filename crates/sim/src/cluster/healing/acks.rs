@@ -1,7 +1,7 @@
 //! Who is electable, and by which rule: agreed upon before it counts (rule 10).
 
 use trefoil_clock::NodeId;
-use trefoil_replication::{AckPolicy, Acks};
+use trefoil_replication::single_leader::{AckPolicy, Acks};
 
 use super::super::agenda::MS;
 use super::super::process::Role;

@@ -7,7 +7,7 @@ use trefoil_cluster::control::{Action, Control, ControlStart, ControlView, Event
 use trefoil_cluster::state::{
     Addresses, DEFAULT_KEYSPACE, Directive, KeyspacePolicy, Member, Origin, next_generation,
 };
-use trefoil_replication::RowState;
+use trefoil_replication::single_leader::RowState;
 
 use super::super::agenda::{MS, Micros};
 use super::super::process::Role;

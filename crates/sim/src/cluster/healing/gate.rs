@@ -2,7 +2,7 @@
 //! is looked at after the work, in the moment in which they leave. A process may stand still in between.
 
 use trefoil_clock::Lsn;
-use trefoil_replication::LinkId;
+use trefoil_replication::single_leader::LinkId;
 use trefoil_wire::peer::Message;
 
 use super::super::agenda::MS;

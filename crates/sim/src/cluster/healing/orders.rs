@@ -6,7 +6,7 @@
 
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId};
 use trefoil_cluster::state::{Addresses, Directive, ResignReason};
-use trefoil_replication::AckLevel;
+use trefoil_replication::single_leader::AckLevel;
 
 use super::super::agenda::MS;
 use super::super::disk::Duty;

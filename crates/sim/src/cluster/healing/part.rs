@@ -7,7 +7,7 @@ use std::sync::Arc;
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
 use trefoil_cluster::control::{Control, ControlView, ControlWrite, Ticket};
 use trefoil_cluster::state::{KeyspacePolicy, ResignReason};
-use trefoil_replication::{AckPolicy, Acks, Proposals};
+use trefoil_replication::single_leader::{AckPolicy, Acks, Proposals};
 
 use super::super::agenda::Micros;
 use super::super::world::World;

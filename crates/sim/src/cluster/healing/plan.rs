@@ -2,7 +2,7 @@
 
 use trefoil_cluster::control::ControlOptions;
 use trefoil_cluster::state::Failover;
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use crate::cluster::agenda::{MS, Micros};
 use crate::cluster::plan::{Care, Plan};

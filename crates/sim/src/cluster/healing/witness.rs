@@ -7,7 +7,7 @@ use trefoil_clock::{Epoch, NodeId};
 use trefoil_cluster::control::{ControlView, ControlWrite};
 use trefoil_cluster::raft::Payload;
 use trefoil_cluster::state::{Command, RevokeReason, Shard};
-use trefoil_replication::Acks;
+use trefoil_replication::single_leader::Acks;
 
 use super::super::SHARD;
 use super::super::agenda::{MS, Micros};

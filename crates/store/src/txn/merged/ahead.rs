@@ -17,10 +17,10 @@ pub fn prefetch_told(keyspace: &Keyspace, told: &[u8]) -> usize {
         key.iter().for_each(|&(table, hash)| keyspace.prefetch_stripe_in_table(table, hash));
     }
     keyspace.prefetch_keys(keys, &crossbeam_epoch::pin());
-    if let Some(lately) = keyspace.lately() {
+    if let Some(crdt) = keyspace.crdt() {
         keys.iter()
             .flatten()
-            .for_each(|(table, hash)| lately.prefetch_later(*table, hash.stripe()));
+            .for_each(|(table, hash)| crdt.prefetch_deferred(*table, hash.stripe()));
     }
     told.len() - rest.len()
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use trefoil_clock::{Dot, Lsn, ShardId};
 
 use crate::catalog::{Change, LockedCatalog, Namespace};
+use crate::crdt::CrdtState;
 use crate::keyspace::Keyspace;
-use crate::merge::Lately;
 use crate::record::{CatalogEntries, CatalogEntry, Note};
 use crate::txn::{Outcome, Txn, Writer};
 
@@ -62,14 +62,14 @@ pub fn merge_catalog_state(keyspace: &Keyspace, writer: &mut Writer, entries: Ca
 /// Merges a catalog record of another region.
 pub(super) fn merge_record(
     keyspace: &Keyspace,
-    lately: &Lately,
+    crdt: &CrdtState,
     writer: &mut Writer,
     foreign: &Foreign<'_>,
     entries: CatalogEntries<'_>,
 ) -> Outcome {
     let mut catalog = keyspace.catalog().lock();
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
-    txn.begin_merged(lately, foreign);
+    txn.begin_merged(crdt, foreign);
     txn.commit_catalog(&mut catalog, entries)
 }
 
@@ -78,9 +78,9 @@ impl Txn<'_> {
     fn begin_common(&mut self, size_hint: usize) -> Dot {
         self.is_common = true;
         let stamp = self.begin(size_hint).hlc;
-        match self.keyspace.lately() {
-            Some(lately) => lately.name(stamp, ShardId(0)),
-            None => Dot { stamp, ..Dot::SETTLED },
+        match self.keyspace.crdt() {
+            Some(crdt) => crdt.name(stamp, ShardId(0)),
+            None => Dot { stamp, ..Dot::STABLE },
         }
     }
 

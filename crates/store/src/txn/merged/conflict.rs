@@ -2,12 +2,12 @@
 
 use trefoil_clock::{Dot, ShardId};
 
+use crate::crdt::handler::shown;
+use crate::crdt::{
+    Changes, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, StoredValue, Write,
+};
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
-use crate::merge::handler::shown;
-use crate::merge::{
-    Changes, Compile, Conflict, Conflicts, Delta, Handler, Lately, Recent, Shown, Write,
-};
 use crate::record::Note;
 use crate::sync::MutexGuard;
 use crate::txn::{Mode, Outcome, Txn, Writer};
@@ -22,30 +22,30 @@ impl Keyspace {
     /// It is written by one region only.
     #[must_use]
     pub fn with_handlers(self, compile: Compile) -> Keyspace {
-        let lately = self.lately().expect("a keyspace of several regions");
-        assert!(lately.compile.set(compile).is_ok(), "they are made in one way");
+        let crdt = self.crdt().expect("a keyspace of several regions");
+        assert!(crdt.compile.set(compile).is_ok(), "they are made in one way");
         self
     }
 
     /// The handler of conflicts. None: one region writes this keyspace.
     #[must_use]
     pub fn handler(&self) -> Option<Handler> {
-        Some(self.lately()?.handler().clone())
+        Some(self.crdt()?.handler().clone())
     }
 
     /// Values that gave way to others. None: one region writes this keyspace.
     #[must_use]
     pub fn conflicts(&self) -> Option<MutexGuard<'_, Conflicts>> {
-        Some(self.lately()?.conflicts())
+        Some(self.crdt()?.conflicts())
     }
 
     /// Keys that values compete for: of each database and name, until `visit` has enough.
     pub fn contested(&self, mut visit: impl FnMut(u8, &[u8]) -> bool) {
-        let Some(lately) = self.lately() else { return };
+        let Some(crdt) = self.crdt() else { return };
         for table in self.tables() {
             for stripe in 0..STRIPES {
-                let keys = lately.keys(table, stripe);
-                let contested = keys.known.iter().filter(|(_, recent)| recent.has_siblings());
+                let keys = crdt.keys(table, stripe);
+                let contested = keys.known.iter().filter(|(_, dots)| dots.has_siblings());
                 for (key, _) in contested {
                     if !visit(self.db_of(table), key) {
                         return;
@@ -59,10 +59,10 @@ impl Keyspace {
 impl Txn<'_> {
     /// Values that compete for a key: by the field, each list with the latest one last.
     pub fn siblings(&mut self, key: &Key<'_>) -> Vec<(Box<[u8]>, Vec<Write>)> {
-        let Some(lately) = self.keyspace.lately() else { return Vec::new() };
-        let keys = lately.keys(self.table, key.stripe());
-        let Some(recent) = keys.known.get(key.bytes()) else { return Vec::new() };
-        let siblings = recent.siblings().map(|(place, writes)| {
+        let Some(crdt) = self.keyspace.crdt() else { return Vec::new() };
+        let keys = crdt.keys(self.table, key.stripe());
+        let Some(dots) = keys.known.get(key.bytes()) else { return Vec::new() };
+        let siblings = dots.siblings().map(|(place, writes)| {
             let kind = place.kind().expect("deadlines do not compete");
             (place.name().into(), writes.iter().map(|write| shown(kind, write)).collect())
         });
@@ -72,22 +72,22 @@ impl Txn<'_> {
     /// Notes what a record has overruled, or was overruled by.
     pub(super) fn note_conflicts(
         &self,
-        lately: &Lately,
+        crdt: &CrdtState,
         key: &[u8],
         delta: &Delta,
-        recent: &Recent,
+        dots: &DotMap,
     ) {
         for (place, said) in &delta.places {
             let Some(kind) = place.kind() else { continue };
             let new = said.writes.iter().flatten().map(|write| write.dot).max();
-            let Some(([earlier @ .., latest], new)) = recent.competing(place).zip(new) else {
+            let Some(([earlier @ .., latest], new)) = dots.competing(place).zip(new) else {
                 continue;
             };
             let clashes = |write: &&Write| {
                 (write.dot == new || latest.dot == new) && write.value != latest.value
             };
             for write in earlier.iter().filter(clashes) {
-                lately.conflicts().add(Conflict {
+                crdt.conflicts().add(Conflict {
                     table: self.table,
                     key: key.into(),
                     name: place.name().into(),
@@ -99,23 +99,23 @@ impl Txn<'_> {
     }
 
     /// Shows keys that values compete for anew. The transaction is alone.
-    pub(super) fn show_contested(&mut self, lately: &Lately) {
+    pub(super) fn show_contested(&mut self, crdt: &CrdtState) {
         let before = self.table;
         for table in self.keyspace.tables() {
             self.table = table;
             for stripe in 0..STRIPES {
-                let mut keys = lately.keys(table, stripe);
-                catch_up(lately, &mut keys, None);
-                let contested = keys.known.iter().filter(|(_, recent)| recent.has_siblings());
+                let mut keys = crdt.keys(table, stripe);
+                catch_up(crdt, &mut keys, None);
+                let contested = keys.known.iter().filter(|(_, dots)| dots.has_siblings());
                 let contested: Vec<_> =
-                    contested.map(|(key, recent)| (key.to_vec(), recent.into_owned())).collect();
+                    contested.map(|(key, dots)| (key.to_vec(), dots.into_owned())).collect();
                 drop(keys);
-                for (name, recent) in contested {
+                for (name, dots) in contested {
                     let key = self.keyspace.key(&name);
                     let class = Stored::new(self.look_up(&key), self.keyspace.hasher()).class();
-                    let places = recent.siblings().map(|(place, _)| place.clone());
+                    let places = dots.siblings().map(|(place, _)| place.clone());
                     let places = places.filter(|place| place.class() == class).collect();
-                    self.show(&key, &Changes { clears: false, places }, &recent);
+                    self.show(&key, &Changes { clears: false, places }, &dots);
                 }
                 self.let_go();
             }
@@ -135,16 +135,16 @@ pub fn set_handler(
     (name, source): (&[u8], &[u8]),
     dot: Option<Dot>,
 ) -> Outcome {
-    let lately = keyspace.lately().expect("a keyspace of several regions");
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::exclusive(keyspace, writer, 0);
     txn.is_common = true;
-    let own = lately.name(txn.begin(source.len() + 64).hlc, ShardId(0));
+    let own = crdt.name(txn.begin(source.len() + 64).hlc, ShardId(0));
     let note = Note::Handler { dot: dot.unwrap_or(own), name, source };
     note.encode(txn.writer.log.effects());
-    if lately.handle_by(&note) {
+    if crdt.install_handler(&note) {
         // No statement of this region: others come to it themselves.
         txn.mode = Mode::Merging;
-        txn.show_contested(lately);
+        txn.show_contested(crdt);
     }
     txn.commit()
 }

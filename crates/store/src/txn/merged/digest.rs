@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::{Lsn, VersionVector};
 
+use crate::crdt::effects::KeyWrite;
+use crate::crdt::{clock_of_bytes, clock_to_bytes};
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
-use crate::merge::said::Said;
-use crate::merge::{clock_of_bytes, clock_to_bytes};
 use crate::record::codec::{Table, put_bytes, take_bytes};
 use crate::record::{DecodeError, Effect, Note};
 use crate::txn::Carried;
@@ -40,10 +40,10 @@ struct Digest {
 impl Digest {
     /// The caller sees to it that no exclusive transaction runs meanwhile.
     fn of(keyspace: &Keyspace, table: Table, stripe: u16) -> Digest {
-        let lately = keyspace.lately().expect("a keyspace of several regions");
+        let crdt = keyspace.crdt().expect("a keyspace of several regions");
         let held = keyspace.hold(table, stripe);
-        let clock = lately.clock_within(lately.about(stripe.into()));
-        let clock = lately.keys(table, stripe.into()).clock(&clock);
+        let clock = crdt.clock_within(crdt.about(stripe.into()));
+        let clock = crdt.keys(table, stripe.into()).clock(&clock);
         let (mut newest, mut values) = (held.state().last_delete, Vec::new());
         held.state().index.for_each(|pointer| {
             let entry = Entry::from_pointer(pointer);
@@ -64,7 +64,7 @@ fn number(value: &Carried) -> u64 {
     let mut bytes = Vec::new();
     value.encode(0, b"", &mut bytes);
     let effect = Effect::decode(&mut &bytes[..]).expect("it was encoded just now");
-    let mut places = Said::of(&effect).places;
+    let mut places = KeyWrite::of(&effect).places;
     places.sort();
     bytes.clear();
     for (place, held) in &places {
@@ -108,7 +108,7 @@ pub fn compare(keyspace: &Keyspace, note: &Note<'_>) -> Result<Comparison, Decod
         return Ok(Comparison::TooEarly);
     }
     let mut own = Digest::of(keyspace, table, stripe);
-    let about = keyspace.lately().expect("it was compared").about(stripe.into());
+    let about = keyspace.crdt().expect("it was compared").about(stripe.into());
     if keyspace.reached_by(&clock, about).is_none_or(|reached| own.newest >= reached) {
         return Ok(Comparison::Changed);
     }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use crate::collection::element::{put_placed, split_placed};
 use crate::collection::{Direction, ListView};
-use crate::merge::position::{Inserted, between};
+use crate::crdt::position::{Inserted, between};
 use crate::record::Edit;
 use crate::txn::edit::Editor;
 
@@ -40,8 +40,8 @@ impl Editor<'_, '_> {
 
     /// What this record inserts next.
     fn next_inserted(&mut self) -> Inserted {
-        let lately = self.txn.keyspace.lately().expect("a keyspace of several regions");
-        let dot = lately.name(self.txn.begin(0).hlc, lately.shard_of(self.key.stripe()));
+        let crdt = self.txn.keyspace.crdt().expect("a keyspace of several regions");
+        let dot = crdt.name(self.txn.begin(0).hlc, crdt.shard_of(self.key.stripe()));
         let index = self.txn.inserted;
         self.txn.inserted += 1;
         Inserted { dot, index }

@@ -18,7 +18,7 @@ impl Keyspace {
     #[inline]
     #[must_use]
     pub fn metadata_memory(&self) -> u64 {
-        self.lately().map_or(0, |lately| lately.usage.total() as u64)
+        self.crdt().map_or(0, |crdt| crdt.usage.total() as u64)
     }
 
     /// Bytes of data and CRDT metadata together.
@@ -30,17 +30,17 @@ impl Keyspace {
     /// Limits deferred writes to `deferred_bytes_max` from now on, and compacts a slice of any
     /// excess. Returns whether there was an excess.
     pub fn compact_metadata(&self, deferred_bytes_max: u64) -> bool {
-        let Some(lately) = self.lately() else { return false };
-        lately.usage.limit_deferred(usize::try_from(deferred_bytes_max).unwrap_or(usize::MAX));
-        if !lately.usage.has_excess_deferred() {
+        let Some(crdt) = self.crdt() else { return false };
+        crdt.usage.limit_deferred(usize::try_from(deferred_bytes_max).unwrap_or(usize::MAX));
+        if !crdt.usage.has_excess_deferred() {
             return false;
         }
         let mut compacted_bytes = 0;
         for table in self.tables() {
             for stripe in 0..STRIPES {
-                let mut keys = lately.keys(table, stripe);
+                let mut keys = crdt.keys(table, stripe);
                 compacted_bytes += keys.deferred_memory();
-                catch_up(lately, &mut keys, None);
+                catch_up(crdt, &mut keys, None);
                 if compacted_bytes >= SLICE_BYTES {
                     return true;
                 }

@@ -24,14 +24,16 @@ mod tests;
 use trefoil_clock::{Dot, Hlc, Lsn, ShardId, Shards, VersionVector};
 
 use crate::collection::{Field, Placed, Score};
+use crate::crdt::effects::{
+    Detail, KeyDelta, KeyWrite, PlaceValue, RecordDelta, exact_score, field_to_bytes,
+};
+use crate::crdt::{
+    Amount, Changes, Clocks, CrdtState, Delta, DotMap, Place, RegionProgress, StoredValue,
+    StripeMeta, Write, clock_of_bytes, clock_to_bytes, put_clock, sums_to_bytes,
+};
 use crate::entry::Entry;
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
-use crate::merge::said::{Detail, Held, Said, Saying, Told, exact_score, field_to_bytes};
-use crate::merge::{
-    Amount, Changes, Clocks, Delta, Keys, Lately, Place, Recent, Shown, Standing, Write,
-    clock_of_bytes, clock_to_bytes, put_clock, sums_to_bytes,
-};
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, DecodeError, Effect, Note};
 
@@ -77,14 +79,14 @@ impl Foreign<'_> {
     /// The keyspace is written by one region only.
     #[must_use]
     pub fn fit(&self, keyspace: &Keyspace) -> Fit {
-        let lately = keyspace.lately().expect("a keyspace of several regions");
-        let (known, shard) = (lately.known(), self.dot.origin.shard());
+        let crdt = keyspace.crdt().expect("a keyspace of several regions");
+        let (known, shard) = (crdt.known(), self.dot.origin.shard());
         let is_here = |end: Dot| end == self.dot || end.stamp <= known.end(end.origin);
         Fit {
             held_to: known.end(self.dot.origin),
             knows_held: self.clock.includes_within(&known.held, shard.into()),
             is_ready: self.clock.ends().all(is_here),
-            is_only_kept: lately.is_divided() && known.holdings.keeps.has(shard),
+            is_only_kept: crdt.is_divided() && known.holdings.keeps.has(shard),
         }
     }
 }
@@ -94,7 +96,7 @@ pub(super) struct Addition {
     pub(super) place: Place,
     pub(super) by: Amount,
     /// What the place held before.
-    pub(super) held: Held,
+    pub(super) held: PlaceValue,
 }
 
 /// What of its key an effect speaks of.
@@ -108,26 +110,26 @@ pub(super) struct Reach<'s> {
 
 impl Txn<'_> {
     /// Shards that a record is one of that is numbered now.
-    pub(super) fn may_span(&self, lately: &Lately) -> Shards {
-        if !lately.is_divided() || self.is_common {
+    pub(super) fn may_span(&self, crdt: &CrdtState) -> Shards {
+        if !crdt.is_divided() || self.is_common {
             return Shards::COMMON;
         }
         if self.exclusive {
-            return lately.known().holdings.serves;
+            return crdt.known().holdings.serves;
         }
         let held = self.first.iter().chain(&self.rest);
-        let shards: Shards = held.map(|held| lately.shard_of(held.number.into())).collect();
+        let shards: Shards = held.map(|held| crdt.shard_of(held.number.into())).collect();
         if shards.is_empty() { Shards::COMMON } else { shards }
     }
 
     /// Notes what this region does, and logs what others have to know besides.
     pub(super) fn tell(&mut self, effect: &Effect<'_>, reach: Reach<'_>) {
-        let (Some(lately), Mode::Serving) = (self.keyspace.lately(), &self.mode) else { return };
+        let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else { return };
         let stamp = self.stamp.expect("an effect belongs to a record");
         match (effect, effect.key()) {
             (_, Some((table, bytes))) => {
                 let key = self.keyspace.key(bytes);
-                let dot = lately.name(stamp.hlc, lately.shard_of(key.stripe()));
+                let dot = crdt.name(stamp.hlc, crdt.shard_of(key.stripe()));
                 let ends = match effect {
                     Effect::Delete { cause: Cause::Expired, .. } => {
                         let hasher = self.keyspace.hasher();
@@ -135,7 +137,7 @@ impl Txn<'_> {
                     }
                     _ => None,
                 };
-                let mut keys = lately.keys(table, key.stripe());
+                let mut keys = crdt.keys(table, key.stripe());
                 if let Some(ahead) = &keys.ahead {
                     let note =
                         Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
@@ -146,35 +148,34 @@ impl Txn<'_> {
                     true if !reach.is_narrow => return,
                     true => vec![(Place::string(), Scope::Place, Vec::new())],
                     false => {
-                        catch_up(lately, &mut keys, Some(bytes));
-                        keys.known.update(bytes, |recent| {
-                            note(lately, recent, (dot, ends), effect, reach)
-                        })
+                        catch_up(crdt, &mut keys, Some(bytes));
+                        keys.known
+                            .update(bytes, |dots| note(crdt, dots, (dot, ends), effect, reach))
                     }
                 };
                 drop(keys);
                 self.log_details(table, bytes, &details);
             }
-            (&Effect::Flush { table }, None) => self.tell_flush(lately, table),
+            (&Effect::Flush { table }, None) => self.tell_flush(crdt, table),
             (_, None) => {}
         }
     }
 
-    fn tell_flush(&mut self, lately: &Lately, table: Table) {
+    fn tell_flush(&mut self, crdt: &CrdtState, table: Table) {
         for stripe in 0..STRIPES {
-            let mut keys = lately.keys(table, stripe);
-            catch_up(lately, &mut keys, None);
+            let mut keys = crdt.keys(table, stripe);
+            catch_up(crdt, &mut keys, None);
             if keys.known.is_empty() {
                 continue;
             }
-            let clock = lately.clock_within(lately.about(stripe));
-            keys.known.retain(|key, recent| {
-                let cleared = recent.clear().into_iter();
+            let clock = crdt.clock_within(crdt.about(stripe));
+            keys.known.retain(|key, dots| {
+                let cleared = dots.clear().into_iter();
                 let details: Vec<Detail> =
                     cleared.map(|(place, sums)| (place, Scope::Key, sums)).collect();
                 self.log_details(table, key, &details);
-                recent.keep_until(&clock);
-                !recent.is_empty()
+                dots.keep_until(&clock);
+                !dots.is_empty()
             });
         }
     }
@@ -191,9 +192,9 @@ impl Txn<'_> {
     /// them adds: none takes back what others add meanwhile. `sum` is what it is if nobody else writes; what was written
     /// is returned, which may have other digits behind the point.
     pub fn increase(&mut self, key: &Key<'_>, by: Option<Amount>, sum: &[u8]) -> Option<String> {
-        let before = self.keyspace.lately().and_then(|_| self.find(key));
+        let before = self.keyspace.crdt().and_then(|_| self.find(key));
         let held = before.map(|(_, entry)| entry.value().bytes().into());
-        let exact = self.keyspace.lately().and_then(|_| exact_sum(held.as_deref(), by));
+        let exact = self.keyspace.crdt().and_then(|_| exact_sum(held.as_deref(), by));
         let Some((by, sum)) = exact else {
             self.put(key, sum.into(), Deadline::Keep);
             return None;
@@ -212,35 +213,35 @@ pub(super) fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amou
 }
 
 /// Remembers what was put off, of a key or of all.
-fn catch_up(lately: &Lately, keys: &mut Keys, key: Option<&[u8]>) {
-    keys.catch_up(key, |recent, dot, effect, is_narrow| {
-        note(lately, recent, (dot, None), effect, Reach { is_narrow, added: &[] });
+fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
+    keys.catch_up(key, |dots, dot, effect, is_narrow| {
+        note(crdt, dots, (dot, None), effect, Reach { is_narrow, added: &[] });
     });
 }
 
 /// Remembers what an effect does to a key; `ends` is its deadline if it has expired. What others have to know of it is returned.
 fn note(
-    lately: &Lately,
-    recent: &mut Recent,
-    (dot, ends): (Dot, Held),
+    crdt: &CrdtState,
+    dots: &mut DotMap,
+    (dot, ends): (Dot, PlaceValue),
     effect: &Effect<'_>,
     Reach { is_narrow, added }: Reach<'_>,
 ) -> Vec<Detail> {
-    let Said { is_whole, is_expiry, places } = Said::of(effect);
+    let KeyWrite { is_whole, is_expiry, places } = KeyWrite::of(effect);
     let is_whole = is_whole && !is_narrow;
     let mut details = Vec::new();
     if is_whole {
         let cleared = match is_expiry {
-            true => recent.expire(ends),
-            false => recent.clear(),
+            true => dots.expire(ends),
+            false => dots.clear(),
         };
         let cleared = cleared.into_iter();
         details.extend(cleared.map(|(place, sums)| (place, Scope::Key, sums)));
     }
     if let Some(kind) = places.iter().find_map(|(place, _)| place.class()).filter(|_| !is_whole) {
         // Who goes on with what is shown has decided for it.
-        for place in recent.hidden_by(kind) {
-            let sums = recent.hold(&place, None);
+        for place in dots.hidden_by(kind) {
+            let sums = dots.hold(&place, None);
             details.push((place, Scope::Nothing, sums));
         }
     }
@@ -251,13 +252,13 @@ fn note(
         let addition = added.iter().find(|it| it.place == place);
         // What this very record has written it may as well write anew.
         if let Some(Addition { by, held, .. }) =
-            addition.filter(|_| !recent.is_written_by(&place, dot))
+            addition.filter(|_| !dots.is_written_by(&place, dot))
         {
-            let sum = recent.add(&place, dot, &lately.known().held, *by, held.clone());
+            let sum = dots.add(&place, dot, &crdt.known().held, *by, held.clone());
             details.push((place, Scope::Sum, vec![sum]));
             continue;
         }
-        let sums = recent.hold(&place, held.map(|value| Write { dot, value }));
+        let sums = dots.hold(&place, held.map(|value| Write { dot, value }));
         // Of a whole key it was said when it was cleared.
         if is_narrow || (!is_whole && !sums.is_empty()) {
             details.push((place, Scope::Place, sums));
@@ -269,7 +270,7 @@ fn note(
     );
     if is_whole && !creates {
         // It may have been of another kind.
-        recent.keep_until(&lately.seen(Shards::COMMON.with(dot.origin.shard().into())));
+        dots.keep_until(&crdt.seen(Shards::COMMON.with(dot.origin.shard().into())));
     }
     details
 }
@@ -300,16 +301,16 @@ pub fn merge(
     is_alone: bool,
 ) -> Result<Merged, DecodeError> {
     let &Foreign { dot, clock, effects } = foreign;
-    let lately = keyspace.lately().expect("a keyspace of several regions");
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let (is_known, holdings) = {
-        let known = lately.known();
+        let known = crdt.known();
         (known.merged.covers(dot), known.holdings)
     };
     if is_known || effects.is_empty() {
         return Ok(Merged::Yes(Outcome::default()));
     }
     let shard = Shards::from(dot.origin.shard());
-    if lately.is_divided() && !holdings.merges().with(Shards::COMMON).includes(shard) {
+    if crdt.is_divided() && !holdings.merges().with(Shards::COMMON).includes(shard) {
         let is_kept = holdings.keeps.includes(shard);
         let outcome = is_kept.then(|| keep_for_others(keyspace, writer, foreign));
         return Ok(Merged::Yes(outcome.unwrap_or_default()));
@@ -318,11 +319,11 @@ pub fn merge(
         return Ok(Merged::Yes(outcome));
     }
     if let Effect::Note(Note::Catalog { entries }) = Effect::decode(&mut &effects[..])? {
-        return Ok(Merged::Yes(catalog::merge_record(keyspace, lately, writer, foreign, entries)));
+        return Ok(Merged::Yes(catalog::merge_record(keyspace, crdt, writer, foreign, entries)));
     }
-    let told = Told::of(|_| dot, effects)?;
+    let told = RecordDelta::of(|_| dot, effects)?;
     told.keys.values().try_for_each(|saying| saying.delta.check(dot.stamp))?;
-    let own = lately.clock_within(shard.with(Shards::COMMON));
+    let own = crdt.clock_within(shard.with(Shards::COMMON));
     if told.keys.values().any(|saying| !own.includes(&saying.seen)) {
         return Ok(Merged::TooEarly);
     }
@@ -339,8 +340,8 @@ pub fn merge(
             Txn::several(keyspace, writer, 0, &mut stripes)
         }
     };
-    txn.begin_merged(lately, foreign);
-    txn.join_all(lately, &told, shard, Clocks { own: &own, theirs: clock });
+    txn.begin_merged(crdt, foreign);
+    txn.join_all(crdt, &told, shard, Clocks { own: &own, theirs: clock });
     Ok(Merged::Yes(txn.commit()))
 }
 
@@ -350,11 +351,11 @@ fn keep_for_others(
     writer: &mut Writer,
     &Foreign { dot, clock, effects }: &Foreign<'_>,
 ) -> Outcome {
-    let lately = keyspace.lately().expect("a keyspace of several regions");
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.mode = Mode::Merging;
     keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
-    lately.known().merged.advance(dot);
+    crdt.known().merged.advance(dot);
     txn.begin(effects.len() + 64);
     Note::Kept { dot, clock: &clock_to_bytes(clock), effects }.encode(txn.writer.log.effects());
     txn.commit()
@@ -362,12 +363,12 @@ fn keep_for_others(
 
 impl Txn<'_> {
     /// Begins the record that a foreign one becomes here, with that one as it came.
-    fn begin_merged(&mut self, lately: &Lately, &Foreign { dot, clock, effects }: &Foreign<'_>) {
+    fn begin_merged(&mut self, crdt: &CrdtState, &Foreign { dot, clock, effects }: &Foreign<'_>) {
         self.mode = Mode::Merging;
         // What is written here from now on was written later.
         self.keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
         // Before it is numbered: a snapshot that begins behind it has to hold it.
-        lately.known().merged.advance(dot);
+        crdt.known().merged.advance(dot);
         self.begin(2 * effects.len() + 64);
         let Writer { clock: bytes, log, .. } = &mut *self.writer;
         bytes.clear();
@@ -380,60 +381,66 @@ impl Txn<'_> {
     /// # Errors
     /// It is damaged; nothing is remembered.
     pub(crate) fn remember(&mut self, effects: &[u8]) -> Result<(), DecodeError> {
-        let (Some(lately), Some(stamp)) = (self.keyspace.lately(), self.stamp) else {
+        let (Some(crdt), Some(stamp)) = (self.keyspace.crdt(), self.stamp) else {
             return Ok(());
         };
         if effects.is_empty() {
             return Ok(());
         }
         match Effect::decode(&mut &effects[..])? {
-            Effect::Note(note @ Note::Standing { .. }) => {
-                lately.stand(Some(stamp.lsn), &Standing::decode(&note)?);
-                lately.forget();
+            Effect::Note(note @ Note::Progress { .. }) => {
+                crdt.record_progress(Some(stamp.lsn), &RegionProgress::decode(&note)?);
+                crdt.compact();
             }
             Effect::Note(Note::Merged { dot, clock, effects }) => {
-                let (told, clock) = (Told::of(|_| dot, effects)?, clock_of_bytes(clock)?);
-                let clocks = Clocks { own: &lately.clock(), theirs: &clock };
-                self.join_all(lately, &told, dot.origin.shard().into(), clocks);
-                lately.known().merged.advance(dot);
+                let (told, clock) = (RecordDelta::of(|_| dot, effects)?, clock_of_bytes(clock)?);
+                let clocks = Clocks { own: &crdt.clock(), theirs: &clock };
+                self.join_all(crdt, &told, dot.origin.shard().into(), clocks);
+                crdt.known().merged.advance(dot);
             }
-            Effect::Note(Note::Kept { dot, .. }) => lately.known().merged.advance(dot),
+            Effect::Note(Note::Kept { dot, .. }) => crdt.known().merged.advance(dot),
             Effect::Note(note @ Note::State { .. }) => self.join_state(&State::decode(&note)?),
-            Effect::Note(Note::Holds { clock }) => lately.known().hold(&clock_of_bytes(clock)?),
+            Effect::Note(Note::Holds { clock }) => crdt.known().hold(&clock_of_bytes(clock)?),
             Effect::Note(note @ Note::Handler { .. }) => {
-                lately.name(stamp.hlc, ShardId(0));
-                lately.handle_by(&note);
+                crdt.name(stamp.hlc, ShardId(0));
+                crdt.install_handler(&note);
             }
-            Effect::Note(Note::Catalog { .. }) => _ = lately.name(stamp.hlc, ShardId(0)),
+            Effect::Note(Note::Catalog { .. }) => _ = crdt.name(stamp.hlc, ShardId(0)),
             // What follows is no statement of this region.
             Effect::Note(Note::Spans { shards }) if shards.is_empty() => {}
             effect => {
-                let own = lately.clock();
-                let name = |shard| lately.name(stamp.hlc, shard);
+                let own = crdt.clock();
+                let name = |shard| crdt.name(stamp.hlc, shard);
                 match effect {
                     Effect::Note(Note::Spans { shards }) => {
                         shards.iter().for_each(|it| _ = name(it));
                     }
                     Effect::Note(Note::Begins { .. } | Note::Lies { .. }) => _ = name(ShardId(0)),
-                    _ if !lately.is_divided() => _ = name(ShardId(0)),
+                    _ if !crdt.is_divided() => _ = name(ShardId(0)),
                     _ => {}
                 }
-                let shard_of = |key: &[u8]| lately.shard_of(self.keyspace.key(key).stripe());
-                let told = Told::of(|key| name(shard_of(key)), effects)?;
-                let clocks = Clocks { own: &own, theirs: &lately.clock() };
-                self.join_all(lately, &told, Shards::ALL, clocks);
+                let shard_of = |key: &[u8]| crdt.shard_of(self.keyspace.key(key).stripe());
+                let told = RecordDelta::of(|key| name(shard_of(key)), effects)?;
+                let clocks = Clocks { own: &own, theirs: &crdt.clock() };
+                self.join_all(crdt, &told, Shards::ALL, clocks);
             }
         }
         Ok(())
     }
 
     /// Merges what a record says of some shards.
-    fn join_all(&mut self, lately: &Lately, told: &Told, shards: Shards, clocks: Clocks<'_>) {
+    fn join_all(
+        &mut self,
+        crdt: &CrdtState,
+        told: &RecordDelta,
+        shards: Shards,
+        clocks: Clocks<'_>,
+    ) {
         let table = self.table;
         for &table in &told.flushed {
-            self.join_flush(lately, (table, shards), told, clocks);
+            self.join_flush(crdt, (table, shards), told, clocks);
         }
-        for ((table, key), Saying { delta, seen, .. }) in &told.keys {
+        for ((table, key), KeyDelta { delta, seen, .. }) in &told.keys {
             self.table = *table;
             let mut theirs = clocks.theirs;
             let mut with = VersionVector::default();
@@ -442,31 +449,31 @@ impl Txn<'_> {
                 with.join(theirs);
                 theirs = &with;
             }
-            self.join(lately, key, delta, Clocks { theirs, ..clocks });
+            self.join(crdt, key, delta, Clocks { theirs, ..clocks });
         }
         self.table = table;
         if let Some(handler) = &told.handler
             && let Ok(Effect::Note(note)) = Effect::decode(&mut &handler[..])
-            && lately.handle_by(&note)
+            && crdt.install_handler(&note)
             && matches!(self.mode, Mode::Merging)
         {
-            self.show_contested(lately);
+            self.show_contested(crdt);
         }
     }
 
     /// Another region has emptied shards of a table: what it had seen of keys that it said nothing else of goes.
     fn join_flush(
         &mut self,
-        lately: &Lately,
+        crdt: &CrdtState,
         (table, shards): (Table, Shards),
-        told: &Told,
+        told: &RecordDelta,
         clocks: Clocks<'_>,
     ) {
         let nothing = Delta { is_whole: true, ..Delta::default() };
         self.table = table;
-        for stripe in (0..STRIPES).filter(|stripe| shards.has(lately.shard_of(*stripe))) {
-            let mut lately_written = lately.keys(table, stripe);
-            catch_up(lately, &mut lately_written, None);
+        for stripe in (0..STRIPES).filter(|stripe| shards.has(crdt.shard_of(*stripe))) {
+            let mut lately_written = crdt.keys(table, stripe);
+            catch_up(crdt, &mut lately_written, None);
             let mut keys: Vec<Box<[u8]>> = lately_written.known.keys().map(Box::from).collect();
             drop(lately_written);
             if self.keyspace.has_table(table) {
@@ -477,55 +484,55 @@ impl Txn<'_> {
             keys.sort_unstable();
             keys.dedup();
             keys.retain(|key| !told.keys.contains_key(&(table, key.clone())));
-            keys.iter().for_each(|key| self.join(lately, key, &nothing, clocks));
+            keys.iter().for_each(|key| self.join(crdt, key, &nothing, clocks));
             self.let_go();
         }
     }
 
     /// Merges what was said of a key of the selected table.
-    fn join(&mut self, lately: &Lately, bytes: &[u8], delta: &Delta, clocks: Clocks<'_>) {
+    fn join(&mut self, crdt: &CrdtState, bytes: &[u8], delta: &Delta, clocks: Clocks<'_>) {
         let (own, theirs);
-        let clocks = match lately.is_divided() {
+        let clocks = match crdt.is_divided() {
             false => clocks,
             // What is held of other shards is not to be remembered with this key.
             true => {
-                let about = lately.about(self.keyspace.key(bytes).stripe());
+                let about = crdt.about(self.keyspace.key(bytes).stripe());
                 (own, theirs) = (clocks.own.within(about), clocks.theirs.within(about));
                 Clocks { own: &own, theirs: &theirs }
             }
         };
-        self.join_key(lately, bytes, delta, clocks, |recent, clocks, shown| {
-            recent.join(delta, clocks, shown)
+        self.join_key(crdt, bytes, delta, clocks, |dots, clocks, shown| {
+            dots.join(delta, clocks, shown)
         });
     }
 
     /// The same where `hear` takes in what is remembered.
     fn join_key(
         &mut self,
-        lately: &Lately,
+        crdt: &CrdtState,
         bytes: &[u8],
         delta: &Delta,
         clocks: Clocks<'_>,
-        hear: impl FnOnce(&mut Recent, Clocks<'_>, &Stored<'_>) -> Changes,
+        hear: impl FnOnce(&mut DotMap, Clocks<'_>, &Stored<'_>) -> Changes,
     ) {
         let key = self.keyspace.key(bytes);
-        if self.is_recalled(lately, bytes) {
+        if self.is_recalled(crdt, bytes) {
             return;
         }
         let found = self.look_up(&key);
-        let mut keys = lately.keys(self.table, key.stripe());
-        catch_up(lately, &mut keys, Some(bytes));
-        let mut recent = keys.known.take(bytes);
+        let mut keys = crdt.keys(self.table, key.stripe());
+        catch_up(crdt, &mut keys, Some(bytes));
+        let mut dots = keys.known.take(bytes);
         let ahead = keys.ahead.as_ref().map(|_| keys.clock(clocks.own));
         let clocks = Clocks { own: ahead.as_ref().unwrap_or(clocks.own), ..clocks };
         drop(keys);
-        let changes = hear(&mut recent, clocks, &Stored::new(found, self.keyspace.hasher()));
+        let changes = hear(&mut dots, clocks, &Stored::new(found, self.keyspace.hasher()));
         if matches!(self.mode, Mode::Merging) {
-            self.show(&key, &changes, &recent);
+            self.show(&key, &changes, &dots);
         }
-        self.note_conflicts(lately, bytes, delta, &recent);
-        if !recent.is_empty() {
-            lately.keys(self.table, key.stripe()).known.put(bytes, recent);
+        self.note_conflicts(crdt, bytes, delta, &dots);
+        if !dots.is_empty() {
+            crdt.keys(self.table, key.stripe()).known.put(bytes, dots);
         }
     }
 }
@@ -559,9 +566,9 @@ impl Editor<'_, '_> {
 
     /// The sum that the score at a place was rounded from, if it is remembered.
     fn exact(&self, place: &Place) -> Option<Amount> {
-        let (lately, key) = (self.txn.keyspace.lately()?, self.key.bytes());
-        let mut keys = lately.keys(self.txn.table, self.key.stripe());
-        catch_up(lately, &mut keys, Some(key));
+        let (crdt, key) = (self.txn.keyspace.crdt()?, self.key.bytes());
+        let mut keys = crdt.keys(self.txn.table, self.key.stripe());
+        catch_up(crdt, &mut keys, Some(key));
         exact_score(keys.known.get(key)?.reading(place)?)
     }
 

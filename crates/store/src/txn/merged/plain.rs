@@ -19,15 +19,15 @@ pub(super) fn take_over(
     let effect = Effect::decode(&mut behind)?;
     let Effect::PutString { table, key, value, deadline, .. } = effect else { return Ok(None) };
     let key = keyspace.key(key);
-    let lately = keyspace.lately().expect("a keyspace of several regions");
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
-    let mut keys = lately.keys(table, key.stripe());
+    let mut keys = crdt.keys(table, key.stripe());
     if !behind.is_empty() || !keys.may_defer(key.bytes(), clock) {
         return Ok(None);
     }
-    txn.begin_merged(lately, foreign);
+    txn.begin_merged(crdt, foreign);
     txn.put(&key, value.into(), deadline.map_or(Deadline::None, Deadline::At));
-    keys.put_off(dot, &effect, false);
+    keys.defer(dot, &effect, false);
     drop(keys);
     Ok(Some(txn.commit()))
 }

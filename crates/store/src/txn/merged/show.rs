@@ -1,13 +1,13 @@
 //! The plain value of a key as what is merged into it sees it, and what comes of that.
 
 use crate::collection::{Field, ListView, Score};
+use crate::crdt::effects::{exact_score, field_of_bytes, field_to_bytes, score_of_bytes};
+use crate::crdt::sketch::held_by;
+use crate::crdt::{Amount, CellValue, Changes, Class, DotMap, Place, StoredValue};
 use crate::entry::{Entry, Kind};
 use crate::hyperloglog::Sketch;
 use crate::index::Found;
 use crate::key::{Key, KeyHasher};
-use crate::merge::said::{exact_score, field_of_bytes, field_to_bytes, score_of_bytes};
-use crate::merge::sketch::held_by;
-use crate::merge::{Amount, Changes, Class, Place, Reading, Recent, Shown};
 use crate::txn::collections::{list_of, sorted_of, table_of};
 use crate::txn::edit::Editor;
 use crate::txn::stream::stream_of;
@@ -15,7 +15,7 @@ use crate::txn::{Deadline, Txn, WrongType};
 
 impl Txn<'_> {
     /// Makes the key hold what is to be shown.
-    pub(super) fn show(&mut self, key: &Key<'_>, changes: &Changes, recent: &Recent) {
+    pub(super) fn show(&mut self, key: &Key<'_>, changes: &Changes, dots: &DotMap) {
         let mut places = changes.places.iter().filter(|place| **place != Place::Deadline);
         let kind = places.clone().find_map(Place::kind);
         let deadline = if changes.clears { Deadline::None } else { Deadline::Keep };
@@ -24,29 +24,29 @@ impl Txn<'_> {
             self.delete(key);
         }
         match kind {
-            None if is_sketch => self.show_sketch(key, changes, recent),
+            None if is_sketch => self.show_sketch(key, changes, dots),
             None => {}
             Some(Kind::String) => {
                 let text = places.find_map(|place| {
-                    let held = self.decided(key, place, recent);
-                    shown(reading(recent, place, held.as_deref())?)
+                    let held = self.decided(key, place, dots);
+                    shown(reading(dots, place, held.as_deref())?)
                 });
                 if let Some(text) = text {
                     self.put(key, (&*text).into(), deadline);
                 }
             }
             Some(kind) => {
-                let decided = |place| (place, self.decided(key, place, recent));
+                let decided = |place| (place, self.decided(key, place, dots));
                 let places: Vec<_> = places.map(decided).collect();
                 let mut editor = Editor::open(self, *key, kind)
                     .unwrap_or_else(|WrongType| unreachable!("another kind was cleared"));
                 for (place, held) in &places {
-                    editor.show(place, reading(recent, place, held.as_deref()));
+                    editor.show(place, reading(dots, place, held.as_deref()));
                 }
             }
         }
         if changes.places.contains(&Place::Deadline) {
-            let ends = recent.reading(&Place::Deadline).and_then(|reading| reading.value);
+            let ends = dots.reading(&Place::Deadline).and_then(|reading| reading.value);
             let deadline = ends.and_then(|ends| ends.try_into().ok()).map(u64::from_le_bytes);
             if self.look_up(key).is_some_and(|(_, entry)| entry.deadline() != deadline) {
                 self.set_deadline(key, deadline);
@@ -57,21 +57,21 @@ impl Txn<'_> {
 
 impl Txn<'_> {
     /// What a place holds by decision of a handler, if there is something to decide.
-    fn decided(&self, key: &Key<'_>, place: &Place, recent: &Recent) -> Option<Box<[u8]>> {
-        let handler = self.keyspace.lately()?.handler();
-        handler.held(key.bytes(), place, recent)
+    fn decided(&self, key: &Key<'_>, place: &Place, dots: &DotMap) -> Option<Box<[u8]>> {
+        let handler = self.keyspace.crdt()?.handler();
+        handler.held(key.bytes(), place, dots)
     }
 }
 
 /// What a place shows if it was decided that it holds this.
-fn reading<'r>(recent: &'r Recent, place: &Place, held: Option<&'r [u8]>) -> Option<Reading<'r>> {
-    let reading = recent.reading(place)?;
-    Some(Reading { value: held.or(reading.value), ..reading })
+fn reading<'r>(dots: &'r DotMap, place: &Place, held: Option<&'r [u8]>) -> Option<CellValue<'r>> {
+    let reading = dots.reading(place)?;
+    Some(CellValue { value: held.or(reading.value), ..reading })
 }
 
 impl Editor<'_, '_> {
     /// Makes a place hold this, or nothing.
-    fn show(&mut self, place: &Place, reading: Option<Reading<'_>>) {
+    fn show(&mut self, place: &Place, reading: Option<CellValue<'_>>) {
         let Place::In(kind, name) = place else { return };
         if *kind == Kind::Stream {
             return self.show_element(name, reading.and_then(|reading| reading.value));
@@ -89,14 +89,14 @@ impl Editor<'_, '_> {
             return;
         }
         let (value, deadline) = field_of_bytes(reading.value.unwrap_or_default());
-        let reading = Reading { value: reading.value.map(|_| value), ..reading };
+        let reading = CellValue { value: reading.value.map(|_| value), ..reading };
         let value = shown(reading).unwrap_or_default();
         self.put_field(Field { name, value: &value, deadline });
     }
 }
 
 /// A text, with what was added to it if it is a number.
-fn shown(Reading { value, added }: Reading<'_>) -> Option<Vec<u8>> {
+fn shown(CellValue { value, added }: CellValue<'_>) -> Option<Vec<u8>> {
     let number = value.map_or(Some(Amount::ZERO), Amount::of_text);
     match (number, added) {
         (Some(number), Some(added)) => Some(number.plus(added).to_text().into_bytes()),
@@ -104,7 +104,7 @@ fn shown(Reading { value, added }: Reading<'_>) -> Option<Vec<u8>> {
     }
 }
 
-fn shown_score(reading: Reading<'_>) -> Score {
+fn shown_score(reading: CellValue<'_>) -> Score {
     let exact = exact_score(reading).and_then(|sum| Score::new(sum.to_float()));
     exact.unwrap_or_else(|| reading.value.map(score_of_bytes).unwrap_or_default())
 }
@@ -125,7 +125,7 @@ impl<'v> Stored<'v> {
     }
 }
 
-impl Shown for Stored<'_> {
+impl StoredValue for Stored<'_> {
     fn kind(&self) -> Option<Kind> {
         self.entry.map(Entry::kind)
     }

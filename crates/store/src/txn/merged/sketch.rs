@@ -1,18 +1,18 @@
 //! Writes the outcome of a merge into a stored HyperLogLog sketch.
 
+use crate::crdt::sketch::PRESENCE;
+use crate::crdt::{Changes, DotMap, Place};
 use crate::hyperloglog::{Encoding, Sketch, Update};
 use crate::key::Key;
-use crate::merge::sketch::PRESENCE;
-use crate::merge::{Changes, Place, Recent};
 use crate::txn::sketch::raw;
 use crate::txn::{Deadline, Txn};
 
 impl Txn<'_> {
     /// Gives each changed register its merged rank.
-    pub(super) fn show_sketch(&mut self, key: &Key<'_>, changes: &Changes, recent: &Recent) {
+    pub(super) fn show_sketch(&mut self, key: &Key<'_>, changes: &Changes, dots: &DotMap) {
         let merged = changes.places.iter().filter_map(|place| match *place {
             Place::Register(index) if index != PRESENCE => {
-                let rank = recent.reading(place).and_then(|it| it.value?.first().copied());
+                let rank = dots.reading(place).and_then(|it| it.value?.first().copied());
                 Some((index, rank.unwrap_or(0)))
             }
             _ => None,

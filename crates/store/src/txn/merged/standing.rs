@@ -1,6 +1,6 @@
 //! How a region stands among others, and how that and what is remembered of keys survive in snapshots and the log.
 //!
-//! All of it follows from the log: who leads a region says in a record ([`Note::Standing`]) who numbers its records and what
+//! All of it follows from the log: who leads a region says in a record ([`Note::Progress`]) who numbers its records and what
 //! everybody is known to hold, and forgets what may be forgotten; whoever plays the log back does the same.
 
 use std::collections::BTreeSet;
@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Dot, Lsn, ShardId, Shards, VersionVector};
 
+use crate::crdt::{Conflict, CrdtState, DotMap, LastWrites, RegionProgress, ShardOwnership};
 use crate::entry::Entry;
 use crate::key::{Key, STRIPES, shard_of_stripe};
 use crate::keyspace::Keyspace;
-use crate::merge::{Conflict, Holdings, Lately, Recent, Standing, Written};
 use crate::record::codec::{Table, encode_version};
 use crate::record::{DecodeError, Effect, Note};
 
@@ -21,44 +21,44 @@ use super::catch_up;
 impl Keyspace {
     /// How this region stands. None: no other one writes this keyspace.
     #[must_use]
-    pub fn standing(&self) -> Option<Standing> {
-        let known = self.lately()?.known();
-        let (vouched, held) = (known.vouched.clone(), known.held.clone());
+    pub fn standing(&self) -> Option<RegionProgress> {
+        let known = self.crdt()?.known();
+        let (acked, held) = (known.acked.clone(), known.held.clone());
         let (origin, clock) = (known.origin, known.clock());
-        let settled = known.settled(&clock);
-        Some(Standing { origin, clock, vouched, held, settled, holdings: known.holdings })
+        let stable = known.stable(&clock);
+        Some(RegionProgress { origin, clock, acked, held, stable, holdings: known.holdings })
     }
 
     /// What this region holds; nothing if no other one writes this keyspace.
     #[must_use]
     pub fn clock(&self) -> VersionVector {
-        self.lately().map(Lately::clock).unwrap_or_default()
+        self.crdt().map(CrdtState::clock).unwrap_or_default()
     }
 
     /// What this region holds of some shards.
     #[must_use]
     pub fn clock_within(&self, shards: Shards) -> VersionVector {
-        self.lately().map(|lately| lately.clock_within(shards)).unwrap_or_default()
+        self.crdt().map(|crdt| crdt.clock_within(shards)).unwrap_or_default()
     }
 
     /// The last records of the log, of this region and of all.
     #[must_use]
-    pub fn written(&self) -> Written {
+    pub fn written(&self) -> LastWrites {
         let end = || self.sequencer().last_lsn();
-        let all = || Written::new(end(), end());
-        self.lately().map_or_else(all, |lately| lately.written(end))
+        let all = || LastWrites::new(end(), end());
+        self.crdt().map_or_else(all, |crdt| crdt.written(end))
     }
 
     /// What everybody is known to hold of some shards; nothing if no other region writes this keyspace.
     #[must_use]
     pub fn held_by_all(&self, shards: Shards) -> VersionVector {
-        self.lately().map(|lately| lately.known().held.within(shards)).unwrap_or_default()
+        self.crdt().map(|crdt| crdt.known().held.within(shards)).unwrap_or_default()
     }
 
     /// What lies here. None: everything, and data is not divided.
     #[must_use]
-    pub fn holdings(&self) -> Option<Holdings> {
-        self.lately().and_then(Lately::holdings)
+    pub fn holdings(&self) -> Option<ShardOwnership> {
+        self.crdt().and_then(CrdtState::holdings)
     }
 
     /// Whether clients read and write a stripe here.
@@ -69,14 +69,14 @@ impl Keyspace {
 
     /// These shards are about to leave: nothing of them expires here any more, nor is evicted, so that what is written here ends.
     pub fn set_leaving(&self, shards: Shards) {
-        if let Some(lately) = self.lately() {
-            lately.leaving().store(shards.bits(), Relaxed);
+        if let Some(crdt) = self.crdt() {
+            crdt.leaving().store(shards.bits(), Relaxed);
         }
     }
 
     /// Whether this node decides that a key of a stripe has expired, or is to be evicted.
     pub(crate) fn decides(&self, stripe: u16) -> bool {
-        let leaving = self.lately().map_or(0, |lately| lately.leaving().load(Relaxed));
+        let leaving = self.crdt().map_or(0, |crdt| crdt.leaving().load(Relaxed));
         let is_leaving = leaving != 0 && Shards::of_bits(leaving).has(self.shard_of(stripe.into()));
         !is_leaving && self.serves(stripe)
     }
@@ -84,32 +84,32 @@ impl Keyspace {
     /// The shard that records of a stripe are numbered in.
     #[must_use]
     pub fn shard_of(&self, stripe: usize) -> ShardId {
-        self.lately().map_or(ShardId(0), |lately| lately.shard_of(stripe))
+        self.crdt().map_or(ShardId(0), |crdt| crdt.shard_of(stripe))
     }
 
     /// The newest record that says how this region stands and before which there is nothing of some shards that somebody lacks
     /// who holds this.
     #[must_use]
     pub fn reached_by(&self, holds: &VersionVector, shards: Shards) -> Option<Lsn> {
-        self.lately()?.known().stood.reached_by(holds, shards)
+        self.crdt()?.known().resume_points.reached_by(holds, shards)
     }
 
     /// The record that says so and is so many before the newest one.
     #[must_use]
     pub fn stood_before(&self, count: usize) -> Option<Lsn> {
-        self.lately()?.known().stood.before(count)
+        self.crdt()?.known().resume_points.before(count)
     }
 
     /// Keys of which it is remembered who wrote what.
     #[must_use]
     pub fn unsettled(&self) -> usize {
-        self.lately().map_or(0, Lately::len)
+        self.crdt().map_or(0, CrdtState::len)
     }
 
     /// Forgets who wrote what, as far as everybody knows it to be held by everybody.
     pub fn forget_settled(&self) {
-        if let Some(lately) = self.lately() {
-            lately.forget();
+        if let Some(crdt) = self.crdt() {
+            crdt.compact();
         }
     }
 
@@ -147,18 +147,20 @@ impl Keyspace {
                 self.catalog().lock().merge(entries);
                 continue;
             }
-            let Some(lately) = self.lately() else { continue };
+            let Some(crdt) = self.crdt() else { continue };
             match note {
-                Note::Standing { .. } => lately.stand(None, &Standing::decode(&note)?),
-                Note::Handler { .. } => drop(lately.handle_by(&note)),
-                _ => lately.conflicts().add(Conflict::decode(&note)?),
+                Note::Progress { .. } => {
+                    crdt.record_progress(None, &RegionProgress::decode(&note)?)
+                }
+                Note::Handler { .. } => drop(crdt.install_handler(&note)),
+                _ => crdt.conflicts().add(Conflict::decode(&note)?),
             }
         }
         Ok(())
     }
 }
 
-/// Logs how this region stands from here on; [`Standing::clock`] is found out, and is what the region vouches for if it `vouches`. Only by
+/// Logs how this region stands from here on; [`RegionProgress::clock`] is found out, and is what the region vouches for if it `vouches`. Only by
 /// who merges the records of other regions; [`Keyspace::forget_settled`] belongs behind it, once the log has the record.
 ///
 /// # Panics
@@ -166,24 +168,24 @@ impl Keyspace {
 pub fn stand(
     keyspace: &Keyspace,
     writer: &mut Writer,
-    mut standing: Standing,
+    mut standing: RegionProgress,
     vouches: bool,
 ) -> Outcome {
-    let lately = keyspace.lately().expect("a keyspace of several regions");
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let now_ms = writer.now_ms;
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.mode = Mode::Merging;
-    let (mut clock, stamp) = lately.number_behind(|| keyspace.sequencer().next(now_ms));
-    if lately.is_divided() {
+    let (mut clock, stamp) = crdt.number_behind(|| keyspace.sequencer().next(now_ms));
+    if crdt.is_divided() {
         clock = clock.within(standing.holdings.all());
     }
     if vouches {
-        standing.vouched.join(&clock);
+        standing.acked.join(&clock);
     }
     standing.clock = clock;
     txn.open_record(stamp, 128);
     standing.encode(txn.writer.log.effects());
-    lately.stand(Some(stamp.lsn), &standing);
+    crdt.record_progress(Some(stamp.lsn), &standing);
     txn.commit()
 }
 
@@ -192,8 +194,8 @@ pub fn stand(
 /// # Panics
 /// The keyspace is written by one region only.
 pub fn begin_reign(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
-    let lately = keyspace.lately().expect("a keyspace of several regions");
-    let after = lately.last_common();
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
+    let after = crdt.last_common();
     tell_all(keyspace, writer, &Note::Begins { after })
 }
 
@@ -202,15 +204,15 @@ pub fn begin_reign(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
 ///
 /// # Panics
 /// The keyspace is written by one region only.
-pub fn tell_holdings(keyspace: &Keyspace, writer: &mut Writer, holdings: Holdings) -> Dot {
+pub fn tell_holdings(keyspace: &Keyspace, writer: &mut Writer, holdings: ShardOwnership) -> Dot {
     tell_all(keyspace, writer, &Note::Lies { holdings })
 }
 
 /// Writes a record that is common to all shards.
 fn tell_all(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) -> Dot {
-    let lately = keyspace.lately().expect("a keyspace of several regions");
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
-    let dot = lately.name(txn.begin(8).hlc, ShardId(0));
+    let dot = crdt.name(txn.begin(8).hlc, ShardId(0));
     note.encode(txn.writer.log.effects());
     txn.commit();
     dot
@@ -227,8 +229,8 @@ pub fn clear_strays(
     from: u16,
     count: usize,
 ) -> Option<u16> {
-    let lately = keyspace.lately().expect("a keyspace of several regions");
-    let holdings = lately.holdings()?;
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
+    let holdings = crdt.holdings()?;
     let mut left = count;
     let is_stray = |stripe: &u16| !holdings.merges().has(shard_of_stripe((*stripe).into()));
     for stripe in (from..STRIPES as u16).filter(is_stray) {
@@ -270,18 +272,18 @@ pub(crate) fn keep(
     is_in: impl Fn(&Key<'_>) -> bool,
     out: &mut Vec<u8>,
 ) {
-    let Some(lately) = keyspace.lately() else { return };
-    let mut keep = |key: &[u8], recent: &Recent| {
+    let Some(crdt) = keyspace.crdt() else { return };
+    let mut keep = |key: &[u8], dots: &DotMap| {
         encode_version(lsn.0, out);
-        Note::Remembered { table, key, recent: &recent.to_bytes() }.encode(out);
+        Note::Remembered { table, key, dots: &dots.to_bytes() }.encode(out);
     };
-    let mut keys = lately.keys(table, usize::from(stripe));
-    catch_up(lately, &mut keys, None);
+    let mut keys = crdt.keys(table, usize::from(stripe));
+    catch_up(crdt, &mut keys, None);
     for key in keys.known.keys().filter(|key| is_in(&keyspace.key(key))) {
         changed.remove(key);
         keep(key, &keys.known.get(key).unwrap_or_default());
     }
-    changed.into_iter().for_each(|key| keep(key, &Recent::default()));
+    changed.into_iter().for_each(|key| keep(key, &DotMap::default()));
 }
 
 impl Txn<'_> {
@@ -290,18 +292,18 @@ impl Txn<'_> {
         &mut self,
         table: Table,
         bytes: &[u8],
-        recent: &[u8],
+        dots: &[u8],
         lsn: Lsn,
     ) -> Result<(), DecodeError> {
-        let Some(lately) = self.keyspace.lately() else { return Ok(()) };
+        let Some(crdt) = self.keyspace.crdt() else { return Ok(()) };
         let stripe = self.keyspace.key(bytes).stripe();
-        lately.recall(table, stripe, bytes, Recent::of_bytes(recent)?, lsn);
+        crdt.recall(table, stripe, bytes, DotMap::of_bytes(dots)?, lsn);
         Ok(())
     }
 
     /// Whether a snapshot was loaded that has what this record did to a key of the selected table.
-    pub(super) fn is_recalled(&self, lately: &Lately, key: &[u8]) -> bool {
+    pub(super) fn is_recalled(&self, crdt: &CrdtState, key: &[u8]) -> bool {
         let lsn = self.stamp.map_or(Lsn::ZERO, |stamp| stamp.lsn);
-        matches!(self.mode, Mode::Replaying) && lately.is_recalled(self.table, key, lsn)
+        matches!(self.mode, Mode::Replaying) && crdt.is_recalled(self.table, key, lsn)
     }
 }

@@ -11,11 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Hlc, Lsn, VersionVector};
 
+use crate::crdt::effects::{KeyWrite, PlaceValue};
+use crate::crdt::{
+    Clocks, CrdtState, Delta, DotMap, Place, StoredValue, clock_of_bytes, clock_to_bytes,
+};
 use crate::entry::Entry;
 use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
-use crate::merge::said::{Held, Said};
-use crate::merge::{Clocks, Delta, Lately, Place, Recent, Shown, clock_of_bytes, clock_to_bytes};
 use crate::record::codec::{TABLES, Table, put_bytes, take_bytes};
 use crate::record::{DecodeError, Effect, Note};
 use crate::txn::{Carried, Deadline, Mode, Outcome, StripeId, Txn, Writer};
@@ -32,7 +34,7 @@ impl Keyspace {
     /// What is held of some stripes, and perhaps not of others.
     #[must_use]
     pub fn ahead(&self) -> VersionVector {
-        self.lately().map(Lately::ahead).unwrap_or_default()
+        self.crdt().map(CrdtState::ahead).unwrap_or_default()
     }
 
     /// Tables that were ever written to: the others have nothing to be told.
@@ -52,22 +54,22 @@ pub fn tell_stripe(
     is_new: bool,
     out: &mut Vec<u8>,
 ) -> Lsn {
-    let lately = keyspace.lately().expect("a keyspace of several regions");
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let (mut unchanged, mut effects, mut values) = (Vec::new(), Vec::new(), Vec::new());
-    let about = lately.about(stripe.into());
+    let about = crdt.about(stripe.into());
     if !keyspace.has_table(table) {
-        let clock = &clock_to_bytes(&lately.clock_within(about))[..];
+        let clock = &clock_to_bytes(&crdt.clock_within(about))[..];
         let lsn = keyspace.sequencer().last_lsn();
-        let [settled, unchanged, effects] = [&[][..]; 3];
-        Note::State { table, stripe, clock, settled, unchanged, effects, is_new }.encode(out);
+        let [stable, unchanged, effects] = [&[][..]; 3];
+        Note::State { table, stripe, clock, stable, unchanged, effects, is_new }.encode(out);
         return lsn;
     }
     let held = keyspace.hold(table, stripe);
-    let mut keys = lately.keys(table, stripe.into());
-    catch_up(lately, &mut keys, None);
-    let clock = keys.clock(&lately.clock_within(about));
-    let known_settled = lately.known().settled.within(about);
-    let settled = keys.settled(&known_settled);
+    let mut keys = crdt.keys(table, stripe.into());
+    catch_up(crdt, &mut keys, None);
+    let clock = keys.clock(&crdt.clock_within(about));
+    let known_settled = crdt.known().stable.within(about);
+    let stable = keys.stable(&known_settled);
     let lsn = keyspace.sequencer().last_lsn();
     // What went from a key leaves no trace but its version.
     let settled_to = (!is_new).then(|| keyspace.reached_by(&known_settled, about)).flatten();
@@ -79,16 +81,16 @@ pub fn tell_stripe(
             false => values.push((Box::<[u8]>::from(entry.key()), Carried::of_entry(entry))),
         }
     });
-    for (key, recent) in keys.known.iter() {
-        Note::Remembered { table, key, recent: &recent.to_bytes() }.encode(&mut effects);
+    for (key, dots) in keys.known.iter() {
+        Note::Remembered { table, key, dots: &dots.to_bytes() }.encode(&mut effects);
     }
     drop((keys, held));
     for (key, value) in &values {
         value.iter().for_each(|value| value.encode(table, key, &mut effects));
     }
-    let (clock, settled) = (&clock_to_bytes(&clock)[..], &clock_to_bytes(&settled)[..]);
+    let (clock, stable) = (&clock_to_bytes(&clock)[..], &clock_to_bytes(&stable)[..]);
     let (unchanged, effects) = (&unchanged[..], &effects[..]);
-    Note::State { table, stripe, clock, settled, unchanged, effects, is_new }.encode(out);
+    Note::State { table, stripe, clock, stable, unchanged, effects, is_new }.encode(out);
     lsn
 }
 
@@ -128,11 +130,11 @@ pub fn merge_state(
 /// # Panics
 /// The keyspace is written by one region only.
 pub fn hold(keyspace: &Keyspace, writer: &mut Writer, clock: &VersionVector) -> Outcome {
-    let lately = keyspace.lately().expect("a keyspace of several regions");
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.mode = Mode::Merging;
     // Before it is numbered: a snapshot that begins behind it has to say so.
-    lately.known().hold(clock);
+    crdt.known().hold(clock);
     txn.begin(64);
     Note::Holds { clock: &clock_to_bytes(clock) }.encode(txn.writer.log.effects());
     txn.commit()
@@ -143,9 +145,9 @@ pub(super) struct State<'r> {
     table: Table,
     stripe: u16,
     clock: VersionVector,
-    settled: VersionVector,
+    stable: VersionVector,
     unchanged: BTreeSet<&'r [u8]>,
-    keys: BTreeMap<&'r [u8], Told>,
+    keys: BTreeMap<&'r [u8], RecordDelta>,
     /// Further keys, and most: strings of which it is forgotten who wrote them.
     strings: Vec<(&'r [u8], Effect<'r>)>,
     is_new: bool,
@@ -153,20 +155,20 @@ pub(super) struct State<'r> {
 
 /// What is told of one key.
 #[derive(Default)]
-struct Told {
+struct RecordDelta {
     delta: Delta,
     kept_until: VersionVector,
 }
 
-impl Told {
-    fn new(recent: Recent, value: Vec<(Place, Held)>) -> Told {
-        Told { delta: recent.whole(value), kept_until: recent.kept_until }
+impl RecordDelta {
+    fn new(dots: DotMap, value: Vec<(Place, PlaceValue)>) -> RecordDelta {
+        RecordDelta { delta: dots.whole(value), kept_until: dots.kept_until }
     }
 }
 
 impl<'r> State<'r> {
     pub(super) fn decode(note: &Note<'r>) -> Result<State<'r>, DecodeError> {
-        let &Note::State { table, stripe, clock, settled, mut unchanged, mut effects, is_new } =
+        let &Note::State { table, stripe, clock, stable, mut unchanged, mut effects, is_new } =
             note
         else {
             unreachable!("this is called with a state")
@@ -175,30 +177,30 @@ impl<'r> State<'r> {
         while !unchanged.is_empty() {
             names.insert(take_bytes(&mut unchanged)?);
         }
-        let (mut recents, mut values) = (BTreeMap::<_, Recent>::new(), BTreeMap::new());
+        let (mut recents, mut values) = (BTreeMap::<_, DotMap>::new(), BTreeMap::new());
         let mut strings = Vec::new();
         while !effects.is_empty() {
             let effect = Effect::decode(&mut effects)?;
             let (_, key) =
                 effect.key().filter(|(of, _)| *of == table).ok_or(DecodeError::NotAPut)?;
             match effect {
-                Effect::Note(Note::Remembered { recent, .. }) => {
-                    recents.insert(key, Recent::of_bytes(recent)?);
+                Effect::Note(Note::Remembered { dots, .. }) => {
+                    recents.insert(key, DotMap::of_bytes(dots)?);
                 }
                 // What is remembered comes first.
                 Effect::PutString { .. } if !recents.contains_key(key) => {
                     strings.push((key, effect));
                 }
-                _ => drop(values.insert(key, Said::of(&effect).places)),
+                _ => drop(values.insert(key, KeyWrite::of(&effect).places)),
             }
         }
         let mut keys = BTreeMap::new();
         for key in values.keys().chain(recents.keys()).copied().collect::<BTreeSet<_>>() {
-            let recent = recents.remove(key).unwrap_or_default();
-            keys.insert(key, Told::new(recent, values.remove(key).unwrap_or_default()));
+            let dots = recents.remove(key).unwrap_or_default();
+            keys.insert(key, RecordDelta::new(dots, values.remove(key).unwrap_or_default()));
         }
-        let (clock, settled) = (clock_of_bytes(clock)?, clock_of_bytes(settled)?);
-        Ok(State { table, stripe, clock, settled, unchanged: names, keys, strings, is_new })
+        let (clock, stable) = (clock_of_bytes(clock)?, clock_of_bytes(stable)?);
+        Ok(State { table, stripe, clock, stable, unchanged: names, keys, strings, is_new })
     }
 }
 
@@ -217,63 +219,66 @@ impl Txn<'_> {
 
     /// Merges the state of another region, or remembers what came of it.
     pub(super) fn join_state(&mut self, state: &State<'_>) {
-        let lately = self.keyspace.lately().expect("a keyspace of several regions");
-        let about = lately.about(state.stripe.into());
-        let (own, settled) = (lately.clock_within(about), lately.known().settled.within(about));
-        let mut keys = lately.keys(state.table, state.stripe.into());
+        let crdt = self.keyspace.crdt().expect("a keyspace of several regions");
+        let about = crdt.about(state.stripe.into());
+        let (own, stable) = (crdt.clock_within(about), crdt.known().stable.within(about));
+        let mut keys = crdt.keys(state.table, state.stripe.into());
         let here = keys.clock(&own);
         if here.includes(&state.clock) {
             return;
         }
-        let settled = keys.settled(&settled);
-        catch_up(lately, &mut keys, None);
+        let stable = keys.stable(&stable);
+        catch_up(crdt, &mut keys, None);
         let mut names: BTreeSet<Box<[u8]>> = keys.known.keys().map(Box::from).collect();
         drop(keys);
         let before = std::mem::replace(&mut self.table, state.table);
         self.held(state.stripe).state().index.for_each(|pointer| {
             names.insert(Entry::from_pointer(pointer).key().into());
         });
-        let is_divided = lately.is_divided();
+        let is_divided = crdt.is_divided();
         // What everybody else knows may not have been seen here.
-        let shard = lately.shard_of(state.stripe.into()).into();
-        let is_new = state.is_new && !here.includes_within(&state.settled, shard);
+        let shard = crdt.shard_of(state.stripe.into()).into();
+        let is_new = state.is_new && !here.includes_within(&state.stable, shard);
         let mut strings = BTreeMap::new();
         if is_new && names.is_empty() {
             self.take_strings(state);
         } else {
-            let told = |effect| Told::new(Recent::default(), Said::of(effect).places);
+            let told = |effect| RecordDelta::new(DotMap::default(), KeyWrite::of(effect).places);
             strings.extend(state.strings.iter().map(|(key, effect)| (*key, told(effect))));
         }
         names.extend(state.keys.keys().chain(strings.keys()).map(|key| Box::from(*key)));
         names.retain(|name| !state.unchanged.contains(&**name));
-        let gone = Told { delta: Delta { is_whole: true, ..Delta::default() }, ..Told::default() };
+        let gone = RecordDelta {
+            delta: Delta { is_whole: true, ..Delta::default() },
+            ..RecordDelta::default()
+        };
         for name in &names {
             let told = state.keys.get(&**name).or_else(|| strings.get(&**name)).unwrap_or(&gone);
             let clocks = Clocks { own: &own, theirs: &state.clock };
-            self.join_key(lately, name, &told.delta, clocks, |recent, clocks, shown| {
-                if is_new && recent.is_empty() && (shown.kind().is_none() || is_divided) {
-                    recent.kept_until.clone_from(&told.kept_until);
-                    return recent.begin(&told.delta, clocks.own);
+            self.join_key(crdt, name, &told.delta, clocks, |dots, clocks, shown| {
+                if is_new && dots.is_empty() && (shown.kind().is_none() || is_divided) {
+                    dots.kept_until.clone_from(&told.kept_until);
+                    return dots.begin(&told.delta, clocks.own);
                 }
                 if is_new {
-                    recent.renew(&told.delta);
+                    dots.renew(&told.delta);
                 }
                 let mut delta = told.delta.clone();
-                recent.align(&mut delta, (&settled, &state.settled), shown);
-                let changes = recent.join(&delta, clocks, shown);
-                recent.keep_until(&told.kept_until);
+                dots.align(&mut delta, (&stable, &state.stable), shown);
+                let changes = dots.join(&delta, clocks, shown);
+                dots.keep_until(&told.kept_until);
                 changes
             });
             // The join made a cell for every element, including those that were stable all along.
             // Drop these now, or a large collection would take many times its size until the
             // transfer ends.
-            let mut keys = lately.keys(state.table, state.stripe.into());
-            keys.known.update(name, |recent| recent.settle(&VersionVector::default()));
+            let mut keys = crdt.keys(state.table, state.stripe.into());
+            keys.known.update(name, |dots| dots.compact(&VersionVector::default()));
         }
         self.table = before;
-        lately.known().ahead.join(&state.clock, &state.settled);
-        let mut keys = lately.keys(state.table, state.stripe.into());
+        crdt.known().ahead.join(&state.clock, &state.stable);
+        let mut keys = crdt.keys(state.table, state.stripe.into());
         // It is forgotten here as well now who wrote that; whoever is told has to know.
-        keys.ahead.get_or_insert_default().join(&state.clock, &state.settled);
+        keys.ahead.get_or_insert_default().join(&state.clock, &state.stable);
     }
 }

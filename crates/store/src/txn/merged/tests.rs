@@ -10,8 +10,8 @@ use trefoil_clock::{Hlc, Horizon, Origin, RegionId};
 use super::*;
 use crate::apply::{Record, Stop, apply, apply_alone, apply_live, load_piece};
 use crate::collection::Direction;
+use crate::crdt::clock_of_bytes;
 use crate::hyperloglog::{Encoding, Registers, Update};
-use crate::merge::clock_of_bytes;
 use crate::record::{LogBatch, Note, Stamp};
 use crate::txn::WrongType;
 use crate::txn::tests::{contents, keyspace, records, writer};
@@ -149,7 +149,7 @@ impl Region {
                     self.clock.join(&clock_of_bytes(clock).expect("a clock"));
                     continue;
                 }
-                Ok(Effect::Note(Note::Standing { .. } | Note::State { .. })) => continue,
+                Ok(Effect::Note(Note::Progress { .. } | Note::State { .. })) => continue,
                 _ => {}
             }
             let dot = Dot { stamp: stamp.hlc, origin: self.origin };
@@ -167,12 +167,12 @@ impl Region {
 
     /// Says who leads, and forgets what may be forgotten.
     fn stand(&mut self) {
-        let (held, settled) = match self.remembers_all {
+        let (held, stable) = match self.remembers_all {
             true => Default::default(),
-            false => (self.horizon.held(&self.clock), self.horizon.settled(&self.clock)),
+            false => (self.horizon.held(&self.clock), self.horizon.stable(&self.clock)),
         };
         let before = self.keyspace.standing().expect("a region");
-        let standing = Standing { origin: self.origin, held, settled, ..before };
+        let standing = RegionProgress { origin: self.origin, held, stable, ..before };
         stand(&self.keyspace, &mut self.writer, standing, true);
         self.keyspace.forget_settled();
         // Some leaders compact their deferred writes, which must not change any result.
@@ -371,7 +371,7 @@ fn deliver_all(regions: &mut [Region]) {
 }
 
 /// All tell all what they hold and know, and forget what they may.
-fn settle(regions: &mut [Region]) {
+fn compact(regions: &mut [Region]) {
     let told: Vec<_> =
         regions.iter().map(|it| (it.clock.clone(), it.horizon.held(&it.clock))).collect();
     for (to, region) in regions.iter_mut().enumerate() {
@@ -462,7 +462,7 @@ fn values_of_a_list_stand_where_each_region_has_put_them() {
         let mut regions = regions();
         regions[0].run(b"k", &push("abcd"));
         deliver_all(&mut regions);
-        (0..3).for_each(|_| settle(&mut regions));
+        (0..3).for_each(|_| compact(&mut regions));
         regions[0].run(b"k", &first);
         regions[1].run(b"k", &second);
         deliver_all(&mut regions);
@@ -489,7 +489,7 @@ fn a_key_that_two_regions_hold_differently_is_found() {
         regions[0].run(name, &[command, command]);
     }
     deliver_all(&mut regions);
-    settle(&mut regions);
+    compact(&mut regions);
     let compared = |regions: &[Region]| {
         let stripe = regions[0].keyspace.key(b"k").stripe() as u16;
         let mut told = Vec::new();
@@ -501,7 +501,7 @@ fn a_key_that_two_regions_hold_differently_is_found() {
     regions[1].run(b"k", &[Command::Push(7)]);
     assert_eq!(compared(&regions), Comparison::Changed, "the other one has not seen it");
     deliver_all(&mut regions);
-    settle(&mut regions);
+    compact(&mut regions);
     assert_eq!(compared(&regions), Comparison::Same);
     // What no log tells of.
     let (key, stamp) = (regions[1].keyspace.key(b"k"), Stamp { lsn: Lsn(1), hlc: Hlc(0) });
@@ -519,7 +519,7 @@ fn what_is_known_to_all_is_remembered_by_nobody() {
     }
     deliver_all(&mut regions);
     assert!(regions.iter().all(|region| region.keyspace.unsettled() == 2));
-    (0..3).for_each(|_| settle(&mut regions));
+    (0..3).for_each(|_| compact(&mut regions));
     assert!(regions.iter().all(|region| region.keyspace.unsettled() == 0));
     regions[2].run(b"n", &[Command::Increase(1)]);
     deliver_all(&mut regions);
@@ -531,7 +531,7 @@ fn who_is_new_does_not_get_back_what_is_gone_from_who_has_not_heard_that_yet() {
     let mut regions = regions();
     regions[0].run(b"key", &[Command::Set(1)]);
     deliver_all(&mut regions);
-    (0..3).for_each(|_| settle(&mut regions));
+    (0..3).for_each(|_| compact(&mut regions));
     regions[0].run(b"key", &[Command::Delete]);
     regions[1].run(b"other", &[Command::Set(2)]);
     let mut new = Region::new(2);
@@ -582,11 +582,11 @@ fn what_was_settled_while_a_snapshot_was_taken_is_not_added_again() {
     assert_eq!(regions[1].keyspace.key(b"z").stripe() % 2, 1, "it comes into the second half");
     increase(&mut regions[0], ((1u64 << 53) - 1) as f64);
     deliver_all(&mut regions);
-    (0..3).for_each(|_| settle(&mut regions));
+    (0..3).for_each(|_| compact(&mut regions));
     regions[1].restart();
     increase(&mut regions[0], 1.0);
     deliver_all(&mut regions);
-    (0..3).for_each(|_| settle(&mut regions));
+    (0..3).for_each(|_| compact(&mut regions));
     regions[1].restart();
     regions[1].fail_over();
     increase(&mut regions[0], 2.0);
@@ -600,12 +600,12 @@ fn scores_that_are_rounded_are_added_up_exactly() {
     let mut regions = regions();
     increase(&mut regions[0], 1e16);
     deliver_all(&mut regions);
-    (0..3).for_each(|_| settle(&mut regions));
+    (0..3).for_each(|_| compact(&mut regions));
     for _ in 0..3 {
         increase(&mut regions[1], 1.0);
     }
     deliver_all(&mut regions);
-    (0..3).for_each(|_| settle(&mut regions));
+    (0..3).for_each(|_| compact(&mut regions));
     increase(&mut regions[2], 1.0);
     deliver_all(&mut regions);
     let expected = b"10000000000000004\nm";

@@ -83,10 +83,10 @@ pub(super) fn take_step(regions: &mut [Region], step: &Step) {
     match step {
         Step::Run(at, key, commands) => regions[*at].run(&[b'k', *key], commands),
         Step::Deliver(from, to) => drop(deliver(regions, *from, *to)),
-        Step::Settle => settle(regions),
+        Step::Settle => compact(regions),
         Step::CatchUp => {
             deliver_all(regions);
-            (0..3).for_each(|_| settle(regions));
+            (0..3).for_each(|_| compact(regions));
         }
         Step::Wait(at, ms) => regions[*at].writer.now_ms += u64::from(*ms),
         Step::FailOver(at) => regions[*at].fail_over(),

@@ -1,0 +1,188 @@
+//! CLIENT: what a connection says of itself, and what one does to others.
+
+mod filter;
+mod identity;
+mod kill;
+mod list;
+mod modes;
+mod pause;
+mod tracking;
+
+use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
+use trefoil_node::clients::Mark;
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+
+use super::help::{container, reply_help};
+
+pub(super) use identity::{check_label, set_name};
+
+/// The family's commands.
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[CLIENT];
+
+const CLIENT: Command<NodeHandler> = Command {
+    spec: Spec {
+        name: "client",
+        arity: -2,
+        group: Group::Connection,
+        since: "2.4.0",
+        summary: "Commands that manage client connections.",
+        complexity: "Depends on subcommand.",
+        ..Spec::BASE
+    },
+    run: container,
+    subcommands: &[
+        tracking::CACHING,
+        identity::GETNAME,
+        tracking::GETREDIR,
+        HELP,
+        identity::ID,
+        list::INFO,
+        kill::KILL,
+        list::LIST,
+        modes::NO_EVICT,
+        modes::NO_TOUCH,
+        pause::PAUSE,
+        modes::REPLY,
+        identity::SETINFO,
+        identity::SETNAME,
+        tracking::TRACKING,
+        tracking::TRACKINGINFO,
+        pause::UNBLOCK,
+        pause::UNPAUSE,
+    ],
+};
+
+/// What most subcommands have in common.
+const SUBCOMMAND: Spec = Spec {
+    arity: 2,
+    flags: Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE),
+    group: Group::Connection,
+    ..Spec::BASE
+};
+
+/// What those have in common that are allowed even while a script runs for too long.
+const AT_ANY_TIME: Spec = Spec { flags: SUBCOMMAND.flags.with(Flags::ALLOW_BUSY), ..SUBCOMMAND };
+
+/// The flags of those that reach beyond their own connection.
+const ADMIN: Flags = SUBCOMMAND.flags.with(Flags::ADMIN);
+
+/// The kind of a connection, as LIST and KILL filter it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Normal,
+    Pubsub,
+    /// There are none among the connections that clients open.
+    Peer,
+}
+
+impl Kind {
+    fn parse(word: &[u8]) -> Result<Kind, CommandError> {
+        let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        match () {
+            () if is("normal") => Ok(Kind::Normal),
+            () if is("pubsub") => Ok(Kind::Pubsub),
+            () if ["master", "primary", "replica", "slave"].into_iter().any(is) => Ok(Kind::Peer),
+            () => Err(CommandError::Detailed(format!(
+                "ERR Unknown client type '{}'",
+                String::from_utf8_lossy(word)
+            ))),
+        }
+    }
+
+    fn of(record: &trefoil_node::clients::ClientRecord) -> Kind {
+        if record.is_marked(Mark::PUBSUB) { Kind::Pubsub } else { Kind::Normal }
+    }
+}
+
+/// One of two words, true for the first.
+fn either(call: &NodeCall<'_>, at: usize, words: [&str; 2]) -> Result<bool, CommandError> {
+    let [yes, no] = words.map(|word| call.args.get(at).eq_ignore_ascii_case(word.as_bytes()));
+    if yes || no { Ok(yes) } else { Err(CommandError::Syntax) }
+}
+
+const HELP: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "help",
+        flags: Flags::LOADING.with(Flags::STALE),
+        since: "5.0.0",
+        summary: "Explains the subcommands.",
+        ..SUBCOMMAND
+    },
+    help,
+);
+
+fn help(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    reply_help(
+        call,
+        &[
+            "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+            "CACHING (YES|NO)",
+            "    Track the next command's keys (OPTIN mode), or don't (OPTOUT mode).",
+            "GETNAME",
+            "    The name of this connection.",
+            "GETREDIR",
+            "    The client that receives invalidations; 0: this one, -1: tracking is off.",
+            "ID",
+            "    The unique ID of this connection.",
+            "INFO",
+            "    The CLIENT LIST entry of this connection.",
+            "KILL <ip:port>",
+            "    Close the connection from this address.",
+            "KILL <option> <value> [<option> <value> [...]]",
+            "    Close and count the connections that match all of these filters:",
+            "    * ADDR <ip:port>, IP <ip>: client address. LADDR <ip:port>: server address.",
+            "    * ID <client-id> [<client-id> ...]",
+            "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB), FLAGS <letters>",
+            "    * NAME <name>, LIB-NAME <name>, LIB-VER <version>, USER <username>, DB <number>",
+            "    Prefix any filter above with NOT- to negate it. Other filters:",
+            "    * MAXAGE <seconds>, IDLE <seconds>: connected, or idle, for at least this long.",
+            "    * SKIPME (YES|NO): skip this connection (default: yes for KILL, no for LIST).",
+            "LIST [<option> <value> [<option> <value> [...]]]",
+            "    List all connections, or those that match the filters.",
+            "NO-EVICT (ON|OFF)",
+            "    No effect: connections are never evicted.",
+            "NO-TOUCH (ON|OFF)",
+            "    With ON, this connection's reads do not update LRU or LFU data.",
+            "PAUSE <milliseconds> [WRITE|ALL]",
+            "    Pause all commands, or only writes.",
+            "REPLY (ON|OFF|SKIP)",
+            "    Turn replies on or off, or skip the next one.",
+            "SETINFO (LIB-NAME|LIB-VER) <value>",
+            "    Record the client library's name or version.",
+            "SETNAME <name>",
+            "    Name this connection.",
+            "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN|OPTOUT] [NOLOOP]",
+            "    Send invalidation messages for client-side caching.",
+            "TRACKINGINFO",
+            "    The tracking mode, redirection and prefixes of this connection.",
+            "UNBLOCK <client-id> [TIMEOUT|ERROR]",
+            "    End the wait of a blocking command.",
+            "UNPAUSE",
+            "    End a pause.",
+            "HELP",
+            "    Show this help.",
+        ],
+    )
+}
+
+#[cfg(test)]
+mod tests {
+
+    use crate::test_node;
+
+    #[test]
+    fn subcommands_are_looked_up_and_counted_like_commands() {
+        let mut node = test_node(1);
+        let mut client = node.client();
+        node.check(
+            &mut client,
+            &[
+                ("CLIENT", "-ERR wrong number of arguments for 'client' command"),
+                ("client foo", "-ERR unknown subcommand 'foo'. Try CLIENT HELP."),
+                ("client id x", "-ERR wrong number of arguments for 'client|id' command"),
+                ("client setname", "-ERR wrong number of arguments for 'client|setname' command"),
+            ],
+        );
+        assert!(node.run(&mut client, "CLIENT HELP").contains("+CACHING (YES|NO) "));
+    }
+}

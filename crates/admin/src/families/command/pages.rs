@@ -1,0 +1,192 @@
+//! docs/COMMANDS.md and the table of COMPATIBILITY.md: written from the table of commands, and compared
+//! with it. `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node pages` writes them anew.
+
+use trefoil_commands::{Arg, ArgKind, Group};
+use trefoil_node::table::{Entry, TABLE};
+
+/// Commands that answer differently from Redis in something: COMPATIBILITY.md says in what.
+const DIFFERENT: &[&str] = &[
+    "acl",
+    "asking",
+    "bgrewriteaof",
+    "bgsave",
+    "client",
+    "cluster",
+    "config",
+    "debug",
+    "dump",
+    "failover",
+    "function",
+    "hscan",
+    "info",
+    "keys",
+    "latency",
+    "linsert",
+    "memory",
+    "module",
+    "monitor",
+    "multi",
+    "object",
+    "readonly",
+    "readwrite",
+    "rename",
+    "replicaof",
+    "restore",
+    "save",
+    "scan",
+    "script",
+    "sentinel",
+    "shutdown",
+    "slaveof",
+    "sort",
+    "sort_ro",
+    "sscan",
+    "wait",
+    "waitaof",
+    "watch",
+    "zadd",
+    "zscan",
+];
+
+/// Commands that Redis does not have.
+const OURS: &[&str] = &["consistency", "keyspace", "replication", "session"];
+
+/// What Redis 7.2 or Valkey 9 have and we do not have yet.
+const NOT_YET: &str = "MIGRATE, COMMANDLOG; client-side caching; scripts and functions (FUNCTION and SCRIPT say that there are none); \
+     all commands of streams, geo and HyperLogLogs";
+
+/// What will not be there, and why.
+const NEVER: &str = "PSYNC, SYNC, REPLCONF (nodes speak a protocol of their own); PFDEBUG, PFSELFTEST (they test Redis itself)";
+
+const TABLE_BEGIN: &str = "| | commands |\n|---|---|\n";
+
+fn names(of: impl Fn(&str) -> bool) -> String {
+    let mut names: Vec<String> = TABLE
+        .entries()
+        .iter()
+        .map(|entry| entry.spec.name)
+        .filter(|name| of(name))
+        .map(str::to_ascii_uppercase)
+        .collect();
+    names.sort();
+    names.join(", ")
+}
+
+/// The table of COMPATIBILITY.md.
+fn compatibility() -> String {
+    let is_plain = |name: &str| !DIFFERENT.contains(&name) && !OURS.contains(&name);
+    let rows = [
+        ("yes", names(is_plain)),
+        ("with a difference, see below", names(|name| DIFFERENT.contains(&name))),
+        ("ours", names(|name| OURS.contains(&name))),
+        ("not yet", NOT_YET.to_owned()),
+        ("never", NEVER.to_owned()),
+    ];
+    let rows = rows.map(|(title, names)| format!("| {title} | {names} |\n"));
+    format!("{TABLE_BEGIN}{}", rows.concat())
+}
+
+/// An argument as manuals write it.
+fn syntax(arg: &Arg) -> String {
+    let all = |inner: &[Arg], by: &str| inner.iter().map(syntax).collect::<Vec<_>>().join(by);
+    let value = match arg.kind {
+        ArgKind::PureToken => String::new(),
+        ArgKind::OneOf(inner) if arg.optional => all(inner, " \\| "),
+        ArgKind::OneOf(inner) => format!("<{}>", all(inner, " \\| ")),
+        ArgKind::Block(inner) => all(inner, " "),
+        _ => arg.name.to_owned(),
+    };
+    let text = [arg.token, &value].into_iter().filter(|part| !part.is_empty());
+    let text = text.collect::<Vec<_>>().join(" ");
+    match (arg.optional, arg.multiple) {
+        (false, false) => text,
+        (true, false) => format!("[{text}]"),
+        (false, true) => format!("{text} [{text} ...]"),
+        (true, true) => format!("[{text} [{text} ...]]"),
+    }
+}
+
+fn row(entry: &Entry) -> String {
+    let name = entry.full_name.replace('|', " ").to_ascii_uppercase();
+    let words = std::iter::once(name).chain(entry.spec.args.iter().map(syntax));
+    let words = words.collect::<Vec<_>>().join(" ");
+    format!(
+        "| `{}` | {} | {} |\n",
+        words.replace("\\|", "|").replace('|', "\\|"),
+        entry.spec.summary,
+        entry.spec.since
+    )
+}
+
+/// docs/COMMANDS.md.
+fn commands() -> String {
+    let mut text = String::from(
+        "# Commands\n\nAll supported commands, by group, as reported by `COMMAND DOCS`.\nThis page is generated, and a \
+         test checks that it is current. Regenerate it with `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node pages`.\n",
+    );
+    for group in [
+        Group::String,
+        Group::Bitmap,
+        Group::List,
+        Group::Set,
+        Group::Hash,
+        Group::SortedSet,
+        Group::Stream,
+        Group::HyperLogLog,
+        Group::Geo,
+        Group::Generic,
+        Group::Transactions,
+        Group::Pubsub,
+        Group::Connection,
+        Group::Server,
+        Group::Cluster,
+        Group::Sentinel,
+    ] {
+        text.push_str(&format!(
+            "\n## {}\n\n| command | what it does | since |\n|---|---|---|\n",
+            group.name()
+        ));
+        let mut rows: Vec<String> = Vec::new();
+        for entry in TABLE.entries().iter().filter(|entry| entry.spec.group == group) {
+            if entry.subcommands.is_empty() || entry.spec.arity == -1 {
+                rows.push(row(entry));
+            }
+            rows.extend(entry.subcommands.iter().map(row));
+        }
+        rows.sort();
+        text.extend(rows);
+    }
+    text
+}
+
+/// Where a page is; asked at run time, because a build may be used from another folder.
+fn path(page: &str) -> String {
+    let package = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the test");
+    format!("{package}/../../{page}")
+}
+
+/// Compares a page with what it has to be, having written it anew if that is wanted.
+fn check(page: &str, expected: impl Fn(&str) -> String) {
+    let read = || std::fs::read_to_string(path(page)).unwrap_or_default();
+    if std::env::var_os("TREFOIL_WRITE_DOCS").is_some() {
+        std::fs::write(path(page), expected(&read())).expect("the page can be written");
+    }
+    let written = read();
+    assert!(
+        written == expected(&written),
+        "{page} is out of date; docs/COMMANDS.md says how to write it"
+    );
+}
+
+#[test]
+fn pages_name_the_commands_that_there_are() {
+    check("docs/COMMANDS.md", |_| commands());
+    check("COMPATIBILITY.md", |page| {
+        let (before, rest) = page.split_once(TABLE_BEGIN).expect("the page has its table");
+        let after = rest.find("\n\n").map_or("", |end| &rest[end + 1..]);
+        format!("{before}{}{after}", compatibility())
+    });
+    for name in DIFFERENT.iter().chain(OURS) {
+        assert!(TABLE.find(name.as_bytes()).is_some(), "there is no {name}");
+    }
+}

@@ -1,0 +1,307 @@
+//! CONFLICT: what several regions wrote at once, which of it is shown, and who decides that.
+
+use std::sync::Arc;
+
+use trefoil_clock::Dot;
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_config::region_map::RegionMap;
+use trefoil_node::node::Node;
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::regions::check_handler;
+use trefoil_store::collection::Field;
+use trefoil_store::crdt::{Conflict, Write};
+use trefoil_store::txn::{Deadline, Txn, WrongType, set_handler};
+
+use super::fields::{Fields, write_all};
+use super::help::{container, help, reply_help};
+use super::slowlog::shown;
+
+/// The family's commands.
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+    spec: Spec {
+        name: "conflict",
+        arity: -2,
+        group: Group::Server,
+        since: "7.2.0",
+        summary: "Commands that inspect and resolve conflicts between concurrent writes.",
+        complexity: "Depends on subcommand.",
+        ..Spec::BASE
+    },
+    run: container,
+    subcommands: &[HANDLER, HELP, LIST, LOG, RESET, RESOLVE, SIBLINGS],
+}];
+
+const SUBCOMMAND: Spec = Spec {
+    arity: 2,
+    flags: Flags::ADMIN.with(Flags::LOADING).with(Flags::STALE),
+    group: Group::Server,
+    since: "7.2.0",
+    ..Spec::BASE
+};
+
+const WRITES: Flags = Flags::ADMIN.with(Flags::WRITE).with(Flags::NO_MULTI);
+
+const ONE_REGION: CommandError =
+    CommandError::Other("ERR conflicts only occur in multi-leader and leaderless modes");
+
+const KEY: Arg = Arg::required("key", ArgKind::String);
+const FIELD: Arg = Arg { optional: true, ..Arg::required("field", ArgKind::String) };
+
+const LIST: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "list",
+        arity: -2,
+        summary: "Lists keys with unresolved concurrent values (siblings).",
+        complexity: "O(N) where N is the number of keys with CRDT metadata",
+        args: &[Arg { optional: true, ..Arg::required("count", ArgKind::Integer) }],
+        ..SUBCOMMAND
+    },
+    |call| {
+        let count = shown(call)?;
+        let node = Arc::clone(&call.worker.node);
+        node.regions.as_ref().ok_or(ONE_REGION)?;
+        let mut keys = Vec::new();
+        if count > 0 {
+            node.keyspace.contested(|db, key| {
+                keys.push((db, key.to_vec()));
+                keys.len() < count
+            });
+        }
+        let mut reply = call.reply();
+        reply.array(keys.len());
+        for (db, key) in keys {
+            reply.array(2);
+            reply.integer(db.into());
+            reply.bulk(&key);
+        }
+        Ok(Flow::Continue)
+    },
+);
+
+const SIBLINGS: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "siblings",
+        arity: 3,
+        summary: "Returns a key's concurrent values with their regions and timestamps.",
+        complexity: "O(N) where N is the number of values",
+        args: &[KEY],
+        ..SUBCOMMAND
+    },
+    |call| {
+        if !call.worker.may_touch_data() {
+            return Ok(Flow::Retry);
+        }
+        let node = Arc::clone(&call.worker.node);
+        let map = node.regions.as_ref().ok_or(ONE_REGION)?.map();
+        let (key, db) = (node.keyspace.key(call.args.get(2)), call.session.db);
+        let mut txn = Txn::single(&node.keyspace, &mut call.worker.writer, db, &key);
+        let siblings = txn.siblings(&key);
+        txn.commit();
+        let of_place = |(name, writes): &(Box<[u8]>, Vec<Write>)| -> Vec<Fields> {
+            let row = |Write { dot, value }: &Write| {
+                let mut fields = Fields::default();
+                fields.text("name", &**name);
+                fields.text("value", &**value);
+                who(&mut fields, map, *dot, ["region", "ms"]);
+                fields
+            };
+            writes.iter().map(row).collect()
+        };
+        let rows: Vec<Fields> = siblings.iter().flat_map(of_place).collect();
+        write_all(&mut call.reply(), &rows);
+        Ok(Flow::Continue)
+    },
+);
+
+const RESOLVE: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "resolve",
+        arity: -4,
+        flags: WRITES,
+        summary: "Replaces the siblings of a key or field with one value.",
+        complexity: "O(1)",
+        args: &[KEY, FIELD, Arg::required("value", ArgKind::String)],
+        ..SUBCOMMAND
+    },
+    resolve,
+);
+
+fn resolve(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    node.regions.as_ref().ok_or(ONE_REGION)?;
+    let (name, value) = match call.args.len() {
+        4 => (None, call.args.get(3)),
+        5 => (Some(call.args.get(3)), call.args.get(4)),
+        _ => return Err(CommandError::Syntax),
+    };
+    let (key, db) = (node.keyspace.key(call.args.get(2)), call.session.db);
+    let resolved = call.worker.run_alone(|node, writer| {
+        let mut txn = Txn::single(&node.keyspace, writer, db, &key);
+        match name {
+            None => drop(txn.put(&key, value.into(), Deadline::Keep)),
+            Some(name) => {
+                let mut hash = txn.edit_hash(&key)?;
+                let deadline = hash.view().get(name).and_then(|field| field.deadline);
+                hash.put(Field { name, value, deadline });
+            }
+        }
+        Ok(txn.commit())
+    });
+    let Some(resolved) = resolved else { return Ok(Flow::Retry) };
+    call.depends_on = resolved.map_err(|WrongType| CommandError::WrongType)?.depends_on;
+    call.reply().ok();
+    Ok(Flow::Continue)
+}
+
+const HANDLER: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "handler",
+        arity: -4,
+        flags: WRITES,
+        summary: "Sets, returns or removes the Lua conflict handler for all regions.",
+        complexity: "O(N) where N is the number of keys with siblings",
+        args: &[
+            Arg::required(
+                "what",
+                ArgKind::OneOf(&[
+                    Arg::word("set", "SET"),
+                    Arg::word("get", "GET"),
+                    Arg::word("del", "DEL"),
+                ]),
+            ),
+            Arg::required("keyspace", ArgKind::String),
+            Arg { optional: true, ..Arg::required("name", ArgKind::String) },
+            Arg { optional: true, ..Arg::required("source", ArgKind::String) },
+        ],
+        ..SUBCOMMAND
+    },
+    handler,
+);
+
+fn handler(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    let map = node.regions.as_ref().ok_or(ONE_REGION)?.map();
+    if call.args.get(3) != b"default" {
+        return Err(CommandError::Other("ERR the only keyspace is 'default'"));
+    }
+    let is = |what: &str| call.args.get(2).eq_ignore_ascii_case(what.as_bytes());
+    let (name, source) = match call.args.len() {
+        4 if is("get") => {
+            tell_handler(call, &node, map);
+            return Ok(Flow::Continue);
+        }
+        4 if is("del") => (&b""[..], &b""[..]),
+        6 if is("set") => (call.args.get(4), call.args.get(5)),
+        _ => return Err(CommandError::Syntax),
+    };
+    if let Err(why) = check_handler(source) {
+        call.reply().error(&format!("ERR the handler can't be used: {why}"));
+        return Ok(Flow::Continue);
+    }
+    let set = call
+        .worker
+        .run_alone(|node, writer| set_handler(&node.keyspace, writer, (name, source), None));
+    let Some(outcome) = set else { return Ok(Flow::Retry) };
+    call.depends_on = outcome.depends_on;
+    call.reply().ok();
+    Ok(Flow::Continue)
+}
+
+fn tell_handler(call: &mut NodeCall<'_>, node: &Node, map: &RegionMap) {
+    let handler = node.keyspace.handler().filter(|handler| !handler.source.is_empty());
+    let mut reply = call.reply();
+    let Some((handler, dot)) = handler.and_then(|it| Some((it.clone(), it.set_by?))) else {
+        return reply.null();
+    };
+    let mut fields = Fields::default();
+    fields.text("name", handler.name);
+    fields.text("source", handler.source);
+    who(&mut fields, map, dot, ["region", "ms"]);
+    fields.write(&mut reply);
+}
+
+/// Who made a record, and when.
+fn who(fields: &mut Fields, map: &RegionMap, dot: Dot, [region, ms]: [&'static str; 2]) {
+    fields.text(region, map.name(dot.origin.region()));
+    fields.number(ms, dot.stamp.millis());
+}
+
+const LOG: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "log",
+        arity: -2,
+        summary: "Lists values that lost to a concurrent write.",
+        complexity: "O(N) where N is the number of entries returned",
+        args: &[Arg { optional: true, ..Arg::required("count", ArgKind::Integer) }],
+        ..SUBCOMMAND
+    },
+    log,
+);
+
+fn log(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let count = shown(call)?;
+    let node = Arc::clone(&call.worker.node);
+    let regions = node.regions.as_ref().ok_or(ONE_REGION)?;
+    let conflicts = node.keyspace.conflicts().ok_or(ONE_REGION)?;
+    let row = |conflict| of_conflict(&node, regions.map(), conflict);
+    let rows: Vec<Fields> = conflicts.newest().take(count).map(row).collect();
+    write_all(&mut call.reply(), &rows);
+    Ok(Flow::Continue)
+}
+
+fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
+    let Conflict { table, key, name, kept, lost } = conflict;
+    let mut fields = Fields::default();
+    fields.number("db", node.keyspace.db_of(*table).into());
+    fields.text("key", &**key);
+    fields.text("name", &**name);
+    for ([what, region, ms], Write { dot, value }) in
+        [(["kept", "kept-region", "kept-ms"], kept), (["lost", "lost-region", "lost-ms"], lost)]
+    {
+        fields.text(what, &**value);
+        who(&mut fields, map, *dot, [region, ms]);
+    }
+    fields
+}
+
+const RESET: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "reset",
+        summary: "Clears the conflict log.",
+        complexity: "O(N) where N is the number of entries",
+        ..SUBCOMMAND
+    },
+    |call| {
+        call.worker.node.keyspace.conflicts().ok_or(ONE_REGION)?.clear();
+        call.reply().ok();
+        Ok(Flow::Continue)
+    },
+);
+
+const HELP: Command<NodeHandler> = help(|call| {
+    reply_help(
+        call,
+        &[
+            "CONFLICT <subcommand> [<arg> ...]. Subcommands are:",
+            "HANDLER SET <keyspace> <name> <source> | GET <keyspace> | DEL <keyspace>",
+            "    Manage the Lua conflict handler for all regions. It reads `siblings` (oldest \
+             first,",
+            "    each with `value`, `region` and `time`) and returns the value that readers see.",
+            "LIST [<count>]",
+            "    List databases and keys that have siblings (default: 10, -1: all).",
+            "LOG [<count>]",
+            "    List values that lost to a concurrent write, newest first (default: 10, -1: \
+             all).",
+            "    Each entry has both values with their regions and times; `kept` is the later \
+             one.",
+            "SIBLINGS <key>",
+            "    Return a key's concurrent values with their regions and timestamps.",
+            "RESOLVE <key> [<field>] <value>",
+            "    Replace the siblings with this value.",
+            "RESET",
+            "    Clear the conflict log.",
+            "HELP",
+            "    Show this help.",
+        ],
+    )
+});

@@ -1,0 +1,165 @@
+//! CONSISTENCY: how fresh a connection's reads are and, where several regions write, how many replicas take part in its commands.
+
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};
+use trefoil_config::settings::{QUORUMS, Quorums};
+use trefoil_node::node::Node;
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replication::single_leader::Consistency;
+use trefoil_wire::Args;
+
+use super::BASE;
+use crate::families::fields::Fields;
+use crate::families::keyspace::Mode;
+
+const QUORUM_OR_COUNT: ArgKind = ArgKind::String;
+
+pub(super) const CONSISTENCY: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "consistency",
+        summary: "Sets or returns the connection's read consistency and quorums.",
+        args: &[
+            Arg {
+                optional: true,
+                ..Arg::required(
+                    "level",
+                    ArgKind::OneOf(&[
+                        Arg::word("eventual", "EVENTUAL"),
+                        Arg::word("session", "SESSION"),
+                        Arg::behind("milliseconds", "BOUNDED", ArgKind::Integer),
+                        Arg::word("linearizable", "LINEARIZABLE"),
+                        Arg::word("quorum", "QUORUM"),
+                        Arg::word("all", "ALL"),
+                        Arg::word("local-quorum", "LOCAL_QUORUM"),
+                        Arg::word("default", "DEFAULT"),
+                    ]),
+                )
+            },
+            Arg { optional: true, ..Arg::behind("reads", "R", QUORUM_OR_COUNT) },
+            Arg { optional: true, ..Arg::behind("writes", "W", QUORUM_OR_COUNT) },
+        ],
+        ..BASE
+    },
+    consistency,
+);
+
+/// What a client has said; of each thing once.
+#[derive(Default)]
+struct Options {
+    level: Option<Consistency>,
+    reads: Option<u8>,
+    writes: Option<u8>,
+}
+
+fn consistency(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    if call.args.len() == 1 {
+        tell(call);
+        return Ok(Flow::Continue);
+    }
+    let node = &call.worker.node;
+    let is_default = call.args.len() == 2 && call.args.get(1).eq_ignore_ascii_case(b"default");
+    let said = if is_default { None } else { Some(read(node, call.args)?) };
+    if let (Some(writes), Some(regions)) =
+        (said.as_ref().and_then(|said| said.writes), &node.regions)
+    {
+        regions.quorum.gate(writes);
+    }
+    // What others told for the command before this one need not be enough for the next.
+    call.session.on_received();
+    let freshness = call.session.freshness.get_or_insert_default();
+    match said {
+        None => (freshness.consistency, freshness.quorums) = (None, [None; 2]),
+        Some(Options { level, reads, writes }) => {
+            freshness.consistency = level.or(freshness.consistency);
+            let [r, w] = freshness.quorums;
+            freshness.quorums = [reads.or(r), writes.or(w)];
+        }
+    }
+    call.reply().ok();
+    Ok(Flow::Continue)
+}
+
+fn read(node: &Node, args: Args<'_>) -> Result<Options, CommandError> {
+    const LEADERLESS: CommandError = CommandError::Other(
+        "ERR this level needs a leader; in leaderless mode use CONSISTENCY QUORUM to read all \
+         acknowledged writes",
+    );
+    let mut said = Options::default();
+    let mut words = args.skip(1).iter();
+    while let Some(word) = words.next() {
+        let mut next = || words.next().ok_or(CommandError::Syntax);
+        let level = match word.to_ascii_lowercase().as_slice() {
+            b"eventual" => Consistency::Eventual,
+            b"session" => Consistency::Session,
+            b"linearizable" if Mode::of(node) == Mode::Leaderless => return Err(LEADERLESS),
+            b"linearizable" => Consistency::Linearizable,
+            b"bounded" => {
+                let millis = parse_i64(next()?).and_then(|millis| u64::try_from(millis).ok());
+                Consistency::Bounded(millis.ok_or(CommandError::NotInteger)?)
+            }
+            b"r" => {
+                once(&mut said.reads, count(node, next()?)?)?;
+                continue;
+            }
+            b"w" => {
+                once(&mut said.writes, count(node, next()?)?)?;
+                continue;
+            }
+            b"quorum" | b"all" | b"local_quorum" => {
+                let count = count(node, word)?;
+                once(&mut said.reads, count)?;
+                once(&mut said.writes, count)?;
+                continue;
+            }
+            _ => return Err(CommandError::Syntax),
+        };
+        once(&mut said.level, level)?;
+    }
+    Ok(said)
+}
+
+fn once<T>(place: &mut Option<T>, new: T) -> Result<(), CommandError> {
+    if place.replace(new).is_some() { Err(CommandError::Syntax) } else { Ok(()) }
+}
+
+/// How many replicas take part: one of [`QUORUMS`].
+fn count(node: &Node, word: &[u8]) -> Result<u8, CommandError> {
+    let Some(regions) = &node.regions else {
+        return Err(CommandError::Other(
+            "ERR R and W apply to multi-leader and leaderless modes, but 'default' has a \
+             single leader; see docs/leaderless.md",
+        ));
+    };
+    let replicas = regions.quorum.replicas();
+    let known = QUORUMS.iter().position(|it| word.eq_ignore_ascii_case(it.as_bytes()));
+    let is_there = |word: &u8| regions.quorum.need(regions.quorum.number(*word)).needed <= replicas;
+    let known = known.map(|at| at as u8).filter(is_there);
+    known.ok_or_else(|| {
+        CommandError::Detailed(format!(
+            "ERR R and W are 1 to {replicas}, quorum, all or local_quorum: there are {replicas} replicas"
+        ))
+    })
+}
+
+fn tell(call: &mut NodeCall<'_>) {
+    let node = &call.worker.node;
+    let freshness = call.session.freshness.as_ref();
+    let chosen = freshness.is_some_and(|it| it.consistency.is_some() || it.quorums != [None; 2]);
+    let (name, bound_ms) = match call.session.consistency(&node.settings) {
+        Consistency::Eventual => ("eventual", None),
+        Consistency::Session => ("session", None),
+        Consistency::Bounded(millis) => ("bounded", Some(millis)),
+        Consistency::Linearizable => ("linearizable", None),
+    };
+    let mut fields = Fields::default();
+    fields.text("consistency", name);
+    fields.optional("bound-ms", bound_ms);
+    fields.text("said-by", if chosen { "connection" } else { "configuration" });
+    fields.text("role", node.replication.role().name());
+    if let Some(regions) = &node.regions {
+        let Quorums { reads, writes } = call.session.quorums(node);
+        let count = |replicas| regions.quorum.need(replicas).needed as u64;
+        fields.number("r", count(reads));
+        fields.number("w", count(writes));
+    }
+    fields.write(&mut call.reply());
+}

@@ -1,0 +1,203 @@
+//! Digests of data by Valkey's rules, so that two servers can be compared (`DEBUG DIGEST` there).
+//!
+//! A value's digest begins with its type. Where order counts, what comes next is mixed in: added, and the sum
+//! hashed again. Where it does not, hashes are added without a carry, so that any order gives the same.
+
+use std::fmt;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use trefoil_node::worker::Worker;
+use trefoil_store::collection::Direction;
+use trefoil_store::stream::StreamId;
+use trefoil_store::txn::{Kept, StripeId, Txn};
+use trefoil_store::{Key, Kind};
+use trefoil_wire::resp::format_double;
+
+const LEN: usize = 20;
+const DATABASES: u8 = 16;
+
+/// See the module.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) struct Digest([u8; LEN]);
+
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl Digest {
+    /// Of everything. Keys that change meanwhile may be seen before or after it.
+    pub(super) fn of_all(worker: &mut Worker) -> Digest {
+        let mut all = Digest::default();
+        for db in 0..DATABASES {
+            if worker.node.keyspace.is_empty(db) {
+                continue;
+            }
+            all.mix(&u32::from(db).to_be_bytes());
+            for name in names(worker, db) {
+                let mut one = Digest::default();
+                one.mix(&name);
+                if one.mix_value(worker, db, &name) {
+                    all.add(&one.0);
+                }
+            }
+        }
+        all
+    }
+
+    /// Of one value; all zeros without one.
+    pub(super) fn of_value(worker: &mut Worker, db: u8, name: &[u8]) -> Digest {
+        let mut digest = Digest::default();
+        digest.mix_value(worker, db, name);
+        digest
+    }
+
+    /// Adds the hash of these bytes.
+    fn add(&mut self, bytes: &[u8]) {
+        let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes);
+        self.0.iter_mut().zip(hash.as_ref()).for_each(|(byte, other)| *byte ^= other);
+    }
+
+    /// Adds it so that what came before counts as having come before.
+    fn mix(&mut self, bytes: &[u8]) {
+        self.add(bytes);
+        let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.0);
+        self.0.copy_from_slice(hash.as_ref());
+    }
+
+    /// Adds the digest of a pair.
+    fn add_pair(&mut self, first: &[u8], second: &[u8]) {
+        let mut pair = Digest::default();
+        pair.mix(first);
+        pair.mix(second);
+        self.add(&pair.0);
+    }
+
+    /// Whether the key holds something.
+    fn mix_value(&mut self, worker: &mut Worker, db: u8, name: &[u8]) -> bool {
+        let node = Arc::clone(&worker.node);
+        let key = node.keyspace.key(name);
+        let mut stripes = vec![StripeId::of(&node.keyspace, db, &key)];
+        let mut txn = Txn::several(&node.keyspace, &mut worker.writer, db, &mut stripes);
+        let meta = txn.peek(&key);
+        if let Some(meta) = meta {
+            self.mix(&number(meta.kind).to_be_bytes());
+            match txn.peek_collection(&key) {
+                Some(kept) => self.mix_elements(&txn, &kept),
+                None => self.mix_string(&mut txn, &key),
+            }
+            if meta.deadline.is_some() {
+                self.add(b"!!expire!!");
+            }
+        }
+        txn.commit();
+        meta.is_some()
+    }
+
+    fn mix_string(&mut self, txn: &mut Txn<'_>, key: &Key<'_>) {
+        if let Ok(Some(view)) = txn.peek_string(key) {
+            self.mix(view.bytes());
+        }
+    }
+
+    fn mix_elements(&mut self, txn: &Txn<'_>, kept: &Kept) {
+        if let Some(list) = kept.list(txn) {
+            list.walk(Direction::Forward, 0, |value| {
+                self.mix(value);
+                ControlFlow::Continue(())
+            });
+        } else if let Some(sorted) = kept.sorted(txn) {
+            let mut score = Vec::new();
+            sorted.walk(Direction::Forward, 0, |ranked| {
+                score.clear();
+                format_double(ranked.score.value(), &mut score);
+                self.add_pair(ranked.member, &score);
+                ControlFlow::Continue(())
+            });
+        } else if let Some(stream) = kept.stream() {
+            for entry in stream.ascending(StreamId::MIN) {
+                self.mix(format!("{}.{}", entry.id().ms, entry.id().seq).as_bytes());
+                for (name, value) in entry.fields() {
+                    self.mix(name);
+                    self.mix(&value.to_bytes());
+                }
+            }
+        } else if let Some(table) = kept.table(txn) {
+            table.for_each(|field| match kept.kind() {
+                Kind::Set => self.add(field.name),
+                _ => self.add_pair(field.name, field.value),
+            });
+        }
+    }
+}
+
+/// The number of a type, as Redis counts them.
+fn number(kind: Kind) -> u32 {
+    match kind {
+        Kind::String => 0,
+        Kind::List => 1,
+        Kind::Set => 2,
+        Kind::SortedSet => 3,
+        Kind::Hash => 4,
+        Kind::Stream => 6,
+    }
+}
+
+/// The keys of a database, each once.
+fn names(worker: &mut Worker, db: u8) -> Vec<Vec<u8>> {
+    let node = Arc::clone(&worker.node);
+    let mut names = Vec::new();
+    let mut txn = Txn::several(&node.keyspace, &mut worker.writer, db, &mut Vec::new());
+    txn.each_key(|met| names.push(met.key.to_vec()));
+    txn.commit();
+    names
+}
+
+#[cfg(test)]
+mod tests {
+
+    use crate::test_node;
+
+    /// What Valkey 9.1 says of the same data.
+    #[test]
+    fn digests_are_those_of_valkey() {
+        let mut node = test_node(1);
+        let mut client = node.client();
+        node.check(&mut client, &[("DEBUG DIGEST", "+0000000000000000000000000000000000000000")]);
+        for line in [
+            "SET string value",
+            "SET short 1 EX 100",
+            "RPUSH list a b a",
+            "SADD set x y z",
+            "HSET hash f 1 g 2",
+            "ZADD sorted 1 a 2.5 b -inf c",
+        ] {
+            node.run(&mut client, line);
+        }
+        node.run(&mut client, "SELECT 3");
+        node.run(&mut client, "SET elsewhere 1");
+        node.check(
+            &mut client,
+            &[("DEBUG DIGEST", "+3785fd1594c651a01f12ff8c4e36cd8d4facda7e"), ("SELECT 0", "+OK")],
+        );
+        let values =
+            node.run(&mut client, "DEBUG DIGEST-VALUE string short list set hash sorted no");
+        assert_eq!(
+            values,
+            [
+                "*7",
+                "+d59ec93db87f4cd915db3cdf44bb63755bc4a635",
+                "+5279988c5d1911f474bcbbf2f0a87012d40f8459",
+                "+e92cf40ff90b137729488530c6870deed6c55138",
+                "+0fd9977d57e46b1b9b87439f5ac5b338416ccc24",
+                "+d9779aa9c616692decaba51e4c41766464124c52",
+                "+f2ad7cda97b68291b8199d655f83d19f6e41e93c",
+                "+0000000000000000000000000000000000000000",
+            ]
+            .join(" ")
+        );
+    }
+}

@@ -1,0 +1,45 @@
+//! HINTS: what this node keeps for others that are away.
+
+use std::sync::Arc;
+
+use trefoil_commands::{Command, Flags, Group, Spec};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::regions::{Hint, Regions};
+
+use super::fields::{Fields, write_all};
+
+/// The family's commands.
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
+    Spec {
+        name: "hints",
+        arity: 1,
+        flags: Flags::ADMIN.with(Flags::LOADING).with(Flags::STALE),
+        group: Group::Server,
+        since: "7.2.0",
+        summary: "Lists the hinted handoff data held for unreachable replicas.",
+        complexity: "O(N) where N is the number of shards",
+        ..Spec::BASE
+    },
+    hints,
+)];
+
+fn hints(call: &mut NodeCall<'_>) -> Result<Flow, trefoil_commands::CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    let row = |regions: &Regions, hint: Hint| {
+        let Hint { shard, homes, records, bytes } = hint;
+        let name = |region| regions.map().name(region).to_owned();
+        let mut fields = Fields::default();
+        fields.number("shard", shard.0.into());
+        fields.list("replicas", homes.into_iter().map(name).collect());
+        fields.number("records", records);
+        fields.number("bytes", bytes);
+        fields
+    };
+    let rows = node
+        .regions
+        .iter()
+        .flat_map(|regions| regions.hints(&node).into_iter().map(move |hint| row(regions, hint)));
+    let rows: Vec<Fields> = rows.collect();
+    write_all(&mut call.reply(), &rows);
+    Ok(Flow::Continue)
+}

@@ -1,0 +1,220 @@
+//! The sections of INFO.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_config::version;
+use trefoil_node::acl::log::Cause;
+use trefoil_node::clients::{ClientRecord, Mark};
+use trefoil_node::node::Node;
+use trefoil_replica::outbox::Kind;
+use trefoil_replica::snapshot::changes_since;
+use trefoil_replica::wal::LogHealth;
+use trefoil_replica::{Held, Replica};
+use trefoil_telemetry::counters::Totals;
+use trefoil_telemetry::process;
+
+use super::cluster::cluster;
+use super::commands::{commandstats, errorstats, latencystats};
+use super::memory::memory;
+use super::replication::{self, replication};
+use super::text::Lines;
+
+/// What sections are written from.
+pub(super) struct InfoContext<'a> {
+    pub(super) node: &'a Node,
+    pub(super) now_ms: u64,
+    pub(super) counters: Totals,
+    pub(super) tracks_latency: bool,
+}
+
+/// A section.
+pub(super) struct Section {
+    pub(super) title: &'static str,
+    /// Shown when no section is asked for.
+    pub(super) is_default: bool,
+    pub(super) write: fn(&InfoContext<'_>, &mut Lines),
+}
+
+const fn section(title: &'static str, write: fn(&InfoContext<'_>, &mut Lines)) -> Section {
+    Section { title, is_default: true, write }
+}
+
+/// All sections, in Redis's order.
+pub(super) const ALL: &[Section] = &[
+    section("Server", server),
+    section("Clients", clients),
+    section("Memory", memory),
+    section("Persistence", persistence),
+    section("Stats", stats),
+    section("Replication", replication),
+    section("CPU", cpu),
+    Section { is_default: false, ..section("Commandstats", commandstats) },
+    section("Errorstats", errorstats),
+    Section { is_default: false, ..section("Latencystats", latencystats) },
+    section("Cluster", cluster),
+    section("Keyspace", keyspace),
+];
+
+fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
+    let Node { counters, .. } = seen.node;
+    let settings = &seen.node.settings;
+    let uptime_s = match counters.started_ms() {
+        0 => 0,
+        started_ms => seen.now_ms.saturating_sub(started_ms) / 1_000,
+    };
+    lines.field("redis_version", version::REDIS_VERSION);
+    lines.field("server_name", "trefoil");
+    lines.field("trefoil_version", version::TREFOIL_VERSION);
+    let commit = version::GIT_COMMIT.trim_end_matches("-dirty");
+    lines.field("redis_git_sha1", commit);
+    lines.field("redis_git_dirty", u8::from(commit != version::GIT_COMMIT));
+    lines.field("redis_build_id", format_args!("{}+{commit}", version::TREFOIL_VERSION));
+    lines.field("redis_mode", "standalone");
+    lines.field("os", process::kernel());
+    lines.field("arch_bits", usize::BITS);
+    lines.field("multiplexing_api", "epoll");
+    lines.field("process_id", std::process::id());
+    lines.field("process_supervised", "no");
+    lines.field("run_id", &seen.node.run_id);
+    lines.field("tcp_port", settings.port.load(Relaxed));
+    lines.field("server_time_usec", seen.now_ms * 1_000);
+    lines.field("uptime_in_seconds", uptime_s);
+    lines.field("uptime_in_days", uptime_s / 86_400);
+    lines.field("hz", settings.hz.load(Relaxed));
+    lines.field("configured_hz", settings.hz.load(Relaxed));
+    lines.field("lru_clock", (seen.now_ms / 1_000) & 0x00ff_ffff);
+    lines.field("io_threads_active", u8::from(seen.node.workers > 1));
+    lines.field("worker_threads", seen.node.workers);
+    let file = settings.config_file().map(|path| path.display().to_string());
+    let executable = std::env::current_exe().map(|path| path.display().to_string());
+    lines.field("executable", executable.unwrap_or_default());
+    lines.field("config_file", file.unwrap_or_default());
+}
+
+fn clients(seen: &InfoContext<'_>, lines: &mut Lines) {
+    let Node { clients, client_counts, counters, .. } = seen.node;
+    let settings = &seen.node.settings;
+    let records = clients.all();
+    let marked = |mark| records.iter().filter(|record| record.is_marked(mark)).count();
+    let longest = records.iter().map(|record| record.output_bytes.load(Relaxed)).max();
+    lines.field("connected_clients", client_counts.open());
+    lines.field("maxclients", settings.maxclients.load(Relaxed));
+    lines.field("client_recent_max_output_buffer", longest.unwrap_or(0));
+    lines
+        .field("blocked_clients", counters.waiting.load(Relaxed) + seen.node.held_clients() as u64);
+    lines.field("tracking_clients", seen.node.tracking.clients());
+    lines.field("pubsub_clients", marked(Mark::PUBSUB));
+    let watched = |record: &Arc<ClientRecord>| u64::from(record.watched.load(Relaxed));
+    lines.field("watching_clients", records.iter().filter(|record| watched(record) > 0).count());
+    lines.field("total_watched_keys", records.iter().map(watched).sum::<u64>());
+    lines.field("monitor_clients", marked(Mark::MONITOR));
+    lines.field("total_blocking_keys", seen.node.waiters.keys());
+    let (reason, actions, left_ms) = match seen.node.pause_left(seen.now_ms) {
+        None => ("none", "none", 0),
+        Some((Held::Writes, left_ms)) => ("client_pause", "write", left_ms),
+        Some((Held::All, left_ms)) => ("client_pause", "all", left_ms),
+    };
+    lines.field("paused_reason", reason);
+    lines.field("paused_actions", actions);
+    lines.field("paused_timeout_milliseconds", left_ms);
+}
+
+fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
+    let Replica { log, snapshots, keyspace, .. } = &*seen.node.replica;
+    let status = |ok: bool| if ok { "ok" } else { "err" };
+    let seconds = |millis: Option<u64>| {
+        millis.map_or("-1".to_string(), |millis| (millis / 1_000).to_string())
+    };
+    let writing = log.health() == LogHealth::Writing;
+    lines.field("loading", 0);
+    lines.field("async_loading", 0);
+    lines.field("rdb_changes_since_last_save", changes_since(seen.node));
+    lines.field("rdb_bgsave_in_progress", u8::from(snapshots.in_progress()));
+    lines.field("rdb_last_save_time", snapshots.last_success_s());
+    lines.field("rdb_last_bgsave_status", status(!snapshots.last_failed()));
+    lines.field("rdb_last_bgsave_time_sec", seconds(snapshots.last_duration_ms()));
+    let running =
+        snapshots.in_progress().then(|| seen.now_ms.saturating_sub(snapshots.last_attempt_ms()));
+    lines.field("rdb_current_bgsave_time_sec", seconds(running));
+    lines.field("rdb_saves", snapshots.attempts());
+    lines.field("aof_enabled", 1);
+    lines.field("aof_rewrite_in_progress", 0);
+    lines.field("aof_rewrite_scheduled", 0);
+    // The log is never rewritten, which Redis reports as -1.
+    lines.field("aof_last_rewrite_time_sec", -1);
+    lines.field("aof_current_rewrite_time_sec", -1);
+    lines.field("aof_last_bgrewrite_status", "ok");
+    lines.field("aof_last_write_status", status(writing));
+    let log_bytes = log.extent().map_or(0, |extent| extent.end_bytes - extent.floor_bytes);
+    lines.field("aof_current_size", log_bytes);
+    lines.field("aof_buffer_length", log.bytes());
+    lines.field("log_fsync", log.fsync().name());
+    lines.field("log_epoch", seen.node.replication.epoch().0);
+    lines.field("log_last_lsn", keyspace.sequencer().last_lsn().0);
+    lines.field("log_written_lsn", log.appended().0);
+    lines.field("log_durable_lsn", log.durable().0);
+    lines.field("log_bytes_written", log.bytes_logged());
+    lines.field("log_bytes_queued", log.bytes());
+}
+
+fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
+    let Node { counters, client_counts, hub, .. } = seen.node;
+    let keyspace = &seen.node.keyspace;
+    let (totals, rates) = (seen.counters, counters.rates());
+    let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
+    lines.field("total_connections_received", client_counts.accepted());
+    lines.field("total_commands_processed", totals.commands);
+    lines.field("instantaneous_ops_per_sec", rates.commands);
+    lines.field("total_net_input_bytes", totals.input_bytes);
+    lines.field("total_net_output_bytes", totals.output_bytes);
+    lines.field("instantaneous_input_kbps", kilobytes(rates.input_bytes));
+    lines.field("instantaneous_output_kbps", kilobytes(rates.output_bytes));
+    lines.field("rejected_connections", client_counts.refused());
+    lines.field("expired_keys", keyspace.sum(|tally| &tally.expired));
+    lines.field("expired_fields", keyspace.sum(|tally| &tally.expired_fields));
+    lines.field("evicted_keys", keyspace.sum(|tally| &tally.evicted));
+    lines.field("evicted_clients", 0);
+    lines.field("keyspace_hits", keyspace.sum(|tally| &tally.hits));
+    lines.field("keyspace_misses", keyspace.sum(|tally| &tally.misses));
+    lines.field("exclusive_script_runs", seen.node.scripting.exclusive_runs.load(Relaxed));
+    lines.field("tracking_total_keys", seen.node.tracking.table.keys());
+    lines.field("tracking_total_items", seen.node.tracking.table.items());
+    lines.field("tracking_total_prefixes", seen.node.tracking.prefixes());
+    lines.field("pubsub_channels", hub.channels(Kind::Plain, None).len());
+    lines.field("pubsub_patterns", hub.patterns());
+    lines.field("pubsubshard_channels", hub.channels(Kind::Shard, None).len());
+    lines.field("latest_fork_usec", 0);
+    lines.field("total_forks", 0);
+    // MIGRATE closes its connection after each transfer.
+    lines.field("migrate_cached_sockets", 0);
+    lines.field("slowlog_len", seen.node.timing.slow_log().len());
+    lines.field("eventloop_cycles", counters.turns());
+    lines.field("total_records_logged", keyspace.sum(|tally| &tally.records));
+    let errors: u64 = counters.errors().iter().map(|(_, count)| count).sum();
+    lines.field("total_error_replies", errors);
+    lines.field("acl_access_denied_auth", seen.node.acl.log.count(Cause::Auth));
+    lines.field("acl_access_denied_cmd", seen.node.acl.log.count(Cause::Command));
+    lines.field("acl_access_denied_key", seen.node.acl.log.count(Cause::Key));
+    lines.field("acl_access_denied_channel", seen.node.acl.log.count(Cause::Channel));
+    replication::stats(seen.node, lines);
+}
+
+fn cpu(_: &InfoContext<'_>, lines: &mut Lines) {
+    let cpu = process::cpu();
+    lines.field("used_cpu_sys", format_args!("{:.6}", cpu.system));
+    lines.field("used_cpu_user", format_args!("{:.6}", cpu.user));
+    lines.field("used_cpu_sys_children", format_args!("{:.6}", cpu.system_children));
+    lines.field("used_cpu_user_children", format_args!("{:.6}", cpu.user_children));
+}
+
+fn keyspace(seen: &InfoContext<'_>, lines: &mut Lines) {
+    let keyspace = &seen.node.keyspace;
+    for db in 0..16 {
+        let (keys, expires) = (keyspace.len(db), keyspace.deadlines(db));
+        if keys > 0 {
+            let counts = format!("keys={keys},expires={expires},avg_ttl=0");
+            lines.field(&format!("db{db}"), counts);
+        }
+    }
+}

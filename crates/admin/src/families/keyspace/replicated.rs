@@ -1,0 +1,40 @@
+//! The part of KEYSPACE ALTER that changes `fsync`, `r`, `w` and `sloppy`; see [`trefoil_replica::policy`].
+
+use trefoil_commands::CommandError;
+use trefoil_node::worker::NodeCall;
+use trefoil_replica::manifest::store_policies;
+use trefoil_replica::policy;
+use trefoil_store::catalog::{Change, Namespace};
+
+use super::refused;
+
+/// Changes those of the validated `pairs` that are replicated policies, durably. Returns false if
+/// nothing was done yet and the command has to run again.
+pub(super) fn alter(
+    call: &mut NodeCall<'_>,
+    pairs: &[(&[u8], &[u8])],
+) -> Result<bool, CommandError> {
+    let (names, pairs): (Vec<&str>, Vec<_>) =
+        pairs.iter().filter_map(|pair| Some((policy::replicated(pair.0)?, *pair))).unzip();
+    if names.is_empty() {
+        return Ok(true);
+    }
+    let stored = if policy::is_shared(&call.worker.node) {
+        let changes = names.iter().zip(&pairs).map(|(name, (_, value))| Change {
+            name: name.as_bytes().to_vec(),
+            value: Some(value.to_vec()),
+        });
+        if !call.change_catalog(Namespace::Policies, |_| Ok(changes.collect()))? {
+            return Ok(false);
+        }
+        policy::apply(&call.worker.node)
+    } else {
+        call.worker.node.set_config(&pairs).map_err(refused)?;
+        store_policies(call.worker.node.manifest.get(), &call.worker.node.settings, &names)
+    };
+    stored.map(|()| true).map_err(|error| {
+        CommandError::Detailed(format!(
+            "MISCONF the policy is in force, but the manifest cannot be written: {error}"
+        ))
+    })
+}

@@ -1,0 +1,75 @@
+//! Commands about connections and the node, one file per theme.
+
+mod acl;
+mod asked;
+mod client;
+mod cluster;
+mod command;
+mod config;
+mod conflict;
+mod connection;
+mod consistency;
+mod debug;
+mod failover;
+mod fields;
+mod handshake;
+mod help;
+mod hints;
+mod info;
+mod keyspace;
+mod latency;
+mod module;
+mod monitor;
+mod ordered;
+mod persistence;
+mod pubsub;
+mod replication;
+mod role;
+mod scripting;
+mod sentinel;
+mod server;
+mod slowlog;
+mod transactions;
+mod wait;
+
+use trefoil_commands::Command;
+use trefoil_node::worker::NodeHandler;
+
+/// Subcommands that need the node although their container is a data command, with that container's name.
+pub(crate) const DATA_SUBCOMMANDS: &[(&str, Command<NodeHandler>)] =
+    &[("memory", info::MEMORY_STATS)];
+
+/// Every command that works on the connection or the node.
+pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
+    [
+        acl::COMMANDS,
+        client::COMMANDS,
+        cluster::COMMANDS,
+        conflict::COMMANDS,
+        hints::COMMANDS,
+        connection::COMMANDS,
+        consistency::COMMANDS,
+        debug::COMMANDS,
+        failover::COMMANDS,
+        handshake::COMMANDS,
+        persistence::COMMANDS,
+        pubsub::COMMANDS,
+        transactions::COMMANDS,
+        config::COMMANDS,
+        command::COMMANDS,
+        info::COMMANDS,
+        keyspace::COMMANDS,
+        replication::COMMANDS,
+        role::COMMANDS,
+        module::COMMANDS,
+        scripting::COMMANDS,
+        sentinel::COMMANDS,
+        server::COMMANDS,
+        slowlog::COMMANDS,
+        latency::COMMANDS,
+        monitor::COMMANDS,
+        wait::COMMANDS,
+    ]
+    .into_iter()
+    .flatten()
+}

@@ -1,0 +1,88 @@
+//! REPLICATION: what is promised about acknowledged writes, how far followers are, who is electable.
+
+mod copy;
+mod diff;
+mod diverged;
+mod lag;
+mod members;
+mod peer;
+mod promise;
+#[cfg(test)]
+mod testing;
+mod verify;
+
+use trefoil_commands::{Command, Flags, Group, Spec};
+use trefoil_node::worker::NodeHandler;
+
+use super::help::{container, help, reply_help};
+
+/// The family's commands.
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+    spec: Spec {
+        name: "replication",
+        arity: -2,
+        group: Group::Server,
+        since: "7.2.0",
+        summary: "Replication monitoring and repair commands.",
+        complexity: "Depends on subcommand.",
+        ..Spec::BASE
+    },
+    run: container,
+    subcommands: &[
+        diverged::DIVERGED,
+        members::FORGET,
+        HELP,
+        lag::LAG,
+        members::MEMBERS,
+        peer::PEER,
+        promise::PROMISE,
+        diverged::RECEIPTS,
+        verify::VERIFY,
+    ],
+}];
+
+/// What only tells.
+const ABOUT: Spec = Spec {
+    arity: -2,
+    flags: Flags::LOADING.with(Flags::STALE),
+    group: Group::Server,
+    since: "7.2.0",
+    ..Spec::BASE
+};
+
+/// Subcommands that show other nodes or their keys are in `@admin`, like ROLE.
+const REVEALS: Flags = ABOUT.flags.with(Flags::REVEALS);
+
+const HELP: Command<NodeHandler> = help(|call| {
+    reply_help(
+        call,
+        &[
+            "REPLICATION <subcommand> [<arg> ...]. Subcommands are:",
+            "PROMISE [<keyspace>]",
+            "    The current guarantees for acknowledged writes, and the writes at risk.",
+            "LAG [<keyspace>]",
+            "    The replication lag of each follower and region.",
+            "MEMBERS",
+            "    The followers whose acknowledgements count.",
+            "FORGET <node>",
+            "    Permanently remove a follower and stop retaining log for it.",
+            "PEER",
+            "    The peer port.",
+            "DIVERGED LIST | SHOW <id> [<count>] | DIFF <id> [<count>] | APPLY <id> [IF-UNCHANGED] |",
+            "DROP <id>",
+            "    Manage archives of diverged writes: list them, show their changes, compare \
+             them with",
+            "    current values, reapply writes to unchanged keys, or delete them.",
+            "DIVERGED FETCH <id> <offset> | STORE <file> <offset> <bytes> | STORE <file> <length> END",
+            "    Copies an archive to the leader, where it can be applied: `trefoil diverged apply`.",
+            "RECEIPTS",
+            "    Past log truncations and the acknowledgement policy at the time.",
+            "VERIFY",
+            "    Compare this region's data with each other region and report the first \
+             differing key.",
+            "    This can take a while; writes may continue meanwhile.",
+            "HELP",
+            "    Show this help.",
+        ],
+    )
+});

@@ -1,0 +1,38 @@
+//! REPLICATION PEER: where other nodes connect. REPLICAOF names a port for clients; a follower asks
+//! there for this one.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_commands::{Command, Spec};
+use trefoil_node::worker::{Flow, NodeHandler};
+
+use super::ABOUT;
+
+pub(super) const PEER: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "peer",
+        arity: 2,
+        summary: "Returns the peer port, or 0 if it is disabled.",
+        ..ABOUT
+    },
+    |call| {
+        let port = call.worker.node.replication.peer_port.load(Relaxed);
+        call.reply().integer(i64::from(port));
+        Ok(Flow::Continue)
+    },
+);
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering::Relaxed;
+
+    use crate::test_node;
+
+    #[test]
+    fn the_port_for_nodes_is_told() {
+        let mut node = test_node(1);
+        let mut client = node.client();
+        node.node.replication.peer_port.store(7_379, Relaxed);
+        node.check(&mut client, &[("REPLICATION PEER", ":7379")]);
+    }
+}

@@ -1,0 +1,449 @@
+//! REPLICATION PROMISE: the durability and consistency guarantees currently in force.
+//!
+//! A guarantee is listed only while it holds. The amount of data at risk is a measurement.
+
+use trefoil_clock::Lsn;
+use trefoil_commands::{Command, CommandError, Spec};
+use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
+use trefoil_node::node::Node;
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::regions::{Quorum, Regions};
+use trefoil_replica::replication::{FollowerRow, LinkState, Role};
+use trefoil_replica::wal::LogHealth;
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks};
+
+use super::{ABOUT, lag};
+use crate::families::fields::Fields;
+use crate::families::keyspace::{self, Mode};
+use crate::families::role;
+use crate::topology::is_master;
+
+pub(super) const PROMISE: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "promise",
+        summary: "Returns the guarantees currently in force and how much data a failure could lose.",
+        complexity: "O(N) in the number of followers",
+        args: &[keyspace::NAME],
+        ..ABOUT
+    },
+    promise,
+);
+
+fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    keyspace::check_name(call, 2)?;
+    let now_ms = call.worker.writer.now_ms;
+    let node = &call.worker.node;
+    let mut fields = Fields::default();
+    let policy = node.settings.policy();
+    fields.text("keyspace", keyspace::DEFAULT);
+    fields.text("mode", Mode::of(node).name());
+    fields.text("role", node.replication.role().name());
+    fields.number("epoch", node.replication.epoch().0);
+    fields.text("fsync", node.log.fsync().name());
+    fields.text("acks", policy.acks.to_string());
+    fields.text("ack-level", policy.level.name());
+    fields.text("on-lost-acks", policy.on_lost.name());
+    if let Some(regions) = &node.regions {
+        let Quorums { reads, writes } = node.quorums();
+        fields.number("replicas", regions.quorum.replicas() as u64);
+        fields.number("reachable", regions.quorum.reachable(regions.quorum.here()) as u64);
+        fields.number("r", regions.quorum.need(reads).needed as u64);
+        fields.number("w", regions.quorum.need(writes).needed as u64);
+        let missed = |after_ms| regions.quorum.missed(node.quorums(), after_ms);
+        fields.optional("stale-reads-per-million-at-once", missed(0));
+        fields.optional("stale-reads-per-million-after-10-ms", missed(10));
+    }
+    fields.text("acknowledgements", acknowledgements(node, policy));
+    fields.text("writes", writes(node));
+    if is_master(&node.replication) {
+        fields.list("acknowledged-writes-survive", survive(node, policy));
+        fields.list("reads-offered", reads_of_leader(node));
+        what_can_be_lost(node, &mut fields);
+    } else {
+        fields.list(
+            "acknowledged-writes-survive",
+            vec!["run REPLICATION PROMISE on the leader".into()],
+        );
+        fields.list("reads-offered", reads_of_follower(node, now_ms));
+        behind_the_leader(node, &mut fields);
+    }
+    fields.text("linearizable-scope", linearizable_scope(node));
+    fields.write(&mut call.reply());
+    Ok(Flow::Continue)
+}
+
+fn acknowledgements(node: &Node, policy: AckPolicy) -> &'static str {
+    match policy.acks {
+        _ if !is_master(&node.replication) => "by the leader",
+        Acks::Async if node.quorums().writes > 1 => "by w replicas, including this one",
+        Acks::Async => "by the local log",
+        _ if node.replication.is_degraded() => {
+            "degraded: by the local log only, because too few followers are attached"
+        }
+        _ if node.replication.is_blocked() => "blocked: too few followers are attached",
+        Acks::SemiSync(_) => "by the local log and followers",
+        Acks::Sync => "by the local log and all members",
+    }
+}
+
+fn writes(node: &Node) -> &'static str {
+    match node.replication.role() {
+        Role::Following => match node.settings.freshness.follower_writes() {
+            FollowerWrites::Forward => "forwarded to the leader",
+            FollowerWrites::Readonly | FollowerWrites::Moved => {
+                "refused: send writes to the leader"
+            }
+        },
+        Role::Loading => "refused: data is being loaded",
+        Role::Deposed => "refused: this node is no longer the leader",
+        Role::Recovering => {
+            "refused: recovering from a crash and waiting for the followers' log positions"
+        }
+        Role::Leading if node.log.health() != LogHealth::Writing => {
+            "refused: the log can't be written"
+        }
+        Role::Leading if !node.control_plane.lease.holds() => {
+            "refused: the leader has lost contact with the majority of the cluster"
+        }
+        Role::Leading if node.replication.is_blocked() => "refused: too few followers are attached",
+        Role::Leading if lacks_replicas(node) => {
+            "refused: fewer replicas are reachable than r and w require"
+        }
+        Role::Leading => "accepted",
+    }
+}
+
+fn lacks_replicas(node: &Node) -> bool {
+    let lacks = |quorum: &Quorum| quorum.lacks(node.quorums(), quorum.here()).is_some();
+    node.regions.as_ref().is_some_and(|regions| lacks(&regions.quorum))
+}
+
+/// What an acknowledged write survives.
+fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
+    let mut sentences = vec![of_the_log(node.log.fsync()).to_string()];
+    if node.replication.is_degraded() && policy.acks != Acks::Async {
+        sentences.push(format!("degraded: until enough followers are attached again, {FAILOVER}"));
+        return sentences;
+    }
+    if let Some(regions) = node.regions.as_ref().filter(|_| Mode::of(node) == Mode::Leaderless) {
+        sentences.extend(of_quorums(node, regions));
+        return sentences;
+    }
+    // A received record is lost with the power of the follower that has it.
+    let power = match policy.level {
+        AckLevel::Received => {
+            ", unless the followers that acknowledged it lose power (ack-level flushed covers that)"
+        }
+        AckLevel::Flushed | AckLevel::Applied => ", even if the followers lose power",
+    };
+    sentences.push(match policy.acks {
+        Acks::Async => format!("P5: {FAILOVER}"),
+        Acks::SemiSync(k) => format!(
+            "P4: an acknowledged write survives the loss of the leader{}{power}; with too few \
+             followers, on-lost-acks decides whether writes are refused or degraded",
+            and_followers(k - 1)
+        ),
+        Acks::Sync => format!(
+            "P3: while one in-sync replica survives, no acknowledged write is lost{power}; clients \
+             never read a write that is later lost"
+        ),
+    });
+    if node.regions.is_some() {
+        sentences.push(
+            "other regions receive writes asynchronously: losing this whole region loses the \
+             writes that they haven't received"
+                .into(),
+        );
+    }
+    sentences
+}
+
+/// What several replicas that write promise together.
+fn of_quorums(node: &Node, regions: &Regions) -> Vec<String> {
+    let Quorums { reads, writes } = node.quorums();
+    let replicas = regions.quorum.replicas();
+    let w = regions.quorum.need(writes).needed;
+    // Another zone may have one replica only.
+    let anywhere = |needed| if needed == LOCAL { 1 } else { usize::from(needed) };
+    let mut sentences = Vec::new();
+    if w > 1 {
+        let others = w - 1;
+        sentences.push(format!(
+            "an acknowledged write survives the loss of any {others} of {replicas} replicas"
+        ));
+    }
+    sentences.push(if [reads, writes] == [LOCAL; 2] {
+        "P14 within a zone: a read that starts after an acknowledged write sees it or something newer, on any replica of that zone; \
+         reads in other zones may miss it until it is replicated there"
+            .into()
+    } else if anywhere(reads) + anywhere(writes) > replicas {
+        "P14: a read that starts after an acknowledged write sees it or something newer, on any replica".into()
+    } else {
+        format!(
+            "r + w does not exceed the {replicas} replicas: a read on another replica may miss an acknowledged write until it is replicated there"
+        )
+    });
+    sentences
+}
+
+fn and_followers(count: u32) -> String {
+    match count {
+        0 => String::new(),
+        1 => " and any 1 follower".to_string(),
+        count => format!(" and any {count} followers"),
+    }
+}
+
+const FAILOVER: &str = "a failover can lose the most recent writes; when the old leader rejoins, \
+                        it saves them in a diverged archive (REPLICATION DIVERGED LIST)";
+
+fn of_the_log(fsync: Fsync) -> &'static str {
+    match fsync {
+        Fsync::Always => {
+            "P1: an acknowledged write survives kill -9 and power loss of the node (unless a failover \
+             under P5 moves it to a diverged archive)"
+        }
+        Fsync::Everysec => {
+            "P2: at most the last second is lost in a crash or power loss; recovery leaves no gaps \
+             and no partial transactions"
+        }
+        Fsync::No => {
+            "a power loss loses the writes that the operating system had not flushed; recovery \
+             leaves no gaps and no partial transactions"
+        }
+    }
+}
+
+const NOT_LINEARIZABLE: &str = "not linearizable, whatever r and w are: concurrent \
+                                writes on different replicas all succeed and are merged";
+
+/// Whose writes `CONSISTENCY linearizable` orders a read against.
+fn linearizable_scope(node: &Node) -> &'static str {
+    match Mode::of(node) {
+        Mode::SingleLeader => "cluster",
+        Mode::MultiLeader => "region",
+        Mode::Leaderless => "none",
+    }
+}
+
+fn linearizable(node: &Node, with_single_leader: &'static str) -> &'static str {
+    match Mode::of(node) {
+        Mode::SingleLeader => with_single_leader,
+        Mode::MultiLeader => {
+            "linearizable within this region only: a read may return a value that another region \
+             has already overwritten"
+        }
+        Mode::Leaderless => NOT_LINEARIZABLE,
+    }
+}
+
+fn reads_of_leader(node: &Node) -> Vec<String> {
+    if Mode::of(node) == Mode::Leaderless {
+        return vec![
+            "r = 1: this replica's data, which may be stale".into(),
+            "r > 1: includes every write that the r replicas held when the read began".into(),
+            NOT_LINEARIZABLE.into(),
+        ];
+    }
+    [
+        "eventual",
+        "session",
+        "bounded",
+        linearizable(node, "linearizable, unless an operator forces another node to become leader"),
+    ]
+    .map(str::to_string)
+    .to_vec()
+}
+
+fn reads_of_follower(node: &Node, now_ms: u64) -> Vec<String> {
+    let replication = &node.replication;
+    let link = replication.leader().map_or(LinkState::Down, |link| link.state);
+    if !replication.is_ready() || replication.role() != Role::Following {
+        return vec!["by the leader only: the local data is not yet confirmed as committed".into()];
+    }
+    let mut reads = vec!["eventual".to_string(), "session".to_string()];
+    let fresh_at_ms = replication.fresh_at_ms();
+    if fresh_at_ms > 0 {
+        reads.push(format!("bounded {}", now_ms.saturating_sub(fresh_at_ms)));
+    }
+    if link == LinkState::Streaming {
+        reads.push(linearizable(node, "linearizable, by the leader").to_string());
+    }
+    reads
+}
+
+/// The follower that has most.
+fn best(rows: &[FollowerRow]) -> Option<&FollowerRow> {
+    rows.iter().filter(|row| row.state.is_online()).max_by_key(|row| row.received)
+}
+
+fn what_can_be_lost(node: &Node, fields: &mut Fields) {
+    let last = node.keyspace.sequencer().last_lsn();
+    let acknowledged = node.released().min(last);
+    let behind = |lsn: Lsn| acknowledged.0.saturating_sub(lsn.0);
+    let rows = node.replication.followers();
+    let attached = rows.iter().filter(|row| row.state.is_attached()).count();
+    fields.number("followers", attached as u64);
+    fields.number("members", node.replication.members().len() as u64);
+    let (in_sync, others): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_in_sync());
+    let names = |rows: Vec<&FollowerRow>| rows.iter().map(|row| row.node.to_string()).collect();
+    fields.list("in-sync", names(in_sync));
+    fields.list("not-in-sync", names(others));
+    let millis = match node.log.fsync() {
+        Fsync::Always => Some(0),
+        Fsync::Everysec => Some(1_000),
+        Fsync::No => None,
+    };
+    fields.number("may-be-lost-on-power-loss-records", behind(node.log.durable()));
+    fields.optional("may-be-lost-on-power-loss-ms", millis);
+    fields.number("not-handed-to-the-system-records", behind(node.log.appended()));
+    fields.number("not-handed-to-the-system-bytes", node.log.bytes() as u64);
+    let best = best(&rows);
+    let lost = best.map(|row| behind(row.received));
+    fields.text("best-follower", best.map_or(String::new(), |row| row.node.to_string()));
+    fields.optional("may-be-lost-on-failover-records", lost);
+    fields.optional(
+        "may-be-lost-on-failover-bytes",
+        best.zip(lost).map(|(row, lost)| bytes(row, lost)),
+    );
+    let age = best.zip(lost).and_then(|(row, lost)| if lost == 0 { Some(0) } else { row.lag_ms });
+    fields.optional("may-be-lost-on-failover-ms", age);
+}
+
+/// About how many bytes so many of the records are that a follower lacks.
+fn bytes(row: &FollowerRow, records: u64) -> u64 {
+    let share = u128::from(row.lag_bytes) * u128::from(records);
+    share.div_ceil(u128::from(row.lag_records.max(1))) as u64
+}
+
+fn behind_the_leader(node: &Node, fields: &mut Fields) {
+    let link = node.replication.leader();
+    let applied = role::applied(node).0;
+    let state = link.as_ref().map_or(LinkState::Down, |link| link.state);
+    let leader = link.as_ref().map_or(String::new(), |link| format!("{}:{}", link.host, link.port));
+    fields.text("leader", leader);
+    fields.text("link", lag::link_name(state));
+    fields.number("applied-lsn", applied);
+    fields.optional("lag-records", link.map(|link| link.end.0.saturating_sub(applied)));
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Lsn, NodeId};
+    use trefoil_node::testing::{START_MS, TestClient, TestNode};
+    use trefoil_replica::replication::testing::row;
+    use trefoil_replica::replication::{FollowerRow, Role};
+
+    use crate::test_node;
+
+    #[track_caller]
+    fn check(node: &mut TestNode, client: &mut TestClient, parts: &[&str]) {
+        let promise = node.run(client, "REPLICATION PROMISE default");
+        for part in parts {
+            assert!(promise.contains(part), "{part}: {promise}");
+        }
+    }
+
+    #[test]
+    fn the_promise_follows_the_policy_and_the_log() {
+        let mut node = test_node(1);
+        let mut client = node.client();
+        node.check(
+            &mut client,
+            &[
+                ("KEYSPACE ALTER default fsync everysec", "+OK"),
+                ("SET k v", "+OK"),
+                ("REPLICATION PROMISE other", "-ERR there is no keyspace 'other'"),
+            ],
+        );
+        let parts = [
+            "$4 mode $13 single-leader $4 role $6 leader",
+            "$5 fsync $8 everysec $4 acks $5 async",
+            "P2: at most the last second is lost",
+            "P5: a failover can lose the most recent writes",
+            "$33 may-be-lost-on-power-loss-records :1",
+            "$28 may-be-lost-on-power-loss-ms :1000",
+            "$31 may-be-lost-on-failover-records $-1",
+            "$6 writes $8 accepted",
+        ];
+        check(&mut node, &mut client, &parts);
+        node.check(&mut client, &[("KEYSPACE ALTER default fsync always", "+OK")]);
+        let parts =
+            ["P1: an acknowledged write survives", "$33 may-be-lost-on-power-loss-records :0"];
+        check(&mut node, &mut client, &parts);
+    }
+
+    #[test]
+    fn what_a_failover_loses_is_what_the_best_follower_lacks() {
+        let mut node = test_node(1);
+        let mut client = node.client();
+        for _ in 0..5 {
+            node.run(&mut client, "SET k v");
+        }
+        let behind = |received, records| FollowerRow {
+            received: Lsn(received),
+            lag_records: records,
+            lag_bytes: 100 * records,
+            lag_ms: Some(9),
+            ..row(received.into())
+        };
+        node.node.replication.set_followers(vec![behind(1, 4), behind(2, 5)]);
+        let best = format!("$13 best-follower $32 {}", NodeId(2));
+        let parts = [
+            &best,
+            "$31 may-be-lost-on-failover-records :3",
+            "$29 may-be-lost-on-failover-bytes :300",
+            "$26 may-be-lost-on-failover-ms :9",
+            "$9 followers :2",
+        ];
+        check(&mut node, &mut client, &parts);
+        let (one, two) = (NodeId(1), NodeId(2));
+        let member = FollowerRow { is_member: true, ..row(2) };
+        node.node.replication.set_followers(vec![behind(1, 4), member]);
+        let parts = [format!("$7 in-sync *1 $32 {two}"), format!("$11 not-in-sync *1 $32 {one}")];
+        check(&mut node, &mut client, &parts.each_ref().map(String::as_str));
+        node.node.replication.set_followers(vec![behind(1, 4), behind(2, 5)]);
+        node.check(&mut client, &[("KEYSPACE ALTER default acks semi-sync:1", "+OK")]);
+        node.node.replication.set_remote(Some(Lsn(2)));
+        let parts = [
+            "P4: an acknowledged write survives the loss of the leader, unless the followers",
+            "$31 may-be-lost-on-failover-records :0",
+            "$26 may-be-lost-on-failover-ms :0",
+        ];
+        check(&mut node, &mut client, &parts);
+    }
+
+    #[test]
+    fn what_is_not_in_force_is_not_promised() {
+        let mut node = test_node(1);
+        let mut client = node.client();
+        let alter = "KEYSPACE ALTER default acks sync ack-level flushed on-lost-acks degrade";
+        node.check(&mut client, &[(alter, "+OK")]);
+        check(
+            &mut node,
+            &mut client,
+            &["P3: while one in-sync replica survives", "even if the followers lose power"],
+        );
+        node.node.replication.set_admission(false, true);
+        let promise = node.run(&mut client, "REPLICATION PROMISE");
+        assert!(
+            !promise.contains("P3:") && promise.contains("degraded: until enough followers"),
+            "{promise}"
+        );
+        node.node.replication.set_admission(true, false);
+        check(&mut node, &mut client, &["refused: too few followers are attached", "blocked: "]);
+    }
+
+    #[test]
+    fn a_follower_offers_what_its_link_allows() {
+        let mut node = test_node(1);
+        let mut client = node.client();
+        node.node.replication.set_role(Role::Following);
+        node.node.replication.set_fresh_at_ms(START_MS - 40);
+        let parts =
+            ["$4 role $8 follower", "forwarded to the leader", "$10 bounded 40", "$4 link $4 down"];
+        check(&mut node, &mut client, &parts);
+        node.node.replication.set_ready(false);
+        check(&mut node, &mut client, &["by the leader only"]);
+    }
+}

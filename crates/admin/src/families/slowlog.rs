@@ -1,0 +1,193 @@
+//! SLOWLOG: the last commands that ran for long.
+
+use std::sync::Arc;
+
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+
+use super::help::{container, help, reply_help};
+
+/// The family's commands.
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+    spec: Spec {
+        name: "slowlog",
+        arity: -2,
+        group: Group::Server,
+        since: "2.2.12",
+        summary: "Slow log commands.",
+        complexity: "Depends on subcommand.",
+        ..Spec::BASE
+    },
+    run: container,
+    subcommands: &[GET, HELP, LEN, RESET],
+}];
+
+const SUBCOMMAND: Spec = Spec {
+    arity: 2,
+    flags: Flags::ADMIN.with(Flags::LOADING).with(Flags::STALE),
+    group: Group::Server,
+    since: "2.2.12",
+    ..Spec::BASE
+};
+
+/// Entries that are shown when nobody says how many.
+const SHOWN: usize = 10;
+
+const GET: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "get",
+        arity: -2,
+        summary: "Returns the most recent slow commands and their durations.",
+        complexity: "O(N) where N is the number of entries returned",
+        args: &[Arg { optional: true, ..Arg::required("count", ArgKind::Integer) }],
+        tips: &["request_policy:all_nodes", "nondeterministic_output"],
+        ..SUBCOMMAND
+    },
+    get,
+);
+
+/// How many entries `GET [<count>]` asks for, -1 being all.
+pub(super) fn shown(call: &NodeCall<'_>) -> Result<usize, CommandError> {
+    match call.args.len() {
+        2 => Ok(SHOWN),
+        3 => match parse_i64(call.args.get(2)) {
+            Some(-1) => Ok(usize::MAX),
+            count => count
+                .and_then(|count| usize::try_from(count).ok())
+                .ok_or(CommandError::Other("ERR count should be greater than or equal to -1")),
+        },
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+fn get(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let count = shown(call)?;
+    let node = Arc::clone(&call.worker.node);
+    let log = node.timing.slow_log();
+    let mut reply = call.reply();
+    reply.array(count.min(log.len()));
+    for (id, command) in log.newest().take(count) {
+        reply.array(6);
+        reply.integer(id as i64);
+        reply.integer(command.ended_s as i64);
+        reply.integer(command.micros as i64);
+        reply.array(command.args.len());
+        for arg in &command.args {
+            reply.bulk(arg);
+        }
+        reply.bulk(command.peer.to_string().as_bytes());
+        reply.bulk(&command.name);
+    }
+    Ok(Flow::Continue)
+}
+
+const LEN: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "len",
+        summary: "Counts the slow log entries.",
+        tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
+        ..SUBCOMMAND
+    },
+    |call| {
+        let len = call.worker.node.timing.slow_log().len();
+        call.reply().integer(len as i64);
+        Ok(Flow::Continue)
+    },
+);
+
+const RESET: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "reset",
+        summary: "Clears the slow log.",
+        complexity: "O(N) where N is the number of entries in the slowlog",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        ..SUBCOMMAND
+    },
+    |call| {
+        call.worker.node.timing.slow_log().clear();
+        call.reply().ok();
+        Ok(Flow::Continue)
+    },
+);
+
+const HELP: Command<NodeHandler> = help(|call| {
+    reply_help(
+        call,
+        &[
+            "SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+            "GET [<count>]",
+            "    The most recent slow commands, newest first (default: 10, -1: all). Each \
+             entry has:",
+            "    id, Unix time, microseconds, arguments, address and name of the client.",
+            "LEN",
+            "    Count the entries.",
+            "RESET",
+            "    Clear the slow log.",
+            "HELP",
+            "    Show this help.",
+        ],
+    )
+});
+
+#[cfg(test)]
+mod tests {
+
+    use crate::test_node;
+
+    /// The microseconds that an entry took, as `T`.
+    fn without_time(reply: &str) -> String {
+        let mut words: Vec<&str> = reply.split(' ').collect();
+        let entries: Vec<usize> =
+            words.iter().enumerate().filter(|(_, word)| **word == "*6").map(|(at, _)| at).collect();
+        for at in entries {
+            words[at + 3] = "T";
+        }
+        words.join(" ")
+    }
+
+    #[test]
+    fn commands_are_kept_with_where_they_came_from() {
+        let mut node = test_node(1);
+        let mut client = node.client();
+        node.check(
+            &mut client,
+            &[
+                ("SLOWLOG LEN", ":0"),
+                ("CLIENT SETNAME me", "+OK"),
+                ("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3", "+OK"),
+                (
+                    "AUTH secret",
+                    "-ERR AUTH <password> called without any password configured for \
+                    the default user. Are you sure your configuration is correct?",
+                ),
+                ("MULTI", "+OK"),
+                ("GET k", "+QUEUED"),
+                ("EXEC", "*1 $-1"),
+                ("GET", "-ERR wrong number of arguments for 'get' command"),
+                ("CONFIG SET slowlog-log-slower-than -1", "+OK"),
+                ("SLOWLOG LEN", ":3"),
+            ],
+        );
+        let end = "$15 127.0.0.1:40000 $2 me";
+        assert_eq!(
+            without_time(&node.run(&mut client, "SLOWLOG GET")),
+            format!(
+                "*3 *6 :3 :1700000000 T *2 $3 GET $1 k {end} *6 :2 :1700000000 T *1 $5 MULTI {end} \
+                 *6 :1 :1700000000 T *2 $4 AUTH $10 (redacted) {end}"
+            )
+        );
+        assert!(node.run(&mut client, "SLOWLOG GET 1").starts_with("*1 *6 :3 "));
+        assert!(node.run(&mut client, "SLOWLOG GET -1").starts_with("*3 *6 :3 "));
+        let wrong = "-ERR count should be greater than or equal to -1";
+        node.check(
+            &mut client,
+            &[
+                ("SLOWLOG GET 0", "*0"),
+                ("SLOWLOG GET -2", wrong),
+                ("SLOWLOG GET x", wrong),
+                ("SLOWLOG RESET", "+OK"),
+                ("SLOWLOG GET", "*0"),
+            ],
+        );
+    }
+}

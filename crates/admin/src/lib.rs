@@ -1,0 +1,17 @@
+//! Commands about connections, the server and the cluster, including INFO, Sentinel and the metrics.
+
+mod families;
+pub mod metrics;
+mod topology;
+
+/// Builds the command table. Call it before creating a node or parsing ACL rules.
+pub fn install_commands() {
+    trefoil_node::worker::install_commands(families::all(), families::DATA_SUBCOMMANDS);
+}
+
+/// Creates a node for tests that knows every command.
+#[must_use]
+pub fn test_node(workers: usize) -> trefoil_node::testing::TestNode {
+    install_commands();
+    trefoil_node::testing::TestNode::with_workers(workers)
+}

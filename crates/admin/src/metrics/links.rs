@@ -1,0 +1,193 @@
+//! How links stand: each follower as its leader sees it, and the leader as its follower sees it.
+
+use std::fmt;
+
+use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
+
+use super::metric::{Metric, Number, Samples, Seen, gauge, seconds};
+
+const FOLLOWER: &[&str] = &["node", "address"];
+const FOLLOWER_STATE: &[&str] = &["node", "address", "state"];
+
+pub(super) const OF_FOLLOWERS: &[Metric] = &[
+    gauge("trefoil_follower_state", "1 for the follower's current state.", |seen, out| {
+        for row in &*seen.followers {
+            let (node, address) = labels(row);
+            out.put_state(&[&node, &address], &follower_states(), row.state.name())?;
+        }
+        Ok(())
+    })
+    .labels(FOLLOWER_STATE),
+    gauge(
+        "trefoil_follower_member",
+        "1 if the follower's acknowledgements count towards commits.",
+        |seen, out| each(seen, out, |row| Some(row.is_member.into())),
+    )
+    .labels(FOLLOWER),
+    gauge("trefoil_follower_sent_lsn", "Highest LSN sent to the follower.", |seen, out| {
+        each(seen, out, |row| Some(row.sent.0.into()))
+    })
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_received_lsn",
+        "Highest LSN that the follower has written to its operating system.",
+        |seen, out| each(seen, out, |row| Some(row.received.0.into())),
+    )
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_flushed_lsn",
+        "Highest LSN that the follower has synced to disk.",
+        |seen, out| each(seen, out, |row| Some(row.flushed.0.into())),
+    )
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_applied_lsn",
+        "Highest LSN that the follower has applied.",
+        |seen, out| each(seen, out, |row| Some(row.applied.0.into())),
+    )
+    .labels(FOLLOWER),
+    gauge("trefoil_follower_lag_records", "Replication lag in records.", |seen, out| {
+        each(seen, out, |row| Some(row.lag_records.into()))
+    })
+    .labels(FOLLOWER),
+    gauge("trefoil_follower_lag", "Approximate replication lag in bytes.", |seen, out| {
+        each(seen, out, |row| Some(row.lag_bytes.into()))
+    })
+    .bytes()
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_lag",
+        "Upper bound on the staleness of the follower's data; absent while it is disconnected.",
+        |seen, out| each(seen, out, |row| row.lag_ms.map(|millis| seconds(millis).into())),
+    )
+    .seconds()
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_lagging",
+        "1 while the follower exceeds max-lag-records, max-lag-bytes or max-lag-ms.",
+        |seen, out| each(seen, out, |row| Some(row.is_lagging.into())),
+    )
+    .labels(FOLLOWER),
+    gauge("trefoil_follower_silent", "Time since the follower's last message.", |seen, out| {
+        each(seen, out, |row| Some(seconds(row.silent_ms).into()))
+    })
+    .seconds()
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_snapshot_sent",
+        "Snapshot bytes transferred to the follower in the current full sync.",
+        |seen, out| {
+            each(seen, out, |row| match row.state {
+                FollowerState::Snapshot { sent, .. } => Some(sent.into()),
+                _ => None,
+            })
+        },
+    )
+    .bytes()
+    .labels(FOLLOWER),
+    gauge(
+        "trefoil_follower_snapshot_size",
+        "Size of the snapshot in the current full sync.",
+        |seen, out| {
+            each(seen, out, |row| match row.state {
+                FollowerState::Snapshot { bytes, .. } => Some(bytes.into()),
+                _ => None,
+            })
+        },
+    )
+    .bytes()
+    .labels(FOLLOWER),
+];
+
+pub(super) const OF_LEADER: &[Metric] = &[
+    gauge(
+        "trefoil_leader_link_state",
+        "1 for the current state of the link to the leader.",
+        |seen, out| {
+            let all = ["connecting", "loading", "streaming", "down"];
+            seen.leader.as_ref().map_or(Ok(()), |leader| {
+                let now = match leader.state {
+                    LinkState::Connecting => all[0],
+                    LinkState::Loading { .. } => all[1],
+                    LinkState::Streaming => all[2],
+                    LinkState::Down => all[3],
+                };
+                out.put_state(&[], &all, now)
+            })
+        },
+    )
+    .labels(&["state"]),
+    gauge(
+        "trefoil_leader_end_lsn",
+        "Highest LSN that the leader is known to have.",
+        |seen, out| of_leader(seen, out, |leader| Some(leader.end.0.into())),
+    ),
+    gauge(
+        "trefoil_leader_silent",
+        "Time since the leader's last message; not shown before the first one.",
+        |seen, out| {
+            let silent_ms = |heard_ms| seen.now_ms.saturating_sub(heard_ms);
+            let heard_ms = seen.leader.as_ref().map_or(0, |leader| leader.heard_ms);
+            if heard_ms == 0 { Ok(()) } else { out.put(seconds(silent_ms(heard_ms))) }
+        },
+    )
+    .seconds(),
+    gauge(
+        "trefoil_leader_snapshot_received",
+        "Snapshot bytes received in the current full sync.",
+        |seen, out| {
+            of_leader(seen, out, |leader| match leader.state {
+                LinkState::Loading { received, .. } => Some(received.into()),
+                _ => None,
+            })
+        },
+    )
+    .bytes(),
+    gauge(
+        "trefoil_leader_snapshot_size",
+        "Size of the snapshot in the current full sync.",
+        |seen, out| {
+            of_leader(seen, out, |leader| match leader.state {
+                LinkState::Loading { bytes, .. } => Some(bytes.into()),
+                _ => None,
+            })
+        },
+    )
+    .bytes(),
+];
+
+fn follower_states() -> [&'static str; 5] {
+    use FollowerState::{CatchingUp, Detached, Lost, Snapshot, Streaming};
+    [Snapshot { sent: 0, bytes: 0 }, CatchingUp, Streaming, Detached, Lost].map(FollowerState::name)
+}
+
+fn labels(row: &FollowerRow) -> (String, String) {
+    let ip = row.ip.map(|ip| ip.to_string()).unwrap_or_default();
+    (row.node.to_string(), format!("{ip}:{}", row.port))
+}
+
+/// One sample per follower for which there is a value.
+fn each(
+    seen: &Seen<'_>,
+    out: &mut Samples<'_>,
+    value: fn(&FollowerRow) -> Option<Number>,
+) -> fmt::Result {
+    for row in &*seen.followers {
+        if let Some(value) = value(row) {
+            let (node, address) = labels(row);
+            out.put_for(&[&node, &address], value)?;
+        }
+    }
+    Ok(())
+}
+
+fn of_leader(
+    seen: &Seen<'_>,
+    out: &mut Samples<'_>,
+    value: fn(&LeaderLink) -> Option<Number>,
+) -> fmt::Result {
+    match seen.leader.as_ref().and_then(value) {
+        Some(value) => out.put(value),
+        None => Ok(()),
+    }
+}

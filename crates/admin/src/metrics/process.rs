@@ -1,0 +1,44 @@
+//! What is known of the process, with the names that all exporters use, and whether it serves.
+
+use std::fs;
+
+use trefoil_config::version;
+use trefoil_replica::readiness::readiness;
+use trefoil_telemetry::process;
+
+use super::metric::{Kind, Measure, Metric, Samples, Seen, Source, info};
+
+type Read = fn(Option<&Seen<'_>>, &mut Samples<'_>) -> std::fmt::Result;
+
+const fn always(name: &'static str, help: &'static str, kind: Kind, read: Read) -> Metric {
+    let source = Source::Always(read);
+    Metric { name, kind, measure: Measure::Plain, labels: &[], help, source }
+}
+
+pub(super) const METRICS: &[Metric] = &[
+    always(
+        "trefoil_ready",
+        "1 if the node is ready to serve clients, otherwise 0.",
+        Kind::Gauge,
+        |seen, out| out.put(seen.is_some_and(|seen| readiness(seen.node).is_ok())),
+    ),
+    always("process_cpu", "User and system CPU time.", Kind::Counter, |_, out| {
+        let cpu = process::cpu();
+        out.put(cpu.user + cpu.system)
+    })
+    .seconds(),
+    always("process_resident_memory", "Resident memory of the process.", Kind::Gauge, |_, out| {
+        out.put(process::resident_bytes())
+    })
+    .bytes(),
+    always("process_open_fds", "Open file descriptors.", Kind::Gauge, |_, out| {
+        let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+        out.put(open)
+    }),
+    info(
+        "trefoil",
+        "The Trefoil version and the Redis version that it reports to clients.",
+        |_, out| out.put_for(&[version::TREFOIL_VERSION, version::REDIS_VERSION], 1u64),
+    )
+    .labels(&["version", "redis_version"]),
+];

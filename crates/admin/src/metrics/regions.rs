@@ -1,0 +1,66 @@
+//! Other regions that write the same keyspace, as this node hears them.
+
+use std::fmt;
+
+use trefoil_replica::regions::Link;
+
+use super::metric::{Metric, Number, Samples, Seen, counter, gauge};
+
+const REGION: &[&str] = &["region"];
+
+pub(super) const METRICS: &[Metric] = &[
+    gauge(
+        "trefoil_region_up",
+        "1 while the replication link from the region is up.",
+        |seen, out| each(seen, out, |link| Some(u64::from(link.is_up).into())),
+    )
+    .labels(REGION),
+    counter("trefoil_region_heard_records", "Records received from the region.", |seen, out| {
+        each(seen, out, |link| Some(link.records.into()))
+    })
+    .labels(REGION),
+    gauge(
+        "trefoil_region_lag_records",
+        "Local records not yet sent to the region; absent while it is disconnected.",
+        |seen, out| each(seen, out, |link| link.untold.map(Number::from)),
+    )
+    .labels(REGION),
+    counter(
+        "trefoil_region_conflicts",
+        "Values that lost a conflict with a concurrent write.",
+        |seen, out| match seen.node.keyspace.conflicts() {
+            Some(conflicts) => out.put(conflicts.total()),
+            None => Ok(()),
+        },
+    ),
+    counter(
+        "trefoil_region_conflict_handler_failures",
+        "Conflict handler runs that failed or exceeded a limit.",
+        |seen, out| match &seen.node.regions {
+            Some(_) => out.put(trefoil_replica::regions::handler_failures()),
+            None => Ok(()),
+        },
+    ),
+    gauge(
+        "trefoil_region_unsettled_keys",
+        "Keys that currently carry CRDT metadata.",
+        |seen, out| match &seen.node.regions {
+            Some(_) => out.put(seen.node.keyspace.unsettled() as u64),
+            None => Ok(()),
+        },
+    ),
+];
+
+fn each(
+    seen: &Seen<'_>,
+    out: &mut Samples<'_>,
+    number: impl Fn(&Link) -> Option<Number>,
+) -> fmt::Result {
+    let Some(regions) = &seen.node.regions else { return Ok(()) };
+    for region in regions.map().others() {
+        if let Some(number) = number(&regions.link(region)) {
+            out.put_for(&[regions.map().name(region)], number)?;
+        }
+    }
+    Ok(())
+}

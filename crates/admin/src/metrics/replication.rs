@@ -1,0 +1,103 @@
+//! The node's place among others: role, epoch, what is committed, what could not be acknowledged.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::Lsn;
+use trefoil_node::node::Node;
+use trefoil_replica::replication::Role;
+
+use super::metric::{Metric, counter, gauge};
+
+const ROLES: [Role; 5] =
+    [Role::Leading, Role::Recovering, Role::Following, Role::Loading, Role::Deposed];
+
+pub(super) const METRICS: &[Metric] = &[
+    gauge("trefoil_replication_role", "1 for the node's current role.", |seen, out| {
+        out.put_state(&[], &ROLES.map(Role::name), seen.node.replication.role().name())
+    })
+    .labels(&["role"]),
+    gauge("trefoil_replication_epoch", "The current leader epoch.", |seen, out| {
+        out.put(seen.node.replication.epoch().0)
+    }),
+    gauge(
+        "trefoil_replication_commit_lsn",
+        "Highest LSN stored on as many nodes as the acks policy requires.",
+        |seen, out| out.put(seen.node.replication.commit().min(end(seen.node)).0),
+    ),
+    gauge(
+        "trefoil_replication_released_lsn",
+        "Highest LSN that may be acknowledged to clients.",
+        |seen, out| out.put(seen.node.released().min(end(seen.node)).0),
+    ),
+    gauge(
+        "trefoil_replication_end_lsn",
+        "Highest LSN on this node, written locally or received from the leader.",
+        |seen, out| out.put(end(seen.node).0),
+    ),
+    gauge(
+        "trefoil_replication_applied_lsn",
+        "Highest LSN applied on this follower; absent on a leader.",
+        |seen, out| {
+            if seen.leader.is_none() { Ok(()) } else { out.put(seen.node.applier.applied().0) }
+        },
+    ),
+    gauge(
+        "trefoil_replication_log_floor_lsn",
+        "The LSN just before the oldest record retained in the log.",
+        |seen, out| out.put(seen.node.replication.log_floor().0),
+    ),
+    gauge(
+        "trefoil_replication_readable",
+        "1 if this node's data is known to be committed and can be read.",
+        |seen, out| out.put(seen.node.replication.is_ready()),
+    ),
+    gauge(
+        "trefoil_replication_members",
+        "Nodes whose acknowledgements count, besides the leader.",
+        |seen, out| out.put(seen.node.replication.members().len()),
+    ),
+    gauge("trefoil_replication_followers", "Known followers, connected or not.", |seen, out| {
+        out.put(seen.followers.len())
+    }),
+    gauge(
+        "trefoil_replication_blocked",
+        "1 while writes are refused because too few followers are connected.",
+        |seen, out| out.put(seen.node.replication.is_blocked()),
+    ),
+    gauge(
+        "trefoil_replication_degraded",
+        "1 while replication is degraded to asynchronous because too few followers are connected.",
+        |seen, out| out.put(seen.node.replication.is_degraded()),
+    ),
+    counter(
+        "trefoil_replication_degraded_acks",
+        "Writes acknowledged without the required followers while degraded.",
+        |seen, out| out.put(seen.node.replication.degraded_acks.load(Relaxed)),
+    ),
+    counter(
+        "trefoil_replication_unknown_replies",
+        "-UNKNOWN replies: writes that were not acknowledged in time and may or may not take \
+         effect.",
+        |seen, out| out.put(seen.node.replication.unknown.load(Relaxed)),
+    ),
+    counter(
+        "trefoil_replication_full_syncs",
+        "Full syncs, in which a follower loaded a snapshot.",
+        |seen, out| out.put(seen.node.replication.full_syncs.load(Relaxed)),
+    ),
+    counter(
+        "trefoil_replication_partial_syncs",
+        "Partial syncs, in which a follower resumed from its log position.",
+        |seen, out| out.put(seen.node.replication.partial_syncs.load(Relaxed)),
+    ),
+    counter(
+        "trefoil_replication_lag_alerts",
+        "Times that a follower's lag went above max-lag-records, max-lag-bytes or max-lag-ms.",
+        |seen, out| out.put(seen.node.replication.lag_alerts.load(Relaxed)),
+    ),
+];
+
+/// The last record that the node has. A follower's are numbered elsewhere.
+fn end(node: &Node) -> Lsn {
+    node.keyspace.sequencer().last_lsn().max(node.log.appended())
+}

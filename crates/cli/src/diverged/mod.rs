@@ -1,0 +1,238 @@
+//! `trefoil diverged list | show | apply | drop` and `trefoil receipts`: writes that were cut off from a
+//! node's log, because the history that won does not have them.
+//!
+//! An archive lies on the node that cut it off, usually the leader of before; it is written again on the
+//! one that leads now. Whoever asks need not know which is which: all members are asked.
+
+mod apply;
+mod page;
+
+use std::process::ExitCode;
+
+use anyhow::{Result, bail};
+use clap::{Args, Subcommand};
+use serde_json::json;
+use trefoil_wire::resp::client::Value;
+
+use crate::connection::{AskError, Connection};
+use crate::paint::Look;
+use crate::print;
+use crate::record::{Record, rows};
+use crate::reply_json::{self, lines};
+use crate::status::nodes;
+use crate::target::{AskOptions, Target, split_address};
+
+/// Options of `trefoil diverged`.
+#[derive(Args, Debug)]
+pub struct DivergedOptions {
+    #[command(subcommand)]
+    command: DivergedCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum DivergedCommand {
+    /// List the archives of all members.
+    #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
+    List(AskOptions),
+    /// Show each key's archived value, its current value, and what `apply` would do.
+    Show(ShowOptions),
+    /// Reapply an archive's writes on the leader.
+    ///
+    /// Keys written since the histories diverged are skipped, as are changes to whole databases
+    /// (FLUSHDB). The archive is kept until you drop it.
+    Apply(OneOptions),
+    /// Permanently delete an archive. Its receipt is kept.
+    Drop(OneOptions),
+}
+
+const EXAMPLES: &str = "\
+After a failover with asynchronous replication, the old leader may have writes that the new leader
+never received. When it rejoins, it moves them from its log to an archive and records a receipt.
+
+Examples:
+  trefoil diverged list               list the archives
+  trefoil diverged show 3-120-140     compare archived writes with the current values
+  trefoil diverged apply 3-120-140    reapply writes to keys that have not changed since
+  trefoil diverged drop 3-120-140     delete the archive
+  trefoil receipts                    list all past truncations";
+
+#[derive(Args, Debug)]
+struct ShowOptions {
+    #[command(flatten)]
+    one: OneOptions,
+    /// Maximum number of keys, or of lines with --commands.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: u32,
+    /// Print the changes in order, as commands.
+    #[arg(long)]
+    commands: bool,
+}
+
+#[derive(Args, Debug)]
+struct OneOptions {
+    /// Archive ID from `trefoil diverged list`.
+    #[arg(value_name = "ID")]
+    id: String,
+    /// Address of the node that holds the archive, if several have one with this ID.
+    #[arg(long, value_name = "HOST:PORT")]
+    on: Option<String>,
+    #[command(flatten)]
+    ask: AskOptions,
+}
+
+/// Options of `trefoil receipts`.
+#[derive(Args, Debug)]
+pub struct ReceiptsOptions {
+    #[command(flatten)]
+    ask: AskOptions,
+}
+
+/// Runs a subcommand.
+pub fn run(options: &DivergedOptions) -> Result<ExitCode> {
+    let look = Look::of_stdout();
+    let text = match &options.command {
+        DivergedCommand::List(ask) => {
+            told(ask, &["REPLICATION", "DIVERGED", "LIST"], |all| page::archives(all, look))?
+        }
+        DivergedCommand::Show(options) => show(options, look)?,
+        DivergedCommand::Apply(options) => apply::apply(options)?,
+        DivergedCommand::Drop(options) => drop_one(options)?,
+    };
+    print(&text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Tells what was ever cut off from the logs of all members.
+pub fn run_receipts(options: &ReceiptsOptions) -> Result<ExitCode> {
+    let look = Look::of_stdout();
+    let text = told(&options.ask, &["REPLICATION", "RECEIPTS"], |all| page::receipts(all, look))?;
+    print(&text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// What a member answers, by its address; or why it does not.
+type Told = Vec<(String, Result<Value, AskError>)>;
+
+/// Asks all members the same.
+fn ask_members(target: &Target, words: &[&str]) -> Result<Told> {
+    let door = target.door()?;
+    let ask = |address: String| {
+        let opened = match split_address(&address) {
+            Some((host, port)) => door.open(host, port),
+            None => Err(AskError::Unreachable("invalid address".into())),
+        };
+        let told = opened.and_then(|mut connection| connection.ask(words));
+        (address, told)
+    };
+    Ok(nodes(target)?.into_iter().map(ask).collect())
+}
+
+fn told(ask: &AskOptions, words: &[&str], page: impl Fn(&Told) -> String) -> Result<String> {
+    let all = ask_members(&ask.target, words)?;
+    if !ask.json {
+        return Ok(page(&all));
+    }
+    let of_node = |(address, told): &(String, Result<Value, AskError>)| match told {
+        Ok(value) => json!({ "address": address, "answer": reply_json::json(value) }),
+        Err(AskError::Unreachable(why) | AskError::Refused(why)) => {
+            json!({ "address": address, "trouble": why })
+        }
+    };
+    Ok(lines(&all.iter().map(of_node).collect()))
+}
+
+/// An archive, and who has it.
+struct Holder {
+    address: String,
+    /// The archive's file there.
+    file: String,
+}
+
+impl OneOptions {
+    fn target(&self) -> &Target {
+        &self.ask.target
+    }
+
+    fn find(&self) -> Result<Holder> {
+        let all = ask_members(self.target(), &["REPLICATION", "DIVERGED", "LIST"])?;
+        holder(&all, &self.id, self.on.as_deref())
+    }
+
+    fn connect(&self, address: &str) -> Result<Connection> {
+        let Some((host, port)) = split_address(address) else { bail!("invalid address {address}") };
+        self.target().door()?.open(host, port).map_err(|error| self.target().explain(error))
+    }
+}
+
+fn holder(all: &Told, id: &str, on: Option<&str>) -> Result<Holder> {
+    let mut found = Vec::new();
+    for (address, told) in all {
+        let Ok(told) = told else { continue };
+        let wanted = |row: &Record<'_>| row.text("id") == id && on.is_none_or(|on| on == address);
+        let files = rows(told).into_iter().filter(wanted).map(|row| row.text("file"));
+        found.extend(files.map(|file| Holder { address: address.clone(), file }));
+    }
+    let silent = all.iter().filter(|(_, told)| told.is_err()).count();
+    match (found.pop(), found.last()) {
+        (Some(one), None) => Ok(one),
+        (Some(one), Some(other)) => bail!(
+            "{} and {} both have an archive {id}: choose one with --on HOST:PORT",
+            other.address,
+            one.address
+        ),
+        (None, _) if silent > 0 => bail!(
+            "no reachable node has an archive {id} ({silent} unreachable); see `trefoil \
+             diverged list`"
+        ),
+        (None, _) => bail!("there is no archive {id}; see `trefoil diverged list`"),
+    }
+}
+
+fn show(options: &ShowOptions, look: Look) -> Result<String> {
+    let one = &options.one;
+    let holder = one.find()?;
+    let verb = if options.commands { "SHOW" } else { "DIFF" };
+    let limit = options.limit.to_string();
+    let words = ["REPLICATION", "DIVERGED", verb, &one.id, &limit];
+    let reply = one.connect(&holder.address)?.ask_within(apply::PATIENCE, &words);
+    let reply = reply.map_err(|error| one.target().explain(error))?;
+    Ok(match (one.ask.json, options.commands) {
+        (true, _) => lines(&reply_json::json(&reply)),
+        (false, true) => page::commands(&reply),
+        (false, false) => page::diff(&reply, &one.id, &holder.address, look),
+    })
+}
+
+fn drop_one(options: &OneOptions) -> Result<String> {
+    let holder = options.find()?;
+    let words = ["REPLICATION", "DIVERGED", "DROP", &options.id];
+    let dropped = options.connect(&holder.address)?.ask(&words);
+    dropped.map_err(|error| options.target().explain(error))?;
+    Ok(format!("deleted archive {} from {}; its receipt is kept\n", options.id, holder.address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{map, text};
+
+    fn all() -> Told {
+        let row = |id: &str| map([("id", text(id)), ("file", text(&format!("diverged-{id}.log")))]);
+        vec![
+            ("a:1".into(), Ok(Value::Array(vec![row("3-5-6"), row("4-1-1")]))),
+            ("b:1".into(), Ok(Value::Array(vec![row("3-5-6")]))),
+            ("c:1".into(), Err(AskError::Unreachable("connection refused".into()))),
+        ]
+    }
+
+    #[test]
+    fn an_archive_is_found_wherever_it_is() {
+        let found = holder(&all(), "4-1-1", None).expect("one has it");
+        assert_eq!((found.address.as_str(), found.file.as_str()), ("a:1", "diverged-4-1-1.log"));
+        assert_eq!(holder(&all(), "3-5-6", Some("b:1")).expect("that one").address, "b:1");
+        let two = holder(&all(), "3-5-6", None).err().expect("two have it").to_string();
+        assert!(two.contains("--on"), "{two}");
+        let none = holder(&all(), "9-9-9", None).err().expect("nobody").to_string();
+        assert!(none.contains("(1 unreachable)"), "{none}");
+    }
+}

@@ -1,0 +1,109 @@
+//! `trefoil status`: one page about a cluster, and whether it is well.
+//!
+//! Every member is asked, so that the page shows what each one says of itself, not only what the asked
+//! one has heard. The exit code is that of the page's first line.
+
+mod alerts;
+mod gather;
+mod members;
+mod model;
+mod page;
+#[cfg(test)]
+mod tests;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args;
+
+use crate::paint::{Look, Tone};
+use crate::target::Target;
+use crate::{Reader, print};
+use gather::gather;
+pub(crate) use gather::nodes;
+use model::{Health, Status};
+
+/// Options of `trefoil status`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
+pub struct StatusOptions {
+    #[command(flatten)]
+    target: Target,
+    /// Refresh at this interval in seconds, until Ctrl-C.
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2",
+          value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    watch: Option<u64>,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+const EXAMPLES: &str = "\
+Exit codes follow the convention of monitoring plugins:
+  0  healthy
+  1  degraded: the cluster is serving but needs attention
+  2  down: there is no leader, or writes are refused
+  3  unknown: no node responds
+
+Examples:
+  trefoil status                               query the node on 127.0.0.1:6379
+  trefoil status --host db-2 --port 6380       query any other member
+  trefoil status --watch                       refresh every two seconds
+  trefoil status --json | jq .alerts           list the alerts";
+
+/// The code of `unknown`.
+const UNKNOWN: u8 = 3;
+
+/// Shows the page, once or again and again.
+pub fn run(options: &StatusOptions) -> Result<ExitCode> {
+    let look = Look::of_stdout();
+    let Some(seconds) = options.watch else {
+        return match look_once(options, look) {
+            Ok((health, text)) => {
+                print(&text)?;
+                Ok(ExitCode::from(health.code()))
+            }
+            Err(error) => {
+                crate::terminal::print_error(&format!("{error:#}"));
+                Ok(ExitCode::from(UNKNOWN))
+            }
+        };
+    };
+    loop {
+        let (code, text) = match look_once(options, look) {
+            Ok((health, text)) => (health.code(), text),
+            Err(error) => {
+                let paint = |line: &str| look.paint(Tone::Bad, line) + "\n";
+                (UNKNOWN, format!("{error:#}").lines().map(paint).collect())
+            }
+        };
+        if print(&framed(look, &text))? == Reader::Gone {
+            return Ok(ExitCode::from(code));
+        }
+        std::thread::sleep(Duration::from_secs(seconds));
+    }
+}
+
+fn look_once(options: &StatusOptions, look: Look) -> Result<(Health, String)> {
+    let answers = gather(&options.target)?;
+    let status = Status::of(&answers, wall_ms());
+    let text = match options.json {
+        true => format!("{}\n", serde_json::to_string_pretty(&status)?),
+        false => page::page(&status, look),
+    };
+    Ok((status.health, text))
+}
+
+/// A page that takes the place of the one before it, or follows it in a pipe.
+fn framed(look: Look, text: &str) -> String {
+    if look == Look::Plain {
+        return format!("{text}\n");
+    }
+    // Each line ends the old one that it covers, and the rest of the screen is cleared: no flicker.
+    format!("\u{1b}[H{}\u{1b}[J", text.replace('\n', "\u{1b}[K\n"))
+}
+
+fn wall_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}

@@ -1,0 +1,87 @@
+//! The classes of `notify-keyspace-events`, as letters and as bits.
+
+use trefoil_store::Kind;
+
+/// Bits of `notify-keyspace-events`, with their letters, in the order in which Redis shows them.
+const LETTERS: [(u8, u64); 13] = [
+    (b'g', GENERIC),
+    (b'$', 1 << 3),
+    (b'l', 1 << 4),
+    (b's', 1 << 5),
+    (b'h', 1 << 6),
+    (b'z', 1 << 7),
+    (b'x', EXPIRED),
+    (b'e', EVICTED),
+    (b't', 1 << 10),
+    (b'd', 1 << 11),
+    (b'n', NEW),
+    (b'K', BY_KEY),
+    (b'E', BY_EVENT),
+];
+/// `K`: publish on `__keyspace@db__:key`.
+pub const BY_KEY: u64 = 1;
+/// `E`: publish on `__keyevent@db__:event`.
+pub const BY_EVENT: u64 = 1 << 1;
+/// `g`: commands that work on any type.
+pub const GENERIC: u64 = 1 << 2;
+/// `x`: expired keys.
+pub const EXPIRED: u64 = 1 << 8;
+/// `e`: evicted keys.
+pub const EVICTED: u64 = 1 << 9;
+/// `n`: new keys.
+pub const NEW: u64 = 1 << 12;
+/// What `A` stands for.
+pub const ALL: u64 = (1 << 12) - 1 - BY_KEY - BY_EVENT;
+
+/// The classes that a text names. None: a letter means nothing.
+pub fn classes(text: &[u8]) -> Option<u64> {
+    text.iter().try_fold(0, |classes, letter| {
+        let known = LETTERS.iter().find(|(known, _)| known == letter);
+        Some(classes | if *letter == b'A' { ALL } else { known?.1 })
+    })
+}
+
+/// A text as CONFIG GET shows it.
+pub fn spell(text: &[u8]) -> Result<Vec<u8>, &'static str> {
+    if text.contains(&b'm') {
+        return Err("Key-miss events ('m') are not supported.");
+    }
+    let classes = classes(text).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtdn'.")?;
+    let has_all = classes & ALL == ALL;
+    let mut spelled = if has_all { vec![b'A'] } else { Vec::new() };
+    let rest = LETTERS.iter().filter(|(_, bit)| classes & bit != 0 && !(has_all && ALL & bit != 0));
+    spelled.extend(rest.map(|(letter, _)| letter));
+    Ok(spelled)
+}
+
+/// Whether somebody may want to hear of changes.
+pub fn is_on(classes: u64) -> bool {
+    classes & (BY_KEY | BY_EVENT) != 0
+}
+
+/// The class of events on values of this type.
+pub fn class_of(kind: Kind) -> u64 {
+    match kind {
+        Kind::String => 1 << 3,
+        Kind::List => 1 << 4,
+        Kind::Set => 1 << 5,
+        Kind::Hash => 1 << 6,
+        Kind::SortedSet => 1 << 7,
+        Kind::Stream => 1 << 10,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn classes_are_spelled_as_redis_does() {
+        for (text, spelled) in
+            [("KEA", "AKE"), ("Kg$xn", "g$xnK"), ("", ""), ("AKE", "AKE"), ("g$lshzxetd", "A")]
+        {
+            assert_eq!(spell(text.as_bytes()), Ok(spelled.as_bytes().to_vec()), "{text}");
+        }
+        assert!(spell(b"q").is_err());
+    }
+}

@@ -1,0 +1,326 @@
+//! Which regions write the keyspace, as every node of all of them is told: the parameters `region` and `regions`.
+
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Epoch, Origin, RegionId, ShardId, Shards};
+use trefoil_store::Keyspace;
+use trefoil_store::crdt::ShardOwnership;
+
+use crate::placement::Placement;
+use crate::settings::{COPIES, LOCAL, ReplicationSettings};
+
+/// A message has a bit for each region, and there are fewer than [`LOCAL`].
+const REGIONS_MAX: usize = LOCAL as usize - 1;
+
+/// Where a node can be reached by others.
+pub type Address = (String, u16);
+
+/// See the module. Regions are numbered in the order in which they are named, so one that is gone for ever keeps its name, without
+/// a node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RegionMap {
+    names: Vec<String>,
+    /// Nodes of each region; none: it is gone.
+    nodes: Vec<Vec<Address>>,
+    own: RegionId,
+    /// Which has which shards. None: all have everything.
+    placement: Option<Placement>,
+    /// What is to lie on each of them.
+    shards: Vec<Shards>,
+    /// This one comes to others that have data.
+    joins: bool,
+}
+
+impl RegionMap {
+    /// What is configured. None: this is the only region.
+    ///
+    /// # Errors
+    /// The parameters do not fit each other: why, for people.
+    pub fn configured(settings: &ReplicationSettings) -> Result<Option<RegionMap>, String> {
+        let [own, all] = [&settings.region, &settings.regions].map(|text| {
+            let bytes = text.read().unwrap_or_else(PoisonError::into_inner);
+            String::from_utf8_lossy(&bytes).into_owned()
+        });
+        let Some((names, nodes)) = parse(&all) else { return Ok(None) };
+        let number = names.iter().position(|name| *name == own);
+        let Some(number) = number.filter(|&at| !nodes[at].is_empty()) else {
+            return Err(format!(
+                "--region {own:?} is not listed with an address in --regions {all}"
+            ));
+        };
+        let copies = settings.copies();
+        if let Some(copies) = copies.filter(|copies| *copies > nodes.len()) {
+            return Err(format!("--n {copies} exceeds the number of entries in --regions ({all})"));
+        }
+        let joins = settings.region_joins.load(Relaxed);
+        let map = RegionMap::new((names, nodes), RegionId(number as u32), copies);
+        Ok(Some(RegionMap { joins, ..map }))
+    }
+
+    fn new(
+        (names, nodes): (Vec<String>, Vec<Vec<Address>>),
+        own: RegionId,
+        copies: Option<usize>,
+    ) -> RegionMap {
+        let placement = copies.map(|copies| Placement::new(zones(&names), copies));
+        let is_there = |region: RegionId| !nodes[region.0 as usize].is_empty();
+        let shards = (0..nodes.len() as u32).map(|region| match &placement {
+            Some(placement) => Shards::COMMON.with(placement.of(RegionId(region), is_there)),
+            None => Shards::ALL,
+        });
+        RegionMap { shards: shards.collect(), names, nodes, own, placement, joins: false }
+    }
+
+    /// Regions with these names, the first one its own.
+    pub fn named(names: &[&str]) -> RegionMap {
+        RegionMap::divided(names, None)
+    }
+
+    /// The same where so many have each shard.
+    pub fn divided(names: &[&str], copies: Option<usize>) -> RegionMap {
+        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        let nodes = vec![vec![("127.0.0.1".to_owned(), 1)]; names.len()];
+        RegionMap::new((names, nodes), RegionId(0), copies)
+    }
+
+    /// An empty keyspace that these regions write, this node for its own.
+    #[must_use]
+    pub fn prepare(&self, keyspace: Keyspace) -> Keyspace {
+        let origin = Origin::of_region(self.own, Epoch::default());
+        match &self.placement {
+            None => keyspace.written_by_regions(origin),
+            Some(placement) => {
+                // What lay here when all began. Anything else is taken over from others: by who is new, and in place of who is gone.
+                let begins = placement.of(self.own, |_| true);
+                let serves = if self.joins { Shards::NONE } else { begins };
+                keyspace.written_in_shards(
+                    origin,
+                    ShardOwnership { serves, ..ShardOwnership::default() },
+                )
+            }
+        }
+    }
+
+    /// So many regions have each shard. None: all have everything.
+    #[must_use]
+    pub fn copies(&self) -> Option<usize> {
+        self.placement.as_ref().map(Placement::copies)
+    }
+
+    /// The number of names in the member list, retired ones included.
+    pub fn member_count(&self) -> usize {
+        self.names.len()
+    }
+
+    /// The replication factors under which `member` stores exactly `shards`, in this member list or in
+    /// an earlier one of at least `members_min` names.
+    pub fn factors_placing(
+        &self,
+        member: RegionId,
+        shards: Shards,
+        members_min: usize,
+    ) -> Vec<usize> {
+        let matches = |n: usize, members: usize| {
+            let placement = Placement::new(zones(&self.names[..members]), n);
+            placement.of(member, |_| true) == shards
+                || placement.of(member, |other| !self.is_gone(other)) == shards
+        };
+        let sizes = |n: usize| members_min.max(n)..=self.names.len();
+        (2..=COPIES.len()).filter(|&n| sizes(n).any(|members| matches(n, members))).collect()
+    }
+
+    /// What is to lie on a region.
+    #[must_use]
+    pub fn shards_of(&self, region: RegionId) -> Shards {
+        self.shards.get(region.0 as usize).copied().unwrap_or_default()
+    }
+
+    /// The regions that have a shard, or would if others were not there, in this order.
+    pub fn order_of(&self, shard: ShardId) -> impl Iterator<Item = RegionId> {
+        let order = self.placement.iter();
+        order.flat_map(move |placement| placement.order(shard, |region| !self.is_gone(region)))
+    }
+
+    /// The regions that are to have a shard.
+    pub fn homes_of(&self, shard: ShardId) -> impl Iterator<Item = RegionId> {
+        self.order_of(shard).take(self.copies().unwrap_or(0))
+    }
+
+    /// The region of this node.
+    #[must_use]
+    pub fn own(&self) -> RegionId {
+        self.own
+    }
+
+    /// All others that write.
+    pub fn others(&self) -> impl Iterator<Item = RegionId> + use<'_> {
+        self.all().filter(|region| *region != self.own && !self.is_gone(*region))
+    }
+
+    /// Whether a region lies in this one's zone. All whose names say none are in one together.
+    pub fn is_near(&self, region: RegionId) -> bool {
+        zone(self.name(region)) == zone(self.name(self.own))
+    }
+
+    /// All that ever wrote.
+    pub fn all(&self) -> impl Iterator<Item = RegionId> + use<> {
+        (0..self.names.len() as u32).map(RegionId)
+    }
+
+    /// It writes no more, and nothing waits for it.
+    pub fn is_gone(&self, region: RegionId) -> bool {
+        self.nodes(region).is_empty()
+    }
+
+    /// What a region is called.
+    #[must_use]
+    pub fn name(&self, region: RegionId) -> &str {
+        self.names.get(region.0 as usize).map_or("?", String::as_str)
+    }
+
+    /// All names in their order: who listens and who tells have to agree on them. Behind that of a region that is gone stands `=`.
+    #[must_use]
+    pub fn names(&self) -> String {
+        let mark = |region| if self.is_gone(region) { "=" } else { "" };
+        let names = self.all().map(|region| format!("{}{}", self.name(region), mark(region)));
+        names.collect::<Vec<_>>().join(",")
+    }
+
+    /// Whether whoever has such a list of names does not hear any more who is gone here.
+    pub fn gives_up_the_same(&self, names: &[u8]) -> bool {
+        let mut theirs = names.split(|byte| *byte == b',');
+        self.all().all(|region| {
+            let is_gone = theirs.next().is_some_and(|name| name.ends_with(b"="));
+            is_gone || !self.is_gone(region)
+        })
+    }
+
+    /// Whether another list of names says the same of all regions that both know. One of them may go on: new regions are named at the
+    /// end, on one node after the other.
+    pub fn agrees_with(&self, names: &[u8]) -> bool {
+        let others = names.split(|byte| *byte == b',');
+        let is_same =
+            |own: &str, other: &[u8]| own.as_bytes() == other.strip_suffix(b"=").unwrap_or(other);
+        self.names.iter().zip(others).all(|(own, other)| is_same(own, other))
+    }
+
+    /// Nodes of a region; one of them leads it.
+    #[must_use]
+    pub fn nodes(&self, region: RegionId) -> &[Address] {
+        self.nodes.get(region.0 as usize).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// Whether member list `new` may replace `old`. A member's position is part of every write's identity,
+/// so names keep their order. A retired member stays retired: the metadata that it needs is gone.
+pub fn is_valid_successor(old: &str, new: &str) -> bool {
+    let (Some((old_names, old_nodes)), Some((names, nodes))) = (parse(old), parse(new)) else {
+        return false;
+    };
+    names.starts_with(&old_names)
+        && old_nodes.iter().zip(&nodes).all(|(old, new)| !old.is_empty() || new.is_empty())
+}
+
+/// The parameter `regions`.
+pub fn check(text: &[u8]) -> Result<Vec<u8>, &'static str> {
+    const WRONG: &str = "argument must list names and peer addresses, in the same order on every node: \
+         us=host:port,eu=host:port";
+    let text = std::str::from_utf8(text).map_err(|_| WRONG)?;
+    match parse(text) {
+        Some(_) => Ok(text.into()),
+        None if text.is_empty() => Ok(Vec::new()),
+        None => Err(WRONG),
+    }
+}
+
+/// What a name says of it: what stands before `/`.
+fn zone(name: &str) -> Option<&str> {
+    name.split_once('/').map(|(zone, _)| zone)
+}
+
+/// The zone of each, by its first node. Who is in none has one of its own.
+fn zones(names: &[String]) -> Vec<usize> {
+    let is_same = |one: &str, other: &str| zone(one).is_some() && zone(one) == zone(other);
+    let first = |name: &str| names.iter().position(|other| is_same(name, other));
+    names.iter().enumerate().map(|(at, name)| first(name).unwrap_or(at)).collect()
+}
+
+/// Names and addresses. None: it is empty, or makes no sense.
+fn parse(text: &str) -> Option<(Vec<String>, Vec<Vec<Address>>)> {
+    let (mut names, mut nodes): (Vec<String>, Vec<Vec<Address>>) = Default::default();
+    for word in text.split(',').filter(|_| !text.is_empty()) {
+        let (name, address) = word.split_once('=')?;
+        let is_known = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+        let is_name = |part: &str| !part.is_empty() && part.bytes().all(is_known);
+        // A zone may stand before it.
+        if name.split('/').count() > 2 || !name.split('/').all(is_name) {
+            return None;
+        }
+        let at = names.iter().position(|known| known == name).unwrap_or(names.len());
+        if at == names.len() {
+            names.push(name.to_owned());
+            nodes.push(Vec::new());
+        }
+        if !address.is_empty() {
+            let (host, port) = address.rsplit_once(':').filter(|(host, _)| is_host(host))?;
+            nodes[at].push((host.to_owned(), port.parse().ok()?));
+        }
+    }
+    (2..=REGIONS_MAX).contains(&names.len()).then_some((names, nodes))
+}
+
+/// Whether a text may name a host: nothing in it confuses a line of INFO or of the configuration.
+pub fn is_host(text: &str) -> bool {
+    (1..=255).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn regions_are_numbered_as_they_are_named() {
+        let (names, nodes) = parse("us=a:1,eu=b:2,us=c:3").expect("two regions");
+        assert_eq!(names, ["us", "eu"]);
+        assert_eq!(nodes, [vec![("a".into(), 1), ("c".into(), 3)], vec![("b".into(), 2)]]);
+        let (names, nodes) = parse("us=a:1,eu=,ap=b:2").expect("two regions, and one that is gone");
+        assert_eq!((names.len(), nodes[1].len()), (3, 0));
+        let (names, _) = parse("x/a=a:1,y/a=b:2,b=c:3,x/b=d:4").expect("nodes in zones");
+        assert_eq!(zones(&names), [0, 1, 2, 0]);
+        for wrong in [
+            "",
+            "x/=a:1,b=b:2",
+            "x/y/z=a:1,b=b:2",
+            "us=a:1",
+            "us,eu",
+            "us=a:1,eu=b",
+            "us=a:1,=b:2",
+            "us=a:1,e u=b:2",
+            "us=a:x,eu=b:2",
+        ] {
+            assert!(parse(wrong).is_none(), "{wrong}");
+        }
+        assert!(check(b"").is_ok() && check(b"us=a:1,eu=b:2").is_ok() && check(b"us").is_err());
+    }
+
+    #[test]
+    fn all_are_to_know_who_is_gone() {
+        let (names, nodes) = parse("us=a:1,eu=,ap=b:2").expect("two regions, and one that is gone");
+        let map = RegionMap::new((names, nodes), RegionId(0), None);
+        assert_eq!(map.names(), "us,eu=,ap");
+        for (names, same) in [("us,eu=,ap", true), ("us,eu,ap", false), ("us,eu=,ap=", true)] {
+            assert_eq!(map.gives_up_the_same(names.as_bytes()), same, "{names}");
+        }
+    }
+
+    #[test]
+    fn new_regions_are_named_at_the_end() {
+        let map = RegionMap::named(&["us", "eu"]);
+        for (names, agrees) in
+            [("us,eu,ap", true), ("us", true), ("us,eu=", true), ("eu,us", false)]
+        {
+            assert_eq!(map.agrees_with(names.as_bytes()), agrees, "{names}");
+        }
+    }
+}

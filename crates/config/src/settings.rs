@@ -1,0 +1,301 @@
+//! What can be configured, as the rest of the node reads it: relaxed atomics, no lock on a hot path.
+//!
+//! Names, texts and ranges (CONFIG GET and SET, the configuration file) are the registry's; this is
+//! only where the values are.
+
+mod freshness;
+mod logging;
+mod replication;
+mod timing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::sync::{OnceLock, PoisonError, RwLock};
+
+use trefoil_replication::single_leader::AckPolicy;
+
+use crate::{SavePoint, Value};
+
+pub use freshness::{FollowerWrites, FreshnessSettings};
+pub use logging::LoggingSettings;
+pub use replication::{
+    COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
+};
+pub use timing::TimingSettings;
+
+/// Values in force.
+pub struct Settings {
+    /// Bytes of data from which on keys are evicted or writes refused; 0: no limit.
+    pub maxmemory: AtomicU64,
+    /// Which keys go then: an index into the registry's list of policies.
+    pub maxmemory_policy: AtomicU8,
+    /// Keys looked at for each eviction.
+    pub maxmemory_samples: AtomicU64,
+    /// How long a string, and a bulk of a request, may get, bytes.
+    pub proto_max_bulk_len: AtomicU64,
+    /// Bytes of requests that a connection may have waiting.
+    pub client_query_buffer_limit: AtomicU64,
+    /// Bytes of replies at which a connection is closed at once; 0: never. Normal, replica, pubsub.
+    pub output_hard_bytes: [AtomicU64; 3],
+    /// Bytes at which it is closed after a while; 0: never.
+    pub output_soft_bytes: [AtomicU64; 3],
+    /// That while, seconds.
+    pub output_soft_seconds: [AtomicU64; 3],
+    /// Connections at most.
+    pub maxclients: AtomicU64,
+    /// Seconds without a command after which a connection is closed; 0: never.
+    pub timeout_seconds: AtomicU64,
+    /// Seconds between probes of a silent peer; 0: none.
+    pub tcp_keepalive_seconds: AtomicU64,
+    /// Without a password only loopback may connect.
+    pub protected_mode: AtomicBool,
+    /// The password of the user `default`; empty: none.
+    pub requirepass: RwLock<Vec<u8>>,
+    /// The path of the ACL file, or empty.
+    pub aclfile: RwLock<Vec<u8>>,
+    /// The most entries in ACL LOG.
+    pub acllog_max_len: AtomicU64,
+    /// 1 if new users may use all channels, 0 if none.
+    pub acl_pubsub_default: AtomicU8,
+    /// Whether snapshots are taken by themselves.
+    pub snapshots: AtomicBool,
+    /// Shown only: the timers run ten times a second.
+    pub hz: AtomicU64,
+    /// How hard active expiry tries, 1 to 10.
+    pub active_expire_effort: AtomicU64,
+    /// DEBUG SET-ACTIVE-EXPIRE.
+    pub active_expire: AtomicBool,
+    /// How slowly counters of uses rise.
+    pub lfu_log_factor: AtomicU64,
+    /// Minutes without use after which they fall by one; 0: never.
+    pub lfu_decay_minutes: AtomicU64,
+    /// When the log is synced: an index into [`crate::FSYNC`].
+    pub fsync: AtomicU8,
+    /// Addresses to listen on, separated by blanks.
+    pub bind: RwLock<Vec<u8>>,
+    /// Port for Redis clients; 0: none.
+    pub port: AtomicU64,
+    /// Connections that may wait to be accepted.
+    pub tcp_backlog: AtomicU64,
+    /// Port for TLS; 0: none.
+    pub tls_port: AtomicU64,
+    /// Path of the server's certificate; empty: none.
+    pub tls_cert_file: RwLock<Vec<u8>>,
+    /// Path of its key.
+    pub tls_key_file: RwLock<Vec<u8>>,
+    /// Path of the authorities that clients' certificates are checked against.
+    pub tls_ca_cert_file: RwLock<Vec<u8>>,
+    /// Whether clients must show a certificate: 0 no, 1 yes, 2 if they like.
+    pub tls_auth_clients: AtomicU8,
+    /// Where HTTP is answered, `host:port`, or `off`.
+    pub http: RwLock<Vec<u8>>,
+    /// Worker threads; 0: one per core.
+    pub threads: AtomicU64,
+    /// Where the log, snapshots and the node's identity are kept.
+    pub data_dir: RwLock<Vec<u8>>,
+    /// What is about other nodes.
+    pub replication: ReplicationSettings,
+    /// What followers answer, and answers that do not come.
+    pub freshness: FreshnessSettings,
+    /// Which changes are told on channels, as Redis spells it.
+    pub notify_text: RwLock<Vec<u8>>,
+    /// The same as bits, see [`trefoil_replica::notify`]; 0: none.
+    pub notify: AtomicU64,
+    /// Which collections OBJECT ENCODING calls compact.
+    pub encodings: EncodingSettings,
+    /// What is kept of what takes long.
+    pub timing: TimingSettings,
+    /// How long a script may run before other clients get BUSY; 0 means never.
+    pub busy_reply_threshold_ms: AtomicU64,
+    /// The maximum size of each worker's Lua heap in bytes.
+    pub lua_memory_limit: AtomicU64,
+    /// Level, destination and format of the server log.
+    pub logging: LoggingSettings,
+    save_points: RwLock<Vec<SavePoint>>,
+    /// Parameters that somebody has set, be it to their default.
+    given: RwLock<BTreeSet<&'static str>>,
+    /// What was set of parameters that nothing reads yet.
+    remembered: RwLock<BTreeMap<&'static str, Value>>,
+    config_file: OnceLock<PathBuf>,
+}
+
+/// Limits as Redis names them: elements, then bytes of the longest one.
+pub struct EncodingSettings {
+    /// Of hashes.
+    pub hash: [AtomicU64; 2],
+    /// Of sets.
+    pub set: [AtomicU64; 2],
+    /// Of sorted sets.
+    pub sorted_set: [AtomicU64; 2],
+    /// Members of a set of integers.
+    pub intset_entries: AtomicU64,
+    /// The granularity of approximate stream trimming, in entries.
+    pub stream_node_entries: AtomicU64,
+    /// The largest sparse HyperLogLog, in bytes.
+    pub hll_sparse_bytes: AtomicU64,
+    /// Of lists, a signed number.
+    pub list: AtomicU64,
+}
+
+impl Default for EncodingSettings {
+    fn default() -> EncodingSettings {
+        let limits = |len, element| [AtomicU64::new(len), AtomicU64::new(element)];
+        EncodingSettings {
+            hash: limits(512, 64),
+            set: limits(128, 64),
+            sorted_set: limits(128, 64),
+            intset_entries: AtomicU64::new(512),
+            stream_node_entries: AtomicU64::new(100),
+            hll_sparse_bytes: AtomicU64::new(3_000),
+            list: AtomicU64::new((-2i64).cast_unsigned()),
+        }
+    }
+}
+
+impl Settings {
+    /// Snapshots by time and changes.
+    #[must_use]
+    pub fn save_points(&self) -> Vec<SavePoint> {
+        self.save_points.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces them.
+    pub fn set_save_points(&self, points: Vec<SavePoint>) {
+        *self.save_points.write().unwrap_or_else(PoisonError::into_inner) = points;
+    }
+
+    /// The configuration file that the server was started with.
+    #[must_use]
+    pub fn config_file(&self) -> Option<PathBuf> {
+        self.config_file.get().cloned()
+    }
+
+    /// Told once, at the start. A second time changes nothing.
+    pub fn set_config_file(&self, path: PathBuf) {
+        let _already_told = self.config_file.set(path);
+    }
+
+    /// When a write is acknowledged.
+    #[must_use]
+    pub fn policy(&self) -> AckPolicy {
+        self.replication.policy()
+    }
+
+    /// Whether somebody has set this parameter, be it to its default.
+    #[must_use]
+    pub fn is_given(&self, name: &str) -> bool {
+        self.given.read().unwrap_or_else(PoisonError::into_inner).contains(name)
+    }
+
+    pub(crate) fn note_given(&self, name: &'static str) {
+        self.given.write().unwrap_or_else(PoisonError::into_inner).insert(name);
+    }
+
+    pub(crate) fn remembered(&self, name: &str) -> Option<Value> {
+        self.remembered.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+    }
+
+    pub(crate) fn remember(&self, name: &'static str, value: Value) {
+        self.remembered.write().unwrap_or_else(PoisonError::into_inner).insert(name, value);
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        const MIB: u64 = 1 << 20;
+        let three = |values: [u64; 3]| values.map(AtomicU64::new);
+        Settings {
+            maxmemory: AtomicU64::new(0),
+            maxmemory_policy: AtomicU8::new(0),
+            maxmemory_samples: AtomicU64::new(5),
+            proto_max_bulk_len: AtomicU64::new(512 * MIB),
+            client_query_buffer_limit: AtomicU64::new(1024 * MIB),
+            output_hard_bytes: three([0, 256 * MIB, 32 * MIB]),
+            output_soft_bytes: three([0, 64 * MIB, 8 * MIB]),
+            output_soft_seconds: three([0, 60, 60]),
+            maxclients: AtomicU64::new(10_000),
+            timeout_seconds: AtomicU64::new(0),
+            tcp_keepalive_seconds: AtomicU64::new(300),
+            protected_mode: AtomicBool::new(true),
+            requirepass: RwLock::default(),
+            aclfile: RwLock::default(),
+            acllog_max_len: AtomicU64::new(128),
+            acl_pubsub_default: AtomicU8::new(0),
+            snapshots: AtomicBool::new(true),
+            hz: AtomicU64::new(10),
+            active_expire_effort: AtomicU64::new(1),
+            active_expire: AtomicBool::new(true),
+            lfu_log_factor: AtomicU64::new(10),
+            lfu_decay_minutes: AtomicU64::new(1),
+            fsync: AtomicU8::new(Fsync::Everysec as u8),
+            bind: RwLock::new(b"127.0.0.1".into()),
+            port: AtomicU64::new(6379),
+            tcp_backlog: AtomicU64::new(511),
+            tls_port: AtomicU64::new(0),
+            tls_cert_file: RwLock::default(),
+            tls_key_file: RwLock::default(),
+            tls_ca_cert_file: RwLock::default(),
+            tls_auth_clients: AtomicU8::new(1),
+            http: RwLock::new(b"127.0.0.1:8379".into()),
+            threads: AtomicU64::new(0),
+            data_dir: RwLock::new(b"trefoil-data".into()),
+            replication: ReplicationSettings::default(),
+            freshness: FreshnessSettings::default(),
+            notify_text: RwLock::default(),
+            notify: AtomicU64::new(0),
+            encodings: EncodingSettings::default(),
+            timing: TimingSettings::default(),
+            busy_reply_threshold_ms: AtomicU64::new(5_000),
+            lua_memory_limit: AtomicU64::new(512 << 20),
+            logging: LoggingSettings::default(),
+            save_points: RwLock::default(),
+            given: RwLock::default(),
+            remembered: RwLock::default(),
+            config_file: OnceLock::new(),
+        }
+    }
+}
+
+/// When the log is synced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum Fsync {
+    /// Before a write is acknowledged.
+    Always = 0,
+    /// Once a second.
+    Everysec = 1,
+    /// When the operating system likes.
+    No = 2,
+}
+
+/// The lag that raises an alert; 0: none does.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct LagLimits {
+    /// Records that are not applied.
+    pub records: u64,
+    /// Bytes of log that they are.
+    pub bytes: u64,
+    /// Age of what readers see, milliseconds.
+    pub millis: u64,
+}
+
+impl Fsync {
+    /// The option's words.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Fsync::Always => "always",
+            Fsync::Everysec => "everysec",
+            Fsync::No => "no",
+        }
+    }
+
+    /// Reads the option's words.
+    #[must_use]
+    pub fn parse(word: &[u8]) -> Option<Fsync> {
+        [Fsync::Always, Fsync::Everysec, Fsync::No]
+            .into_iter()
+            .find(|fsync| word.eq_ignore_ascii_case(fsync.name().as_bytes()))
+    }
+}

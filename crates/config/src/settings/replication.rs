@@ -1,0 +1,308 @@
+//! What can be configured of replication.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::sync::{PoisonError, RwLock};
+
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
+
+use crate::settings::LagLimits;
+
+/// Values in force.
+pub struct ReplicationSettings {
+    /// Who acknowledges: a text that [`Acks::parse`] reads.
+    pub acks: RwLock<Vec<u8>>,
+    /// What is acknowledged: an [`AckLevel`].
+    pub ack_level: AtomicU8,
+    /// What happens while too few are attached: a [`OnLost`].
+    pub on_lost_acks: AtomicU8,
+    /// How long too few must have been attached before it degrades.
+    pub degrade_after_ms: AtomicU64,
+    /// Lag that raises an alert, records; 0: none.
+    pub max_lag_records: AtomicU64,
+    /// The same, bytes of log.
+    pub max_lag_bytes: AtomicU64,
+    /// The same, milliseconds.
+    pub max_lag_ms: AtomicU64,
+    /// Log that is kept for followers, bytes.
+    pub max_retained_log: AtomicU64,
+    /// A link is given up that was silent for so long, seconds.
+    pub repl_timeout_seconds: AtomicU64,
+    /// Where other nodes connect, `host:port`; empty: nowhere.
+    pub peer: RwLock<Vec<u8>>,
+    /// Where other nodes are told to connect, `host:port`; empty: `peer`.
+    pub peer_announce: RwLock<Vec<u8>>,
+    /// What nodes of a cluster prove to each other; empty: nothing.
+    pub peer_secret: RwLock<Vec<u8>>,
+    /// Path of this node's certificate for its links; empty: links are not encrypted.
+    pub peer_tls_cert_file: RwLock<Vec<u8>>,
+    /// Path of its key.
+    pub peer_tls_key_file: RwLock<Vec<u8>>,
+    /// Path of the authorities that other nodes' certificates are checked against.
+    pub peer_tls_ca_cert_file: RwLock<Vec<u8>>,
+    /// Peer addresses of the cluster to join at the start, separated by blanks; empty: none.
+    pub join: RwLock<Vec<u8>>,
+    /// The leader to follow, `host port` as clients reach it; empty: none.
+    pub replicaof: RwLock<Vec<u8>>,
+    /// The password that this node shows its leader as a client; empty: none.
+    pub masterauth: RwLock<Vec<u8>>,
+    /// The user that goes with it; empty: `default`.
+    pub masteruser: RwLock<Vec<u8>>,
+    /// Writes are refused with fewer followers than this; 0: never.
+    pub min_replicas_to_write: AtomicU64,
+    /// A follower counts for that if it was heard of within so many seconds; 0: writes are never refused.
+    pub min_replicas_max_lag_seconds: AtomicU64,
+    /// Whether a follower answers reads while it has no link to its leader.
+    pub serve_stale_data: AtomicBool,
+    /// Shown in INFO.
+    pub replica_priority: AtomicU64,
+    /// The port that a follower's clients use; 0: the one that it listens on.
+    pub announce_port: AtomicU64,
+    /// A label.
+    pub region: RwLock<Vec<u8>>,
+    /// All regions that write the keyspace, as [`crate::region_map::RegionMap`] reads them; empty: this one alone.
+    pub regions: RwLock<Vec<u8>>,
+    /// This region is new, and waits for the data of the others.
+    pub region_joins: AtomicBool,
+    /// Bytes per second that each other region is told at most; 0: as many as the link takes.
+    pub region_bandwidth: AtomicU64,
+    /// Bytes per second that are told of shards on their way to a node; 0: as many as it takes.
+    pub move_bandwidth: AtomicU64,
+    /// So many regions have each shard: one of [`COPIES`].
+    pub copies: AtomicU8,
+    /// Regions keep records for others that are away.
+    pub sloppy: AtomicBool,
+    /// So many replicas tell what they hold before a command reads, the one that runs it included: one of [`QUORUMS`].
+    pub read_quorum: AtomicU8,
+    /// So many hold a write before it is acknowledged: the same.
+    pub write_quorum: AtomicU8,
+    /// A label.
+    pub zone: RwLock<Vec<u8>>,
+    /// Automatic failovers within a minute after which the next one waits; 0: none does.
+    pub failover_per_minute_max: AtomicU64,
+    /// What the node does for its cluster: [`MEMBER_KINDS`].
+    pub member_kind: AtomicU8,
+    /// What clients of Sentinel call the leader: names, separated by blanks.
+    pub sentinel_name: RwLock<Vec<u8>>,
+}
+
+/// The words of `n`.
+pub const COPIES: &[&str] = &["all", "2", "3", "4", "5", "6", "7", "8"];
+
+/// The words of `r` and `w`.
+pub const QUORUMS: &[&str] =
+    &["1", "2", "3", "4", "5", "6", "7", "8", "quorum", "all", "local_quorum"];
+/// The one that means more than half.
+pub const QUORUM: u8 = 8;
+const ALL: u8 = 9;
+const LOCAL_QUORUM: u8 = 10;
+
+/// Stands for a number of replicas: more than half of those in the zone of the one that runs a command. There are always fewer.
+pub const LOCAL: u8 = 63;
+
+/// What one of [`QUORUMS`] means of so many replicas.
+#[must_use]
+pub fn quorum(word: u8, replicas: usize) -> u8 {
+    match word {
+        QUORUM => majority(replicas) as u8,
+        ALL => replicas as u8,
+        LOCAL_QUORUM => LOCAL,
+        count => count + 1,
+    }
+}
+
+/// More than half of so many.
+#[must_use]
+pub fn majority(replicas: usize) -> usize {
+    replicas / 2 + 1
+}
+
+/// How many replicas take part in a command, the one that runs it included.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Quorums {
+    /// R: so many tell what they hold before it reads; or [`LOCAL`].
+    pub reads: u8,
+    /// W: so many hold what it writes before it is answered; or [`LOCAL`].
+    pub writes: u8,
+}
+
+impl Quorums {
+    /// Whether only replicas nearby count for some of it.
+    #[must_use]
+    pub fn are_local(self) -> bool {
+        [self.reads, self.writes].contains(&LOCAL)
+    }
+}
+
+/// The words of `member-kind`: it holds data and may vote; it votes only.
+pub const MEMBER_KINDS: &[&str] = &["data", "witness"];
+
+impl ReplicationSettings {
+    /// When a write is acknowledged.
+    #[must_use]
+    pub fn policy(&self) -> AckPolicy {
+        let acks = text(&self.acks);
+        AckPolicy {
+            acks: Acks::parse(&acks).expect("`acks` was checked before it was stored"),
+            level: AckLevel::from_index(self.ack_level.load(Relaxed)),
+            on_lost: OnLost::from_index(self.on_lost_acks.load(Relaxed)),
+            degrade_after_ms: self.degrade_after_ms.load(Relaxed),
+        }
+    }
+
+    /// How many regions have each shard. None: all have everything.
+    #[must_use]
+    pub fn copies(&self) -> Option<usize> {
+        let word = self.copies.load(Relaxed);
+        (word > 0).then_some(usize::from(word) + 1)
+    }
+
+    /// How many of so many replicas take part in a command whose connection does not say it.
+    #[must_use]
+    pub fn quorums(&self, replicas: usize) -> Quorums {
+        let count = |of: &AtomicU8| quorum(of.load(Relaxed), replicas);
+        Quorums { reads: count(&self.read_quorum), writes: count(&self.write_quorum) }
+    }
+
+    /// The lag that raises an alert.
+    #[must_use]
+    pub fn lag_limits(&self) -> LagLimits {
+        LagLimits {
+            records: self.max_lag_records.load(Relaxed),
+            bytes: self.max_lag_bytes.load(Relaxed),
+            millis: self.max_lag_ms.load(Relaxed),
+        }
+    }
+
+    /// What clients of Sentinel call the leader.
+    #[must_use]
+    pub fn sentinel_names(&self) -> Vec<String> {
+        text(&self.sentinel_name).split_ascii_whitespace().map(str::to_owned).collect()
+    }
+
+    /// So many automatic failovers within a minute are not held up; 0: any number.
+    #[must_use]
+    pub fn failovers_free(&self) -> usize {
+        usize::try_from(self.failover_per_minute_max.load(Relaxed)).unwrap_or(usize::MAX)
+    }
+
+    /// The leader that the configuration names: its host, and its port for clients.
+    #[must_use]
+    pub fn replicaof(&self) -> Option<(String, u16)> {
+        let text = text(&self.replicaof);
+        let (host, port) = text.split_once(' ')?;
+        Some((host.to_string(), port.parse().ok()?))
+    }
+
+    /// Whether this node votes only, and holds no data.
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.member_kind.load(Relaxed) != 0
+    }
+
+    /// Shown by CONFIG GET and kept by CONFIG REWRITE once REPLICAOF was given. None: NO ONE.
+    pub fn set_replicaof(&self, leader: Option<(&str, u16)>) {
+        let text = leader.map_or(String::new(), |(host, port)| format!("{host} {port}"));
+        *self.replicaof.write().unwrap_or_else(PoisonError::into_inner) = text.into_bytes();
+    }
+}
+
+/// A text that is no place for odd bytes.
+fn text(of: &RwLock<Vec<u8>>) -> String {
+    let bytes = of.read().unwrap_or_else(PoisonError::into_inner);
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+impl Default for ReplicationSettings {
+    fn default() -> ReplicationSettings {
+        ReplicationSettings {
+            acks: RwLock::new(b"async".into()),
+            ack_level: AtomicU8::new(AckLevel::Received as u8),
+            on_lost_acks: AtomicU8::new(OnLost::Block as u8),
+            degrade_after_ms: AtomicU64::new(2_000),
+            max_lag_records: AtomicU64::new(0),
+            max_lag_bytes: AtomicU64::new(0),
+            max_lag_ms: AtomicU64::new(0),
+            max_retained_log: AtomicU64::new(1 << 30),
+            repl_timeout_seconds: AtomicU64::new(10),
+            peer: RwLock::new(b"127.0.0.1:7379".into()),
+            peer_announce: RwLock::default(),
+            peer_secret: RwLock::default(),
+            peer_tls_cert_file: RwLock::default(),
+            peer_tls_key_file: RwLock::default(),
+            peer_tls_ca_cert_file: RwLock::default(),
+            join: RwLock::default(),
+            replicaof: RwLock::default(),
+            masterauth: RwLock::default(),
+            masteruser: RwLock::default(),
+            min_replicas_to_write: AtomicU64::new(0),
+            min_replicas_max_lag_seconds: AtomicU64::new(10),
+            serve_stale_data: AtomicBool::new(true),
+            replica_priority: AtomicU64::new(100),
+            announce_port: AtomicU64::new(0),
+            region: RwLock::default(),
+            regions: RwLock::default(),
+            region_joins: AtomicBool::new(false),
+            region_bandwidth: AtomicU64::new(0),
+            move_bandwidth: AtomicU64::new(4 << 20),
+            copies: AtomicU8::new(0),
+            sloppy: AtomicBool::new(false),
+            read_quorum: AtomicU8::new(0),
+            write_quorum: AtomicU8::new(0),
+            zone: RwLock::default(),
+            sentinel_name: RwLock::new(b"mymaster".into()),
+            failover_per_minute_max: AtomicU64::new(3),
+            member_kind: AtomicU8::new(0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::put;
+    use crate::settings::Settings;
+
+    #[test]
+    fn the_policy_is_what_the_parameters_say() {
+        let settings = Settings::default();
+        assert_eq!(settings.replication.policy().acks, Acks::Async);
+        let pairs: [(&[u8], &[u8]); 4] = [
+            (b"acks", b"SEMI-SYNC:2"),
+            (b"ack-level", b"flushed"),
+            (b"on-lost-acks", b"degrade"),
+            (b"degrade-after", b"50"),
+        ];
+        put(&settings, &pairs).expect("good values");
+        let expected = AckPolicy {
+            acks: Acks::SemiSync(2),
+            level: AckLevel::Flushed,
+            on_lost: OnLost::Degrade,
+            degrade_after_ms: 50,
+        };
+        assert_eq!(settings.policy(), expected);
+        assert!(put(&settings, &[(b"acks", b"semi-sync:0")]).is_err());
+        assert_eq!(settings.policy(), expected);
+    }
+
+    #[test]
+    fn the_leader_of_the_configuration_is_a_host_and_a_port() {
+        let settings = Settings::default();
+        let leader = |value: &[u8]| {
+            put(&settings, &[(b"slaveof", value)]).map(|()| settings.replication.replicaof())
+        };
+        assert_eq!(leader(b"db.example  6379"), Ok(Some(("db.example".into(), 6379))));
+        assert_eq!(leader(b"NO one"), Ok(None));
+        for wrong in [&b"db.example"[..], b"h 65536", b"h x", b"a b 1"] {
+            assert!(leader(wrong).is_err(), "{}", wrong.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn a_quorum_is_more_than_half_of_however_many_there_are() {
+        let word = |name| QUORUMS.iter().position(|it| *it == name).expect("a word") as u8;
+        let of = |name, replicas| quorum(word(name), replicas);
+        assert_eq!([1, 2, 3, 4, 5, 9].map(|replicas| of("quorum", replicas)), [1, 2, 2, 3, 3, 5]);
+        assert_eq!([of("all", 4), of("1", 4), of("8", 4)], [4, 1, 8]);
+    }
+}

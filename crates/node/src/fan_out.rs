@@ -1,0 +1,179 @@
+//! A command about more than lies on one node: its parts, each for a node that has what it is about, and the reply that theirs make.
+//!
+//! How a command is divided and what comes of the replies say the tips that Redis gives to proxies of clusters with it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use trefoil_clock::Shards;
+use trefoil_replica::regions::Home;
+use trefoil_wire::resp::Reply;
+use trefoil_wire::resp::client::Value;
+
+/// What one node is to do.
+pub struct Part {
+    /// Which.
+    pub home: Arc<Home>,
+    /// Of what it walks over only these shards count.
+    pub within: Shards,
+    /// The command, encoded.
+    pub command: Vec<u8>,
+    /// Which of the keys it is about.
+    pub keys: Vec<usize>,
+}
+
+/// See the module.
+pub struct ScatterGather {
+    /// Those that are yet to be sent.
+    parts: VecDeque<Part>,
+    /// Keys of the part that is under way.
+    keys: Vec<usize>,
+    answers: Vec<(Vec<usize>, Value)>,
+    merge: Merge,
+}
+
+/// What comes of several replies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Merge {
+    /// Their sum.
+    Sum,
+    /// That all have succeeded.
+    Succeeded,
+    /// All elements, in the order of the keys if there are any.
+    All,
+    /// One that is a value.
+    Any,
+}
+
+impl Merge {
+    /// What a command's tips say.
+    pub(crate) fn of(tips: &[&str]) -> Merge {
+        let policy = tips.iter().find_map(|tip| tip.strip_prefix("response_policy:"));
+        match policy {
+            Some("agg_sum") => Merge::Sum,
+            Some("all_succeeded") => Merge::Succeeded,
+            None => Merge::All,
+            Some(_) => Merge::Any,
+        }
+    }
+}
+
+impl ScatterGather {
+    pub(crate) fn new(parts: Vec<Part>, merge: Merge) -> ScatterGather {
+        ScatterGather { parts: parts.into(), keys: Vec::new(), answers: Vec::new(), merge }
+    }
+
+    /// The part that is next.
+    pub fn next_part(&mut self) -> Option<Part> {
+        let mut part = self.parts.pop_front()?;
+        self.keys = std::mem::take(&mut part.keys);
+        Some(part)
+    }
+
+    /// Whether anything was sent.
+    #[must_use]
+    pub fn has_begun(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
+    /// The part that is under way was answered. One that has failed is the last.
+    pub fn on_answer(&mut self, answer: Value) {
+        if matches!(answer, Value::Error(_)) {
+            self.parts.clear();
+        }
+        self.answers.push((std::mem::take(&mut self.keys), answer));
+    }
+
+    /// What the client is told.
+    pub fn reply(mut self, out: &mut Reply<'_>) {
+        let failed = self.answers.iter().find_map(|(_, answer)| match answer {
+            Value::Error(text) => Some(String::from_utf8_lossy(text).into_owned()),
+            _ => None,
+        });
+        if let Some(text) = failed {
+            return out.error(&text);
+        }
+        let answers = self.answers.drain(..);
+        match self.merge {
+            Merge::Succeeded => out.ok(),
+            Merge::Sum => out.integer(answers.filter_map(|(_, answer)| integer(&answer)).sum()),
+            Merge::Any => {
+                let mut answers = answers.map(|(_, answer)| answer);
+                show(&answers.find(|answer| *answer != Value::Null).unwrap_or(Value::Null), out);
+            }
+            Merge::All => {
+                let mut all: Vec<(usize, Value)> = Vec::new();
+                for (keys, answer) in answers {
+                    let Value::Array(values) = answer else { continue };
+                    let places = keys.into_iter().chain(std::iter::repeat(usize::MAX));
+                    all.extend(places.zip(values));
+                }
+                all.sort_by_key(|(place, _)| *place);
+                out.array(all.len());
+                all.iter().for_each(|(_, value)| show(value, out));
+            }
+        }
+    }
+}
+
+fn integer(answer: &Value) -> Option<i64> {
+    match answer {
+        Value::Integer(number) => Some(*number),
+        _ => None,
+    }
+}
+
+/// Commands that are spread answer with nothing else.
+fn show(value: &Value, out: &mut Reply<'_>) {
+    match value {
+        Value::Bulk(bytes) => out.bulk(bytes),
+        Value::Integer(number) => out.integer(*number),
+        _ => out.null(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::NodeId;
+    use trefoil_wire::resp::{Protocol, ReplyBuf};
+
+    use super::*;
+
+    fn reply(tips: &[&str], answers: Vec<(Vec<usize>, Value)>) -> String {
+        let home = Arc::new(Home { node: NodeId(1), host: "a".to_owned(), port: 1 });
+        let part = |keys: &Vec<usize>| Part {
+            home: Arc::clone(&home),
+            within: Shards::DATA,
+            command: Vec::new(),
+            keys: keys.clone(),
+        };
+        let parts = answers.iter().map(|(keys, _)| part(keys)).collect();
+        let mut spread = ScatterGather::new(parts, Merge::of(tips));
+        for (_, answer) in answers {
+            if spread.next_part().is_some() {
+                spread.on_answer(answer);
+            }
+        }
+        let mut out = ReplyBuf::new();
+        spread.reply(&mut Reply::new(&mut out, Protocol::Resp2));
+        String::from_utf8_lossy(out.next_slice(u64::MAX)).replace("\r\n", " ")
+    }
+
+    #[test]
+    fn replies_make_one() {
+        let bulk = |text: &str| Value::Bulk(text.into());
+        let count = |number| (Vec::new(), Value::Integer(number));
+        assert_eq!(reply(&["response_policy:agg_sum"], vec![count(2), count(3)]), ":5 ");
+        let values = vec![
+            (vec![0, 2], Value::Array(vec![bulk("a"), Value::Null])),
+            (vec![1], Value::Array(vec![bulk("b")])),
+        ];
+        assert_eq!(reply(&["request_policy:multi_shard"], values), "*3 $1 a $1 b $-1 ");
+        let ok = || (Vec::new(), Value::Simple(b"OK".to_vec()));
+        let failed = (Vec::new(), Value::Error(b"OOM no".to_vec()));
+        assert_eq!(reply(&["response_policy:all_succeeded"], vec![ok(), ok()]), "+OK ");
+        assert_eq!(reply(&["response_policy:all_succeeded"], vec![failed, ok()]), "-OOM no ");
+        let any = vec![(Vec::new(), Value::Null), (Vec::new(), bulk("k"))];
+        assert_eq!(reply(&["response_policy:special"], any), "$1 k ");
+    }
+}

@@ -1,0 +1,62 @@
+//! The metadata that this node spreads by gossip.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::NodeId;
+use trefoil_cluster::gossip::{DiskHealth, Load, Metadata, NodeKind, Seat, ShardClock};
+use trefoil_cluster::state::{DEFAULT_KEYSPACE, Member, MemberKind};
+use trefoil_config::version::TREFOIL_VERSION;
+use trefoil_replica::data_dir::SHARD;
+use trefoil_replica::wal::LogHealth;
+
+use super::Node;
+
+impl Node {
+    fn load(&self) -> Load {
+        let at_most = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+        let percent =
+            (self.keyspace.used_memory() * 100).checked_div(self.settings.maxmemory.load(Relaxed));
+        Load {
+            commands_per_second: at_most(self.counters.rates().commands),
+            connections: at_most(self.client_counts.open()),
+            memory_percent: percent.map_or(0, |it| u8::try_from(it).unwrap_or(u8::MAX)),
+        }
+    }
+
+    /// What this node, known to the others as `own`, tells about itself.
+    #[must_use]
+    pub fn about(&self, own: &Member, raft_leader: Option<NodeId>) -> Metadata {
+        let standing = self.control_plane.proposals.standing();
+        let seat = if standing.led.is_some() { Seat::Leader } else { Seat::Follower };
+        let shard = ShardClock {
+            keyspace: DEFAULT_KEYSPACE.to_owned(),
+            shard: SHARD,
+            seat,
+            epoch: standing.end.epoch,
+            lsn: standing.end.lsn,
+        };
+        let host = own.addresses.client_host.parse().ok();
+        let client = |port: u16| {
+            let ip: std::net::IpAddr = host?;
+            (port != 0).then(|| (ip, port).into())
+        };
+        Metadata {
+            client: client(own.addresses.client_port),
+            client_tls: u16::try_from(self.settings.tls_port.load(Relaxed)).ok().and_then(client),
+            region: own.place.region.clone(),
+            zone: own.place.zone.clone(),
+            version: TREFOIL_VERSION.to_owned(),
+            kind: match own.kind {
+                MemberKind::Data => NodeKind::Data,
+                MemberKind::Witness => NodeKind::Witness,
+            },
+            shards: if own.kind == MemberKind::Data { vec![shard] } else { Vec::new() },
+            load: self.load(),
+            disk: match self.log.health() {
+                LogHealth::Writing => DiskHealth::Healthy,
+                LogHealth::Refusing => DiskHealth::Failing,
+            },
+            raft_leader,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Connects the replica to this node's workers and clients.
+
+use std::sync::Arc;
+
+use trefoil_clock::Lsn;
+use trefoil_replica::host::Host;
+use trefoil_replica::outbox::Kind;
+use trefoil_store::Arrival;
+
+use crate::clients::Clients;
+use crate::mail::{Mail, Post};
+use crate::monitors::Monitors;
+use crate::pubsub::Hub;
+
+pub(super) struct NodeHost {
+    pub(super) post: Arc<dyn Post>,
+    pub(super) hub: Arc<Hub>,
+    pub(super) clients: Arc<Clients>,
+    pub(super) monitors: Arc<Monitors>,
+}
+
+impl Host for NodeHost {
+    fn wake_worker(&self, worker: usize) {
+        self.post.post(worker as u32, Mail::Wake);
+    }
+
+    fn wake_waiting(&self) {
+        self.post.wake_waiting();
+    }
+
+    fn wake_peers(&self) {
+        self.post.wake_peers();
+    }
+
+    fn wake_control(&self) {
+        self.post.wake_control();
+    }
+
+    fn stop_process(&self) {
+        self.post.stop_process();
+    }
+
+    fn on_arrivals(&self, arrivals: Vec<Arrival>) {
+        self.post.post(0, Mail::Arrived(arrivals));
+    }
+
+    fn publish(&self, kind: Kind, message: (&[u8], &[u8]), after: Lsn) -> usize {
+        self.hub.publish(&*self.post, kind, message, after)
+    }
+
+    fn next_client_id(&self) -> u64 {
+        self.clients.next_id()
+    }
+
+    fn with_monitors(&self, run: &dyn Fn(bool)) {
+        self.monitors.while_none_comes(run);
+    }
+}

@@ -1,0 +1,109 @@
+//! The state that all workers share: the replica, and the registries of clients.
+
+mod gossip;
+mod host;
+mod users;
+
+use std::sync::Arc;
+
+use trefoil_clock::{EpochTable, Identity};
+use trefoil_config::settings::Settings;
+use trefoil_replica::Replica;
+use trefoil_replica::wal::LogQueue;
+use trefoil_store::Keyspace;
+use trefoil_telemetry::client_counts::ClientCounts;
+use trefoil_telemetry::counters::Counters;
+
+use crate::acl::Acl;
+use crate::clients::Clients;
+use crate::long_calls::LongCalls;
+use crate::mail::Post;
+use crate::monitors::Monitors;
+use crate::pubsub::Hub;
+use crate::scripting::Scripting;
+use crate::table::TABLE;
+use crate::tracking::Tracking;
+use crate::waiters::Waiters;
+
+pub use users::load_users;
+
+/// A replica that serves clients. It dereferences to its [`Replica`].
+pub struct Node {
+    /// The store, the log and the replication state.
+    pub replica: Arc<Replica>,
+    /// Users and the log of denials.
+    pub acl: Acl,
+    /// How many connections there are.
+    pub client_counts: ClientCounts,
+    /// The registry of connections.
+    pub clients: Arc<Clients>,
+    /// How workers reach each other.
+    pub post: Arc<dyn Post>,
+    /// What is counted besides the data.
+    pub counters: Counters,
+    /// Who is shown every command.
+    pub monitors: Arc<Monitors>,
+    /// Another one with every start: 40 hexadecimal digits.
+    pub run_id: String,
+    /// Who listens to which channels.
+    pub hub: Arc<Hub>,
+    /// The keys that clients may have cached.
+    pub tracking: Arc<Tracking>,
+    /// Commands that take long.
+    pub long_calls: LongCalls,
+    pub scripting: Scripting,
+    /// Clients that wait for a list or a sorted set.
+    pub waiters: Waiters,
+}
+
+impl std::ops::Deref for Node {
+    type Target = Replica;
+
+    #[inline]
+    fn deref(&self) -> &Replica {
+        &self.replica
+    }
+}
+
+impl Node {
+    /// Creates a node from the result of recovery. The command table must be installed.
+    #[must_use]
+    pub fn new(
+        keyspace: Keyspace,
+        log: Arc<LogQueue>,
+        history: (Identity, EpochTable),
+        workers: usize,
+        settings: Settings,
+        post: Arc<dyn Post>,
+    ) -> Node {
+        let (hub, clients, monitors) = (Arc::new(Hub::new()), Arc::default(), Arc::default());
+        let host = Box::new(host::NodeHost {
+            post: Arc::clone(&post),
+            hub: Arc::clone(&hub),
+            clients: Arc::clone(&clients),
+            monitors: Arc::clone(&monitors),
+        });
+        Node {
+            acl: Acl::new(keyspace.catalog()),
+            replica: Arc::new(Replica::new(keyspace, log, history, workers, settings, host)),
+            client_counts: ClientCounts::new(workers),
+            clients,
+            post,
+            hub,
+            monitors,
+            tracking: Arc::default(),
+            long_calls: LongCalls::default(),
+            scripting: Scripting::new(workers),
+            waiters: Waiters::default(),
+            counters: Counters::new(workers, TABLE.len()),
+            run_id: new_run_id(),
+        }
+    }
+}
+
+/// From the hasher's own keys, which the operating system's randomness seeds.
+fn new_run_id() -> String {
+    use std::hash::{BuildHasher as _, RandomState};
+    let words: [u64; 3] = std::array::from_fn(|i| RandomState::new().hash_one(i));
+    format!("{:016x}{:016x}{:08x}", words[0], words[1], words[2] as u32)
+}

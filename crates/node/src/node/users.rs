@@ -1,0 +1,136 @@
+//! Keeps the node's users in step with the replicated catalog.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::Lsn;
+use trefoil_replica::exclusive::Wake;
+use trefoil_replica::replication::Role;
+use trefoil_store::catalog::Namespace;
+
+use crate::acl::{Source, Users, file, has_requirepass};
+use crate::clients::DEFAULT_USER;
+use crate::node::Node;
+
+/// How long a follower holds commands back for a change that it forwarded, in milliseconds.
+const AWAIT_MS_MAX: u64 = 2_000;
+
+impl Node {
+    /// Returns whether new connections have to authenticate.
+    #[must_use]
+    pub fn requires_auth(&self) -> bool {
+        !self.users().default_account().user.is_on || self.has_default_password()
+    }
+
+    /// Returns false if the default user is `nopass`.
+    #[must_use]
+    pub fn has_default_password(&self) -> bool {
+        let users = self.users();
+        let account = users.default_account();
+        account.user.passwords.is_some()
+            || (account.uses_requirepass && has_requirepass(&self.settings))
+    }
+
+    /// Whether the default user comes from `aclfile`. Its commands are then forwarded with the client's
+    /// own password, so the node may have no credentials to probe with.
+    #[must_use]
+    pub fn forwards_client_passwords(&self) -> bool {
+        self.users().default_account().source == Source::File
+    }
+
+    #[inline]
+    pub(crate) fn users_version(&self) -> u64 {
+        self.keyspace.catalog().version(Namespace::Users)
+    }
+
+    /// Returns the current users, rebuilding them if the catalog has changed.
+    pub fn users(&self) -> Arc<Users> {
+        let mut users = self.acl.lock();
+        while users.version != self.users_version() && self.has_complete_catalog() {
+            let rebuilt = users.rebuilt(self.keyspace.catalog());
+            if self.has_complete_catalog() && rebuilt.version == self.users_version() {
+                *users = Arc::new(rebuilt);
+                // Each worker closes its connections that have lost access.
+                self.wake(Wake::All);
+            }
+        }
+        Arc::clone(&users)
+    }
+
+    /// A full sync empties the catalog for a while. The previous users stay in force meanwhile,
+    /// because an empty catalog would bring back the unrestricted default user.
+    fn has_complete_catalog(&self) -> bool {
+        match self.replication.role() {
+            Role::Loading => false,
+            Role::Following => self.replication.is_ready(),
+            Role::Leading | Role::Recovering | Role::Deposed => true,
+        }
+    }
+
+    /// Returns whether the users have changed since version `seen`, and updates it.
+    #[inline]
+    pub fn have_users_changed(&self, seen: &mut u64) -> bool {
+        if *seen == self.users_version() {
+            return false;
+        }
+        let version = self.users().version;
+        std::mem::replace(seen, version) != version
+    }
+
+    /// The leader has acknowledged an ACL change that this follower forwarded.
+    pub(crate) fn await_users(&self, lsn: Lsn) {
+        if self.awaits_users() {
+            self.acl.awaited_lsn.fetch_max(lsn.0, Relaxed);
+        } else {
+            self.acl.awaited_lsn.store(lsn.0, Relaxed);
+        }
+        self.acl.awaited_until_ms.store(self.control_plane.lease.now_ms() + AWAIT_MS_MAX, Relaxed);
+    }
+
+    /// Returns whether such a change has yet to be applied here.
+    pub(crate) fn awaits_users(&self) -> bool {
+        let until_ms = self.acl.awaited_until_ms.load(Relaxed);
+        until_ms != 0
+            && self.keyspace.sequencer().last_lsn().0 < self.acl.awaited_lsn.load(Relaxed)
+            && self.control_plane.lease.now_ms() < until_ms
+    }
+}
+
+/// Reads `aclfile`, if one is configured, and warns about settings that stored users override.
+/// Call it before the node accepts connections.
+///
+/// # Errors
+/// The file cannot be read or has an invalid line.
+pub fn load_users(node: &Node) -> Result<(), String> {
+    let settings = &node.settings;
+    let from_file = file::path(settings).map(|path| file::read(&path, settings)).transpose()?;
+    let from_file = from_file.into_iter().flatten().map(Arc::new).collect();
+    let users = Users { from_file, ..Users::default() }.rebuilt(node.keyspace.catalog());
+    for local in &users.from_file {
+        if users.get(&local.name).is_none_or(|it| it.line(settings) != local.line(settings)) {
+            tracing::warn!(
+                "User \"{}\" in aclfile is ignored because an ACL command has stored or deleted \
+                 that user. Run ACL LOAD to apply the file.",
+                local.name.escape_ascii()
+            );
+        }
+    }
+    let stored_only = users.stored.keys().filter(|name| {
+        **name != DEFAULT_USER && users.from_file.iter().all(|local| *local.name != ***name)
+    });
+    for name in stored_only.filter(|_| file::path(settings).is_some()) {
+        tracing::warn!(
+            "Stored user \"{}\" is not in aclfile but still exists. Run ACL LOAD to apply the \
+             file, or ACL SAVE to update it.",
+            name.escape_ascii()
+        );
+    }
+    if has_requirepass(settings) && !users.default_account().uses_requirepass {
+        tracing::warn!(
+            "requirepass is ignored because ACL rules set the default user's passwords. Change \
+             them with ACL SETUSER default."
+        );
+    }
+    *node.acl.lock() = Arc::new(users);
+    Ok(())
+}

@@ -1,0 +1,343 @@
+//! What one connection of a follower knows of its session, and what it has under way at the leader.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Lsn, NodeId, Position, Shards};
+use trefoil_config::settings::{QUORUMS, Quorums, Settings};
+use trefoil_replica::WriteQuorum;
+use trefoil_replica::follower_view::FollowerView;
+use trefoil_replica::sessions::{Clock, Key, ProbeState, ProbeTicket, Probes};
+use trefoil_replication::single_leader::Consistency;
+
+use super::forwarded::ForwardedRequest;
+use super::retry::RetryBackoff;
+use crate::node::Node;
+use crate::session::tracking::ReadTracker;
+use crate::session::{Restrictions, Session};
+
+/// Whom a node has failed stays with another one for so long, milliseconds.
+const STAYS_MS: u64 = 60_000;
+
+/// See the module. Boxed: connections to a leader have none.
+#[derive(Default)]
+pub struct Freshness {
+    /// CONSISTENCY; None: the default is in force.
+    pub consistency: Option<Consistency>,
+    clock: Option<Arc<Clock>>,
+    /// The clock that it had under another name.
+    former: Option<Arc<Clock>>,
+    probe: Probe,
+    /// How many of the node's floors its clock has been raised to.
+    floors: u64,
+    /// Since when the next read waits, Unix milliseconds.
+    pub waits_since_ms: Option<u64>,
+    /// Whom its last command was sent to: there are those in flight, and the keys that it watches.
+    pub(crate) at: Option<NodeId>,
+    /// How the command that was just told to be forwarded goes.
+    pub(crate) forwarded: Option<ForwardedRequest>,
+    /// Commands at the leader whose replies have not come.
+    pub(crate) in_flight: u32,
+    /// Bytes of commands that may have to be sent again.
+    pub(crate) kept_bytes: usize,
+    /// Commands that the leader did not carry out are tried again.
+    put_off: Option<RetryBackoff>,
+    /// Until then it stays with whoever serves it, Unix milliseconds.
+    stays_until_ms: u64,
+    /// The connection to the leader is to be given up: what is watched over it does not matter any more.
+    gives_up: bool,
+    /// The other end is a node that forwards what its clients send, to the leader of this reign.
+    pub peer_generation: Option<u64>,
+    /// CONSISTENCY R and W: words of [`trefoil_config::settings::QUORUMS`]; None: the keyspace's are in force.
+    pub quorums: [Option<u8>; 2],
+    /// What its last command was about, where not every node has everything.
+    pub(crate) shards: Option<Shards>,
+    /// Of what its commands walk over only these shards count: another node asks for its part.
+    pub within: Option<Shards>,
+    /// The question to other replicas whose answers say what may be read by all that has come until now; 0: none was asked.
+    pub(crate) question: u64,
+    /// What it is about.
+    pub(crate) asked_about: Shards,
+    /// Set between SESSION READS START and STOP.
+    pub recorded_reads: Option<ReadTracker>,
+}
+
+/// Whether it is known where the leader stood after the connection was made.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+enum Probe {
+    /// Nobody was asked.
+    #[default]
+    None,
+    /// The leader is asked.
+    Asked(ProbeTicket),
+    /// It had acknowledged no more than this, which is not applied here yet.
+    Behind(Lsn),
+    /// What it had acknowledged then is applied here.
+    Done,
+}
+
+impl Freshness {
+    /// Whether the session's clock says all: the leader was asked after the connection was made, and
+    /// what it had acknowledged by then is applied here. If a probe has to be sent for that: None.
+    pub(crate) fn is_probed(&mut self, probes: &Probes, applied: Lsn) -> Option<bool> {
+        let ticket = match self.probe {
+            Probe::None => probes.draw(),
+            Probe::Asked(ticket) => ticket,
+            Probe::Behind(acknowledged) if acknowledged <= applied => {
+                self.probe = Probe::Done;
+                return Some(true);
+            }
+            Probe::Behind(_) => return Some(false),
+            Probe::Done => return Some(true),
+        };
+        self.probe = Probe::Asked(ticket);
+        match probes.state(ticket) {
+            ProbeState::Wanted => None,
+            ProbeState::UnderWay => Some(false),
+            ProbeState::Answered(acknowledged) => {
+                let done = acknowledged <= applied;
+                self.probe = if done { Probe::Done } else { Probe::Behind(acknowledged) };
+                Some(done)
+            }
+        }
+    }
+}
+
+impl Session {
+    /// How fresh its reads are to be.
+    pub fn consistency(&self, settings: &Settings) -> Consistency {
+        let chosen = self.freshness.as_ref().and_then(|freshness| freshness.consistency);
+        chosen.unwrap_or_else(|| settings.freshness.consistency())
+    }
+
+    /// How many replicas take part in its commands.
+    pub fn quorums(&self, node: &Node) -> Quorums {
+        let Quorums { reads, writes } = node.quorums();
+        let (Some(freshness), Some(regions)) = (&self.freshness, &node.regions) else {
+            return Quorums { reads, writes };
+        };
+        let [r, w] = freshness.quorums.map(|word| Some(regions.quorum.number(word?)));
+        Quorums { reads: r.unwrap_or(reads), writes: w.unwrap_or(writes) }
+    }
+
+    /// Who has to hold what the reply to its last command depends on. None: as many replicas as the keyspace says.
+    #[must_use]
+    pub fn write_quorum(&self) -> Option<WriteQuorum> {
+        let Freshness { quorums: [_, word], shards, .. } = **self.freshness.as_ref()?;
+        let is_usual = word.is_none() && shards.is_none();
+        (!is_usual).then_some(WriteQuorum { word, shards })
+    }
+
+    /// The same of what others did, which may be about anything.
+    #[must_use]
+    pub fn write_quorum_of_all(&self) -> Option<WriteQuorum> {
+        let word = self.freshness.as_ref()?.quorums[1]?;
+        Some(WriteQuorum { word: Some(word), shards: None })
+    }
+
+    /// What CONSISTENCY R and W have said.
+    #[must_use]
+    pub fn quorum_overrides(&self) -> [Option<&'static str>; 2] {
+        let said = self.freshness.as_ref().map(|freshness| freshness.quorums).unwrap_or_default();
+        said.map(|word| QUORUMS.get(usize::from(word?)).copied())
+    }
+
+    /// More commands have come: what others told before says nothing of what these may read.
+    pub fn on_received(&mut self) {
+        if let Some(freshness) = &mut self.freshness {
+            freshness.question = 0;
+        }
+    }
+
+    /// What it wrote or saw through this node.
+    pub fn seen(&mut self, node: &Node, view: &FollowerView) -> Position {
+        let (id, floors) = (self.address.id, node.sessions.floors());
+        let freshness = self.freshness.get_or_insert_default();
+        let known = std::mem::replace(&mut freshness.floors, floors);
+        if known == floors {
+            return self.clock(node, view).seen();
+        }
+        let floor = node.sessions.floor();
+        if known < floor.anew {
+            (freshness.clock, freshness.former, freshness.probe) = (None, None, Probe::None);
+        }
+        let clock = self.clock(node, view);
+        if id < floor.before_client {
+            clock.raise(floor.seen);
+        }
+        clock.seen()
+    }
+
+    fn clock(&mut self, node: &Node, view: &FollowerView) -> Arc<Clock> {
+        if let Some(clock) = self.freshness.as_ref().and_then(|freshness| freshness.clock.as_ref())
+        {
+            return Arc::clone(clock);
+        }
+        let clock = match self.key(&node.settings) {
+            Some(key) => node.sessions.clock(key, |seen| view.has_lost(seen)),
+            None => Arc::default(),
+        };
+        let freshness = self.freshness.get_or_insert_default();
+        if let Some(former) = freshness.former.take() {
+            clock.raise(former.seen());
+        }
+        Arc::clone(freshness.clock.insert(clock))
+    }
+
+    /// Whose session it is. None: nobody else's.
+    fn key(&self, settings: &Settings) -> Option<Key> {
+        if settings.freshness.is_scope_connection() {
+            return None;
+        }
+        let name = self.record.labels().name;
+        Some(if name.is_empty() { Key::Host(self.record.peer.ip()) } else { Key::Name(name) })
+    }
+
+    /// It has another name from now on: its session is joined with that of the name.
+    pub fn on_renamed(&mut self) {
+        if let Some(freshness) = &mut self.freshness
+            && let Some(clock) = freshness.clock.take()
+        {
+            freshness.former = Some(clock);
+        }
+    }
+
+    /// SESSION RESUME: it continues where another one was. A clock that is lost is given up.
+    pub fn resume(&mut self, node: &Node, view: &FollowerView, at: Position) {
+        let seen = self.seen(node, view);
+        if view.has_lost(seen)
+            && let Some(freshness) = &mut self.freshness
+        {
+            freshness.clock = None;
+        }
+        self.clock(node, view).raise(at);
+        // The token says all that the session has seen.
+        if let Some(freshness) = &mut self.freshness {
+            freshness.probe = Probe::Done;
+        }
+    }
+
+    /// The leader said where it stood behind what this session sent: the session has seen that much.
+    pub fn on_leader_position(&mut self, node: &Node, at: Position) {
+        if self.login.changes_users {
+            node.await_users(at.lsn);
+        }
+        let mut view = FollowerView::default();
+        if self.freshness.as_ref().is_none_or(|freshness| freshness.clock.is_none()) {
+            view.refresh(node);
+        }
+        self.clock(node, &view).raise(at);
+        if let Some(freshness) = &mut self.freshness {
+            freshness.probe = Probe::Done;
+        }
+    }
+
+    /// How the command goes to the leader that [`crate::worker::Flow::Forward`] was said of.
+    pub fn take_forwarded_request(&mut self) -> Option<ForwardedRequest> {
+        self.freshness.as_mut()?.forwarded.take()
+    }
+
+    /// Whether the connection to the leader is to be made anew; asked once.
+    pub fn take_reconnect(&mut self) -> bool {
+        self.freshness.as_mut().is_some_and(|freshness| std::mem::take(&mut freshness.gives_up))
+    }
+
+    /// So many of its commands are at the leader or on their way; so many bytes may have to be sent again.
+    pub fn set_in_flight(&mut self, commands: usize, kept_bytes: usize) {
+        let freshness = self.freshness.get_or_insert_default();
+        freshness.in_flight = u32::try_from(commands).unwrap_or(u32::MAX);
+        freshness.kept_bytes = kept_bytes;
+        match commands {
+            0 => self.restrictions.clear(Restrictions::IN_FLIGHT),
+            _ => self.restrictions.set(Restrictions::IN_FLIGHT),
+        }
+    }
+
+    /// A leader did not carry out what it was sent. Whether that may be tried again: it is then put off
+    /// for a moment, unless somebody else leads by now.
+    pub fn put_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
+        let is_placed = node.regions.as_ref().is_some_and(|it| it.map().copies().is_some());
+        if !node.control_plane.is_managed() && !is_placed {
+            return false;
+        }
+        let patience_ms = node.settings.freshness.leader_wait_ms.load(Relaxed);
+        let freshness = self.freshness.get_or_insert_default();
+        freshness.stays_until_ms = now_ms + STAYS_MS;
+        freshness.put_off = RetryBackoff::once_more(freshness.put_off, by, now_ms, patience_ms);
+        freshness.put_off.is_some()
+    }
+
+    /// A forwarding connection failed to come up after this long. Without this, attempts that time
+    /// out would each look like the first one and be repeated forever.
+    pub fn on_connect_failed(&mut self, attempt_ms: u64) {
+        if let Some(put_off) = self.freshness.as_mut().and_then(|it| it.put_off.as_mut()) {
+            put_off.extend(attempt_ms);
+        }
+    }
+
+    /// Whether a node has failed it lately, so that it is to stay with one that does not.
+    pub(crate) fn stays(&self, now_ms: u64) -> bool {
+        self.freshness.as_ref().is_some_and(|freshness| now_ms < freshness.stays_until_ms)
+    }
+
+    /// Whether this leader is not to be asked yet.
+    pub(crate) fn is_backing_off(&self, leader: NodeId, now_ms: u64) -> bool {
+        let put_off = self.freshness.as_ref().and_then(|freshness| freshness.put_off);
+        put_off.is_some_and(|it| it.holds(leader, now_ms))
+    }
+
+    /// A leader has carried out what it was sent.
+    pub fn on_forward_succeeded(&mut self) {
+        self.on_outstanding_answered();
+        if let Some(freshness) = &mut self.freshness {
+            freshness.put_off = None;
+        }
+    }
+
+    /// Whether it watches keys at the leader, so that the connection to it is needed.
+    #[must_use]
+    pub fn needs_leader(&self) -> bool {
+        self.restrictions.has(Restrictions::AT_LEADER)
+    }
+
+    /// WATCH was given to the leader. What is read until EXEC is to be the leader's.
+    pub(crate) fn begin_watching(&mut self) {
+        self.restrictions.set(Restrictions::AT_LEADER);
+    }
+
+    /// Whatever was watched at the leader is not any more.
+    pub(crate) fn end_watching(&mut self) {
+        self.restrictions.clear(Restrictions::AT_LEADER);
+    }
+
+    /// The connection to the leader is gone, and with it what was watched there: the next EXEC comes to
+    /// nothing.
+    pub fn on_leader_lost(&mut self) {
+        if self.needs_leader() {
+            self.end_watching();
+            self.lose_watch();
+        }
+    }
+
+    /// What was begun at a leader is given up, since it does not lead any more, or because it is over.
+    pub(crate) fn abandon_leader(&mut self) {
+        if self.needs_leader() {
+            self.on_leader_lost();
+            self.freshness.get_or_insert_default().gives_up = true;
+        }
+    }
+
+    /// Whether the other end is a node that forwards what its clients send.
+    #[must_use]
+    pub fn is_peer(&self) -> bool {
+        self.freshness.as_ref().is_some_and(|freshness| freshness.peer_generation.is_some())
+    }
+
+    /// RESET: a new session. What it was is only remembered as far as it is still under way.
+    pub fn reset_freshness(&mut self) {
+        let Some(before) = self.freshness.take() else { return };
+        let watched = self.needs_leader();
+        self.end_watching();
+        self.freshness.get_or_insert_default().gives_up = before.gives_up || watched;
+    }
+}

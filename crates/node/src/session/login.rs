@@ -1,0 +1,193 @@
+//! The user of a connection, and the checks of its commands.
+
+use std::sync::Arc;
+
+use trefoil_wire::Args;
+
+use crate::acl::account::{Account, Source};
+use crate::acl::denial::Denial;
+use crate::acl::log::{Cause, Event};
+use crate::acl::selector::Selector;
+use crate::clients::{ClientRecord, DEFAULT_USER, Mark};
+use crate::node::Node;
+use crate::session::Session;
+use crate::session::subscriptions::Topic;
+use crate::table::Entry;
+
+/// No catalog has this version.
+const NEVER: u64 = u64::MAX;
+
+/// A session's user, cached until the catalog's users change.
+pub struct Login {
+    /// `None` is the default user, before the first command has looked it up.
+    pub(crate) account: Option<Arc<Account>>,
+    /// The catalog version at which `account` was looked up.
+    version: u64,
+    /// The same if the user may do everything, else [`NEVER`]. One comparison admits a command.
+    unrestricted_at: u64,
+    /// Kept only for a user from `aclfile`, which has no forwarding key.
+    pub(crate) password: Option<Box<[u8]>>,
+    /// Another node has logged in with the user's forwarding key.
+    pub(crate) is_delegated: bool,
+    /// An ACL change of this session may be on its way to the leader.
+    pub(crate) changes_users: bool,
+}
+
+impl Default for Login {
+    fn default() -> Login {
+        Login {
+            account: None,
+            version: NEVER,
+            unrestricted_at: NEVER,
+            password: None,
+            is_delegated: false,
+            changes_users: false,
+        }
+    }
+}
+
+/// Determines the credentials of a session's connections to other nodes.
+#[derive(Default)]
+pub struct Identity(Option<Arc<Account>>);
+
+impl Identity {
+    /// Returns whether both are users of the same name.
+    #[must_use]
+    pub fn has_name_of(&self, login: &Login) -> bool {
+        self.0.as_ref().is_some_and(|account| *account.name == *login.name())
+    }
+
+    /// Returns whether both also log in to other nodes in the same way.
+    #[must_use]
+    pub fn matches(&self, login: &Login) -> bool {
+        let source = |account: &Option<Arc<Account>>| account.as_ref().map(|it| it.source);
+        self.has_name_of(login) && source(&self.0) == source(&login.account)
+    }
+}
+
+impl Login {
+    pub(crate) fn of(account: &Arc<Account>) -> Login {
+        Login { account: Some(Arc::clone(account)), ..Login::default() }
+    }
+
+    pub fn name(&self) -> &[u8] {
+        self.account.as_ref().map_or(DEFAULT_USER, |account| &account.name)
+    }
+
+    /// Returns the session's current identity.
+    #[must_use]
+    pub fn identity(&self) -> Identity {
+        Identity(self.account.clone())
+    }
+
+    /// The fast path: returns true if the cached user is current and allows the call.
+    #[inline]
+    pub(crate) fn admits(&self, node: &Node, entry: &Entry, args: Args<'_>) -> bool {
+        let version = node.users_version();
+        self.unrestricted_at == version || (self.version == version && self.allows(entry, args))
+    }
+
+    #[inline(never)]
+    pub(crate) fn allows(&self, entry: &Entry, args: Args<'_>) -> bool {
+        self.account.as_ref().is_some_and(|account| account.user.check(entry, args).is_ok())
+    }
+
+    /// Looks the user up again if the users have changed. Returns false if it has been deleted.
+    pub fn refresh(&mut self, node: &Node) -> bool {
+        if self.version == node.users_version() {
+            return true;
+        }
+        let users = node.users();
+        let Some(account) = users.get(self.name()) else { return false };
+        let before = self.account.as_ref().map(|account| account.source);
+        let is_recreated =
+            matches!(before, Some(old @ Source::Catalog(_)) if old != account.source);
+        if is_recreated && self.name() != DEFAULT_USER {
+            return false;
+        }
+        let is_unrestricted = account.user.selectors.iter().any(Selector::is_unrestricted);
+        self.account = Some(Arc::clone(account));
+        self.version = users.version;
+        self.unrestricted_at = if is_unrestricted { users.version } else { NEVER };
+        true
+    }
+}
+
+/// A client whose user has restrictions. A script checks each of its calls against it.
+#[derive(Clone)]
+pub struct Caller {
+    account: Arc<Account>,
+    client: Arc<ClientRecord>,
+}
+
+impl Caller {
+    /// Returns whether the user may make a call, which must have the right number of arguments.
+    #[must_use]
+    pub fn allows(&self, entry: &Entry, args: Args<'_>) -> bool {
+        self.account.user.check(entry, args).is_ok()
+    }
+
+    /// Checks a call of a script.
+    ///
+    /// # Errors
+    /// The error reply. The denial has been added to ACL LOG.
+    pub fn check_script_call(
+        &self,
+        node: &Node,
+        entry: &Entry,
+        args: Args<'_>,
+        now_ms: u64,
+    ) -> Result<(), String> {
+        self.check(node, entry, args, "lua", now_ms).map_err(|denial| {
+            format!("ERR ACL failure in script: {}", denial.message(&self.account.name, entry))
+        })
+    }
+
+    /// Checks a call, and adds a denial to ACL LOG.
+    pub(crate) fn check(
+        &self,
+        node: &Node,
+        entry: &Entry,
+        args: Args<'_>,
+        context: &'static str,
+        now_ms: u64,
+    ) -> Result<(), Denial> {
+        self.account.user.check(entry, args).inspect_err(|denial| {
+            let cause = match denial {
+                Denial::Command | Denial::SortOption(_) => Cause::Command,
+                Denial::Key(_) => Cause::Key,
+                Denial::Channel(_) => Cause::Channel,
+            };
+            let event = Event::new(cause, context, denial.object(entry, args), &self.account.name);
+            event.record(&node.acl.log, &node.settings, &self.client, now_ms);
+        })
+    }
+}
+
+impl Session {
+    /// Returns the permissions of the command that is running, or `None` if it may do everything.
+    #[must_use]
+    pub fn restricted_caller(&self) -> Option<Caller> {
+        let account =
+            self.login.account.as_ref().filter(|_| self.login.unrestricted_at == NEVER)?;
+        Some(Caller { account: Arc::clone(account), client: Arc::clone(&self.record) })
+    }
+
+    /// Applies a change of the users. Returns false if the connection must be closed, because its
+    /// user was deleted or has lost a channel that it subscribes to.
+    pub fn keeps_access(&mut self, node: &Node) -> bool {
+        if !self.login.refresh(node) {
+            // A client that deletes its own user still gets the reply.
+            return self.record.is_marked(Mark::CLOSING);
+        }
+        let Some(Caller { account, .. }) = self.restricted_caller() else { return true };
+        self.recheck_blocked_command(node);
+        let keeps = |topic, allows: fn(&Selector, &[u8]) -> bool| {
+            let names = self.subscribed_to(topic);
+            names.iter().all(|name| account.user.selectors.iter().any(|it| allows(it, name)))
+        };
+        keeps(Topic::Channel, Selector::allows_channel)
+            && keeps(Topic::ShardChannel, Selector::allows_channel)
+            && keeps(Topic::Pattern, Selector::allows_pattern)
+    }
+}

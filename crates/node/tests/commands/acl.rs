@@ -1,0 +1,72 @@
+//! Properties of the rule language, and checks that need access to the inside of a node.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use trefoil_admin::test_node;
+use trefoil_node::acl::{CATEGORIES, InvalidRule, NewChannels, User, categories};
+use trefoil_node::table::TABLE;
+use trefoil_replica::replication::Role;
+
+const RULES: &str = "on off nopass resetpass reset >a <a >b ~* ~a %R~* %W~* %R~a ~a) ~( ~ & &* &a \
+    resetkeys resetchannels +@all -@all +@read -@slow +get -get +config -config|set +config|get \
+    +select|0 +select|1 -select -@connection ( ) (+get (~a)) () clearselectors";
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_described_user_parses_to_the_same_user(
+        calls in prop::collection::vec(
+            prop::collection::vec(prop::sample::select(RULES.split(' ').collect::<Vec<_>>()), 1..4),
+            1..12,
+        ),
+    ) {
+        let mut user = User::new(NewChannels::All);
+        for rules in calls {
+            let rules: Vec<&[u8]> = rules.into_iter().map(str::as_bytes).collect();
+            user = user.clone().with_rules(&rules, NewChannels::All).unwrap_or(user);
+        }
+        prop_assert_eq!(User::parse(&user.describe(), NewChannels::None), Ok(user));
+    }
+}
+
+#[test]
+fn oversized_rules_are_refused() {
+    for text in ["( ".repeat(100_000), format!("~{}", "a".repeat(2 << 20))] {
+        assert_eq!(User::parse(text.as_bytes(), NewChannels::None), Err(InvalidRule::TooLarge));
+    }
+}
+
+#[test]
+fn rules_know_every_category_and_every_key() {
+    for entry in TABLE.with_subcommands() {
+        assert!(categories(entry).all(|name| CATEGORIES.contains(&name)), "{}", entry.full_name);
+        let is_sort = entry.full_name.starts_with("sort");
+        assert!(is_sort || entry.spec.unknown_keys.is_empty(), "{}", entry.full_name);
+    }
+}
+
+#[test]
+fn a_new_node_has_only_the_default_user() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    node.check(
+        &mut client,
+        &[
+            ("ACL WHOAMI", "$7 default"),
+            ("ACL USERS", "*1 $7 default"),
+            ("ACL LIST", "*1 $51 user default on nopass sanitize-payload ~* &* +@all"),
+            ("ACL", "-ERR wrong number of arguments for 'acl' command"),
+        ],
+    );
+}
+
+#[test]
+fn a_full_sync_does_not_unlock_the_default_user() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    node.check(&mut client, &[("ACL SETUSER default off", "+OK")]);
+    node.node.replication.set_role(Role::Loading);
+    node.node.keyspace.reset();
+    assert!(node.node.requires_auth());
+}

@@ -1,0 +1,131 @@
+//! What a worker does in a turn that holds more than one command, and next to other workers.
+
+use trefoil_admin::test_node;
+use trefoil_clock::Lsn;
+use trefoil_node::table::TABLE;
+use trefoil_node::testing::{START_MS, TestClient};
+use trefoil_node::worker::{Flow, Ran, Worker};
+use trefoil_replica::exclusive::Wake;
+use trefoil_wire::resp::ReplyBuf;
+use trefoil_wire::{Args, Span};
+
+/// Runs a command within a turn that has begun.
+fn run(worker: &mut Worker, client: &mut TestClient, words: &[&[u8]]) -> Ran {
+    let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+    for word in words {
+        spans.push(Span { start: bytes.len() as u32, len: word.len() as u32 });
+        bytes.extend_from_slice(word);
+    }
+    let args = Args::new(&bytes, &spans);
+    let prepared = worker.prepare(&client.session, args);
+    worker.run(&mut client.session, args, &prepared, &mut ReplyBuf::new())
+}
+
+#[test]
+fn a_turn_that_writes_much_hands_it_over_before_it_ends() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    let value = vec![b'v'; 600 << 10];
+    let worker = &mut node.workers[0];
+    worker.begin_turn(START_MS);
+    for queued in [0, 0, 1] {
+        run(worker, &mut client, &[b"SET", b"k", &value]);
+        assert_eq!(worker.node.log.bytes() > 1 << 20, queued == 1);
+    }
+    for command in [&b"MULTI"[..], b"EXEC", b"MULTI"] {
+        run(worker, &mut client, &[command]);
+    }
+    run(worker, &mut client, &[b"SET", b"k", &value]);
+    run(worker, &mut client, &[b"EXEC"]);
+    let before = worker.node.log.bytes();
+    run(worker, &mut client, &[b"MULTI"]);
+    run(worker, &mut client, &[b"DEL", b"k"]);
+    run(worker, &mut client, &[b"EXEC"]);
+    assert!(worker.node.log.bytes() > before);
+    let _wake = worker.end_turn();
+}
+
+#[test]
+fn a_command_on_many_stripes_runs_alone() {
+    let mut node = test_node(2);
+    let (mut many, mut few) = (node.client_on(0), node.client_on(1));
+    let mut words = vec![b"MSET".to_vec()];
+    words.extend((0..1_000).map(|i| format!("k{}", i / 2).into_bytes()));
+    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+    node.workers[1].begin_turn(START_MS);
+    assert!(node.run_words(&mut many, &words).is_empty());
+    assert_eq!(many.flow, Flow::Retry);
+    assert_eq!(run(&mut node.workers[1], &mut few, &[b"SET", b"k", b"v"]).flow, Flow::Continue);
+    assert_eq!(node.workers[1].end_turn(), Wake::One(0));
+    assert_eq!(node.run_words(&mut many, &words), b"+OK\r\n");
+    node.check(
+        &mut few,
+        &[("GET k7", "$2 k7"), ("DBSIZE", ":501"), ("MGET k7 k", "*2 $2 k7 $1 v")],
+    );
+    let stats = node.run(&mut many, "INFO commandstats");
+    assert!(stats.contains("cmdstat_mset:calls=1,"), "{stats}");
+}
+
+#[test]
+fn a_sort_runs_alone_only_if_it_touches_keys_that_it_does_not_name() {
+    let mut node = test_node(2);
+    let mut client = node.client_on(0);
+    node.workers[1].begin_turn(START_MS);
+    for line in ["SORT none", "SORT none DESC ALPHA LIMIT 0 1", "SORT_RO none"] {
+        assert_eq!(node.run(&mut client, line), "*0", "{line}");
+    }
+    for line in ["SORT none BY w*", "SORT none get #", "SORT none STORE to", "SORT_RO none BY w*"] {
+        assert_eq!(node.run(&mut client, line), "", "{line}");
+        assert_eq!(client.flow, Flow::Retry, "{line}");
+    }
+    let _wake = node.workers[1].end_turn();
+    assert_eq!(node.run(&mut client, "SORT none BY w* STORE to"), ":0");
+}
+
+#[test]
+fn replies_behind_a_change_to_fsync_always_wait_for_the_log() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    let worker = &mut node.workers[0];
+    worker.begin_turn(START_MS);
+    assert!(!worker.gated);
+    run(worker, &mut client, &[b"CONFIG", b"SET", b"appendfsync", b"always"]);
+    assert!(worker.gated);
+    assert!(run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on > Lsn::ZERO);
+    let _wake = worker.end_turn();
+}
+
+#[test]
+fn every_command_is_found_by_its_name_in_any_case() {
+    trefoil_admin::install_commands();
+    for entry in TABLE.entries() {
+        let upper = entry.spec.name.to_ascii_uppercase();
+        for name in [entry.spec.name, &upper] {
+            let found = TABLE.find(name.as_bytes()).expect("it is in the table");
+            assert_eq!(found.id, entry.id);
+            for entry in found.subcommands.iter().chain([found]) {
+                assert_eq!(TABLE.by_id(entry.id).map(|e| &e.full_name), Some(&entry.full_name));
+            }
+        }
+    }
+    for name in ["", "gett", "ge", "get\0", "no-such-command", "a-name-longer-than-any-other"] {
+        assert!(TABLE.find(name.as_bytes()).is_none(), "{name}");
+    }
+}
+
+#[test]
+fn a_container_means_its_subcommand() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    node.check(
+        &mut client,
+        &[
+            ("set k 12", "+OK"),
+            ("OBJECT Encoding k", "$3 int"),
+            ("object encoding", "-ERR wrong number of arguments for 'object|encoding' command"),
+            ("object", "-ERR wrong number of arguments for 'object' command"),
+            ("object nix k", "-ERR unknown subcommand 'nix'. Try OBJECT HELP."),
+            ("nix a", "-ERR unknown command 'nix', with args beginning with: 'a'"),
+        ],
+    );
+}

@@ -1,0 +1,206 @@
+//! Waiting for data, from the first command to the answer.
+
+use trefoil_admin::test_node;
+use trefoil_node::mail::Mail;
+use trefoil_node::testing::{TestClient, TestNode};
+use trefoil_node::worker::Flow;
+use trefoil_replica::replication::Role;
+
+/// Has a client wait.
+fn wait(node: &mut TestNode, client: &mut TestClient, line: &str) {
+    assert_eq!((node.run(client, line).as_str(), client.flow), ("", Flow::Wait), "{line}");
+}
+
+/// The sessions that are told to go on, in order.
+fn roused(node: &TestNode) -> Vec<u64> {
+    let mail = node.mail().into_iter().map(|(worker, mail)| match mail {
+        Mail::Resume(address) if address.worker == worker => address.id,
+        _ => panic!("only those that waited get mail"),
+    });
+    mail.collect()
+}
+
+#[test]
+fn first_come_first_served_on_whatever_worker() {
+    let mut node = test_node(3);
+    let mut clients = [node.client_on(2), node.client_on(0), node.client_on(1)];
+    for client in &mut clients {
+        wait(&mut node, client, "BLPOP q 0");
+    }
+    let mut pusher = node.client_on(1);
+    assert!(node.run(&mut pusher, "INFO clients").contains("blocked_clients:3 "));
+    assert!(node.run(&mut pusher, "CLIENT LIST ID 1").contains(" flags=b "));
+    node.check(&mut pusher, &[("RPUSH q a b", ":2"), ("EXISTS q", ":0")]);
+    assert_eq!(roused(&node), [1, 2]);
+    let [first, second, third] = &mut clients;
+    node.check(first, &[("BLPOP q 0", "*2 $1 q $1 a"), ("PING", "+PONG")]);
+    node.check(second, &[("BLPOP q 0", "*2 $1 q $1 b")]);
+    wait(&mut node, third, "BLPOP q 0");
+    assert!(node.run(&mut pusher, "INFO clients").contains("blocked_clients:1 "));
+    assert!(node.run(&mut pusher, "CLIENT LIST ID 1").contains(" flags=N "));
+}
+
+#[test]
+fn only_what_is_left_of_a_transaction_is_waited_for() {
+    let mut node = test_node(1);
+    let (mut client, mut pusher) = (node.client(), node.client());
+    wait(&mut node, &mut client, "BLPOP a b 0");
+    let queue = |node: &mut TestNode, pusher: &mut TestClient, lines: &[&str]| {
+        node.check(pusher, &[("MULTI", "+OK")]);
+        lines.iter().for_each(|line| assert_eq!(node.run(pusher, line), "+QUEUED"));
+        node.run(pusher, "EXEC")
+    };
+    assert_eq!(queue(&mut node, &mut pusher, &["RPUSH a x", "DEL a"]), "*2 :1 :1");
+    assert_eq!(roused(&node), []);
+    assert_eq!(
+        queue(&mut node, &mut pusher, &["RPUSH b 1", "RPUSH a 2", "LPUSH a 3"]),
+        "*3 :1 :1 :2"
+    );
+    assert_eq!(roused(&node), [1]);
+    node.check(&mut client, &[("BLPOP a b 0", "*2 $1 a $1 3")]);
+    node.check(&mut pusher, &[("LRANGE a 0 -1", "*1 $1 2"), ("LRANGE b 0 -1", "*1 $1 1")]);
+    let lines = ["BLPOP none 0", "BLMOVE none a LEFT LEFT 0", "BLMPOP 0 2 none a LEFT"];
+    assert_eq!(queue(&mut node, &mut pusher, &lines), "*3 *-1 $-1 *2 $1 a *1 $1 2");
+}
+
+#[test]
+fn a_value_goes_on_to_those_who_wait_where_it_is_moved() {
+    let mut node = test_node(2);
+    let mut clients = [node.client(), node.client_on(1), node.client()];
+    let lines = ["BLMOVE b c LEFT LEFT 0", "BRPOPLPUSH a b 0", "BLMPOP 0 1 c RIGHT COUNT 5"];
+    for (client, line) in clients.iter_mut().zip(lines) {
+        wait(&mut node, client, line);
+    }
+    let mut pusher = node.client();
+    let before = node.node.keyspace.sequencer().last_lsn();
+    node.check(&mut pusher, &[("RPUSH a x", ":1"), ("EXISTS a b c", ":0")]);
+    assert_eq!(node.node.keyspace.sequencer().last_lsn().0, before.0 + 1, "it is one record");
+    for ((client, line), answer) in
+        clients.iter_mut().zip(lines).zip(["$1 x", "$1 x", "*2 $1 c *1 $1 x"])
+    {
+        node.check(client, &[(line, answer)]);
+    }
+}
+
+#[test]
+fn whatever_makes_a_key_a_list_or_sorted_set_wakes() {
+    let mut node = test_node(1);
+    let (mut client, mut other) = (node.client(), node.client());
+    node.check(&mut other, &[("RPUSH l 1 2 3", ":3"), ("ZADD z 1 a 2 b", ":2")]);
+    let steps = [
+        ("BLPOP k 0", "COPY l k", ":1", "*2 $1 k $1 1"),
+        ("BRPOP m 0", "RENAME l m", "+OK", "*2 $1 m $1 3"),
+        ("BZPOPMAX y 0", "RENAME z y", "+OK", "*3 $1 y $1 b $1 2"),
+        ("BZPOPMIN z 0", "ZINCRBY z 5 m", "$1 5", "*3 $1 z $1 m $1 5"),
+        ("BZMPOP 0 1 z MAX", "ZUNIONSTORE z 1 y", ":1", "*2 $1 z *1 *2 $1 a $1 1"),
+        ("BLPOP w 0", "LMOVE m w RIGHT LEFT", "$1 2", "*2 $1 w $1 2"),
+    ];
+    for (line, cause, reply, answer) in steps {
+        wait(&mut node, &mut client, line);
+        node.check(&mut other, &[(cause, reply)]);
+        node.check(&mut client, &[(line, answer)]);
+    }
+}
+
+#[test]
+fn a_swap_brings_what_the_other_database_has() {
+    let mut node = test_node(1);
+    let (mut client, mut other) = (node.client(), node.client());
+    wait(&mut node, &mut client, "BLPOP k 0");
+    node.check(&mut other, &[("SELECT 1", "+OK"), ("RPUSH k 1 2", ":2")]);
+    assert_eq!(roused(&node), []);
+    node.check(&mut other, &[("SWAPDB 0 1", "+OK"), ("SELECT 0", "+OK"), ("LLEN k", ":1")]);
+    node.check(&mut client, &[("BLPOP k 0", "*2 $1 k $1 1")]);
+}
+
+#[test]
+fn another_type_is_not_waited_for_and_a_wrong_destination_is_an_error() {
+    const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
+    let mut node = test_node(1);
+    let (mut client, mut other) = (node.client(), node.client());
+    wait(&mut node, &mut client, "BLMOVE a b LEFT LEFT 0");
+    node.check(&mut other, &[("ZADD a 1 x", ":1"), ("DEL a", ":1"), ("SET b x", "+OK")]);
+    wait(&mut node, &mut client, "BLMOVE a b LEFT LEFT 0");
+    node.check(&mut other, &[("RPUSH a 1", ":1"), ("LLEN a", ":1")]);
+    node.check(&mut client, &[("BLMOVE a b LEFT LEFT 0", WRONG_TYPE)]);
+    node.check(&mut other, &[("DEL a", ":1")]);
+    wait(&mut node, &mut client, "BLPOP b2 a 0");
+    node.check(&mut other, &[("SET b2 x", "+OK"), ("RPUSH a 1", ":1"), ("LLEN a", ":1")]);
+    node.check(&mut client, &[("BLPOP b2 a 0", WRONG_TYPE)]);
+}
+
+#[test]
+fn waiting_ends_with_the_time_and_takes_nothing_then() {
+    let mut node = test_node(1);
+    let (mut client, mut pusher) = (node.client(), node.client());
+    wait(&mut node, &mut client, "BLMOVE q r LEFT LEFT 0.05");
+    node.pass_ms(49);
+    wait(&mut node, &mut client, "BLMOVE q r LEFT LEFT 0.05");
+    node.pass_ms(1);
+    node.check(&mut client, &[("BLMOVE q r LEFT LEFT 0.05", "*-1"), ("PING", "+PONG")]);
+    node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
+    assert_eq!(roused(&node), []);
+}
+
+#[test]
+fn an_answer_counts_more_than_the_time_a_pause_or_another_role() {
+    let mut node = test_node(2);
+    let (mut client, mut pusher) = (node.client(), node.client_on(1));
+    wait(&mut node, &mut client, "BLPOP q 1");
+    node.check(&mut pusher, &[("RPUSH q x", ":1"), ("CLIENT PAUSE 5000 ALL", "+OK")]);
+    node.pass_ms(2_000);
+    node.check(&mut client, &[("BLPOP q 1", "*2 $1 q $1 x")]);
+}
+
+#[test]
+fn somebody_else_ends_the_wait() {
+    let mut node = test_node(2);
+    let (mut client, mut other) = (node.client_on(1), node.client());
+    for (line, reply) in [
+        ("CLIENT UNBLOCK 1", "*-1"),
+        ("CLIENT UNBLOCK 1 TIMEOUT", "*-1"),
+        ("CLIENT UNBLOCK 1 ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+    ] {
+        wait(&mut node, &mut client, "BLPOP q 0");
+        node.check(&mut other, &[(line, ":1"), (line, ":0"), ("CLIENT UNBLOCK 2", ":0")]);
+        assert_eq!(roused(&node), [1]);
+        node.check(&mut client, &[("BLPOP q 0", reply)]);
+        node.check(&mut other, &[(line, ":0")]);
+    }
+}
+
+#[test]
+fn nothing_is_taken_out_for_one_who_is_gone() {
+    let mut node = test_node(1);
+    let (mut client, mut pusher) = (node.client(), node.client());
+    wait(&mut node, &mut client, "BLPOP q p 0");
+    node.workers[0].close(&mut client.session);
+    node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
+    assert!(node.run(&mut pusher, "INFO clients").contains("blocked_clients:0 "));
+    assert_eq!(roused(&node), []);
+}
+
+#[test]
+fn replies_stay_dropped_while_and_after_waiting() {
+    let mut node = test_node(1);
+    let (mut client, mut pusher) = (node.client(), node.client());
+    node.check(&mut client, &[("CLIENT REPLY SKIP", "")]);
+    wait(&mut node, &mut client, "BLPOP q 0");
+    node.check(&mut pusher, &[("RPUSH q x", ":1")]);
+    node.check(&mut client, &[("BLPOP q 0", ""), ("PING", "+PONG")]);
+}
+
+#[test]
+fn who_waits_when_the_role_changes_asks_the_next_leader() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    wait(&mut node, &mut client, "BLPOP q 0");
+    node.node.replication.set_role(Role::Following);
+    let answer = node.run(&mut client, "BLPOP q 0");
+    assert!(answer.starts_with("-MASTERDOWN "), "it knows no leader: {answer}");
+    assert!(client.session.waiting.is_none());
+    node.node.replication.set_role(Role::Leading);
+    let mut pusher = node.client();
+    node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
+    node.check(&mut client, &[("BLPOP q 0", "*2 $1 q $1 x")]);
+}

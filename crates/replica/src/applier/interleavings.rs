@@ -1,0 +1,157 @@
+//! The applier beside a worker under many interleavings, see [`crate::interleavings`].
+
+use std::sync::Arc;
+
+use shuttle::thread;
+use trefoil_clock::{Epoch, Hlc, Lsn};
+use trefoil_store::record::{Effect, Stamp};
+
+use super::*;
+use crate::host::Host;
+use crate::interleavings::{Bell, interleavings};
+use crate::wal::{Received, ReceivedRun};
+
+impl Host for Arc<Bell> {
+    fn wake_worker(&self, _worker: usize) {
+        self.ring();
+    }
+}
+
+fn replica() -> (Arc<Replica>, Arc<Bell>) {
+    let bell = Arc::new(Bell::default());
+    (Replica::for_tests(Arc::clone(&bell)), bell)
+}
+
+/// One record: a put, or what has to be applied alone.
+fn message(lsn: u64, effect: &Effect<'_>) -> Arc<Received> {
+    let mut effects = Vec::new();
+    effect.encode(&mut effects);
+    let bytes = [&[effects.len() as u8 + 1, 0][..], &effects].concat();
+    let base = Stamp { lsn: Lsn(lsn), hlc: Hlc(lsn) };
+    let run = ReceivedRun { epoch: Epoch(1), base, count: 1, range: 0..bytes.len() };
+    Arc::new(Received { runs: vec![run], bytes })
+}
+
+fn put(lsn: u64) -> Arc<Received> {
+    let (key, value) = (&b"k"[..], &b"v"[..]);
+    message(
+        lsn,
+        &Effect::PutString { table: 0, key, value, deadline: None, raw: false, creates: false },
+    )
+}
+
+fn flush(lsn: u64) -> Arc<Received> {
+    message(lsn, &Effect::Flush { table: 0 })
+}
+
+fn start(replica: &Arc<Replica>, bell: &Arc<Bell>) -> thread::JoinHandle<()> {
+    let bell = Arc::clone(bell);
+    let mut applier = Applier::new(Arc::clone(replica), Box::new(move || bell.ring()));
+    thread::spawn(move || applier.run().expect("good records"))
+}
+
+/// What a connection waits for.
+#[derive(Clone, Copy, PartialEq)]
+enum Job {
+    BeAlone,
+    /// Until this record is applied.
+    ReadBehind(Lsn),
+}
+
+/// A worker with one connection: turns until it got what it wants, asleep in between.
+fn work(replica: &Replica, bell: &Bell, jobs: &[Job]) {
+    let (mut pass, mut left) = (GateHandle::new(0), jobs);
+    loop {
+        pass.begin(&replica.exclusive);
+        while let [job, rest @ ..] = left {
+            let done = match *job {
+                Job::ReadBehind(wanted) => replica.applier.applied() >= wanted,
+                Job::BeAlone => {
+                    let alone = pass.try_exclusive(&replica.exclusive);
+                    if alone {
+                        pass.leave_exclusive(&replica.exclusive);
+                    }
+                    alone
+                }
+            };
+            if !done {
+                break;
+            }
+            left = rest;
+        }
+        replica.wake(pass.end(&replica.exclusive));
+        if left.is_empty() {
+            return;
+        }
+        bell.wait();
+    }
+}
+
+/// Fails if `push` or `set_commit` notifies nobody, if `wait` forgets that it was rung, if `step` does
+/// not pass on whom the gate says to wake, and if `tell` does not call after the last slice.
+#[test]
+fn shuttle_what_is_committed_is_applied_and_a_parked_reader_hears_of_it() {
+    let check = || {
+        let (replica, bell) = replica();
+        let applier = start(&replica, &bell);
+        let receiver = {
+            let replica = Arc::clone(&replica);
+            thread::spawn(move || {
+                replica.applier.push(put(1));
+                replica.applier.set_commit(Lsn(2));
+                replica.applier.push(flush(2));
+            })
+        };
+        work(&replica, &bell, &[Job::BeAlone, Job::ReadBehind(Lsn(2))]);
+        replica.applier.push(put(3));
+        replica.applier.set_commit(Lsn(3));
+        work(&replica, &bell, &[Job::ReadBehind(Lsn(3))]);
+        receiver.join().expect("no panic");
+        replica.applier.stop();
+        applier.join().expect("no panic");
+        assert_eq!((replica.keyspace.len(0), replica.applier.bytes()), (1, 0));
+    };
+    shuttle::check_random(check, interleavings() / 2);
+    shuttle::check_pct(check, interleavings() / 2, 3);
+}
+
+/// Fails if `pause` does not ring, if `wait` sleeps on with a claim while it is paused, if `end` keeps
+/// the claim, if `disengage` wakes nobody, and if `resume` does not ring.
+#[test]
+fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
+    let check = || {
+        let (replica, bell) = replica();
+        let applier = start(&replica, &bell);
+        replica.applier.push(flush(1));
+        let loader = {
+            let replica = Arc::clone(&replica);
+            thread::spawn(move || load_anew(&replica))
+        };
+        work(&replica, &bell, &[Job::ReadBehind(Lsn(2))]);
+        loader.join().expect("no panic");
+        replica.applier.stop();
+        applier.join().expect("no panic");
+        assert_eq!(replica.keyspace.len(0), 1);
+    };
+    shuttle::check_random(check, interleavings() / 2);
+    shuttle::check_pct(check, interleavings() / 2, 3);
+}
+
+/// A worker that pauses the applier from inside the gate, so that its record can't be applied.
+fn load_anew(replica: &Replica) {
+    let mut pass = GateHandle::new(1);
+    pass.begin(&replica.exclusive);
+    assert!(pass.is_inside(), "nobody has asked to be alone");
+    replica.applier.set_commit(Lsn(1));
+    replica.applier.pause();
+    assert_eq!(replica.applier.applied(), Lsn::ZERO, "it can't be alone");
+    replica.wake(pass.end(&replica.exclusive));
+    pass.begin(&replica.exclusive);
+    assert!(pass.is_inside(), "it does not ask to be alone any more");
+    replica.wake(pass.end(&replica.exclusive));
+    replica.applier.clear(Lsn(1));
+    replica.applier.push(put(2));
+    replica.applier.set_commit(Lsn(2));
+    assert_eq!(replica.applier.applied(), Lsn(1), "it is paused");
+    replica.applier.resume();
+}

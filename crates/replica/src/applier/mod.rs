@@ -1,0 +1,206 @@
+//! What a follower does with its leader's records: it applies those that are committed, in order,
+//! beside its readers.
+//!
+//! [`ApplyQueue`] is what the node shares, [`Applier`] the work of one thread, which is one more party
+//! of the exclusive gate: inside its shared side for a slice of records at a time, alone for those
+//! that empty or exchange tables. Sans-IO but for the sleep in [`Applier::run`].
+//!
+//! It logs nothing and decides nothing: the log thread gets the same messages by another way, and the
+//! watermark comes from the leader.
+//!
+//! Invariants: whatever is visible is committed; the stream's time is never behind a record that
+//! [`ApplyQueue::applied`] covers.
+
+#[cfg(all(test, shuttle))]
+mod interleavings;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use trefoil_clock::Lsn;
+use trefoil_store::apply::{Record, Stop, apply_alone, apply_live};
+use trefoil_store::txn::Writer;
+use trefoil_telemetry::timing::Event;
+
+use crate::apply_queue::IdleWait;
+use crate::apply_queue::batch::ApplyBatch;
+pub use crate::apply_queue::batch::ApplyFailure;
+use crate::exclusive::GateHandle;
+use crate::replica::Replica;
+
+/// While there is more to do, others are told at the latest after so many slices.
+const SLICES_PER_CALL: u32 = 8;
+
+/// What a step came to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Everything that may be applied is.
+    Idle,
+    /// Somebody runs alone, or others have still to leave for the applier to be alone: it is woken
+    /// when that is over.
+    Blocked,
+}
+
+/// What a slice came to.
+enum Slice {
+    Done,
+    Blocked,
+}
+
+/// See the module.
+pub struct Applier {
+    replica: Arc<Replica>,
+    writer: Writer,
+    pass: GateHandle,
+    /// The next record can only be applied alone.
+    needs_alone: bool,
+    /// Called when more is applied; cheap if nobody waits for that.
+    on_applied: Box<dyn Fn() + Send>,
+    slices_untold: u32,
+}
+
+impl Applier {
+    /// The applier of a node, with a seat at the gate and counters behind those of the workers.
+    #[must_use]
+    pub fn new(replica: Arc<Replica>, on_applied: Box<dyn Fn() + Send>) -> Applier {
+        let seat = replica.applier_seat();
+        Applier {
+            writer: Writer::new(seat, 1),
+            pass: GateHandle::new(seat),
+            replica,
+            needs_alone: false,
+            on_applied,
+            slices_untold: 0,
+        }
+    }
+
+    /// The thread: applies until the queue is stopped.
+    ///
+    /// # Errors
+    /// Nothing more can be applied; whatever is applied is whole.
+    pub fn run(&mut self) -> Result<(), ApplyFailure> {
+        let mut patience = IdleWait::Ready;
+        while self.replica.applier.wait(patience) {
+            patience = match self.step()? {
+                Step::Idle => IdleWait::Ready,
+                Step::Blocked => IdleWait::Blocked,
+            };
+        }
+        self.end();
+        Ok(())
+    }
+
+    /// Applies what may be applied, a slice at a time, between which others may come in.
+    ///
+    /// # Errors
+    /// Nothing more can be applied.
+    pub fn step(&mut self) -> Result<Step, ApplyFailure> {
+        while let Some(mut share) = self.replica.applier.share() {
+            let slice = self.slice(&mut share);
+            let drained = self.replica.applier.advance(&share);
+            self.tell(drained);
+            match slice {
+                Ok(Slice::Done) => {}
+                Ok(Slice::Blocked) => {
+                    if !self.needs_alone {
+                        self.replica.applier.disengage();
+                    }
+                    return Ok(Step::Blocked);
+                }
+                Err(lost) => {
+                    self.end();
+                    return Err(lost);
+                }
+            }
+        }
+        self.end();
+        Ok(Step::Idle)
+    }
+
+    /// Gives up what it may claim.
+    fn end(&mut self) {
+        if std::mem::take(&mut self.needs_alone) {
+            self.pass.begin(&self.replica.exclusive);
+            self.replica.wake(self.pass.end(&self.replica.exclusive));
+        }
+        self.replica.applier.disengage();
+        self.tell(true);
+    }
+
+    /// One stay inside the gate.
+    fn slice(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
+        let replica = Arc::clone(&self.replica);
+        self.pass.begin(&replica.exclusive);
+        let before = share.applied;
+        let slice = match self.needs_alone {
+            true => self.apply_alone(share),
+            false if self.pass.is_inside() => self.apply(share),
+            false => Ok(Slice::Blocked),
+        };
+        replica.wake(self.pass.end(&replica.exclusive));
+        self.slices_untold += u32::from(share.applied > before);
+        slice
+    }
+
+    fn apply(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
+        let (records, mut cursor) = share.gather(usize::MAX)?;
+        let progress = apply_live(&self.replica.keyspace, &mut self.writer, &records);
+        let Some(stop) = progress.stop else {
+            self.note_time(records.last());
+            let applied = records.last().map_or(share.applied, |last| last.stamp.lsn);
+            (share.cursor, share.applied) = (cursor, applied);
+            return Ok(Slice::Done);
+        };
+        let stopped_at = records[progress.done].stamp.lsn;
+        if progress.done > 0 {
+            self.note_time(records.get(progress.done - 1));
+            cursor = share.gather(progress.done)?.1;
+            let applied = Lsn(stopped_at.0 - 1);
+            (share.cursor, share.applied) = (cursor, applied);
+        }
+        match stop {
+            Stop::NeedsAlone => {
+                self.needs_alone = true;
+                self.apply_alone(share)
+            }
+            Stop::Malformed(error) => Err(ApplyFailure::Malformed { lsn: stopped_at, error }),
+        }
+    }
+
+    /// Applies the next record alone, if that can be now.
+    fn apply_alone(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
+        let replica = Arc::clone(&self.replica);
+        if !self.pass.try_exclusive(&replica.exclusive) {
+            return Ok(Slice::Blocked);
+        }
+        self.needs_alone = false;
+        let begun = Instant::now();
+        let done = share.gather(1).and_then(|(records, cursor)| {
+            let Some(record) = records.first() else { return Ok((cursor, share.applied)) };
+            let lsn = record.stamp.lsn;
+            apply_alone(&replica.keyspace, &mut self.writer, *record)
+                .map_err(|error| ApplyFailure::Malformed { lsn, error })?;
+            self.note_time(Some(record));
+            Ok((cursor, lsn))
+        });
+        self.pass.leave_exclusive(&replica.exclusive);
+        replica.timing.on_event(Event::Exclusive, begun.elapsed());
+        (share.cursor, share.applied) = done?;
+        Ok(Slice::Done)
+    }
+
+    /// Keys expire by the time of the newest record that is applied, or by a later heartbeat's.
+    fn note_time(&self, last: Option<&Record<'_>>) {
+        if let Some(last) = last {
+            self.replica.replication.observe_stream_ms(last.stamp.hlc.millis());
+        }
+    }
+
+    /// Says that more is applied, at once or when it is worth a wake.
+    fn tell(&mut self, drained: bool) {
+        if self.slices_untold >= SLICES_PER_CALL || (drained && self.slices_untold > 0) {
+            self.slices_untold = 0;
+            (self.on_applied)();
+        }
+    }
+}

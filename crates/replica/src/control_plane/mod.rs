@@ -1,0 +1,114 @@
+//! What a node and the cluster's agreement tell each other: the control thread decides nothing about
+//! data, and the peers thread nothing about who leads.
+//!
+//! Invariants: a wish that is replaced by a newer one of its kind was not needed any more; an answer
+//! is kept until it is asked for, or too many others came.
+
+mod failovers;
+mod lease;
+mod membership;
+mod proposals;
+mod requests;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use trefoil_clock::Epoch;
+use trefoil_cluster::control::ControlView;
+use trefoil_cluster::state::DEFAULT_KEYSPACE;
+
+pub use failovers::{FailoverState, Failovers};
+pub use lease::Lease;
+pub use membership::{MemberStatus, Membership};
+pub use proposals::{Electable, PendingProposals, Resigned, ShardStatus};
+pub use requests::{Answer, QueuedRequest, Requests};
+
+/// See the module.
+pub struct ControlPlane {
+    /// Replies of a leader leave under it.
+    pub lease: Lease,
+    /// What the peers thread wants agreed upon.
+    pub proposals: PendingProposals,
+    /// What people want.
+    pub requests: Requests,
+    /// The failover that this node's clients asked for.
+    pub failovers: Failovers,
+    /// What gossip shows.
+    pub membership: Membership,
+    managed: AtomicBool,
+    /// What an async leader may be ahead of its best follower, records; the highest number: no limit.
+    max_loss: AtomicU64,
+    view: Mutex<Option<Arc<ControlView>>>,
+    /// The newest epoch that this node saw granted, and when it did, milliseconds of the lease's clock.
+    role_generation: Mutex<Option<(Epoch, u64)>>,
+}
+
+impl Default for ControlPlane {
+    fn default() -> ControlPlane {
+        ControlPlane {
+            lease: Lease::free(),
+            proposals: PendingProposals::default(),
+            requests: Requests::default(),
+            failovers: Failovers::default(),
+            membership: Membership::default(),
+            managed: AtomicBool::new(false),
+            max_loss: AtomicU64::new(u64::MAX),
+            view: Mutex::default(),
+            role_generation: Mutex::default(),
+        }
+    }
+}
+
+impl ControlPlane {
+    /// Whether the cluster decides who leads: epochs are granted, nobody begins one by itself.
+    #[inline]
+    #[must_use]
+    pub fn is_managed(&self) -> bool {
+        self.managed.load(Ordering::Acquire)
+    }
+
+    /// Told at the start, and by the control thread.
+    pub fn set_managed(&self, managed: bool) {
+        self.managed.store(managed, Ordering::Release);
+    }
+
+    /// What is agreed upon, as of the last change. None: not yet known.
+    #[must_use]
+    pub fn view(&self) -> Option<Arc<ControlView>> {
+        self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Told by the control thread.
+    pub fn set_view(&self, view: Arc<ControlView>) {
+        self.note_reign(&view);
+        let policy = view.state.keyspaces.get(DEFAULT_KEYSPACE).filter(|_| view.state.is_managed());
+        let max_loss = policy.and_then(|policy| policy.max_loss);
+        self.max_loss.store(max_loss.unwrap_or(u64::MAX), Ordering::Release);
+        *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
+    }
+
+    /// Records that may be lost with a leader that waits for no acknowledgement. None: any number.
+    pub(crate) fn max_loss(&self) -> Option<u64> {
+        Some(self.max_loss.load(Ordering::Acquire)).filter(|&records| records != u64::MAX)
+    }
+
+    /// An epoch that was there when this node began is of unknown age.
+    fn note_reign(&self, view: &ControlView) {
+        let epoch = |view: &ControlView| view.state.shards.get(&view.shard).map(|it| it.epoch);
+        let before = self.view().and_then(|before| epoch(&before));
+        if let (Some(before), Some(epoch)) = (before, epoch(view))
+            && before < epoch
+        {
+            let now_ms = self.lease.now_ms();
+            *self.role_generation.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((epoch, now_ms));
+        }
+    }
+
+    /// For how long this node has known of this epoch, milliseconds. None: since before it began.
+    pub fn epoch_age_ms(&self, epoch: Epoch) -> Option<u64> {
+        let role_generation = *self.role_generation.lock().unwrap_or_else(PoisonError::into_inner);
+        let (_, since_ms) = role_generation.filter(|(granted, _)| *granted == epoch)?;
+        Some(self.lease.now_ms().saturating_sub(since_ms))
+    }
+}

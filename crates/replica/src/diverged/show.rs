@@ -1,0 +1,216 @@
+//! An archive as people read it: a line per change, as the command that would make it.
+
+use trefoil_log::{Disk, DivergedName, DivergedReader};
+use trefoil_store::Kind;
+use trefoil_store::collection::Content;
+use trefoil_store::record::{Cause, Edit, Effect, Note};
+
+use super::DivergedError;
+
+/// Bytes of a value that are shown.
+pub(super) const SHOWN_MAX: usize = 256;
+
+/// The first changes of an archive.
+pub fn show<D: Disk>(
+    disk: &D,
+    archive: &DivergedName,
+    lines_max: usize,
+) -> Result<Vec<String>, DivergedError> {
+    let mut reader = DivergedReader::open(disk, archive)?;
+    let mut lines = Vec::new();
+    while let Some(run) = reader.next()? {
+        for record in run.records() {
+            let record = record?;
+            let mut effects = record.effects;
+            while !effects.is_empty() {
+                if lines.len() == lines_max {
+                    return Ok(lines);
+                }
+                let effect = Effect::decode(&mut effects)?;
+                lines.push(format!("{} {} {}", record.lsn, record.hlc.millis(), line(&effect)));
+            }
+        }
+    }
+    Ok(lines)
+}
+
+/// A change as the command that would make it, behind the number of its table.
+#[must_use]
+pub fn line(effect: &Effect<'_>) -> String {
+    let at = |table: u8, command: String| format!("[{table}] {command}");
+    match *effect {
+        Effect::PutString { table, key, value, deadline, .. } => {
+            let until = deadline.map_or(String::new(), |ms| format!(" PXAT {ms}"));
+            at(table, format!("SET {} {}{until}", quoted(key), quoted(value)))
+        }
+        Effect::PutCollection { table, key, content, deadline, .. } => {
+            let until = deadline.map_or(String::new(), |ms| format!(" # until {ms}"));
+            at(table, format!("{}{until} # replaces the whole value", added(key, content)))
+        }
+        Effect::Extend { table, key, content } => at(table, added(key, content)),
+        Effect::Edit { table, key, edits, .. } => {
+            let mut text = String::new();
+            let edited =
+                if edits.kind() == Kind::Stream { super::show_stream::edited } else { edited };
+            for edit in edits.iter() {
+                if text.len() > SHOWN_MAX {
+                    text.push_str("; ...");
+                    break;
+                }
+                let separator = if text.is_empty() { "" } else { "; " };
+                text.push_str(&format!("{separator}{}", edited(&quoted(key), edit)));
+            }
+            at(table, text)
+        }
+        Effect::Delete { table, key, cause } => {
+            let why = match cause {
+                Cause::Command => "",
+                Cause::Expired => " # it had expired",
+                Cause::Evicted => " # it was evicted",
+            };
+            at(table, format!("DEL {}{why}", quoted(key)))
+        }
+        Effect::SetDeadline { table, key, deadline: Some(ms) } => {
+            at(table, format!("PEXPIREAT {} {ms}", quoted(key)))
+        }
+        Effect::SetDeadline { table, key, deadline: None } => {
+            at(table, format!("PERSIST {}", quoted(key)))
+        }
+        Effect::Append { table, key, suffix } => {
+            at(table, format!("APPEND {} {}", quoted(key), quoted(suffix)))
+        }
+        Effect::SetRange { table, key, offset, bytes } => {
+            at(table, format!("SETRANGE {} {offset} {}", quoted(key), quoted(bytes)))
+        }
+        Effect::RaiseRegisters { table, key, updates, .. } => at(
+            table,
+            format!("# PFADD {} raised {} registers", quoted(key), updates.iter().count()),
+        ),
+        Effect::Flush { table } => at(table, "FLUSHDB".to_string()),
+        Effect::Swap { a, b } => format!("SWAPDB {a} {b}"),
+        Effect::Note(Note::Merged { dot, .. }) => {
+            format!("# from another region: {} {}", dot.stamp.millis(), dot.origin.0)
+        }
+        Effect::Note(Note::Catalog { entries }) => {
+            let names = entries.iter().map(|it| format!("{:?} {}", it.namespace, quoted(it.name)));
+            format!("# catalog change: {}", names.collect::<Vec<_>>().join(", "))
+        }
+        Effect::Note(note) => match note.key() {
+            Some((table, key)) => at(table, format!("# CRDT metadata for {}", quoted(key))),
+            None => "# replication progress".to_string(),
+        },
+    }
+}
+
+/// The command that adds these elements.
+fn added(key: &[u8], content: Content<'_>) -> String {
+    let name = match content.kind() {
+        Kind::String => "SET",
+        Kind::List => "RPUSH",
+        Kind::Set => "SADD",
+        Kind::Hash => "HSET",
+        Kind::SortedSet => "ZADD",
+        Kind::Stream => "XADD",
+    };
+    let mut text = format!("{name} {}", quoted(key));
+    for word in content.words() {
+        if text.len() > SHOWN_MAX {
+            text.push_str(" ...");
+            break;
+        }
+        text.push_str(&format!(" {}", quoted(&word)));
+    }
+    text
+}
+
+/// The command that makes an edit. Redis has none that removes or inserts at an index.
+fn edited(key: &str, edit: Edit<'_>) -> String {
+    match edit {
+        Edit::Append(value) => format!("RPUSH {key} {}", quoted(value)),
+        Edit::Insert(0, value) => format!("LPUSH {key} {}", quoted(value)),
+        Edit::Insert(index, value) => format!("insert {key} {index} {}", quoted(value)),
+        Edit::Replace(index, value) => format!("LSET {key} {index} {}", quoted(value)),
+        Edit::RemoveRange(0, count) => format!("LPOP {key} {count}"),
+        Edit::RemoveRange(start, count) => format!("remove {key} {start} {count}"),
+        Edit::Add(member) => format!("SADD {key} {}", quoted(member)),
+        Edit::Set(field, value) => format!("HSET {key} {} {}", quoted(field), quoted(value)),
+        Edit::SetUntil(field, value, ms) => {
+            format!("HSETEX {key} PXAT {ms} FIELDS 1 {} {}", quoted(field), quoted(value))
+        }
+        Edit::Score(member, score) => format!("ZADD {key} {} {}", score.value(), quoted(member)),
+        Edit::Remove(member) => format!("remove {key} {}", quoted(member)),
+    }
+}
+
+/// In double quotes, as redis-cli takes it; long ones are cut, which is said.
+pub(super) fn quoted(bytes: &[u8]) -> String {
+    quoted_part(bytes, bytes.len() as u64)
+}
+
+/// The same of the beginning of what is `len` bytes long.
+pub fn quoted_part(bytes: &[u8], len: u64) -> String {
+    let shown = &bytes[..bytes.len().min(SHOWN_MAX)];
+    let mut text = String::from("\"");
+    for &byte in shown {
+        match byte {
+            b'"' | b'\\' => text.extend(['\\', byte as char]),
+            b' '..=b'~' => text.push(byte as char),
+            _ => text.push_str(&format!("\\x{byte:02x}")),
+        }
+    }
+    text.push('"');
+    if (shown.len() as u64) < len {
+        text.push_str(&format!("...({len} bytes)"));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_shown_as_the_commands_that_make_them() {
+        let key = b"k".as_slice();
+        let long = [b'v'; 300];
+        for (effect, expected) in [
+            (
+                Effect::PutString {
+                    table: 2,
+                    key,
+                    value: b"a\"\n",
+                    deadline: Some(7),
+                    raw: false,
+                    creates: false,
+                },
+                r#"[2] SET "k" "a\"\x0a" PXAT 7"#.to_string(),
+            ),
+            (
+                Effect::PutString {
+                    table: 0,
+                    key,
+                    value: &long,
+                    deadline: None,
+                    raw: true,
+                    creates: false,
+                },
+                format!("[0] SET \"k\" \"{}\"...(300 bytes)", "v".repeat(256)),
+            ),
+            (
+                Effect::Delete { table: 0, key, cause: Cause::Expired },
+                "[0] DEL \"k\" # it had expired".to_string(),
+            ),
+            (
+                Effect::SetDeadline { table: 0, key, deadline: None },
+                "[0] PERSIST \"k\"".to_string(),
+            ),
+            (
+                Effect::SetRange { table: 0, key, offset: 3, bytes: b"x" },
+                "[0] SETRANGE \"k\" 3 \"x\"".to_string(),
+            ),
+            (Effect::Swap { a: 1, b: 2 }, "SWAPDB 1 2".to_string()),
+        ] {
+            assert_eq!(line(&effect), expected);
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The interface through which a replica reaches the threads and clients of its process.
+
+use trefoil_clock::Lsn;
+use trefoil_store::Arrival;
+
+use crate::outbox::Kind;
+
+/// The process around a replica. The defaults suit one without threads or clients.
+pub trait Host: Send + Sync {
+    /// Wakes one worker.
+    fn wake_worker(&self, _worker: usize) {}
+    /// Wakes the workers whose clients wait for a record to be committed or applied.
+    fn wake_waiting(&self) {}
+    /// Wakes the peer thread.
+    fn wake_peers(&self) {}
+    /// Wakes the control-plane thread.
+    fn wake_control(&self) {}
+    /// Asks the process to shut down cleanly.
+    fn stop_process(&self) {}
+    /// Reports remote writes to keys on which clients may be blocked.
+    fn on_arrivals(&self, _arrivals: Vec<Arrival>) {}
+    /// Sends `(channel, payload)` to local subscribers once `after` commits. Returns their number.
+    fn publish(&self, _kind: Kind, _message: (&[u8], &[u8]), _after: Lsn) -> usize {
+        0
+    }
+    /// The id that the next client will get.
+    fn next_client_id(&self) -> u64 {
+        0
+    }
+    /// Calls `run` with true if no client is in MONITOR, and keeps that answer valid meanwhile.
+    fn with_monitors(&self, run: &dyn Fn(bool)) {
+        run(true);
+    }
+}
+
+/// The host of an offline or simulated replica.
+pub struct NoHost;
+
+impl Host for NoHost {}

@@ -1,0 +1,34 @@
+//! One replica's store and log: the WAL queue, recovery, snapshots, and a driver for each
+//! replication mode.
+//!
+//! The drivers execute the decisions of `trefoil-replication`. The caller supplies threads, sockets
+//! and a disk, so the server and the simulator run the same code.
+
+pub mod applier;
+pub mod apply_queue;
+pub mod control_plane;
+pub mod data_dir;
+pub mod diverged;
+pub mod exclusive;
+pub mod follower_view;
+pub mod host;
+#[cfg(all(test, shuttle))]
+mod interleavings;
+pub mod manifest;
+pub mod notify;
+pub mod outbox;
+pub mod policy;
+pub mod readiness;
+pub mod recovery;
+pub mod regions;
+mod replica;
+pub mod replication;
+pub mod sessions;
+pub mod single_leader;
+pub mod snapshot;
+pub mod snapshot_status;
+pub mod sync;
+pub mod wal;
+pub mod wal_tasks;
+
+pub use replica::{Held, Replica, WriteQuorum, good_followers};

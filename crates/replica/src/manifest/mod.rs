@@ -1,0 +1,219 @@
+//! The manifest: the topology and policies that a data directory was written under.
+//!
+//! Flags create a data directory. After that the manifest is the authority: an omitted flag means
+//! "as stored", and a contradicting flag is refused before any file changes.
+//! docs/data-directory.md describes the rules and the file format.
+
+mod flags;
+mod format;
+mod legacy;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Mutex;
+
+use trefoil_clock::NodeId;
+use trefoil_config::settings::Settings;
+use trefoil_log::{Disk, FsDisk, read_small_file, replace_small_file};
+use trefoil_replication::single_leader::AckPolicy;
+
+use crate::sync::lock;
+
+pub use flags::reconcile;
+
+const FILE: &str = "manifest";
+
+/// The acknowledgement policies. A cluster decides them by consensus.
+pub(crate) const ACK_POLICIES: [&str; 4] = ["acks", "ack-level", "on-lost-acks", "degrade-after"];
+/// The policies that replicate through the catalog; see [`crate::policy`].
+pub(crate) const REPLICATED_POLICIES: [&str; 4] = ["fsync", "r", "w", "sloppy"];
+
+/// Parameter values by name, spelled as CONFIG GET returns them.
+type Values = BTreeMap<String, String>;
+
+/// The contents of the manifest file.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Manifest {
+    /// The node that owns the directory. None until the manifest is first written.
+    pub node: Option<NodeId>,
+    /// When the directory was created, in Unix milliseconds; 0 if release 0.1.0 created it.
+    pub created_ms: u64,
+    /// The node created its cluster or region rather than joining one.
+    is_founder: bool,
+    /// The node has been a member of a cluster, so flags cannot change its policies.
+    is_member: bool,
+    /// The topology, and every policy that was set.
+    values: Values,
+    /// The policy flags of the last start. An unchanged flag is not a new order.
+    flags: Values,
+    /// The policies that CONFIG REWRITE put into the configuration file since the last start. They
+    /// are not new orders either. Kept beside `flags`, because the command line overrides the file.
+    rewritten: Values,
+}
+
+/// Why a node does not start on a data directory. No file was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestError {
+    /// A flag contradicts the stored data.
+    #[error("--{flag} is {given:?}, but the data directory has {stored}. {remedy}")]
+    Contradiction {
+        /// The parameter's name.
+        flag: &'static str,
+        /// Its value on the command line or in the configuration file.
+        given: String,
+        /// What the directory holds instead.
+        stored: String,
+        /// The way forward.
+        remedy: String,
+    },
+    /// The topology flags contradict each other.
+    #[error("{0}")]
+    Topology(String),
+    /// The manifest fails its checksum or holds an invalid value.
+    #[error(
+        "the file `manifest` is damaged. Restore it from a copy, or delete it and start once with \
+         the node's complete topology and policy flags"
+    )]
+    Damaged,
+    /// A newer release wrote the manifest.
+    #[error("the file `manifest` has format version {0}; start the newer release that wrote it")]
+    Version(u32),
+    /// The directory cannot be read.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl Manifest {
+    /// Reads a directory's manifest, if it has one.
+    ///
+    /// # Errors
+    /// The file is unreadable, damaged or from a newer release.
+    pub fn read<D: Disk>(disk: &D) -> Result<Option<Manifest>, ManifestError> {
+        read_small_file(disk, FILE)?.map(|bytes| format::decode(&bytes)).transpose()
+    }
+
+    fn write<D: Disk>(&self, disk: &D) -> io::Result<()> {
+        replace_small_file(disk, FILE, format::encode(self).as_bytes())
+    }
+
+    /// The stored value of a parameter, or its default.
+    #[must_use]
+    pub fn value(&self, name: &str) -> &str {
+        self.values.get(name).map_or_else(|| parameter(name).default, String::as_str)
+    }
+
+    /// The replication mode, which follows from the member table and the quorums.
+    #[must_use]
+    pub fn mode(&self) -> &'static str {
+        match ["regions", "r", "w"].map(|name| self.value(name)) {
+            ["", _, _] => "single-leader",
+            [_, "1", "1"] => "multi-leader",
+            _ => "leaderless",
+        }
+    }
+}
+
+/// The manifest of a running node. Every change is on disk when its method returns.
+pub struct ManifestFile {
+    disk: FsDisk,
+    manifest: Mutex<Manifest>,
+}
+
+impl ManifestFile {
+    /// Writes `manifest` to the directory, unless it is already there.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn create(disk: FsDisk, manifest: Manifest) -> io::Result<ManifestFile> {
+        if Manifest::read(&disk).ok().flatten().as_ref() != Some(&manifest) {
+            manifest.write(&disk)?;
+        }
+        Ok(ManifestFile { disk, manifest: Mutex::new(manifest) })
+    }
+
+    /// See [`Manifest::created_ms`].
+    pub fn created_ms(&self) -> u64 {
+        lock(&self.manifest).created_ms
+    }
+
+    /// Records that the node belongs to a cluster of several nodes.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn set_member(&self) -> io::Result<()> {
+        self.update(|manifest| manifest.is_member = true)
+    }
+
+    pub(crate) fn is_founder(&self) -> bool {
+        lock(&self.manifest).is_founder
+    }
+
+    /// The value of a policy, if it was ever set.
+    pub(crate) fn policy(&self, name: &str) -> Option<String> {
+        lock(&self.manifest).values.get(name).cloned()
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Manifest)) -> io::Result<()> {
+        let mut current = lock(&self.manifest);
+        let mut changed = current.clone();
+        change(&mut changed);
+        if changed != *current {
+            changed.write(&self.disk)?;
+            *current = changed;
+        }
+        Ok(())
+    }
+}
+
+/// Makes the current values of these policies survive a restart.
+pub fn store_policies(
+    file: Option<&ManifestFile>,
+    settings: &Settings,
+    names: &[&str],
+) -> io::Result<()> {
+    // Simulated nodes have no manifest.
+    let Some(file) = file else { return Ok(()) };
+    file.update(|manifest| {
+        let values = names.iter().filter_map(|&name| Some((name.into(), given(settings, name)?)));
+        manifest.values.extend(values);
+    })
+}
+
+/// Stores the policies that CONFIG REWRITE is about to put into the configuration file.
+pub fn store_rewritten_policies(
+    file: Option<&ManifestFile>,
+    settings: &Settings,
+) -> io::Result<()> {
+    let Some(file) = file else { return Ok(()) };
+    file.update(|manifest| {
+        for name in ACK_POLICIES.into_iter().chain(REPLICATED_POLICIES) {
+            let Some(value) = given(settings, name) else { continue };
+            manifest.values.insert(name.into(), value.clone());
+            manifest.rewritten.insert(name.into(), value);
+        }
+    })
+}
+
+fn parameter(name: &str) -> &'static trefoil_config::Parameter {
+    trefoil_config::find(name.as_bytes()).expect("the manifest holds registered parameters only")
+}
+
+/// The value of a parameter, if it was set.
+fn given(settings: &Settings, name: &str) -> Option<String> {
+    let parameter = parameter(name);
+    let text = || String::from_utf8_lossy(&parameter.text(settings)).into_owned();
+    settings.is_given(parameter.name).then(text)
+}
+
+/// An acknowledgement policy as parameter names and values.
+#[must_use]
+pub fn ack_values(policy: AckPolicy) -> [(&'static str, String); 4] {
+    [
+        ("acks", policy.acks.to_string()),
+        ("ack-level", policy.level.name().to_owned()),
+        ("on-lost-acks", policy.on_lost.name().to_owned()),
+        ("degrade-after", policy.degrade_after_ms.to_string()),
+    ]
+}

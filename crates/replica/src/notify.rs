@@ -1,0 +1,253 @@
+//! Keyspace notifications: what changed, told on the channels `__keyspace@db__:key` and `__keyevent@db__:event`.
+//!
+//! They are read back from what a command has logged, so no command can forget them. The event is named by the
+//! change itself or, where that can't tell, by the command's declaration ([`Events`]). They are messages like all
+//! others: clients of followers get them too, behind the records that they tell of.
+//!
+//! It is not a log: who does not listen misses them.
+
+use trefoil_commands::Events;
+use trefoil_config::event_classes::{BY_EVENT, BY_KEY, EVICTED, EXPIRED, GENERIC, NEW, class_of};
+use trefoil_store::record::{Cause, Edit, Edits, Effect, LogBuffer};
+use trefoil_store::stream::Name;
+use trefoil_store::{Keyspace, Kind};
+
+/// Something that happened to a key.
+struct Event {
+    class: u64,
+    name: String,
+}
+
+impl Event {
+    fn new(class: u64, name: impl Into<String>) -> Event {
+        Event { class, name: name.into() }
+    }
+}
+
+/// What an edit is called by itself.
+fn edit_names(kind: Kind, edit: Edit<'_>) -> &'static [&'static str] {
+    match (kind, edit) {
+        (Kind::Stream, _) => stream_edit_names(edit),
+        (_, Edit::Append(_)) => &["rpush"],
+        (_, Edit::Insert(0, _)) => &["lpush"],
+        (_, Edit::Insert(..)) => &["linsert"],
+        (_, Edit::Replace(..)) => &["lset"],
+        (_, Edit::RemoveRange(0, _)) | (Kind::List, Edit::Remove(_)) => &["lpop"],
+        (_, Edit::RemoveRange(..)) => &["rpop"],
+        (Kind::SortedSet, Edit::Remove(_)) => &["zrem"],
+        (Kind::Set, Edit::Remove(_)) => &["srem"],
+        // Commands that take fields out say so.
+        (_, Edit::Remove(_)) => &["hexpired"],
+        (_, Edit::Score(..)) => &["zadd"],
+        (_, Edit::Add(_)) => &["sadd"],
+        (_, Edit::Set(..)) => &["hset"],
+        (_, Edit::SetUntil(..)) => &["hset", "hexpire"],
+    }
+}
+
+/// The events of a stream edit. Deliveries, claims and acknowledgements have none.
+fn stream_edit_names(edit: Edit<'_>) -> &'static [&'static str] {
+    let (Edit::Set(name, _) | Edit::Add(name) | Edit::Remove(name)) = edit else {
+        return &["xtrim"];
+    };
+    match (edit, Name::decode(name)) {
+        (Edit::Set(..), Some(Name::Entry(_))) => &["xadd"],
+        (Edit::Add(_), Some(Name::Group(_))) => &["xgroup-create"],
+        (Edit::Add(_), Some(Name::Consumer(..))) => &["xgroup-createconsumer"],
+        (Edit::Remove(_), Some(Name::Entry(_))) => &["xdel"],
+        (Edit::Remove(_), Some(Name::Group(_))) => &["xgroup-destroy"],
+        (Edit::Remove(_), Some(Name::Consumer(..))) => &["xgroup-delconsumer"],
+        _ => &[],
+    }
+}
+
+/// What the edits of a collection are called, each name once.
+fn edited(edits: Edits<'_>, call: Events) -> Vec<Event> {
+    let mut names: Vec<&'static str> = Vec::new();
+    for edit in edits.iter() {
+        let declared = match edit {
+            Edit::Remove(_) | Edit::RemoveRange(..) => call.removal,
+            _ => call.change,
+        };
+        let own: &[&'static str] = match declared {
+            "" => edit_names(edits.kind(), edit),
+            _ => &[declared],
+        };
+        for &name in own {
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+    }
+    names.into_iter().map(|name| Event::new(class_of(edits.kind()), name)).collect()
+}
+
+/// What an effect means for its key. `call`: how the command calls what it has done.
+fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
+    let Events { change, removal } = call;
+    let carries = change.ends_with('_');
+    let own = |name: &'static str| if change.is_empty() { name } else { change };
+    match *effect {
+        Effect::PutString { .. } | Effect::PutCollection { .. } if carries => {
+            vec![Event::new(GENERIC, format!("{change}to"))]
+        }
+        Effect::PutString { deadline, .. } => {
+            let mut events = vec![Event::new(class_of(Kind::String), own("set"))];
+            if deadline.is_some() && change.is_empty() {
+                events.push(Event::new(GENERIC, "expire"));
+            }
+            events
+        }
+        Effect::PutCollection { .. } => vec![Event::new(GENERIC, own("restore"))],
+        Effect::Append { .. } => vec![Event::new(class_of(Kind::String), own("append"))],
+        Effect::SetRange { .. } => vec![Event::new(class_of(Kind::String), own("setrange"))],
+        Effect::RaiseRegisters { .. } => vec![Event::new(class_of(Kind::String), "pfadd")],
+        // It belongs to what was made.
+        Effect::SetDeadline { .. } if !change.is_empty() => Vec::new(),
+        Effect::SetDeadline { deadline, .. } => {
+            vec![Event::new(GENERIC, if deadline.is_some() { "expire" } else { "persist" })]
+        }
+        Effect::Edit { edits, .. } => edited(edits, call),
+        Effect::Delete { cause: Cause::Command, .. } if carries => {
+            vec![Event::new(GENERIC, format!("{change}from"))]
+        }
+        // The last element went, and the key with it.
+        Effect::Delete { cause: Cause::Command, .. } if !removal.is_empty() => {
+            let kinds = [Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet];
+            let of_group = kinds.into_iter().find(|kind| removal.starts_with(initial(*kind)));
+            let class = of_group.map_or(GENERIC, class_of);
+            vec![Event::new(class, removal), Event::new(GENERIC, "del")]
+        }
+        Effect::Delete { cause: Cause::Command, .. } => vec![Event::new(GENERIC, "del")],
+        Effect::Delete { cause: Cause::Expired, .. } => vec![Event::new(EXPIRED, "expired")],
+        Effect::Delete { cause: Cause::Evicted, .. } => vec![Event::new(EVICTED, "evicted")],
+        Effect::Extend { .. } | Effect::Note(_) | Effect::Flush { .. } | Effect::Swap { .. } => {
+            Vec::new()
+        }
+    }
+}
+
+/// Names of events begin like those of the commands.
+fn initial(kind: Kind) -> &'static [char] {
+    match kind {
+        Kind::String => &[],
+        Kind::List => &['l', 'r'],
+        Kind::Set => &['s'],
+        Kind::Hash => &['h'],
+        Kind::SortedSet => &['z'],
+        Kind::Stream => &['x'],
+    }
+}
+
+/// Whether it made a key that was not there. What is carried is always new where it arrives.
+fn creates(effect: &Effect<'_>, call: Events) -> bool {
+    match *effect {
+        Effect::PutString { creates, .. } => creates || call.change.ends_with('_'),
+        Effect::PutCollection { .. } => true,
+        Effect::Edit { creates, .. } => creates,
+        _ => false,
+    }
+}
+
+/// The messages about records of a writer that runs no commands.
+pub(crate) fn of_others(
+    classes: u64,
+    log: &LogBuffer,
+    keyspace: &Keyspace,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let db_of = |table| Some(keyspace.db_of(table));
+    let records = log.batch().effects_from(0);
+    records.flat_map(|effects| messages(classes, effects, Events::default(), db_of)).collect()
+}
+
+/// The messages about effects of a command: channel and payload. `call`: how it calls them. `db_of` tells which
+/// database a table is.
+pub fn messages(
+    classes: u64,
+    effects: &[u8],
+    call: Events,
+    db_of: impl Fn(u8) -> Option<u8>,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let (mut rest, mut told) = (effects, Vec::new());
+    // What was deleted last, and how much had been told before. If it is made anew, it was overwritten.
+    let mut deleted: Option<((u8, &[u8]), usize)> = None;
+    while let Some(effect) = (!rest.is_empty()).then(|| Effect::decode(&mut rest).ok()).flatten() {
+        let Some((table, key)) = effect.key() else { continue };
+        let creates = creates(&effect, call);
+        match deleted.take().filter(|(place, _)| creates && *place == (table, key)) {
+            Some((_, before)) => told.truncate(before),
+            None if creates => told.push((table, key, Event::new(NEW, "new"))),
+            None => {}
+        }
+        if matches!(effect, Effect::Delete { cause: Cause::Command, .. }) {
+            deleted = Some(((table, key), told.len()));
+        }
+        told.extend(events(&effect, call).into_iter().map(|event| (table, key, event)));
+    }
+    if call.change.ends_with('_') {
+        // First where it came from, then where it is, whatever was done first.
+        told.sort_by_key(|(.., event)| {
+            (event.name.ends_with("_to"), event.name.ends_with("_from"))
+        });
+    }
+    let mut messages = Vec::new();
+    for (table, key, event) in told.iter().filter(|(.., event)| classes & event.class != 0) {
+        let Some(db) = db_of(*table) else { continue };
+        if classes & BY_KEY != 0 {
+            let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
+            messages.push((channel, event.name.clone().into_bytes()));
+        }
+        if classes & BY_EVENT != 0 {
+            let channel = format!("__keyevent@{db}__:{}", event.name).into_bytes();
+            messages.push((channel, key.to_vec()));
+        }
+    }
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_config::event_classes::ALL;
+    use trefoil_store::collection::Field;
+    use trefoil_store::expiry::{ExpiryCursor, expire_step};
+    use trefoil_store::txn::{Txn, Writer};
+
+    use super::*;
+    use crate::host::NoHost;
+    use crate::replica::Replica;
+
+    #[test]
+    fn a_hash_goes_after_its_last_field_has_expired() {
+        let replica = Replica::for_tests(NoHost);
+        let (keyspace, mut writer) = (&replica.keyspace, Writer::new(0, 1));
+        let key = keyspace.key(b"a");
+        let mut txn = Txn::single(keyspace, &mut writer, 0, &key);
+        let field = Field { name: b"f", value: b"v", deadline: Some(1_000) };
+        txn.edit_hash(&key).expect("nothing is there").put(field);
+        txn.commit();
+        writer.now_ms = 1_000;
+        let (before, mut cursor) = (writer.log.len(), ExpiryCursor::default());
+        while !expire_step(keyspace, &mut writer, &mut cursor, 0, 1).wrapped {}
+        let effects: Vec<&[u8]> = writer.log.batch().effects_from(before).collect();
+        let told = messages(BY_KEY | ALL, &effects.concat(), Events::default(), Some);
+        let told: Vec<Vec<u8>> = told.into_iter().map(|(_, event)| event).collect();
+        assert_eq!(told, [&b"hexpired"[..], b"del"]);
+    }
+
+    #[test]
+    fn what_is_overwritten_is_not_told_as_deleted() {
+        let replica = Replica::for_tests(NoHost);
+        let (keyspace, mut writer) = (&replica.keyspace, Writer::new(0, 1));
+        let key = keyspace.key(b"a");
+        let mut txn = Txn::single(keyspace, &mut writer, 0, &key);
+        txn.edit_set(&key).expect("nothing is there").add(b"1");
+        let before = txn.record_len();
+        txn.delete(&key);
+        txn.edit_set(&key).expect("nothing is there").add(b"2");
+        let effects = txn.effects_since(before).to_vec();
+        txn.commit();
+        let call = Events { change: "sunionstore", removal: "" };
+        let told = messages(BY_KEY | ALL | NEW, &effects, call, Some);
+        assert_eq!(told, [(b"__keyspace@0__:a".to_vec(), b"sunionstore".to_vec())]);
+    }
+}

@@ -1,0 +1,155 @@
+//! Decides what a node does when CRDT metadata takes it over `maxmemory`.
+//!
+//! While all replicas keep up, metadata is dropped within about a second. Refusing writes or
+//! evicting keys for it would punish every bulk load, so writes wait instead. While a replica is
+//! absent the metadata is *retained*: it is compacted, and the rest counts like data.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use trefoil_clock::{Dot, Horizon, RegionId};
+
+use super::Regions;
+use crate::replica::Replica;
+
+/// Metadata that has not drained after writes waited this long counts as retained.
+const WAIT_MS_MAX: u64 = 5_000;
+/// A replica that lacks records is reported as lagging once its newest one is this old.
+const LAG_MS_MIN: u64 = 2_000;
+/// Keeps a very small `maxmemory` from throttling writes to a trickle.
+const ALLOWANCE_BYTES_MIN: u64 = 4 << 20;
+/// Limits for deferred writes without `maxmemory`: normally, and while metadata is retained.
+const DEFERRED_BYTES_MAX: u64 = 512 << 20;
+const RETAINED_DEFERRED_BYTES_MAX: u64 = 16 << 20;
+
+/// How metadata is treated while data and metadata together exceed `maxmemory`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Metadata {
+    /// It is small and about to be dropped, so only data counts.
+    Tolerated,
+    /// It is large and about to be dropped, so writes wait.
+    Draining,
+    /// It can't be dropped for now, so it counts in full.
+    Retained,
+}
+
+/// Shared by all workers. It only steers admission, so races between them are harmless.
+#[derive(Default)]
+pub struct Pressure {
+    has_absent_replica: AtomicBool,
+    /// One bit for each replica that lags.
+    lagging: AtomicU64,
+    /// Unix time at which writes began to wait; 0 if they don't.
+    waiting_since_ms: AtomicU64,
+}
+
+impl Pressure {
+    /// Classifies `metadata_bytes` for a node that is over its `maxmemory` of `limit`.
+    pub fn on_excess(&self, metadata_bytes: u64, limit: u64, now_ms: u64) -> Metadata {
+        if self.is_retained(now_ms) {
+            return Metadata::Retained;
+        }
+        if metadata_bytes <= allowance(limit) {
+            self.on_room(now_ms);
+            return Metadata::Tolerated;
+        }
+        _ = self.waiting_since_ms.compare_exchange(0, now_ms, Relaxed, Relaxed);
+        Metadata::Draining
+    }
+
+    /// Ends a wait. One that timed out stays in force until the metadata has drained: otherwise
+    /// each eviction would be followed by another wait.
+    #[inline]
+    pub fn on_room(&self, now_ms: u64) {
+        if self.waiting_since_ms.load(Relaxed) != 0 && !self.has_timed_out(now_ms) {
+            self.waiting_since_ms.store(0, Relaxed);
+        }
+    }
+
+    fn is_retained(&self, now_ms: u64) -> bool {
+        self.has_absent_replica.load(Relaxed) || self.has_timed_out(now_ms)
+    }
+
+    fn has_timed_out(&self, now_ms: u64) -> bool {
+        let since_ms = self.waiting_since_ms.load(Relaxed);
+        since_ms != 0 && now_ms.abs_diff(since_ms) >= WAIT_MS_MAX
+    }
+}
+
+/// Bytes of short-lived metadata that never delay a write.
+fn allowance(limit: u64) -> u64 {
+    (limit / 4).max(ALLOWANCE_BYTES_MIN)
+}
+
+impl Regions {
+    /// Notices absent replicas and compacts a slice of metadata. Called several times a second.
+    pub(super) fn relieve_pressure(&self, node: &Replica, wall_ms: u64) {
+        let limit = node.settings.maxmemory.load(Relaxed);
+        let has_absent = self.map.others().any(|region| self.is_away(region, wall_ms));
+        self.pressure.has_absent_replica.store(has_absent, Relaxed);
+        if limit == 0 || node.keyspace.metadata_memory() <= allowance(limit) {
+            self.pressure.waiting_since_ms.store(0, Relaxed);
+        }
+        node.keyspace.compact_metadata(match (limit, self.pressure.is_retained(wall_ms)) {
+            (0, false) => DEFERRED_BYTES_MAX,
+            (0, true) => RETAINED_DEFERRED_BYTES_MAX,
+            // Half, so that deferred writes alone never make a write wait.
+            (_, false) => allowance(limit) / 2,
+            (_, true) => 0,
+        });
+    }
+
+    /// Says why metadata can't be dropped and what the operator can do, for the `-OOM` error.
+    pub fn retention_reason(&self) -> String {
+        let names = |is_blocking: &dyn Fn(&RegionId) -> bool| {
+            let blocking = self.map.others().filter(is_blocking);
+            blocking.map(|region| self.map.name(region)).collect::<Vec<_>>().join(", ")
+        };
+        let unreachable = names(&|region| !self.link(*region).is_up);
+        if !unreachable.is_empty() {
+            return format!(
+                "for unreachable replicas: {unreachable}. Bring them back, remove them from the \
+                 cluster, or raise maxmemory."
+            );
+        }
+        let lagging = self.pressure.lagging.load(Relaxed);
+        match names(&|region| lagging & 1 << region.0 != 0).as_str() {
+            "" => "for recent writes and unresolved conflicts. Retry, overwrite the keys in \
+                   CONFLICT LIST, or raise maxmemory."
+                .to_owned(),
+            lagging => format!(
+                "for lagging replicas: {lagging}. Check REPLICATION LAG, or raise maxmemory."
+            ),
+        }
+    }
+
+    /// Records which replicas have not acknowledged writes that this node has had for a while.
+    pub(super) fn note_lagging(&self, node: &Replica, horizon: &Horizon, wall_ms: u64) {
+        let clock = node.keyspace.clock();
+        let mut lagging = 0;
+        for (region, (holds, shards)) in self.map.others().zip(horizon.told()) {
+            let is_late = |end: Dot| {
+                !holds.covers(end) && holds.end(end.origin).millis() + LAG_MS_MIN < wall_ms
+            };
+            lagging |= u64::from(clock.within(shards).ends().any(is_late)) << region.0;
+        }
+        self.pressure.lagging.store(lagging, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: u64 = 100 << 20;
+
+    #[test]
+    fn writes_wait_for_metadata_only_for_a_limited_time() {
+        let pressure = Pressure::default();
+        assert_eq!(pressure.on_excess(LIMIT / 4, LIMIT, 1), Metadata::Tolerated);
+        assert_eq!(pressure.on_excess(LIMIT / 2, LIMIT, 1), Metadata::Draining);
+        pressure.on_room(2);
+        assert_eq!(pressure.on_excess(LIMIT / 2, LIMIT, 2 * WAIT_MS_MAX), Metadata::Draining);
+        pressure.on_room(3 * WAIT_MS_MAX);
+        assert_eq!(pressure.on_excess(LIMIT / 2, LIMIT, 3 * WAIT_MS_MAX), Metadata::Retained);
+    }
+}

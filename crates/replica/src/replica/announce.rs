@@ -1,0 +1,65 @@
+//! Publishes lag alerts and leader changes to the subscribers on this node.
+//!
+//! Invariant: it is told once the node would answer with the new leader.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Lsn, NodeId};
+use trefoil_cluster::control::ControlView;
+use trefoil_cluster::state::DEFAULT_KEYSPACE;
+
+use crate::outbox::Kind;
+use crate::replica::Replica;
+use crate::replication::{LAG_CHANNEL, LagChange, LagEvent};
+
+/// Where Sentinel's clients listen.
+const CHANNEL: &[u8] = b"+switch-master";
+
+impl Replica {
+    /// Tells people and programs of alerts: a line, the counter, the channel.
+    pub fn announce_lag(&self, events: &[LagEvent]) {
+        for event in events {
+            let message = event.message();
+            if event.change == LagChange::Raised {
+                tracing::warn!("lag alert {message}");
+                self.replication.lag_alerts.fetch_add(1, Relaxed);
+            } else {
+                tracing::info!("lag alert {message}");
+            }
+            let message = (LAG_CHANNEL.as_bytes(), message.as_bytes());
+            self.host.publish(Kind::Plain, message, Lsn::ZERO);
+        }
+    }
+
+    /// Told by the control thread: this is agreed upon from now on.
+    pub fn publish_view(&self, view: Arc<ControlView>) {
+        let leader = |view: &ControlView| view.state.shards.get(&view.shard).map(|it| it.leader);
+        let before = self.control_plane.view().as_deref().and_then(leader);
+        let now = leader(&view);
+        self.control_plane.set_view(view);
+        if let (Some(from), Some(to)) = (before, now)
+            && from != to
+        {
+            self.announce_leader(from, to);
+        }
+    }
+
+    /// Tells those who listen on this node, under each name that the service goes by.
+    pub fn announce_leader(&self, from: NodeId, to: NodeId) {
+        let Some(view) = self.control_plane.view() else { return };
+        let place = |node: NodeId| {
+            let addresses = &view.state.members.get(&node)?.addresses;
+            Some(format!("{} {}", addresses.client_host, addresses.client_port))
+        };
+        let (Some(from), Some(to)) = (place(from), place(to)) else { return };
+        let mut names = self.settings.replication.sentinel_names();
+        if names.iter().all(|name| name != DEFAULT_KEYSPACE) {
+            names.push(DEFAULT_KEYSPACE.to_owned());
+        }
+        for name in names {
+            let text = format!("{name} {from} {to}");
+            self.host.publish(Kind::Plain, (CHANNEL, text.as_bytes()), Lsn::ZERO);
+        }
+    }
+}

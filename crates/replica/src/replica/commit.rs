@@ -1,0 +1,113 @@
+//! The commit condition: how far the log is durable and replicated enough for replies to leave.
+
+use trefoil_clock::{Lsn, Shards};
+use trefoil_config::settings::{Fsync, Quorums};
+
+use super::Replica;
+
+/// Replicas that have to hold something.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WriteQuorum {
+    /// How many, a word of [`trefoil_config::settings::QUORUMS`]. None: as many as the keyspace says.
+    pub word: Option<u8>,
+    /// Of each of these shards. None: of all that lie here.
+    pub shards: Option<Shards>,
+}
+
+impl Replica {
+    /// The last record that this node's log answers for: it is written, and on disk if `fsync` is `always`.
+    #[inline]
+    #[must_use]
+    pub fn acknowledged(&self) -> Lsn {
+        match self.log.fsync() {
+            Fsync::Always => self.log.durable(),
+            Fsync::Everysec | Fsync::No => self.log.appended(),
+        }
+    }
+
+    /// How many replicas take part in a command whose connection does not say it: one, where only this node writes.
+    #[must_use]
+    pub fn quorums(&self) -> Quorums {
+        match &self.regions {
+            None => Quorums { reads: 1, writes: 1 },
+            Some(regions) => self.settings.replication.quorums(regions.quorum.replicas()),
+        }
+    }
+
+    /// Replies may leave that depend on records up to this one.
+    #[inline]
+    #[must_use]
+    pub fn released(&self) -> Lsn {
+        self.released_by(None)
+    }
+
+    /// The same where these have to hold them. None: as many as the keyspace says, of all that lies here.
+    #[inline]
+    #[must_use]
+    pub fn released_by(&self, holders: Option<WriteQuorum>) -> Lsn {
+        if !self.control_plane.lease.holds() {
+            return Lsn::ZERO;
+        }
+        let remote = self.replication.remote();
+        // A follower shows what its leader has let go.
+        let regions = self.regions.as_ref().filter(|_| self.replication.is_leading());
+        let remote = regions.map_or(remote, |regions| {
+            let said = holders.and_then(|holders| Some(regions.quorum.number(holders.word?)));
+            let shards = holders.and_then(|holders| holders.shards);
+            let shards = shards.unwrap_or_else(|| regions.quorum.here());
+            let replicas = said.unwrap_or_else(|| self.quorums().writes);
+            remote.min(regions.quorum.released(replicas.into(), shards, || self.keyspace.written()))
+        });
+        // What a leader that others can follow acknowledges is in its log: if its process dies, the archive
+        // shows what they did not get.
+        let by_log = remote < Lsn(u64::MAX)
+            || self.control_plane.lease.is_required()
+            || regions.is_some_and(|regions| regions.quorum.gates());
+        match self.log.fsync() {
+            Fsync::Everysec | Fsync::No if !by_log => remote,
+            _ => self.acknowledged().min(remote),
+        }
+    }
+
+    /// Whether replies may leave that have waited for this node's log, which answered for records up to `before`.
+    #[must_use]
+    pub fn lets_go(&self, before: Lsn) -> bool {
+        let Some(regions) = &self.regions else { return self.released() > before };
+        let holders = |word| WriteQuorum { word: Some(word), shards: None };
+        let fewest = regions.quorum.fewest().map(holders);
+        fewest.is_none_or(|fewest| self.released_by(Some(fewest)) > before)
+    }
+
+    /// The same for replies that were given in this reign. None: it is over, and what becomes of the
+    /// records that they depend on is unknown.
+    #[inline]
+    #[must_use]
+    pub fn released_in(&self, role_generation: u64, holders: Option<WriteQuorum>) -> Option<Lsn> {
+        // In this order: a bound of the next reign is only seen together with that.
+        let released = self.released_by(holders);
+        (self.replication.role_generation() == role_generation).then_some(released)
+    }
+
+    /// Another number whenever replies may leave because other regions hold more.
+    #[must_use]
+    pub fn releases(&self) -> u64 {
+        self.regions.as_ref().map_or(0, |regions| regions.quorum.releases())
+    }
+
+    /// Whether replies wait for anything.
+    #[inline]
+    #[must_use]
+    pub fn is_gated(&self) -> bool {
+        self.log.fsync() == Fsync::Always
+            || self.waits_for_others()
+            || self.control_plane.lease.is_required()
+    }
+
+    /// Whether they wait for other nodes.
+    #[inline]
+    #[must_use]
+    pub fn waits_for_others(&self) -> bool {
+        self.replication.gates()
+            || self.regions.as_ref().is_some_and(|regions| regions.quorum.gates())
+    }
+}

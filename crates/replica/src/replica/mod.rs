@@ -1,0 +1,205 @@
+//! The state that all threads of one replica share: its store, its log and its role.
+
+mod admission;
+mod announce;
+mod commit;
+mod control_plane;
+mod pause;
+mod reconfigure;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use trefoil_clock::{EpochTable, Identity};
+use trefoil_config::region_map::RegionMap;
+use trefoil_config::settings::Settings;
+use trefoil_store::Keyspace;
+use trefoil_telemetry::timing::Timing;
+
+use crate::apply_queue::ApplyQueue;
+use crate::control_plane::ControlPlane;
+use crate::exclusive::{ExclusiveGate, Wake};
+use crate::host::Host;
+use crate::manifest::ManifestFile;
+use crate::outbox::{Kind, Outbox, Posted};
+use crate::regions::Regions;
+use crate::replication::Replication;
+use crate::sessions::Sessions;
+use crate::snapshot_status::SnapshotStatus;
+use crate::wal::LogQueue;
+
+pub use admission::good_followers;
+pub use commit::WriteQuorum;
+pub use pause::Held;
+
+/// One copy of the data. It knows nothing of clients, and reaches them through its [`Host`].
+pub struct Replica {
+    /// The keyspace `default`.
+    pub keyspace: Keyspace,
+    /// The way to the log.
+    pub log: Arc<LogQueue>,
+    /// Its place among other nodes.
+    pub replication: Replication,
+    /// What the cluster decides, and what it is asked.
+    pub control_plane: ControlPlane,
+    /// A leader's records on their way to the data.
+    pub applier: ApplyQueue,
+    /// What the sessions of a follower have seen.
+    pub sessions: Sessions,
+    /// All workers' batches, or one alone.
+    pub exclusive: ExclusiveGate,
+    /// The configuration in force.
+    pub settings: Settings,
+    /// Who wants a snapshot and how the last one went.
+    pub snapshots: SnapshotStatus,
+    /// What took long.
+    pub timing: Timing,
+    /// Reasons why commands of every session are looked at twice (a pause, for instance); 0: none.
+    pub special: AtomicU64,
+    /// Messages that followers' clients are to get, or (of a follower) this node's.
+    pub outbox: Outbox,
+    /// Held by who finds out whether [`Replica::RESTRAINED`] is to be set.
+    restraint: Mutex<()>,
+    /// Other regions that write the same keyspace. None: there are none.
+    pub regions: Option<Regions>,
+    /// How many workers there are.
+    pub workers: usize,
+    /// The process that runs this replica.
+    pub host: Box<dyn Host>,
+    /// The data directory's manifest. Simulated replicas have none.
+    pub manifest: OnceLock<ManifestFile>,
+    /// The version of the catalog's policies that is in force.
+    pub(crate) applied_policies: Mutex<Option<u64>>,
+    pause: pause::Pause,
+}
+
+impl Replica {
+    /// In [`Replica::special`]: CLIENT PAUSE.
+    pub const PAUSED: u64 = 1;
+    /// In [`Replica::special`]: this node does not lead, or too few follow it.
+    pub const RESTRAINED: u64 = 2;
+    /// In [`Replica::special`]: several regions write, who can't merge all there is.
+    pub const MERGES: u64 = 4;
+    /// In [`Replica::special`]: a script has exceeded `busy-reply-threshold`.
+    pub const BUSY: u64 = 32;
+
+    /// Creates a replica from the result of recovery.
+    #[must_use]
+    pub fn new(
+        keyspace: Keyspace,
+        log: Arc<LogQueue>,
+        (identity, epochs): (Identity, EpochTable),
+        workers: usize,
+        settings: Settings,
+        host: Box<dyn Host>,
+    ) -> Replica {
+        let map =
+            RegionMap::configured(&settings.replication).expect("it was checked at the start");
+        // The applier runs only on followers and the merger only on leaders, so they share a counter slot.
+        let regions = map.map(|map| Regions::new(map, workers, workers + 2));
+        let replica = Replica {
+            applier: ApplyQueue::new(keyspace.sequencer().last_lsn()),
+            keyspace,
+            log,
+            replication: Replication::new(identity, epochs),
+            control_plane: ControlPlane::default(),
+            sessions: Sessions::default(),
+            // Besides the workers: the applier, the peer thread, the merger and snapshots.
+            exclusive: ExclusiveGate::new(workers + 4),
+            settings,
+            snapshots: SnapshotStatus::default(),
+            timing: Timing::default(),
+            special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),
+            outbox: Outbox::default(),
+            restraint: Mutex::default(),
+            regions,
+            workers,
+            host,
+            manifest: OnceLock::new(),
+            applied_policies: Mutex::default(),
+            pause: Mutex::default(),
+        };
+        replica.replication.observe_stream_ms(replica.keyspace.sequencer().last().hlc.millis());
+        replica.reconfigure();
+        replica
+    }
+
+    /// An empty replica with two workers, whose log is never written.
+    #[cfg(test)]
+    pub(crate) fn for_tests(host: impl Host + 'static) -> Arc<Replica> {
+        use trefoil_clock::{ClusterId, Hlc, Lsn, NodeId};
+        use trefoil_store::{KeyHasher, Sequencer};
+        let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
+        let keyspace = Keyspace::new(KeyHasher::new(42), sequencer, 3);
+        let log = Arc::new(LogQueue::new(trefoil_config::settings::Fsync::No, Lsn::ZERO));
+        let history = (Identity { node: NodeId(1), cluster: ClusterId(2) }, EpochTable::default());
+        Arc::new(Replica::new(keyspace, log, history, 2, Settings::default(), Box::new(host)))
+    }
+
+    /// Wakes the threads that wait at the exclusive gate.
+    pub fn wake(&self, wake: Wake) {
+        match wake {
+            Wake::None => {}
+            Wake::One(seat) if seat < self.workers => self.host.wake_worker(seat),
+            Wake::One(seat) if seat == self.applier_seat() => self.applier.wake(),
+            Wake::One(_) => self.host.wake_peers(),
+            Wake::All => {
+                (0..self.workers).for_each(|worker| self.host.wake_worker(worker));
+                self.applier.wake();
+                self.host.wake_peers();
+            }
+        }
+    }
+
+    /// What [`trefoil_store::txn::Writer::following_ms`] is to be: asked for inside the exclusive gate,
+    /// where the role stays what it is.
+    #[inline]
+    #[must_use]
+    pub fn following_ms(&self) -> Option<u64> {
+        let replication = &self.replication;
+        if replication.is_leading() { None } else { Some(replication.stream_ms()) }
+    }
+
+    /// The applier's seat at the exclusive gate, and its counters in the keyspace.
+    #[must_use]
+    pub fn applier_seat(&self) -> usize {
+        self.workers
+    }
+
+    /// Whether commands of every session are looked at twice because of the node's role. Those of a
+    /// node that does not lead always are.
+    pub fn restrain(&self) {
+        // Two threads tell it, each of what it has changed itself: the later one sees both.
+        let _telling = self.restraint.lock().unwrap_or_else(PoisonError::into_inner);
+        let lapsed = self.control_plane.lease.expired_for_ms().is_some();
+        if lapsed || !self.replication.is_leading() || self.replication.is_blocked() {
+            self.special.fetch_or(Replica::RESTRAINED, Ordering::SeqCst);
+        } else {
+            self.special.fetch_and(!Replica::RESTRAINED, Ordering::SeqCst);
+        }
+    }
+
+    /// Nobody is shown the data from now on: it may hold what was never committed, or will be exchanged.
+    pub fn hide(&self) {
+        self.replication.hide(self.keyspace.sequencer().last_lsn());
+    }
+
+    /// Sends a message to all who listen to a channel. How many there are here. It must not be seen while what was written
+    /// before it can still be lost.
+    pub fn tell(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
+        let depends_on = self.keyspace.sequencer().last_lsn();
+        if self.outbox.is_wanted() {
+            let (channel, payload) = (channel.into(), payload.into());
+            self.outbox.put(Posted { kind, channel, payload, after: depends_on });
+            self.host.wake_peers();
+        }
+        self.host.publish(kind, (channel, payload), depends_on)
+    }
+
+    /// Whether commands are looked at twice.
+    #[inline]
+    #[must_use]
+    pub fn is_special(&self) -> bool {
+        self.special.load(Ordering::Relaxed) != 0
+    }
+}

@@ -1,0 +1,375 @@
+//! What the cluster has agreed upon, carried out: who leads, whom to follow, when to stop.
+//!
+//! Invariants: a managed node leads in epochs that were granted to it only; once it has said that it is
+//! fenced it takes no record of that epoch; once it has resigned it acknowledges nothing.
+
+use trefoil_clock::{ClusterId, Epoch, NodeId, Position};
+use trefoil_cluster::state::{Addresses, Directive, ResignReason};
+use trefoil_log::Disk;
+use trefoil_replication::single_leader::{AckLevel, Acks, LinkId, Proposals};
+
+use super::leading::leader_options;
+use super::transition::{NextEpoch, Transition};
+use super::{Part, Peers};
+use crate::Held;
+use crate::control_plane::{Electable, Resigned, ShardStatus};
+use crate::data_dir::{LeaderAddress, PortKind, SavedMembers};
+use crate::replication::{PeerCommand, Role};
+
+/// A pause for a handover outlasts it by so much, milliseconds: whoever takes the role ends it.
+const PAUSE_MARGIN_MS: u64 = 1_000;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct ControlState {
+    /// The epoch that was revoked, until another one is granted.
+    fenced: Option<Epoch>,
+    handover: Option<Handover>,
+    /// What was asked to be published, until it is.
+    pub(super) asked: Proposals<SavedMembers>,
+    /// To be told once nothing is acknowledged any more.
+    parting: Option<Resigned>,
+}
+
+/// Leadership is being handed over.
+struct Handover {
+    to: NodeId,
+    until_ms: u64,
+    /// No write runs any more.
+    quiet: bool,
+}
+
+impl ControlState {
+    pub(super) fn is_fenced(&self) -> bool {
+        self.fenced.is_some()
+    }
+}
+
+impl<D: Disk> Peers<D> {
+    pub(super) fn is_managed(&self) -> bool {
+        self.replica.control_plane.is_managed()
+    }
+
+    /// Whether the cluster does not know a node, as far as this one has heard.
+    pub(super) fn is_unknown_node(&self, node: NodeId) -> bool {
+        let view = self.replica.control_plane.view().filter(|_| self.is_managed());
+        view.is_some_and(|view| !view.state.members.contains_key(&node))
+    }
+
+    /// At the start of a managed node: it waits until it is told what to do.
+    pub(super) fn await_directive(&mut self) {
+        Peers::<D>::publish_role(&self.replica, Role::Following);
+        self.part = Part::Idle;
+    }
+
+    /// The cluster asks for this.
+    pub(super) fn take_directive(&mut self, cluster: ClusterId, directive: Directive) {
+        match directive {
+            Directive::Nothing => {}
+            Directive::Fence { epoch } => self.fence(epoch),
+            Directive::Decline { epoch } => self.refuse_grant(epoch),
+            Directive::Lead { epoch, members, acks } => {
+                self.agreed.fenced = None;
+                if let Part::Leading(leading) = &mut self.part {
+                    if self.replica.replication.epoch() == epoch {
+                        // Somebody has joined a node that led alone.
+                        let options =
+                            leader_options(&self.replica, self.replica.replication.identity());
+                        leading.core.set_absent_after(options.absent_after_ms);
+                        return;
+                    }
+                    // In an epoch that is over: first that ends.
+                    let again = PeerCommand::Agreed {
+                        cluster,
+                        directive: Directive::Lead { epoch, members, acks },
+                    };
+                    self.replica.replication.orders.put(again);
+                    self.change = Some(Transition::Depose);
+                    self.advance_transition();
+                    return;
+                }
+                let nodes = members.into_iter().collect();
+                self.members = SavedMembers { acks, nodes };
+                self.agreed.asked.clear();
+                self.change = Some(Transition::lead(NextEpoch::Granted(epoch)));
+                self.advance_transition();
+            }
+            Directive::Follow { addresses, .. } => {
+                self.follow_member(cluster, &addresses);
+            }
+        }
+    }
+
+    fn follow_member(&mut self, cluster: ClusterId, addresses: &Addresses) {
+        let address = LeaderAddress {
+            host: addresses.peers.ip().to_string(),
+            port: addresses.peers.port(),
+            door: PortKind::Peers,
+        };
+        let was_fenced = self.agreed.fenced.take().is_some();
+        if let Part::Following(following) = &mut self.part
+            && following.leader == address
+            && !was_fenced
+        {
+            return;
+        }
+        let adopts = self.replica.replication.cluster() != cluster;
+        self.change = Some(Transition::follow(address, adopts));
+        self.advance_transition();
+    }
+
+    /// Takes no record of this epoch any more, and gives none.
+    fn fence(&mut self, epoch: Epoch) {
+        self.agreed.fenced = Some(epoch);
+        self.agreed.asked.clear();
+        match &self.part {
+            Part::Leading(_) | Part::Recovering(_) => {
+                self.change = Some(Transition::Depose);
+                self.advance_transition();
+            }
+            Part::Following(_) => {
+                let links: Vec<LinkId> = self.inbound.keys().copied().collect();
+                for link in links {
+                    self.drop_link(link);
+                }
+            }
+            Part::Idle => {}
+        }
+    }
+
+    /// Whether a leader is not to be looked for now.
+    pub(super) fn is_fenced(&self) -> bool {
+        self.agreed.is_fenced()
+    }
+
+    /// The epoch that was granted can't be led in.
+    pub(super) fn refuse_grant(&mut self, epoch: Epoch) {
+        let end = self.replica.replication.epochs().position(self.log_end());
+        self.replica.control_plane.proposals.resign(Resigned {
+            epoch,
+            end,
+            to: None,
+            reason: ResignReason::Unclean,
+        });
+        self.replica.host.wake_control();
+    }
+
+    /// Tells the agreement where this node stands.
+    pub(super) fn stand(&mut self) {
+        if self.change.is_some() {
+            return;
+        }
+        let replication = &self.replica.replication;
+        let logged = self.log_end();
+        let taken_in = match &self.part {
+            Part::Following(following) => following.core.end(),
+            Part::Idle | Part::Leading(_) | Part::Recovering(_) => {
+                replication.epochs().position(self.replica.keyspace.sequencer().last_lsn())
+            }
+        };
+        let is_logged = logged >= taken_in.lsn;
+        let standing = ShardStatus {
+            led: matches!(self.part, Part::Leading(_)).then(|| replication.epoch()),
+            fenced: self.agreed.fenced.filter(|_| is_logged),
+            end: if is_logged { taken_in } else { Position::default() },
+            whole: logged >= self.options.ready_after,
+            intact: self.is_intact(),
+        };
+        if self.replica.control_plane.proposals.stand(standing) {
+            self.replica.host.wake_control();
+        }
+    }
+
+    /// Asks for members to be agreed upon. The answer is [`Peers::on_published`].
+    pub(super) fn publish(&mut self, saved: SavedMembers) {
+        if *self.agreed.asked.newest().unwrap_or(&self.members) == saved {
+            return;
+        }
+        let own = self.replica.replication.identity().node;
+        let electable = Electable {
+            epoch: self.replica.replication.epoch(),
+            nodes: saved.nodes.iter().copied().chain([own]).collect(),
+            acks: saved.acks,
+        };
+        self.agreed.asked.add(saved);
+        self.replica.control_plane.proposals.publish(electable);
+        self.replica.host.wake_control();
+    }
+
+    /// Whether the rule that is to come has to be agreed upon first, so that an election by it finds what
+    /// was acknowledged under either (rule 10).
+    pub(super) fn is_rule_unpublished(&mut self) -> bool {
+        if !self.is_managed() || !matches!(self.part, Part::Leading(_)) {
+            return false;
+        }
+        let acks = self.election_acks();
+        let members = self.next_members().len();
+        // What was asked for before may still be agreed upon, and then elections would go by that.
+        let is_careful =
+            |asked: &SavedMembers| asked.acks.more_careful(acks, members) == asked.acks;
+        if self.members.acks == acks && self.agreed.asked.all().all(is_careful) {
+            return false;
+        }
+        let nodes = self.next_members().to_vec();
+        self.publish(SavedMembers { acks, nodes });
+        true
+    }
+
+    /// The members that elections are to know next. Those that are being agreed upon stay wanted: their leader's
+    /// core waits for them.
+    pub(super) fn next_members(&self) -> &[NodeId] {
+        &self.agreed.asked.newest().unwrap_or(&self.members).nodes
+    }
+
+    /// Who left the cluster since it was to become electable is never agreed upon: asks for those who may be.
+    pub(super) fn drop_unknown_nodes(&mut self) {
+        let is_unknown_node = |node: &&NodeId| self.is_unknown_node(**node);
+        let Some(&stranger) = self.next_members().iter().find(is_unknown_node) else { return };
+        self.lead(|core, now_ms, out| core.on_member_refused(now_ms, stranger, out));
+        let Part::Leading(leading) = &self.part else { return };
+        if self.next_members().contains(&stranger) {
+            let saved = SavedMembers { acks: self.election_acks(), nodes: leading.core.members() };
+            self.publish(saved);
+        }
+    }
+
+    /// It is agreed who is electable. What was wanted after that is asked for anew.
+    pub(super) fn on_published(&mut self, published: &Electable) {
+        if !matches!(self.part, Part::Leading(_))
+            || published.epoch != self.replica.replication.epoch()
+        {
+            return;
+        }
+        let own = self.replica.replication.identity().node;
+        let nodes = published.nodes.iter().copied().filter(|&node| node != own).collect();
+        self.members = SavedMembers { acks: published.acks, nodes };
+        self.agreed.asked.on_agreed(&self.members);
+        self.replica.replication.set_members(self.members.nodes.clone());
+        let mut more = Vec::new();
+        let now_ms = self.now_ms;
+        if let Part::Leading(leading) = &mut self.part {
+            leading.core.on_members_persisted(now_ms, &self.members.nodes, &mut more);
+            if self.members.acks == Acks::Async {
+                leading.core.on_waived(now_ms, &mut more);
+            }
+        }
+        self.lead(|_, _, out| out.append(&mut more));
+        self.publish_watermarks();
+    }
+
+    /// Hands leadership over to a follower, if that can be done until then.
+    pub(super) fn begin_handover(&mut self, to: NodeId, within_ms: u64) {
+        if !matches!(self.part, Part::Leading(_)) {
+            return;
+        }
+        let until_ms = self.now_ms + within_ms;
+        self.agreed.handover = Some(Handover { to, until_ms, quiet: false });
+        self.advance_handover();
+    }
+
+    /// Writes wait; once the next leader has all of them this one stops.
+    pub(super) fn advance_handover(&mut self) {
+        let Some(handover) = self.agreed.handover.take() else { return };
+        if !matches!(self.part, Part::Leading(_)) {
+            self.replica.unpause();
+            return;
+        }
+        if self.now_ms >= handover.until_ms {
+            tracing::warn!(
+                "failover cancelled: node {} did not catch up in time, so this node remains \
+                 the leader",
+                handover.to
+            );
+            return self.undo_handover();
+        }
+        let left_ms = handover.until_ms - self.now_ms + PAUSE_MARGIN_MS;
+        self.replica.pause(Held::Writes, (self.options.wall_ms)() + left_ms);
+        let quiet = handover.quiet || self.alone(|_| {});
+        let to = handover.to;
+        self.agreed.handover = Some(Handover { quiet, ..handover });
+        if !quiet {
+            return;
+        }
+        self.update_leader_progress();
+        let last = self.replica.keyspace.sequencer().last_lsn();
+        let flushes = self.policy().level != AckLevel::Received;
+        let Part::Leading(leading) = &self.part else { return };
+        let rows = leading.core.rows(self.now_ms);
+        let has_all = rows
+            .iter()
+            .any(|row| row.node == to && row.received >= last && (!flushes || row.flushed >= last));
+        let settled = has_all && self.log_end() >= last && leading.core.released() >= last;
+        if !settled || !self.replica.control_plane.lease.holds() {
+            return;
+        }
+        let (epoch, end) =
+            (self.replica.replication.epoch(), self.replica.replication.epochs().position(last));
+        // What was done is committed: replies that are on their way out may still leave.
+        let parted = match self.replica.regions {
+            None => last,
+            // Other regions need not hold all of it.
+            Some(_) => last.min(self.replica.released()),
+        };
+        self.replica.replication.set_final_commit(parted);
+        self.agreed.handover = None;
+        self.agreed.fenced = Some(epoch);
+        self.change = Some(Transition::Depose);
+        self.advance_transition();
+        let reason = ResignReason::Asked;
+        self.agreed.parting = Some(Resigned { epoch, end, to: Some(to), reason });
+        self.report_resignation();
+    }
+
+    /// It took too long, the cluster says. Whoever has handed over by now has said so, or will.
+    pub(super) fn abort_handover(&mut self) {
+        if self.agreed.handover.take().is_some() {
+            self.undo_handover();
+        }
+    }
+
+    fn undo_handover(&mut self) {
+        // It may still be waiting for commands to end, which keeps all others out.
+        self.replica.wake(self.pass.abandon(&self.replica.exclusive));
+        self.replica.unpause();
+        self.replica.control_plane.proposals.keep_leading();
+        self.replica.host.wake_control();
+    }
+
+    /// Gives leadership back at once, with whatever followers have.
+    pub(super) fn step_down(&mut self, reason: ResignReason) {
+        if !matches!(self.part, Part::Leading(_)) {
+            return;
+        }
+        let epoch = self.replica.replication.epoch();
+        let last = self.replica.keyspace.sequencer().last_lsn();
+        let end = self.replica.replication.epochs().position(last);
+        self.agreed.fenced = Some(epoch);
+        self.agreed.parting = Some(Resigned { epoch, end, to: None, reason });
+        self.change = Some(Transition::Depose);
+        self.advance_transition();
+        self.report_resignation();
+    }
+
+    /// Once nothing is acknowledged any more, says so.
+    pub(super) fn report_resignation(&mut self) {
+        if self.change.is_none()
+            && let Some(resigned) = self.agreed.parting.take()
+        {
+            self.replica.control_plane.proposals.resign(resigned);
+            self.replica.host.wake_control();
+        }
+    }
+
+    /// Whether a handover wants to be looked at often.
+    pub(super) fn is_handing_over(&self) -> bool {
+        self.agreed.handover.is_some()
+    }
+
+    /// A role was taken: commands that waited for that go on.
+    pub(super) fn end_pause(&mut self) {
+        self.replica.host.wake_waiting();
+        if self.is_managed() && self.agreed.handover.is_none() {
+            self.replica.unpause();
+        }
+    }
+}

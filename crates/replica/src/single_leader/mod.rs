@@ -1,0 +1,623 @@
+//! What a node does with other nodes: the replication cores, composed with log, store and links.
+//!
+//! Sans-IO: one thread of the shell (or a simulation) moves bytes between sockets and links, dials,
+//! and calls [`Peers::step`] when something happened or [`Peers::deadline`] has come. Nothing here
+//! waits: what needs the log thread is a task with a ticket, what needs all workers to stand still is
+//! tried again.
+//!
+//! Invariants: one core at a time decides, the one of the role; messages of links are not looked at
+//! while a change of role or of history is under way; the role changes only while no command runs.
+
+mod directives;
+mod following;
+mod intact;
+mod leading;
+mod link;
+mod recovering;
+mod report;
+mod snapshots;
+mod tail;
+mod telling;
+#[cfg(all(test, not(shuttle)))]
+mod tests;
+mod throttle;
+mod transition;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use trefoil_clock::{Identity, Lsn, NodeId};
+use trefoil_log::Disk;
+use trefoil_replication::single_leader::{AckPolicy, Acks, LinkId};
+use trefoil_wire::peer::{
+    ClusterSecret, Fence, Hello, Message, PEER_VERSIONS, Refuse, RefuseReason, SecretState,
+};
+
+use crate::data_dir::{LeaderAddress, PortKind, SHARD, SavedMembers, SavedRole, save_role};
+use crate::exclusive::GateHandle;
+use crate::manifest::{ACK_POLICIES, store_policies};
+use crate::replica::Replica;
+use crate::replication::{LagMonitor, PeerCommand, Role};
+use directives::ControlState;
+use following::Following;
+use intact::LogIntegrity;
+use leading::Leading;
+use link::Inbound;
+pub use link::Outbound;
+use recovering::RecoveryDriver;
+use telling::Tellings;
+use transition::Transition;
+
+/// How long a greeting may take.
+const GREETING_MS_MAX: u64 = 5_000;
+/// While a change is under way it is looked at this often, milliseconds.
+const CHANGE_POLL_MS: u64 = 1;
+/// Links that may be accepted at the same time.
+const LINKS_MAX: usize = 256;
+/// Links among them of nobody knows whom: their descriptors are needed for better things.
+const GREETINGS_MAX: usize = 32;
+
+/// What the shell brings along.
+pub struct PeersOptions {
+    /// Proves that both sides know the cluster's secret; None: there is no secret.
+    pub secret: Option<ClusterSecret>,
+    /// Random numbers for greetings and names.
+    pub random: Box<dyn FnMut() -> [u8; 32] + Send>,
+    /// The wall clock, Unix milliseconds: stamps and deadlines of keys, nothing else.
+    pub wall_ms: Box<dyn Fn() -> u64 + Send>,
+    /// Where clients reach this node.
+    pub client_port: u16,
+    /// The last stop was clean, so the last epoch goes on.
+    pub clean: bool,
+    /// The last stop was clean, whoever led: nothing that was in the log is missing.
+    pub stopped_cleanly: bool,
+    /// The name of this boot of the machine; None: it is not known.
+    pub boot: Option<String>,
+    /// The data is whole once this record is applied: a snapshot of another node was loaded.
+    pub ready_after: Lsn,
+}
+
+/// A connection that the shell is to make.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Dial {
+    /// Where to.
+    pub leader: LeaderAddress,
+}
+
+/// See the module.
+pub struct Peers<D: Disk> {
+    replica: Arc<Replica>,
+    disk: D,
+    options: PeersOptions,
+    now_ms: u64,
+    part: Part<D>,
+    change: Option<Transition>,
+    pass: GateHandle,
+    inbound: BTreeMap<LinkId, Inbound>,
+    outbound: BTreeMap<LinkId, Outbound>,
+    last_link: u64,
+    role: SavedRole,
+    members: SavedMembers,
+    lag_watch: LagMonitor,
+    /// No snapshot may be taken: the data is being exchanged, or is not whole yet.
+    snapshots_held: bool,
+    /// Members that could not be written down.
+    unsaved_members: Option<Vec<NodeId>>,
+    /// Until then the log is kept for followers of a former leader, from this record on.
+    keeps_log: (u64, Lsn),
+    /// When the metrics' and commands' view is renewed at the latest.
+    report_at_ms: u64,
+    /// Changes that those who wait were woken for.
+    changes: u64,
+    /// Followers are to be waited for once the log has this record: up to here nobody waited.
+    waits_from: Option<Lsn>,
+    agreed: ControlState,
+    intact: LogIntegrity,
+    tellings: Tellings<D>,
+}
+
+/// What this node does with others now.
+enum Part<D: Disk> {
+    /// Nothing: a change is under way, or it was deposed.
+    Idle,
+    Leading(Box<Leading<D>>),
+    Recovering(RecoveryDriver),
+    Following(Box<Following<D>>),
+}
+
+impl<D: Disk> Peers<D> {
+    /// Begins with the role that was kept.
+    ///
+    /// # Errors
+    /// Never now; the first step may fail.
+    pub fn new(
+        replica: Arc<Replica>,
+        disk: D,
+        options: PeersOptions,
+        (role, members): (SavedRole, SavedMembers),
+        now_ms: u64,
+    ) -> Peers<D> {
+        let seat = replica.workers + 1;
+        let proven = options.stopped_cleanly || replica.log.appended() == Lsn::ZERO;
+        let intact = LogIntegrity::find(&disk, options.boot.clone(), proven);
+        let mut peers = Peers {
+            replica,
+            disk,
+            options,
+            now_ms,
+            part: Part::Idle,
+            change: None,
+            pass: GateHandle::new(seat),
+            inbound: BTreeMap::new(),
+            outbound: BTreeMap::new(),
+            last_link: 0,
+            role: role.clone(),
+            members,
+            lag_watch: LagMonitor::default(),
+            snapshots_held: false,
+            unsaved_members: None,
+            keeps_log: (0, Lsn::ZERO),
+            report_at_ms: now_ms,
+            changes: 0,
+            waits_from: None,
+            agreed: ControlState::default(),
+            intact,
+            tellings: Tellings::default(),
+        };
+        // Nobody has seen anything of the data yet.
+        peers.replica.replication.set_ready(false);
+        if peers.replica.log.appended() < peers.options.ready_after {
+            peers.hold_snapshots();
+        }
+        match role {
+            _ if peers.is_managed() => peers.await_directive(),
+            SavedRole::Follower { leader, adopts } => peers.begin_as_follower(leader, adopts),
+            SavedRole::Leader if peers.members.nodes.is_empty() || peers.options.clean => {
+                let known = peers.members.nodes.is_empty();
+                peers.resume_leading(if known { peers.log_end() } else { Lsn::ZERO });
+            }
+            SavedRole::Leader => peers.begin_recovering(),
+        }
+        let replication = &peers.replica.replication;
+        replication.set_configured(replication.configuration());
+        peers.report();
+        peers
+    }
+
+    /// Something happened, or a deadline has come.
+    pub fn step(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.advance_transition();
+        if self.change.is_none() {
+            self.take_orders();
+        }
+        self.read_links();
+        self.tell_progress();
+        self.tell_regions();
+        self.on_timeouts();
+        self.advance_handover();
+        self.advance_transition();
+        self.report_resignation();
+        self.update_log_integrity();
+        self.keep_max_loss();
+        self.stand();
+        self.report();
+        self.wake_waiting();
+    }
+
+    /// Commands that wait for what changed look at it again.
+    fn wake_waiting(&mut self) {
+        let changes = self.replica.replication.changes();
+        let changed = std::mem::replace(&mut self.changes, changes) != changes;
+        if changed && self.replica.replication.is_change_expected() {
+            self.replica.host.wake_waiting();
+        }
+    }
+
+    /// When [`Peers::step`] is to be called at the latest.
+    #[must_use]
+    pub fn deadline(&self) -> Option<u64> {
+        let core = match &self.part {
+            Part::Idle => None,
+            Part::Leading(leading) => leading.deadline(),
+            Part::Recovering(gathering) => gathering.deadline(),
+            Part::Following(following) => following.deadline(),
+        };
+        let changing = self.change.is_some() || self.is_handing_over();
+        let change = changing.then_some(self.now_ms + CHANGE_POLL_MS);
+        let greetings = self.inbound.values().filter(|link| link.greeting.is_some());
+        let greeting = greetings.map(|link| link.since_ms + GREETING_MS_MAX).min();
+        [core, change, greeting, self.tells_at_ms(), Some(self.report_at_ms)]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// The connection that is to be made now, if one is. Asked for once; the shell answers with
+    /// [`Peers::on_dialled`] or [`Peers::on_dial_failed`].
+    pub fn dial(&mut self) -> Option<Dial> {
+        if self.change.is_some() || self.is_fenced() {
+            return None;
+        }
+        let now_ms = self.now_ms;
+        let Part::Following(following) = &mut self.part else { return None };
+        following.dial(now_ms)
+    }
+
+    /// The connection is there.
+    pub fn on_dialled(&mut self, leader: &LeaderAddress) -> Option<LinkId> {
+        let (own, secret) = (self.hello(), self.options.secret.clone());
+        let Part::Following(following) = &mut self.part else { return None };
+        if following.leader != *leader || self.change.is_some() || self.agreed.is_fenced() {
+            following.hang_up(self.now_ms);
+            return None;
+        }
+        self.last_link += 1;
+        let link = LinkId(self.last_link);
+        following.on_connected(link);
+        let mut out = Outbound::default();
+        self.inbound.insert(link, Inbound::dialled(own, secret, self.now_ms, &mut out));
+        self.outbound.insert(link, out);
+        Some(link)
+    }
+
+    /// There is no connection, for a reason that people may want to know.
+    pub fn on_dial_failed(&mut self, trouble: String) {
+        if let Part::Following(following) = &mut self.part {
+            following.on_link_error(self.now_ms, trouble);
+        }
+    }
+
+    /// Somebody has connected. None: there are too many links.
+    pub fn on_accepted(&mut self, ip: Option<IpAddr>) -> Option<LinkId> {
+        let greetings = self.inbound.values().filter(|link| link.greeting.is_some()).count();
+        if self.inbound.len() >= LINKS_MAX || greetings >= GREETINGS_MAX {
+            return None;
+        }
+        self.last_link += 1;
+        let link = LinkId(self.last_link);
+        let (own, secret) = (self.hello(), self.options.secret.clone());
+        self.inbound.insert(link, Inbound::accepted(own, secret, self.now_ms, ip));
+        self.outbound.insert(link, Outbound::default());
+        Some(link)
+    }
+
+    /// The connection is gone.
+    pub fn on_closed(&mut self, link: LinkId) {
+        self.outbound.remove(&link);
+        self.on_region_gone(link);
+        if self.inbound.remove(&link).is_none() {
+            return;
+        }
+        match &mut self.part {
+            Part::Idle => {}
+            Part::Leading(_) => self.on_follower_gone(link),
+            Part::Recovering(_) => self.on_reporter_gone(link),
+            Part::Following(_) => self.on_leader_gone(link),
+        }
+    }
+
+    /// Where to put bytes that came over a link. None: not now (or it is gone).
+    pub fn space(&mut self, link: LinkId) -> Option<&mut [u8]> {
+        let busy = self.is_full();
+        let inbound = self.inbound.get_mut(&link)?;
+        let holds_back = busy && (inbound.dialled || matches!(self.part, Part::Recovering(_)));
+        (inbound.has_room() && !holds_back).then(|| inbound.reader.space())
+    }
+
+    /// So many bytes were put there.
+    pub fn filled(&mut self, link: LinkId, bytes: usize) {
+        if let Some(inbound) = self.inbound.get_mut(&link) {
+            inbound.heard_ms = self.now_ms;
+            inbound.reader.filled(bytes);
+        }
+    }
+
+    /// What is to be sent over a link. None: it is to be closed at once.
+    pub fn outbound(&mut self, link: LinkId) -> Option<&mut Outbound> {
+        self.outbound.get_mut(&link)
+    }
+
+    /// All links.
+    pub fn links(&self) -> impl Iterator<Item = LinkId> + '_ {
+        self.outbound.keys().copied()
+    }
+
+    /// Whether progress of the log and of the applier matters to anybody.
+    #[must_use]
+    pub fn is_interested(&self) -> bool {
+        self.change.is_some() || !self.inbound.is_empty()
+    }
+
+    /// Whether log or applier are too far behind to take more of a leader's records.
+    fn is_full(&self) -> bool {
+        self.replica.log.is_behind() || self.replica.applier.is_full()
+    }
+
+    fn hello(&mut self) -> Hello {
+        let Identity { node, cluster } = self.replica.replication.identity();
+        Hello {
+            versions: PEER_VERSIONS,
+            node,
+            cluster,
+            nonce: (self.options.random)(),
+            client_port: self.options.client_port,
+            secret: SecretState::Unset,
+        }
+    }
+
+    /// The fence of a node that has no core to ask.
+    fn own_fence(&self) -> Fence {
+        let Identity { node, cluster } = self.replica.replication.identity();
+        Fence { cluster, shard: SHARD, epoch: self.replica.replication.epoch(), sender: node }
+    }
+
+    fn log_end(&self) -> Lsn {
+        self.replica.log.appended()
+    }
+
+    fn take_orders(&mut self) {
+        while self.change.is_none() {
+            let Some(order) = self.replica.replication.orders.take() else { return };
+            match order {
+                PeerCommand::Follow { host, port } => {
+                    let door = PortKind::Clients;
+                    self.order_follow(LeaderAddress { host, port, door });
+                }
+                PeerCommand::Lead => self.order_lead(),
+                PeerCommand::Forget(node) => self.order_forget(node),
+                PeerCommand::Reconfigure
+                    if self.is_behind_old_rule() || self.is_rule_unpublished() =>
+                {
+                    self.replica.replication.orders.put(PeerCommand::Reconfigure);
+                    return;
+                }
+                PeerCommand::Reconfigure => {
+                    self.keep_policy();
+                    self.reconfigure();
+                }
+                PeerCommand::SnapshotEnded => self.on_snapshot_ended(),
+                PeerCommand::Probe => self.probe(),
+                PeerCommand::Agreed { cluster, directive } => {
+                    self.take_directive(cluster, directive)
+                }
+                PeerCommand::Published(electable) => self.on_published(&electable),
+                PeerCommand::LeadOn => self.abort_handover(),
+                PeerCommand::StepDown(reason) => self.step_down(reason),
+                PeerCommand::HandOver { to, within_ms } => self.begin_handover(to, within_ms),
+            }
+        }
+    }
+
+    fn read_links(&mut self) {
+        let links: Vec<LinkId> = self.inbound.keys().copied().collect();
+        for link in links {
+            self.read_link(link);
+        }
+    }
+
+    fn read_link(&mut self, link: LinkId) {
+        let Some(mut inbound) = self.inbound.remove(&link) else { return };
+        let mut alive = self.greet(link, &mut inbound);
+        while alive && inbound.greeting.is_none() && self.change.is_none() {
+            let next = inbound.reader.next_message();
+            inbound.incomplete = matches!(next, Ok(None));
+            match next {
+                Ok(None) => break,
+                Ok(Some((fence, message))) => self.on_message(link, &fence, &message),
+                Err(error) => {
+                    tracing::warn!("dropped a peer link: {error}");
+                    alive = false;
+                }
+            }
+            alive &= self.outbound.get(&link).is_some_and(|out| !out.is_closing());
+        }
+        self.inbound.insert(link, inbound);
+        if !alive {
+            self.drop_link(link);
+        }
+    }
+
+    /// Forgets a link; what was to be sent over it still is.
+    fn drop_link(&mut self, link: LinkId) {
+        let rest = self.outbound.remove(&link);
+        self.on_closed(link);
+        if let Some(mut rest) = rest {
+            rest.close();
+            self.outbound.insert(link, rest);
+        }
+    }
+
+    /// Goes on with a greeting. Whether the link lives.
+    fn greet(&mut self, link: LinkId, inbound: &mut Inbound) -> bool {
+        let Some(greeting) = &mut inbound.greeting else { return true };
+        let Some(out) = self.outbound.get_mut(&link) else { return false };
+        let read = greeting.read(inbound.reader.unread(), out.greeting());
+        match read {
+            Ok(greeted) => {
+                inbound.reader.consume(greeted.used);
+                if let Some(peer) = greeted.peer {
+                    inbound.greeting = None;
+                    inbound.peer = Some(peer.node);
+                    self.on_greeted(link, peer.node);
+                }
+                true
+            }
+            Err(error) => {
+                if inbound.dialled {
+                    self.on_dial_failed(error.to_string());
+                } else {
+                    tracing::warn!("rejected a peer connection: {error}");
+                }
+                false
+            }
+        }
+    }
+
+    fn on_greeted(&mut self, link: LinkId, peer: NodeId) {
+        match &mut self.part {
+            Part::Leading(_) => self.on_visitor(link, peer),
+            Part::Recovering(_) => self.on_reporter_link(link, peer),
+            Part::Following(following) if following.is_dialled(link) => {
+                self.on_leader_link(peer);
+            }
+            Part::Idle | Part::Following(_) => {}
+        }
+    }
+
+    fn on_message(&mut self, link: LinkId, fence: &Fence, message: &Message<'_>) {
+        if let (Part::Leading(_), Message::Listen(listen)) = (&self.part, message) {
+            return self.on_listener(link, listen);
+        }
+        if let Message::Compare { stripes } = message {
+            return self.on_compare(link, stripes);
+        }
+        if let Message::Relay { regions } = message {
+            return self.on_relay(link, *regions);
+        }
+        if let Some(peer) = self.tellings.unannounced.remove(&link)
+            && matches!(self.part, Part::Leading(_))
+        {
+            self.on_follower_link(link, peer);
+        }
+        match &self.part {
+            Part::Leading(_) => self.on_follower_message(link, fence, message),
+            Part::Recovering(_) => self.on_reporter_message(link, fence, message),
+            Part::Following(following) if following.is_dialled(link) => {
+                self.on_leader_message(fence, message);
+            }
+            Part::Idle | Part::Following(_) => self.turn_away(link),
+        }
+    }
+
+    /// Tells a node that wants to follow us that we do not lead.
+    fn turn_away(&mut self, link: LinkId) {
+        let text = match &self.role {
+            SavedRole::Follower { leader, .. } => {
+                format!("this node is itself a follower of {}:{}", leader.host, leader.port)
+            }
+            SavedRole::Leader => "this node is not the leader".to_string(),
+        };
+        self.refuse(link, RefuseReason::NotLeader, &text);
+    }
+
+    fn refuse(&mut self, link: LinkId, reason: RefuseReason, text: &str) {
+        let fence = self.own_fence();
+        if let Some(out) = self.outbound.get_mut(&link) {
+            out.put(&fence, &Message::Refuse(Refuse { reason, text }));
+            out.close();
+        }
+    }
+
+    fn tell_progress(&mut self) {
+        if self.change.is_some() {
+            return;
+        }
+        match &self.part {
+            Part::Idle => {}
+            Part::Leading(_) => self.update_leader_progress(),
+            Part::Recovering(_) => self.update_recovery_progress(),
+            Part::Following(_) => self.update_follower_progress(),
+        }
+    }
+
+    fn on_timeouts(&mut self) {
+        // Nobody but a leader listens to who has connected, or gives it up.
+        let leads = matches!(self.part, Part::Leading(_) | Part::Recovering(_));
+        let late = |(id, link): &(&LinkId, &Inbound)| {
+            let since_ms = match link.greeting {
+                Some(_) => link.since_ms,
+                None if self.tellings.unannounced.contains_key(id) => link.since_ms,
+                None if leads || link.dialled => return false,
+                None => link.heard_ms,
+            };
+            self.now_ms >= since_ms + GREETING_MS_MAX
+        };
+        let silent: Vec<LinkId> = self.inbound.iter().filter(late).map(|(link, _)| *link).collect();
+        for link in silent {
+            self.drop_link(link);
+        }
+        if self.change.is_some() {
+            return;
+        }
+        match &self.part {
+            Part::Idle => {}
+            Part::Leading(_) => self.on_leader_timeout(),
+            Part::Recovering(_) => self.on_recovering_timeout(),
+            Part::Following(_) => self.on_follower_timeout(),
+        }
+    }
+
+    /// Does something while no command runs and no record is applied. False: not yet.
+    fn alone(&mut self, act: impl FnOnce(&Replica)) -> bool {
+        let gate = &self.replica.exclusive;
+        let alone = self.pass.try_exclusive(gate);
+        if alone {
+            act(&self.replica);
+            self.pass.leave_exclusive(gate);
+        }
+        let wake = self.pass.end(gate);
+        self.replica.wake(wake);
+        alone
+    }
+
+    /// No snapshot is taken from now on. Whether none is being taken any more.
+    fn hold_snapshots(&mut self) -> bool {
+        self.snapshots_held = true;
+        self.replica.snapshots.hold()
+    }
+
+    /// Snapshots may be taken of data that is whole: of an installed one all records have come.
+    fn allow_snapshots(&mut self) {
+        let whole = self.replica.keyspace.sequencer().last_lsn() >= self.options.ready_after;
+        if self.snapshots_held && whole {
+            self.snapshots_held = false;
+            self.replica.snapshots.release();
+        }
+    }
+
+    /// Says whether sessions have to look at the role before each command.
+    fn publish_role(replica: &Replica, role: Role) {
+        // It is renewed once the node is known to lead; nothing is served before.
+        match role {
+            Role::Leading if replica.control_plane.is_managed() => {
+                replica.control_plane.lease.require()
+            }
+            _ => replica.control_plane.lease.release(),
+        }
+        replica.replication.set_role(role);
+        replica.restrain();
+        // It holds the lease.
+        replica.host.wake_control();
+    }
+
+    fn save_role(&mut self, role: SavedRole) {
+        if let Err(error) = save_role(&self.disk, &role) {
+            tracing::error!(
+                "cannot save this node's role; a restart would restore the previous one: {error}"
+            );
+        }
+        self.role = role;
+    }
+
+    /// What KEYSPACE ALTER said holds after a restart, too.
+    fn keep_policy(&self) {
+        if let Err(error) =
+            store_policies(self.replica.manifest.get(), &self.replica.settings, &ACK_POLICIES)
+        {
+            tracing::error!(
+                "cannot save the acknowledgement policy; a restart would restore the previous \
+                 one: {error}"
+            );
+        }
+    }
+
+    fn policy(&self) -> AckPolicy {
+        self.replica.settings.policy()
+    }
+
+    fn acks(&self) -> Acks {
+        self.replica.settings.policy().acks
+    }
+}

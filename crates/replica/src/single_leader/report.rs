@@ -1,0 +1,267 @@
+//! What commands, metrics and people are told of the links.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::Lsn;
+use trefoil_log::Disk;
+use trefoil_replication::single_leader::{
+    CloseReason, FollowerCloseReason, FollowerEvent, FollowerState as CoreState, LeaderEvent,
+    LinkId, RowState,
+};
+use trefoil_wire::peer::{Fence, Message, RefuseReason};
+
+use super::{Part, Peers};
+use crate::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
+
+/// How often rows are renewed though nothing came.
+const REPORT_MS: u64 = 100;
+
+impl<D: Disk> Peers<D> {
+    /// Renews what everybody may know.
+    pub(super) fn report(&mut self) {
+        if self.now_ms >= self.report_at_ms {
+            self.report_at_ms = self.now_ms + REPORT_MS;
+            self.report_regions();
+        }
+        match &self.part {
+            Part::Idle | Part::Recovering(_) => {}
+            Part::Leading(_) => self.report_followers(),
+            Part::Following(_) if self.is_fenced() => self.replica.replication.forget_leader(),
+            Part::Following(_) => self.report_leader(),
+        }
+    }
+
+    fn report_followers(&mut self) {
+        let Part::Leading(leading) = &self.part else { return };
+        let (mut rows, mut links) = (Vec::new(), Vec::new());
+        for row in leading.core.rows(self.now_ms) {
+            if matches!(row.state, RowState::CatchingUp | RowState::Streaming) {
+                links.extend(row.link);
+            }
+            let inbound = row.link.and_then(|link| self.inbound.get(&link));
+            rows.push(FollowerRow {
+                node: row.node,
+                ip: inbound.and_then(|inbound| inbound.ip),
+                port: row.client_port,
+                state: match row.state {
+                    RowState::Snapshot { sent, bytes } => FollowerState::Snapshot { sent, bytes },
+                    RowState::Connecting | RowState::CatchingUp => FollowerState::CatchingUp,
+                    RowState::Streaming => FollowerState::Streaming,
+                    RowState::Lost => FollowerState::Lost,
+                    RowState::Gone => FollowerState::Detached,
+                },
+                is_member: row.member,
+                sent: row.sent,
+                received: row.received,
+                flushed: row.flushed,
+                applied: row.applied,
+                lag_records: row.lag_records,
+                lag_bytes: row.lag_bytes.unwrap_or(0),
+                lag_ms: row.lag_ms,
+                is_lagging: false,
+                silent_ms: inbound
+                    .map_or(u64::MAX, |link| self.now_ms.saturating_sub(link.heard_ms)),
+            });
+        }
+        let limits = self.replica.settings.replication.lag_limits();
+        let events = self.lag_watch.look(&mut rows, &limits);
+        self.replica.announce_lag(&events);
+        self.replica.replication.set_followers(rows);
+        let floor = self.log_state().floor;
+        self.replica.replication.set_log_floor(floor);
+        self.publish_watermarks();
+        self.send_publications(&links);
+    }
+
+    /// Whether this message asks for what is behind a follower's own log, all of which is of this
+    /// history.
+    pub(super) fn knows_all_of(&self, link: LinkId, fence: &Fence, message: &Message<'_>) -> bool {
+        let Message::Follow(follow) = message else { return false };
+        let replication = &self.replica.replication;
+        // What a snapshot brought that came over this link is no log of its own.
+        self.row_state(link) == Some(RowState::Connecting)
+            && fence.cluster == replication.identity().cluster
+            && follow.end.lsn > Lsn::ZERO
+            && replication.epochs().holds(follow.end, self.log_end())
+    }
+
+    /// Such a follower goes on from its log, unless this one does not reach back so far.
+    pub(super) fn count_welcomed(&self, link: LinkId) {
+        if matches!(self.row_state(link), Some(RowState::CatchingUp | RowState::Streaming)) {
+            self.replica.replication.partial_syncs.fetch_add(1, Relaxed);
+        }
+    }
+
+    fn row_state(&self, link: LinkId) -> Option<RowState> {
+        let Part::Leading(leading) = &self.part else { return None };
+        let mut rows = leading.core.rows(self.now_ms).into_iter();
+        rows.find(|row| row.link == Some(link)).map(|row| row.state)
+    }
+
+    fn report_leader(&self) {
+        let Part::Following(following) = &self.part else { return };
+        if !following.core.is_ready() {
+            // It says so when it is; what makes it doubt again has no event of its own.
+            self.replica.hide();
+        }
+        let state = match following.core.state() {
+            CoreState::Detached if following.link().is_none() && following.trouble.is_some() => {
+                LinkState::Down
+            }
+            CoreState::Detached
+            | CoreState::Asking
+            | CoreState::Cutting
+            | CoreState::GivingTail => LinkState::Connecting,
+            CoreState::Fetching { written, bytes } => {
+                LinkState::Loading { received: written, bytes }
+            }
+            CoreState::Installing => LinkState::Loading { received: 1, bytes: 1 },
+            CoreState::Streaming => LinkState::Streaming,
+        };
+        let port = following.leader_client_port.unwrap_or(following.leader.port);
+        let is_news = following.leader_node.is_some()
+            && self.replica.replication.leader().and_then(|before| before.node)
+                != following.leader_node;
+        self.replica.replication.set_leader(Some(LeaderLink {
+            host: following.leader.host.clone(),
+            port,
+            state,
+            node: following.leader_node,
+            end: following.core.leader_end().max(Lsn::ZERO),
+            heard_ms: following.heard_ms,
+            trouble: following.trouble.clone(),
+        }));
+        if is_news {
+            // Commands wait for somebody who leads.
+            self.replica.host.wake_waiting();
+        }
+    }
+}
+
+/// Logs a change in the state of this leader's followers.
+pub(super) fn say(event: &LeaderEvent) {
+    let text = match event {
+        LeaderEvent::CaughtUp { node } => format!("follower {node} has caught up"),
+        LeaderEvent::Lost { node } => format!(
+            "follower {node} lags by more than max-retained-log and will need a full sync once \
+             the log it needs is deleted"
+        ),
+        LeaderEvent::Detached { node } => format!("follower {node} disconnected"),
+        LeaderEvent::Diverged { node, fork, end } => format!(
+            "follower {node} has diverged records {} to {}, which it will archive and truncate",
+            fork.lsn.next(),
+            end.lsn
+        ),
+        LeaderEvent::TwoLeaders { node, epoch, leader } => format!(
+            "split brain: node {node} reports {leader} as another leader of epoch {epoch}; \
+             make one leader follow the other, and it will archive its diverged writes"
+        ),
+        LeaderEvent::MemberAdded { node } => format!("node {node} is now electable"),
+        LeaderEvent::MemberForgotten { node } => format!("node {node} is no longer electable"),
+        LeaderEvent::Blocked => "too few followers are connected: writes are refused".to_string(),
+        LeaderEvent::Unblocked => {
+            "enough followers are connected again: writes are accepted".to_string()
+        }
+        LeaderEvent::Degraded => {
+            "degraded to asynchronous replication: too few followers for longer than \
+             degrade-after"
+                .to_string()
+        }
+        LeaderEvent::Restored => {
+            "no longer degraded: writes wait for follower acknowledgements again".to_string()
+        }
+        LeaderEvent::LagAlert { .. } | LeaderEvent::LagOver { .. } => return,
+    };
+    match event {
+        LeaderEvent::TwoLeaders { .. } => tracing::error!("{text}"),
+        LeaderEvent::Lost { .. }
+        | LeaderEvent::Detached { .. }
+        | LeaderEvent::Diverged { .. }
+        | LeaderEvent::Blocked
+        | LeaderEvent::Degraded => tracing::warn!("{text}"),
+        _ => tracing::info!("{text}"),
+    }
+}
+
+/// Why a leader closes a link, for people.
+pub(super) fn closed_because(reason: CloseReason) -> &'static str {
+    match reason {
+        CloseReason::Replaced => "a newer link replaced it",
+        CloseReason::WrongCluster => "it belongs to another cluster",
+        CloseReason::WrongShard => "it sent a message for another shard",
+        CloseReason::WrongSender => "its node ID differs from the one in its handshake",
+        CloseReason::StaleEpoch => "it sent a message from a stale epoch",
+        CloseReason::NewerEpoch => "it sent a message from an unknown, newer epoch",
+        CloseReason::ImpossibleAck => "it acknowledged records that were never sent",
+        CloseReason::Malformed => "it sent a malformed message",
+        CloseReason::Silent => "it timed out",
+        CloseReason::Flapping => "it reconnected too often and must back off",
+        CloseReason::TransferStalled => "its snapshot transfer stalled",
+        CloseReason::SnapshotsInVain => {
+            "it repeatedly fell behind the retained log during a full sync"
+        }
+        CloseReason::NoSnapshot => "no snapshot could be taken for it",
+    }
+}
+
+/// Why a follower closes its link, for people.
+pub(super) fn left_because(reason: FollowerCloseReason) -> String {
+    match reason {
+        FollowerCloseReason::WrongCluster
+        | FollowerCloseReason::Refused(RefuseReason::OtherCluster) => {
+            "it belongs to another cluster. To replace the local data with its data, run \
+             REPLICAOF again"
+                .into()
+        }
+        FollowerCloseReason::Refused(RefuseReason::NotLeader) => "it is not the leader".into(),
+        FollowerCloseReason::Refused(RefuseReason::StaleLeader) => {
+            "its epoch is older than this node's".into()
+        }
+        FollowerCloseReason::Refused(RefuseReason::Busy) => "it is busy".into(),
+        FollowerCloseReason::WrongShard => "it sent a message for another shard".into(),
+        FollowerCloseReason::WrongSender => {
+            "its node ID differs from the one in its handshake".into()
+        }
+        FollowerCloseReason::StaleEpoch => "it is the leader of a stale epoch".into(),
+        FollowerCloseReason::NewerEpoch => "a newer epoch began".into(),
+        FollowerCloseReason::TwoLeaders => "two nodes lead in this epoch".into(),
+        FollowerCloseReason::Malformed => "it sent a malformed message".into(),
+        FollowerCloseReason::BadRuns => "it sent records out of sequence".into(),
+        FollowerCloseReason::WouldLoseCommitted => {
+            "it lacks acknowledged writes that this node has, so nothing was truncated. \
+             Promote this node (REPLICAOF NO ONE) if its data is newer"
+                .into()
+        }
+        FollowerCloseReason::InstallFailed => "its snapshot could not be installed".into(),
+        FollowerCloseReason::Silent => "it timed out".into(),
+    }
+}
+
+/// Logs a change in this follower's replication state.
+pub(super) fn log_follower_event(event: &FollowerEvent) {
+    match event {
+        FollowerEvent::Following { leader, epoch } => {
+            tracing::info!("this node follows node {leader} in epoch {epoch}");
+        }
+        FollowerEvent::Diverged { fork, end } => tracing::warn!(
+            "archiving and truncating records {} to {}, which diverge from the leader's \
+             history (see REPLICATION DIVERGED LIST)",
+            fork.lsn.next(),
+            end.lsn
+        ),
+        FollowerEvent::WouldLoseCommitted { leader, fork, safe } => tracing::error!(
+            "leader {leader} diverges from this node after record {fork}, but records up to \
+             {safe} were acknowledged: nothing was truncated, and an operator must choose \
+             which history to keep"
+        ),
+        FollowerEvent::TwoLeaders { epoch, known, other } => {
+            tracing::error!("split brain: nodes {known} and {other} both lead in epoch {epoch}");
+        }
+        FollowerEvent::Reseeding { bytes, from } => {
+            tracing::info!(
+                "full sync: fetching a snapshot of {bytes} bytes from the leader, starting at \
+                 byte {from}"
+            );
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! What sessions are said to have seen when a node's data is exchanged.
+
+use std::sync::Arc;
+
+use trefoil_clock::{Epoch, EpochEntry, EpochTable, Hlc, Lsn, NodeId, Position};
+use trefoil_log::FsDisk;
+
+use super::transition::Transition;
+use super::{Peers, PeersOptions};
+use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole};
+use crate::host::NoHost;
+use crate::replica::Replica;
+
+fn options() -> PeersOptions {
+    PeersOptions {
+        secret: None,
+        random: Box::new(|| [7; 32]),
+        wall_ms: Box::new(|| 1_700_000_000_000),
+        client_port: 6_379,
+        clean: true,
+        stopped_cleanly: true,
+        boot: None,
+        ready_after: Lsn::ZERO,
+    }
+}
+
+/// What a client has seen that was there when the data of a node was exchanged. The node holds one record, has just
+/// begun in this role, and let replies go up to `remote`.
+fn seen_before_an_exchange(role: SavedRole, remote: Option<Lsn>) -> Position {
+    let replica = Replica::for_tests(NoHost);
+    replica.keyspace.sequencer().resume(Lsn(1), Hlc(1));
+    let mut epochs = EpochTable::default();
+    epochs.push(EpochEntry { epoch: Epoch(1), leader: NodeId(1), first_lsn: Lsn(1) });
+    replica.replication.set_epochs(epochs);
+    let dir = tempfile::tempdir().expect("a folder");
+    let disk = FsDisk::open(dir.path()).expect("it opens");
+    let place = (role, SavedMembers::default());
+    let mut peers = Peers::new(Arc::clone(&replica), disk, options(), place, 0);
+    replica.replication.set_remote(remote);
+    peers.change = Some(Transition::install(None));
+    peers.step(1);
+    replica.sessions.floor().seen
+}
+
+#[test]
+fn of_what_a_restarted_follower_has_not_shown_nothing_was_seen() {
+    let leader = LeaderAddress { host: "127.0.0.1".into(), port: 1, door: PortKind::Peers };
+    let role = SavedRole::Follower { leader, adopts: false };
+    assert_eq!(seen_before_an_exchange(role, None), Position::default());
+}
+
+#[test]
+fn what_was_shown_was_seen() {
+    let seen = seen_before_an_exchange(SavedRole::Leader, None);
+    assert_eq!(seen, Position { epoch: Epoch(1), lsn: Lsn(1) });
+}
+
+#[test]
+fn of_replies_that_never_left_nothing_was_seen() {
+    let seen = seen_before_an_exchange(SavedRole::Leader, Some(Lsn::ZERO));
+    assert_eq!(seen, Position::default());
+}

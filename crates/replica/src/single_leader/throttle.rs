@@ -1,0 +1,37 @@
+//! Keeps what is told over a link within so many bytes a second: after each piece it rests for as long as that takes.
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Throttle {
+    rests_until_us: u64,
+}
+
+impl Throttle {
+    /// So many bytes were told, perhaps none, of which there are to be no more than so many a second. 0: any number, and a rest is over.
+    pub(super) fn on_told(&mut self, bytes: usize, per_second: u64, now_ms: u64) {
+        let rest_us = (1_000_000 * bytes as u64).checked_div(per_second);
+        self.rests_until_us =
+            rest_us.map_or(0, |rest_us| self.rests_until_us.max(1_000 * now_ms) + rest_us);
+    }
+
+    /// When more may be told.
+    pub(super) fn next_ms(&self) -> u64 {
+        self.rests_until_us / 1_000
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_rests_add_up_and_a_long_one_ends_with_the_limit() {
+        let mut pace = Throttle::default();
+        (0..5).for_each(|_| pace.on_told(400, 1_000_000, 7));
+        assert_eq!(pace.next_ms(), 9);
+        pace.on_told(40_000_000, 1_000_000, 20);
+        assert_eq!(pace.next_ms(), 40_020);
+        pace.on_told(0, 0, 21);
+        assert_eq!(pace.next_ms(), 0);
+    }
+}

@@ -1,0 +1,538 @@
+//! Changes of role and of history, step by step, none of which waits.
+//!
+//! While one is under way no message is looked at and no order taken. A change that touches data or
+//! role passes through a moment in which no command runs and nothing is applied.
+
+use trefoil_clock::{ClusterId, Epoch, EpochEntry, Identity, Lsn};
+use trefoil_log::{Disk, EpochCause, keep_used_epoch, list_diverged, used_epoch};
+use trefoil_replication::single_leader::{Acks, FollowerAction, Installed};
+use trefoil_store::record::{LogBatch, Run};
+
+use super::{Part, Peers};
+use crate::data_dir::{LeaderAddress, SavedMembers, SavedRole, save_members};
+use crate::recovery::Report;
+use crate::replica::Replica;
+use crate::replication::Role;
+use crate::wal::{Outcome, Task, Ticket};
+
+/// What is under way.
+pub(super) enum Transition {
+    /// To follow somebody: nobody writes any more, then what was written is in the log.
+    Follow { leader: LeaderAddress, adopts: bool, stage: Stage },
+    /// To lead: everything received is applied, then an epoch begins.
+    Lead { epoch: NextEpoch, stage: Stage },
+    /// Not to lead any more.
+    Depose,
+    /// To lose a tail.
+    Cut { to: Lsn, rebuild: bool, stage: Stage },
+    /// To load a snapshot that was received.
+    Install { adopting: Option<ClusterId>, stage: Stage },
+    /// To begin anew in another history.
+    Adopt { cluster: ClusterId, stage: Stage },
+}
+
+/// In which epoch a node is to lead.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum NextEpoch {
+    /// The first one that nobody is known to have used, and not below this one.
+    From(Epoch),
+    /// This one, which the cluster has granted.
+    Granted(Epoch),
+}
+
+/// How far a change has come.
+pub(super) enum Stage {
+    /// Commands, or the applier, may be running.
+    Begun,
+    /// They are not; the log is being written.
+    Quiet,
+    /// The log thread is at it.
+    Asked(Ticket, Option<EpochEntry>),
+}
+
+impl Transition {
+    pub(super) fn follow(leader: LeaderAddress, adopts: bool) -> Transition {
+        Transition::Follow { leader, adopts, stage: Stage::Begun }
+    }
+
+    pub(super) fn lead(epoch: NextEpoch) -> Transition {
+        Transition::Lead { epoch, stage: Stage::Begun }
+    }
+
+    pub(super) fn cut(to: Lsn, rebuild: bool) -> Transition {
+        Transition::Cut { to, rebuild, stage: Stage::Begun }
+    }
+
+    pub(super) fn install(adopting: Option<ClusterId>) -> Transition {
+        Transition::Install { adopting, stage: Stage::Begun }
+    }
+
+    pub(super) fn adopt(cluster: ClusterId) -> Transition {
+        Transition::Adopt { cluster, stage: Stage::Begun }
+    }
+}
+
+impl<D: Disk> Peers<D> {
+    /// At the start: nothing is served yet, the data is loaded.
+    pub(super) fn begin_as_follower(&mut self, leader: LeaderAddress, adopts: bool) {
+        Peers::<D>::publish_role(&self.replica, Role::Following);
+        self.begin_following(leader, adopts);
+    }
+
+    /// At the start: goes on in the last epoch.
+    pub(super) fn resume_leading(&mut self, committed: Lsn) {
+        if let Some(regions) = &self.replica.regions {
+            regions.begin_reign(&self.replica, (self.options.wall_ms)());
+        }
+        Peers::<D>::publish_role(&self.replica, Role::Leading);
+        self.begin_leading(self.replica.replication.epochs(), committed, None);
+    }
+
+    /// REPLICAOF host port.
+    pub(super) fn order_follow(&mut self, leader: LeaderAddress) {
+        // Said again of a leader that can't be followed, it also means: give the own history up.
+        if let Part::Following(following) = &self.part
+            && following.leader == leader
+            && following.trouble.is_none()
+        {
+            return;
+        }
+        self.save_role(SavedRole::Follower { leader: leader.clone(), adopts: true });
+        self.change = Some(Transition::follow(leader, true));
+        self.advance_transition();
+    }
+
+    /// REPLICAOF NO ONE.
+    pub(super) fn order_lead(&mut self) {
+        match &self.part {
+            Part::Leading(_) => {}
+            Part::Recovering(_) => self.gather(None, |core, _, out| core.force(out)),
+            Part::Idle | Part::Following(_)
+                if self.replica.log.appended() < self.options.ready_after =>
+            {
+                tracing::warn!(
+                    "cannot become the leader: records {} to {} are needed to complete the \
+                     installed snapshot",
+                    self.replica.log.appended().next(),
+                    self.options.ready_after
+                );
+            }
+            Part::Idle | Part::Following(_) => self.begin_lead(Epoch::default()),
+        }
+    }
+
+    /// Leads, in an epoch of this number or above.
+    pub(super) fn begin_lead(&mut self, above: Epoch) {
+        self.change = Some(Transition::lead(NextEpoch::From(above)));
+    }
+
+    /// Leads no more, because somebody leads in this epoch: it is not to be used here, not even after a
+    /// restart.
+    pub(super) fn depose(&mut self, known: Epoch) {
+        if let Err(error) = keep_used_epoch(&self.disk, known) {
+            tracing::error!("cannot save that epoch {known} is in use: {error}");
+        }
+        self.change = Some(Transition::Depose);
+    }
+
+    /// Goes on as far as possible.
+    pub(super) fn advance_transition(&mut self) {
+        while let Some(change) = self.change.take() {
+            match self.go_on(change) {
+                Ok(()) => {}
+                Err(change) => {
+                    self.change = Some(change);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// A step of a change: done with it, or what is left.
+    fn go_on(&mut self, change: Transition) -> Result<(), Transition> {
+        match change {
+            Transition::Follow { leader, adopts, stage } => {
+                self.go_on_following(leader, adopts, stage)
+            }
+            Transition::Lead { epoch, stage } => self.go_on_leading(epoch, stage),
+            Transition::Depose => {
+                let quiet = self.alone(|replica| {
+                    replica.hide();
+                    Peers::<D>::publish_role(replica, Role::Deposed);
+                });
+                if !quiet {
+                    return Err(Transition::Depose);
+                }
+                self.drop_all_links();
+                self.part = Part::Idle;
+                Ok(())
+            }
+            Transition::Cut { to, rebuild, stage } => self.go_on_cutting(to, rebuild, stage),
+            Transition::Install { adopting, stage } => self.go_on_installing(adopting, stage),
+            Transition::Adopt { cluster, stage } => self.go_on_adopting(cluster, stage),
+        }
+    }
+
+    fn go_on_following(
+        &mut self,
+        leader: LeaderAddress,
+        adopts: bool,
+        stage: Stage,
+    ) -> Result<(), Transition> {
+        // What was received or pulled may be neither in the log yet nor applied.
+        let taken_in = match &self.part {
+            Part::Following(following) => Some(following.core.end().lsn),
+            Part::Recovering(gathering) => Some(gathering.end()),
+            _ => None,
+        };
+        if let Stage::Begun = stage {
+            let quiet = self.alone(|replica| {
+                replica.hide();
+                Peers::<D>::publish_role(replica, Role::Following);
+            });
+            if !quiet {
+                return Err(Transition::Follow { leader, adopts, stage: Stage::Begun });
+            }
+            self.drop_all_links();
+        }
+        let last = taken_in.unwrap_or_else(|| self.replica.keyspace.sequencer().last_lsn());
+        if self.replica.log.appended() < last {
+            return Err(Transition::Follow { leader, adopts, stage: Stage::Quiet });
+        }
+        if taken_in.is_none() {
+            // What was written here was applied as it was written.
+            self.replica.applier.pause();
+            self.replica.applier.clear(last);
+        }
+        if !matches!(self.part, Part::Following(_)) {
+            self.forget_members();
+        }
+        self.begin_following(leader, adopts);
+        self.end_pause();
+        Ok(())
+    }
+
+    /// What is applied from here on need not be committed: nobody sees it before it is. False: not yet.
+    fn hide(&mut self) -> bool {
+        !self.replica.replication.is_ready() || self.alone(Replica::hide)
+    }
+
+    fn go_on_leading(&mut self, next: NextEpoch, stage: Stage) -> Result<(), Transition> {
+        let again = |stage| Err(Transition::Lead { epoch: next, stage });
+        match stage {
+            Stage::Begun => {
+                self.drop_all_links();
+                let waits = matches!(self.part, Part::Following(_) | Part::Recovering(_));
+                if waits && !self.hide() {
+                    return again(Stage::Begun);
+                }
+                // What was received, pulled or written may not be in the log yet.
+                let end = match &self.part {
+                    Part::Following(following) => following.core.end().lsn,
+                    Part::Recovering(gathering) => gathering.end(),
+                    _ => self.replica.keyspace.sequencer().last_lsn(),
+                };
+                // A new leader's history is all that it has received; its barrier commits it.
+                self.replica.applier.resume();
+                self.replica.applier.set_commit(end);
+                let Replica { log, applier, .. } = &*self.replica;
+                if log.appended() < end || (waits && applier.applied() < log.appended()) {
+                    return again(Stage::Begun);
+                }
+                let used = match self.newest_epoch() {
+                    Ok(used) => used,
+                    Err(error) => {
+                        tracing::error!("cannot read the highest used epoch: {error}");
+                        self.depose(Epoch::default());
+                        return Ok(());
+                    }
+                };
+                let epoch = match next {
+                    NextEpoch::From(first) => used.next().max(first),
+                    NextEpoch::Granted(epoch) if epoch > used => epoch,
+                    NextEpoch::Granted(epoch) => {
+                        self.refuse_grant(epoch);
+                        self.change = Some(Transition::Depose);
+                        return Ok(());
+                    }
+                };
+                let entry = EpochEntry {
+                    epoch,
+                    leader: self.replica.replication.identity().node,
+                    first_lsn: log.appended().next(),
+                };
+                let task = Task::BeginEpoch { entry, cause: EpochCause::Grant };
+                again(Stage::Asked(self.replica.log.submit_task(task), Some(entry)))
+            }
+            Stage::Asked(ticket, Some(entry)) => match ticket.take() {
+                None => again(Stage::Asked(ticket, Some(entry))),
+                Some(Outcome::Failed(error)) => {
+                    tracing::error!(
+                        "cannot become the leader because starting a new epoch failed: {error}"
+                    );
+                    if let NextEpoch::Granted(epoch) = next {
+                        self.refuse_grant(epoch);
+                    }
+                    self.depose(Epoch::default());
+                    Ok(())
+                }
+                Some(Outcome::Done | Outcome::Reloaded(_) | Outcome::NeedsRebuild) => {
+                    let mut epochs = self.replica.replication.epochs();
+                    epochs.push(entry);
+                    self.replica.replication.set_epochs(epochs);
+                    again(Stage::Quiet)
+                }
+            },
+            Stage::Asked(_, None) | Stage::Quiet => self.finish_leading(next),
+        }
+    }
+
+    /// The newest epoch that this node knows to have been used, by what is left of other histories too:
+    /// one epoch of one leader is one history.
+    fn newest_epoch(&self) -> std::io::Result<Epoch> {
+        let archived = list_diverged(&self.disk)?.into_iter().map(|archive| archive.epoch).max();
+        let used = used_epoch(&self.disk)?.max(archived.unwrap_or_default());
+        let regions = self.replica.regions.as_ref();
+        let of_region =
+            regions.map(|regions| regions.newest_epoch(&self.replica)).unwrap_or_default();
+        Ok(used.max(self.replica.replication.epoch()).max(of_region))
+    }
+
+    /// The epoch is noted: takes the lead, and writes the barrier, before any command runs.
+    fn finish_leading(&mut self, next: NextEpoch) -> Result<(), Transition> {
+        let wall_ms = (self.options.wall_ms)();
+        let (gated, mut barrier) = (self.replies_wait(), Lsn::ZERO);
+        let led = self.alone(|replica| {
+            // Nothing that is committed by followers only may be seen before it is.
+            replica.replication.set_remote(gated.then_some(Lsn::ZERO));
+            let stamp = replica.keyspace.sequencer().next(wall_ms);
+            barrier = stamp.lsn;
+            // A record without effects: its length, and no time since the run's base.
+            let bytes = vec![1, 0];
+            let run = Run { base: stamp, count: 1, start: 0, len: bytes.len() };
+            replica.log.push(LogBatch { runs: vec![run], bytes });
+            if let Some(regions) = &replica.regions {
+                regions.begin_reign(replica, wall_ms);
+            }
+            Peers::<D>::publish_role(replica, Role::Leading);
+        });
+        if !led {
+            return Err(Transition::Lead { epoch: next, stage: Stage::Quiet });
+        }
+        let committed = match &self.part {
+            Part::Following(following) => following.core.commit(),
+            _ => Lsn::ZERO,
+        };
+        let epochs = self.replica.replication.epochs();
+        let epoch = self.replica.replication.epoch();
+        tracing::info!("this node leads in epoch {epoch}, starting at record {barrier}");
+        self.save_role(SavedRole::Leader);
+        self.begin_leading(epochs, committed, Some(barrier));
+        self.end_pause();
+        Ok(())
+    }
+
+    /// Whether replies may have to wait for followers: by the rule that is wanted, by the one before, as long as
+    /// elections go by it, or because no more than so much may be lost.
+    pub(super) fn replies_wait(&self) -> bool {
+        let in_force = match &self.part {
+            Part::Leading(leading) => leading.core.policy().acks,
+            _ if self.is_managed() => self.members.acks,
+            _ => Acks::Async,
+        };
+        self.acks() != Acks::Async
+            || in_force != Acks::Async
+            || self.replica.control_plane.max_loss().is_some()
+    }
+
+    fn go_on_cutting(&mut self, to: Lsn, rebuild: bool, stage: Stage) -> Result<(), Transition> {
+        let again = |stage| Err(Transition::Cut { to, rebuild, stage });
+        match stage {
+            Stage::Begun | Stage::Quiet => {
+                self.replica.applier.pause();
+                if rebuild && !self.stand_still() {
+                    return again(Stage::Begun);
+                }
+                if rebuild {
+                    self.replica.applier.clear(self.replica.applier.applied());
+                } else {
+                    self.replica.applier.cut(to);
+                }
+                let ticket = self.replica.log.submit_task(Task::Cut { to, rebuild });
+                again(Stage::Asked(ticket, None))
+            }
+            Stage::Asked(ticket, _) => match ticket.take() {
+                None => again(Stage::Asked(ticket, None)),
+                Some(Outcome::Failed(error)) => self.stop_node(&error),
+                Some(Outcome::NeedsRebuild) => {
+                    self.mark_log_incomplete();
+                    Err(Transition::Cut { to, rebuild: true, stage: Stage::Begun })
+                }
+                Some(outcome) => {
+                    let mut epochs = self.replica.replication.epochs();
+                    epochs.cut(to);
+                    if let Outcome::Reloaded(report) = outcome {
+                        self.after_reload(&report);
+                        epochs = report.epochs;
+                    }
+                    self.replica.log.set_epochs(epochs.clone());
+                    self.replica.replication.set_epochs(epochs.clone());
+                    self.replica.applier.resume();
+                    let end = epochs.position(to.min(self.replica.log.appended()));
+                    let applied = self.replica.applier.applied();
+                    self.follow(None, |core, now_ms, out| {
+                        core.on_cut_done(now_ms, end, epochs, applied, out);
+                    });
+                    Ok(())
+                }
+            },
+        }
+    }
+
+    fn go_on_installing(
+        &mut self,
+        adopting: Option<ClusterId>,
+        stage: Stage,
+    ) -> Result<(), Transition> {
+        let again = |stage| Err(Transition::Install { adopting, stage });
+        match stage {
+            Stage::Begun | Stage::Quiet => {
+                self.replica.applier.pause();
+                if !self.stand_still() {
+                    return again(Stage::Begun);
+                }
+                // What waits is forgotten once the data is another; if it stays, so do they.
+                let own = self.replica.replication.identity();
+                let cluster = adopting.unwrap_or(own.cluster);
+                let identity = Identity { cluster, ..own };
+                let archive = adopting.is_some();
+                let task = Task::Install { identity, archive };
+                again(Stage::Asked(self.replica.log.submit_task(task), None))
+            }
+            Stage::Asked(ticket, _) => match ticket.take() {
+                None => again(Stage::Asked(ticket, None)),
+                Some(Outcome::Reloaded(report)) => {
+                    let installed = self.after_reload(&report);
+                    self.forget_members();
+                    self.replica.applier.resume();
+                    self.follow(None, |core, now_ms, out| {
+                        core.on_installed(now_ms, installed, out);
+                    });
+                    Ok(())
+                }
+                Some(Outcome::Done | Outcome::NeedsRebuild) => {
+                    self.stop_node("the snapshot was not loaded")
+                }
+                Some(Outcome::Failed(error)) => {
+                    tracing::error!("cannot install the leader's snapshot: {error}");
+                    self.replica.applier.resume();
+                    let applied = self.replica.applier.applied();
+                    if applied != self.replica.keyspace.sequencer().last_lsn() {
+                        return self.stop_node(&error);
+                    }
+                    self.allow_snapshots();
+                    Peers::<D>::publish_role(&self.replica, Role::Following);
+                    let mut out: Vec<FollowerAction> = Vec::new();
+                    self.fail_install(&mut out);
+                    self.follow(None, |_, _, actions| actions.append(&mut out));
+                    Ok(())
+                }
+            },
+        }
+    }
+
+    fn go_on_adopting(&mut self, cluster: ClusterId, stage: Stage) -> Result<(), Transition> {
+        let again = |stage| Err(Transition::Adopt { cluster, stage });
+        match stage {
+            Stage::Begun | Stage::Quiet => {
+                self.replica.applier.pause();
+                if !self.stand_still() {
+                    return again(Stage::Begun);
+                }
+                self.replica.applier.clear(self.replica.applier.applied());
+                let identity = Identity { cluster, ..self.replica.replication.identity() };
+                again(Stage::Asked(self.replica.log.submit_task(Task::Adopt { identity }), None))
+            }
+            Stage::Asked(ticket, _) => match ticket.take() {
+                None => again(Stage::Asked(ticket, None)),
+                Some(Outcome::Failed(error)) => self.stop_node(&error),
+                Some(Outcome::Done | Outcome::NeedsRebuild) => {
+                    self.stop_node("the old data could not be set aside")
+                }
+                Some(Outcome::Reloaded(report)) => {
+                    let Installed { end, epochs, applied } = self.after_reload(&report);
+                    self.forget_members();
+                    self.replica.applier.resume();
+                    self.follow(None, |core, now_ms, out| {
+                        core.on_cut_done(now_ms, end, epochs, applied, out);
+                    });
+                    Ok(())
+                }
+            },
+        }
+    }
+
+    /// Nothing is served while the data is exchanged. Whether that is so.
+    fn stand_still(&mut self) -> bool {
+        // A snapshot that is being taken is of data that will be gone.
+        self.hold_snapshots()
+            && self.alone(|replica| {
+                replica.hide();
+                let shown = replica.replication.take_shown();
+                if shown > Lsn::ZERO {
+                    let seen = replica.replication.epochs().position(shown);
+                    replica.sessions.on_data_replaced(seen, replica.host.next_client_id());
+                }
+                Peers::<D>::publish_role(replica, Role::Loading);
+            })
+    }
+
+    /// The data is another: tells everybody what it is.
+    fn after_reload(&mut self, report: &Report) -> Installed {
+        let replica = &self.replica;
+        replica.snapshots.on_start((self.options.wall_ms)(), report.snapshot_lsn);
+        let end = replica.log.appended();
+        replica.applier.clear(end);
+        if replica.replication.cluster() != report.identity.cluster {
+            replica.sessions.begin_anew();
+        }
+        self.options.ready_after = report.ready_after;
+        replica.replication.set_identity(report.identity);
+        replica.replication.set_epochs(report.epochs.clone());
+        replica.log.set_epochs(report.epochs.clone());
+        Peers::<D>::publish_role(replica, Role::Following);
+        self.allow_snapshots();
+        let end_position = report.epochs.position(end);
+        Installed { end: end_position, epochs: report.epochs.clone(), applied: end }
+    }
+
+    /// The members of a leader that leads no more are not those of the next.
+    fn forget_members(&mut self) {
+        if self.members.nodes.is_empty() {
+            return;
+        }
+        self.members = SavedMembers::default();
+        if let Err(error) = save_members(&self.disk, &self.members) {
+            tracing::error!("cannot clear the saved member list: {error}");
+        }
+        self.replica.replication.set_members(Vec::new());
+    }
+
+    fn drop_all_links(&mut self) {
+        let links: Vec<_> = self.inbound.keys().copied().collect();
+        for link in links {
+            self.inbound.remove(&link);
+            if let Some(out) = self.outbound.get_mut(&link) {
+                out.close();
+            }
+        }
+    }
+
+    /// Data and log may not agree any more: a restart sorts that out.
+    fn stop_node(&mut self, error: &str) -> Result<(), Transition> {
+        tracing::error!("stopping; restart the node to recover from disk: {error}");
+        self.replica.host.stop_process();
+        self.part = Part::Idle;
+        Ok(())
+    }
+}

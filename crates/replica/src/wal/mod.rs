@@ -1,0 +1,15 @@
+//! From the workers' buffers to the log: a queue, a merge by LSN, and what the log thread does.
+
+mod driver;
+mod group_commit;
+mod merge;
+mod queue;
+mod received;
+mod syncer;
+mod task;
+
+pub use driver::{Clock, LogDriver, LogFailure, Progress, Turn};
+pub use queue::{Extent, LogHealth, LogQueue, Stop};
+pub use received::{Received, ReceivedRun};
+pub use syncer::{SyncThread, Syncer};
+pub use task::{Outcome, Task, Ticket};

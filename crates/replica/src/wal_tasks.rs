@@ -1,0 +1,208 @@
+//! Carries out what the peers thread asks of the log thread, between two rounds of the driver.
+//!
+//! The log's writer, the data and the files change together here, and in an order that a crash at any
+//! place leaves in a state from which a start goes on.
+
+use std::io;
+
+use trefoil_clock::{Epoch, Lsn};
+use trefoil_log::{ArchiveError, Disk, OldData, Replacement, Reseed, WriteError, is_reseeding};
+use trefoil_store::record::codec::TABLES;
+
+use crate::data_dir::{INCOMING, SHARD, save_identity, stream};
+use crate::diverged::{Cut, file_receipt};
+use crate::recovery::{StartOptions, load_into};
+use crate::replica::Replica;
+use crate::wal::{LogDriver, LogFailure, Outcome, Task};
+
+/// Carries out a task that [`super::Turn::Asked`] brought.
+///
+/// # Errors
+/// The log can't be written any more: the process ends.
+pub fn carry_out<D: Disk>(
+    task: Task,
+    driver: &mut LogDriver<D>,
+    (replica, disk): (&Replica, &D),
+    options: &mut StartOptions,
+) -> Result<Outcome, LogFailure> {
+    match task {
+        Task::BeginEpoch { entry, cause } => {
+            driver.begin_epoch(entry, cause).map(|()| Outcome::Done)
+        }
+        Task::Cut { to, rebuild } => cut(to, rebuild, driver, (replica, disk), options),
+        Task::Install { identity, archive } => {
+            let old = if archive { OldData::Aside } else { OldData::Remove };
+            let part = Some(INCOMING.to_owned());
+            let with = Replacement { part, identity, used_epoch: used_epoch(replica), old };
+            replace(&with, driver, (replica, disk), options)
+        }
+        Task::Adopt { identity } => {
+            let old = OldData::Aside;
+            let with = Replacement { part: None, identity, used_epoch: used_epoch(replica), old };
+            replace(&with, driver, (replica, disk), options)
+        }
+    }
+}
+
+fn cut<D: Disk>(
+    to: Lsn,
+    rebuild: bool,
+    driver: &mut LogDriver<D>,
+    (replica, disk): (&Replica, &D),
+    options: &mut StartOptions,
+) -> Result<Outcome, LogFailure> {
+    let leaves_something = match driver.writer_mut().can_truncate(SHARD, to) {
+        Ok(leaves_something) => leaves_something,
+        Err(error) => return Ok(Outcome::Failed(error.to_string())),
+    };
+    if !leaves_something && !rebuild {
+        return Ok(Outcome::NeedsRebuild);
+    }
+    if let Err(error) = archive(to, driver, (replica, disk)) {
+        return Ok(Outcome::Failed(error.to_string()));
+    }
+    if !leaves_something {
+        // All snapshots end later, and the log does not reach back to its beginning: what is left of
+        // this history can't be loaded. It is put aside, and the leader sends all.
+        let (identity, old) = (options.identity, OldData::Aside);
+        let with = Replacement { part: None, identity, used_epoch: used_epoch(replica), old };
+        return replace(&with, driver, (replica, disk), options);
+    }
+    if let Err(error) = driver.writer_mut().truncate_stream(SHARD, to) {
+        return Err(driver.lost(error));
+    }
+    if rebuild {
+        return Ok(reload(driver, (replica, disk), options));
+    }
+    driver.continue_after(to);
+    Ok(Outcome::Done)
+}
+
+/// Keeps the records behind `to`, which are about to be cut off.
+fn archive<D: Disk>(
+    to: Lsn,
+    driver: &mut LogDriver<D>,
+    (replica, disk): (&Replica, &D),
+) -> Result<(), ArchiveError> {
+    let Some(archive) = driver.writer_mut().archive_tail(stream(), to)? else { return Ok(()) };
+    tracing::warn!(
+        "archived diverged records {} to {} in {}",
+        archive.first,
+        archive.last,
+        archive.name
+    );
+    // The archive is what counts; without a receipt people still find it.
+    if let Err(error) = file_receipt(disk, &archive, Cut::now(replica, &archive)) {
+        tracing::error!("cannot write the receipt for archive {}: {error}", archive.name);
+    }
+    Ok(())
+}
+
+/// A node that joins a cluster keeps the writes that it took alone as a diverged archive. Its files
+/// are also put aside, so a failure here loses nothing.
+fn archive_own_history<D: Disk>(driver: &mut LogDriver<D>, (replica, disk): (&Replica, &D)) {
+    if (0..TABLES).all(|db| replica.keyspace.is_empty(db)) {
+        return;
+    }
+    let archived = match driver.writer_mut().can_truncate(SHARD, Lsn::ZERO) {
+        Ok(true) => archive(Lsn::ZERO, driver, (replica, disk)).map_err(|error| error.to_string()),
+        Ok(false) => Err("the log no longer reaches back to the first write".into()),
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(cause) = archived {
+        tracing::warn!("this node's previous data is kept only as aside-* files: {cause}");
+    }
+}
+
+/// The highest epoch that this node knows to have been used.
+fn used_epoch(replica: &Replica) -> Epoch {
+    replica.replication.epoch()
+}
+
+/// Replaces everything that is on disk, then loads that.
+///
+/// # Errors
+/// It was begun and could not be completed. The log's files may have other names by now, so nothing that
+/// would be written could be relied on: the process ends, and its next start completes it.
+fn replace<D: Disk>(
+    with: &Replacement,
+    driver: &mut LogDriver<D>,
+    (replica, disk): (&Replica, &D),
+    options: &mut StartOptions,
+) -> Result<Outcome, LogFailure> {
+    if with.identity.cluster != options.identity.cluster && replica.control_plane.is_managed() {
+        archive_own_history(driver, (replica, disk));
+    }
+    let replaced = match Reseed::begin(disk, with) {
+        Ok(reseed) => reseed.finish(|identity| save_identity(disk, identity)),
+        // The disk may have failed at the very last step.
+        Err(error) if is_reseeding(disk).unwrap_or(true) => Err(error),
+        Err(error) => return Ok(Outcome::Failed(error.to_string())),
+    };
+    if let Err(error) = replaced {
+        let (file, source) = ("reseed".to_owned(), io::Error::other(error));
+        return Err(driver.lost(WriteError::Io { file, source }));
+    }
+    options.identity = with.identity;
+    Ok(reload(driver, (replica, disk), options))
+}
+
+/// Loads the data anew from what is on disk, and goes on with the log there.
+fn reload<D: Disk>(
+    driver: &mut LogDriver<D>,
+    (replica, disk): (&Replica, &D),
+    options: &StartOptions,
+) -> Outcome {
+    match load_into(&replica.keyspace, disk.clone(), options) {
+        Err(error) => Outcome::Failed(format!("cannot reload the data from disk: {error}")),
+        Ok(loaded) => {
+            driver.continue_with(loaded.writer, loaded.report.epoch);
+            Outcome::Reloaded(Box::new(loaded.report))
+        }
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use std::sync::Arc;
+
+    use trefoil_clock::{ClusterId, Identity, NodeId};
+    use trefoil_log::{FaultDisk, FaultPlan, WriterOptions};
+    use trefoil_store::KeyHasher;
+
+    use super::*;
+    use crate::host::NoHost;
+    use crate::recovery::start;
+
+    #[test]
+    fn a_replacement_that_has_begun_is_completed_or_ends_the_process() {
+        let mut ended = 0;
+        for fail in 1.. {
+            let (disk, replica) = (FaultDisk::new(), Replica::for_tests(NoHost));
+            let identity = Identity { node: NodeId(1), cluster: ClusterId(2) };
+            let mut options = StartOptions {
+                identity,
+                hasher: KeyHasher::new(7),
+                tallies: 2,
+                log: WriterOptions { segment_bytes: 1 << 16, ..WriterOptions::default() },
+            };
+            let started = start(disk.clone(), options.clone()).expect("an empty disk");
+            let (queue, epoch) = (Arc::clone(&replica.log), started.report.epoch);
+            let mut driver = LogDriver::new(queue, started.writer, epoch, Box::new(|_| {}));
+            let fail_sync = Some(disk.syncs_done() + fail);
+            disk.plan(FaultPlan { fail_sync, ..FaultPlan::default() });
+            let task = Task::Adopt { identity: Identity { cluster: ClusterId(3), ..identity } };
+            let place = (&*replica, &disk);
+            let outcome = carry_out(task, &mut driver, place, &mut options);
+            let has_begun = is_reseeding(&disk).expect("a listing");
+            assert!(!has_begun || outcome.is_err());
+            match outcome {
+                Ok(Outcome::Failed(_)) => {}
+                Ok(Outcome::Reloaded(_)) => break,
+                Ok(other) => panic!("{other:?}"),
+                Err(_) => ended += u32::from(has_begun),
+            }
+        }
+        assert!(ended > 0, "some syncs come when it has begun");
+    }
+}

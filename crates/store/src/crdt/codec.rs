@@ -1,0 +1,260 @@
+//! How a log holds clocks, places and sums.
+//!
+//! ```text
+//! a clock   for each origin, ascending: varint origin, u64 stamp of its last record
+//! a place   u8 kind of value (255: the deadline), the name
+//! sums      each: varint origin, u64 stamps of the first and the last addition, 16 bytes total,
+//!           u64 stamp up to which it was overwritten, 16 bytes what that was
+//! writes    each: varint origin, u64 stamp, the value as bytes
+//! recent    a clock as bytes, then for each place: the place, its writes, its sums, each as bytes
+//! ```
+//! *Bytes* are a varint length and so many bytes.
+//! Numbers of a fixed length are little-endian.
+
+use trefoil_clock::{Dot, Hlc, VersionVector};
+
+use super::cell::Cell;
+use super::sketch::PRESENCE;
+use super::{Amount, CounterRun, DotMap, Place, Write};
+use crate::Kind;
+use crate::record::DecodeError;
+use crate::record::codec::{encode_version, put_bytes, take_bytes, take_origin};
+
+/// The place that is in no value.
+const DEADLINE: u8 = u8::MAX;
+/// A register of a HyperLogLog; its name is a `u16` index.
+const REGISTER: u8 = u8::MAX - 1;
+const STREAM: u8 = Kind::Stream as u8;
+
+/// A clock as [`Note::Merged`] has it.
+///
+/// [`Note::Merged`]: crate::record::Note::Merged
+#[must_use]
+pub fn clock_to_bytes(clock: &VersionVector) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(clock.ends().len() * 14);
+    put_clock(&mut bytes, clock);
+    bytes
+}
+
+/// The same behind other bytes.
+pub(crate) fn put_clock(out: &mut Vec<u8>, clock: &VersionVector) {
+    clock.ends().for_each(|end| put_dot(out, end));
+}
+
+/// The other way round.
+///
+/// # Errors
+/// These are not the bytes of a clock.
+pub fn clock_of_bytes(mut bytes: &[u8]) -> Result<VersionVector, DecodeError> {
+    let mut clock = VersionVector::default();
+    while !bytes.is_empty() {
+        clock.advance(take_dot(&mut bytes)?);
+    }
+    Ok(clock)
+}
+
+impl Place {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        match self {
+            Place::Deadline => vec![DEADLINE],
+            Place::Register(index) => [&[REGISTER][..], &index.to_le_bytes()].concat(),
+            Place::In(kind, name) => [&[kind.number()], &**name].concat(),
+        }
+    }
+
+    pub(crate) fn of_bytes(bytes: &[u8]) -> Result<Place, DecodeError> {
+        let (&kind, name) = bytes.split_first().ok_or(DecodeError::Truncated)?;
+        match (kind, name) {
+            (DEADLINE, []) => Ok(Place::Deadline),
+            (REGISTER, &[low, high]) => match u16::from_le_bytes([low, high]) {
+                index @ ..=PRESENCE => Ok(Place::Register(index)),
+                _ => Err(DecodeError::NotAValue),
+            },
+            _ => {
+                let kind = Kind::of_number(kind).ok_or(DecodeError::NotAValue)?;
+                Ok(Place::In(kind, name.into()))
+            }
+        }
+    }
+}
+
+pub(crate) fn sums_to_bytes(sums: &[CounterRun]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(sums.len() * 58);
+    for CounterRun { first, last, total, reset_to, seen } in sums {
+        put_dot(&mut bytes, *first);
+        bytes.extend_from_slice(&last.0.to_le_bytes());
+        bytes.extend_from_slice(&total.to_bytes());
+        bytes.extend_from_slice(&reset_to.0.to_le_bytes());
+        bytes.extend_from_slice(&seen.to_bytes());
+    }
+    bytes
+}
+
+pub(crate) fn sums_of_bytes(mut bytes: &[u8]) -> Result<Vec<CounterRun>, DecodeError> {
+    let mut sums = Vec::with_capacity(usize::from(!bytes.is_empty()));
+    while !bytes.is_empty() {
+        sums.push(CounterRun {
+            first: take_dot(&mut bytes)?,
+            last: take_stamp(&mut bytes)?,
+            total: Amount::of_bytes(take(&mut bytes)?),
+            reset_to: take_stamp(&mut bytes)?,
+            seen: Amount::of_bytes(take(&mut bytes)?),
+        });
+    }
+    Ok(sums)
+}
+
+impl DotMap {
+    /// As a snapshot has it.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        bytes
+    }
+
+    /// Appends [`DotMap::to_bytes`] to `out`.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_bytes(out, &clock_to_bytes(&self.kept_until));
+        for (place, cell) in self.cells.iter() {
+            put_bytes(out, &place.to_bytes());
+            put_bytes(out, &writes_to_bytes(cell.writes()));
+            put_bytes(out, &sums_to_bytes(cell.sums()));
+        }
+    }
+
+    /// Decodes [`DotMap::to_bytes`].
+    pub(crate) fn of_bytes(mut bytes: &[u8]) -> Result<DotMap, DecodeError> {
+        let kept_until = clock_of_bytes(take_bytes(&mut bytes)?)?;
+        let mut dots = DotMap { kept_until, ..DotMap::default() };
+        while !bytes.is_empty() {
+            let place = Place::of_bytes(take_bytes(&mut bytes)?)?;
+            let writes = writes_of_bytes(take_bytes(&mut bytes)?)?;
+            let sums = sums_of_bytes(take_bytes(&mut bytes)?)?;
+            dots.cells.insert(place, Box::new(Cell::of_parts(writes, sums)));
+        }
+        Ok(dots)
+    }
+}
+
+/// The effect that [`DotMap::compact`] would have.
+pub(super) enum Compaction {
+    KeepsAll,
+    DropsAll,
+    /// The metadata has to be decoded to find out.
+    Unknown,
+}
+
+/// Predicts [`DotMap::compact`] from the encoded form. This runs for every unsettled key several
+/// times a second, so the common cases avoid decoding.
+pub(super) fn preview_compaction(
+    mut bytes: &[u8],
+    stable: &VersionVector,
+) -> Result<Compaction, DecodeError> {
+    let mut kept_until = take_bytes(&mut bytes)?;
+    let mut keeps_all = kept_until.is_empty();
+    while !kept_until.is_empty() {
+        if !stable.covers(take_dot(&mut kept_until)?) {
+            return Ok(Compaction::KeepsAll);
+        }
+    }
+    let mut drops_all = true;
+    while !bytes.is_empty() {
+        let place = take_bytes(&mut bytes)?;
+        let is_deadline = place == [DEADLINE];
+        let may_conflict = match place {
+            [STREAM, name @ ..] => !crate::stream::merges_by_maximum(name),
+            _ => !matches!(place, [DEADLINE | REGISTER, ..]),
+        };
+        let mut writes = take_bytes(&mut bytes)?;
+        let sums = sums_of_bytes(take_bytes(&mut bytes)?)?;
+        if sums.iter().any(|sum| stable.covers(Dot { stamp: sum.last, ..sum.first })) {
+            return Ok(Compaction::Unknown);
+        }
+        let (mut stays, mut first_value) = (!sums.is_empty(), None);
+        while !writes.is_empty() {
+            let (dot, value) = (take_dot(&mut writes)?, take_bytes(&mut writes)?);
+            let is_sibling = may_conflict && *first_value.get_or_insert(value) != value;
+            stays |= is_sibling || !stable.covers(dot);
+        }
+        keeps_all &= stays;
+        // The deadline comes first. Two further cells may be of competing types, which both stay.
+        drops_all &= !stays && (is_deadline || bytes.is_empty());
+    }
+    Ok(match (keeps_all, drops_all) {
+        (true, _) => Compaction::KeepsAll,
+        (_, true) => Compaction::DropsAll,
+        _ => Compaction::Unknown,
+    })
+}
+
+pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(writes.iter().map(|write| write.value.len() + 18).sum());
+    for Write { dot, value } in writes {
+        put_dot(&mut bytes, *dot);
+        put_bytes(&mut bytes, value);
+    }
+    bytes
+}
+
+pub(super) fn writes_of_bytes(mut bytes: &[u8]) -> Result<Vec<Write>, DecodeError> {
+    let mut writes = Vec::with_capacity(usize::from(!bytes.is_empty()));
+    while !bytes.is_empty() {
+        let dot = take_dot(&mut bytes)?;
+        writes.push(Write { dot, value: take_bytes(&mut bytes)?.into() });
+    }
+    Ok(writes)
+}
+
+fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], DecodeError> {
+    let (bytes, rest) = input.split_first_chunk().ok_or(DecodeError::Truncated)?;
+    *input = rest;
+    Ok(*bytes)
+}
+
+fn take_stamp(input: &mut &[u8]) -> Result<Hlc, DecodeError> {
+    take(input).map(|bytes| Hlc(u64::from_le_bytes(bytes)))
+}
+
+fn put_dot(out: &mut Vec<u8>, Dot { stamp, origin }: Dot) {
+    encode_version(origin.0.into(), out);
+    out.extend_from_slice(&stamp.0.to_le_bytes());
+}
+
+fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
+    let origin = take_origin(input)?;
+    Ok(Dot { stamp: take_stamp(input)?, origin })
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::Origin;
+
+    use super::*;
+
+    #[test]
+    fn what_is_written_is_read_and_a_part_of_it_is_refused() {
+        let dot = |stamp, origin| Dot { stamp: Hlc(stamp), origin: Origin(origin) };
+        let mut clock = VersionVector::default();
+        [dot(1 << 60, 3), dot(7, 90_000)].into_iter().for_each(|end| clock.advance(end));
+        let bytes = clock_to_bytes(&clock);
+        assert_eq!(clock_of_bytes(&bytes), Ok(clock.clone()));
+        assert!(clock_of_bytes(&bytes[..bytes.len() - 1]).is_err());
+        for place in [Place::Deadline, Place::In(Kind::String, [].into())] {
+            assert_eq!(Place::of_bytes(&place.to_bytes()), Ok(place));
+        }
+        assert!(Place::of_bytes(&[]).is_err() && Place::of_bytes(&[99]).is_err());
+        let (total, seen) = (Amount::from(-5), Amount::from(i64::MIN));
+        let sum = CounterRun { first: dot(5, 300), last: Hlc(9), total, reset_to: Hlc(6), seen };
+        let bytes = sums_to_bytes(&[sum, CounterRun { last: Hlc(10), ..sum }]);
+        assert_eq!(sums_of_bytes(&bytes), Ok(vec![sum, CounterRun { last: Hlc(10), ..sum }]));
+        assert!(sums_of_bytes(&bytes[..bytes.len() - 1]).is_err());
+        let mut dots = DotMap::default();
+        let place = Place::In(Kind::Hash, b"field"[..].into());
+        dots.hold(&place, Some(Write { dot: dot(7, 300), value: b"value"[..].into() }));
+        dots.add(&Place::string(), dot(9, 1), &clock, 5.into(), Some(b"1"[..].into()));
+        dots.keep_until(&clock);
+        let bytes = dots.to_bytes();
+        assert_eq!(DotMap::of_bytes(&bytes), Ok(dots));
+        assert!(DotMap::of_bytes(&bytes[..bytes.len() - 1]).is_err());
+    }
+}

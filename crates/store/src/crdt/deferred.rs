@@ -1,0 +1,252 @@
+//! Writes of a stripe that nobody has asked about yet: kept as the effects that they are, for whoever does.
+
+use trefoil_clock::{Dot, VersionVector};
+
+use crate::prefetch::prefetch;
+use crate::record::Effect;
+
+/// More writes are not kept: each key that is asked for looks through the tags of all of them.
+const WRITES_MAX: usize = 1_024;
+/// With fewer nobody looks for those that later ones have replaced.
+const WRITES_FEW: usize = if cfg!(test) { 2 } else { 64 };
+
+/// See the module. Each was made by who had seen all of its key.
+#[derive(Default)]
+pub(super) struct DeferredWrites {
+    /// In the order in which they were made.
+    writes: Vec<Write>,
+    /// Of their keys, in the same order.
+    tags: Vec<u32>,
+    /// Of each its key, and its effect.
+    bytes: Vec<u8>,
+    /// Whoever has seen this has seen them all.
+    by: VersionVector,
+    /// With so many, those are dropped that later ones have replaced.
+    thin_out_at: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Write {
+    dot: Dot,
+    /// It speaks of the value only, not of the deadline.
+    is_narrow: bool,
+    /// Nothing that was written to the key before matters any more.
+    replaces: bool,
+    /// Where its bytes end among those of all.
+    end: usize,
+    key_len: usize,
+}
+
+impl DeferredWrites {
+    pub(super) fn len(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// Heap usage in bytes.
+    pub(super) fn memory(&self) -> usize {
+        self.writes.capacity() * (size_of::<Write>() + size_of::<u32>()) + self.bytes.capacity()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.writes.len() >= WRITES_MAX
+    }
+
+    /// Starts to bring into the cache what the next short write will touch.
+    pub(super) fn prefetch(&self) {
+        let bytes = self.bytes.as_ptr_range().end;
+        let write = self.writes.as_ptr_range().end;
+        let ends =
+            [write.cast(), write.wrapping_add(1).cast(), self.tags.as_ptr_range().end.cast()];
+        ends.into_iter().for_each(prefetch);
+        [self.by.address(), bytes, bytes.wrapping_add(64), bytes.wrapping_add(128)]
+            .into_iter()
+            .for_each(prefetch);
+    }
+
+    pub(super) fn push(&mut self, dot: Dot, key: &[u8], effect: &Effect<'_>, is_narrow: bool) {
+        if self.writes.len() >= self.thin_out_at.max(WRITES_FEW) {
+            self.thin_out();
+        }
+        // Who writes a key anew says less of what was there before than who writes over it.
+        let replaces = !is_narrow && matches!(effect, Effect::PutString { creates: false, .. });
+        self.tags.push(tag(key));
+        self.bytes.extend_from_slice(key);
+        effect.encode(&mut self.bytes);
+        let (end, key_len) = (self.bytes.len(), key.len());
+        self.writes.push(Write { dot, is_narrow, replaces, end, key_len });
+        self.by.advance(dot);
+    }
+
+    /// Whether who has seen this much has seen all of a key that is here.
+    pub(super) fn is_seen(&self, key: &[u8], seen: &VersionVector) -> bool {
+        // Who wrote the last one had seen those before it.
+        let last = || self.tagged(key).rev().find(|at| self.key(*at) == key);
+        seen.includes(&self.by) || last().is_none_or(|at| seen.covers(self.writes[at].dot))
+    }
+
+    /// Takes out the writes to a key, or to all.
+    pub(super) fn take(
+        &mut self,
+        key: Option<&[u8]>,
+        mut visit: impl FnMut(&[u8], Dot, &Effect<'_>, bool),
+    ) {
+        if self.writes.is_empty() || key.is_some_and(|key| self.tagged(key).next().is_none()) {
+            return;
+        }
+        self.retain(|_, write, bytes| {
+            let (of, mut effect) = bytes.split_at(write.key_len);
+            if key.is_some_and(|key| key != of) {
+                return true;
+            }
+            let effect = Effect::decode(&mut effect).expect("it was encoded here");
+            visit(of, write.dot, &effect, write.is_narrow);
+            false
+        });
+    }
+
+    /// Forgets who made what everybody has seen.
+    pub(super) fn compact(&mut self, stable: &VersionVector) {
+        // What stands behind one that is not settled is forgotten with it.
+        let mut are_stable = self.writes.first().is_some_and(|first| stable.covers(first.dot));
+        if are_stable {
+            self.retain(|_, write, _| {
+                are_stable = are_stable && stable.covers(write.dot);
+                !are_stable
+            });
+            // A trickle of writes must not keep the capacity of an earlier burst alive.
+            if self.bytes.len() < self.bytes.capacity() / 8 {
+                self.bytes.shrink_to_fit();
+                self.writes.shrink_to_fit();
+                self.tags.shrink_to_fit();
+            }
+        }
+    }
+
+    /// Drops what was replaced: a key that is written again and again takes no more room than others.
+    fn thin_out(&mut self) {
+        // Of each tag the last write so far: open addressing, never more than half full.
+        let mut last = [u16::MAX; 2 * WRITES_MAX];
+        let mut is_replaced = [false; WRITES_MAX];
+        for (at, &tag) in self.tags.iter().enumerate() {
+            let mut place = tag as usize % last.len();
+            while self.tags.get(usize::from(last[place])).is_some_and(|other| *other != tag) {
+                place = (place + 1) % last.len();
+            }
+            let before = usize::from(std::mem::replace(&mut last[place], at as u16));
+            if before < at && self.writes[at].replaces {
+                is_replaced[before] = self.key(before) == self.key(at);
+            }
+        }
+        self.retain(|at, _, _| !is_replaced[at]);
+        // If it was worth little it is done rarely.
+        self.thin_out_at = 2 * self.writes.len();
+    }
+
+    fn retain(&mut self, mut stays: impl FnMut(usize, &Write, &[u8]) -> bool) {
+        let (mut start, mut end, mut left) = (0, 0, 0);
+        for at in 0..self.writes.len() {
+            let write = self.writes[at];
+            let bytes = start..write.end;
+            start = bytes.end;
+            if stays(at, &write, &self.bytes[bytes.clone()]) {
+                self.bytes.copy_within(bytes.clone(), end);
+                end += bytes.len();
+                (self.writes[left], self.tags[left]) = (Write { end, ..write }, self.tags[at]);
+                left += 1;
+            }
+        }
+        if left == 0 {
+            *self = DeferredWrites::default();
+            return;
+        }
+        self.bytes.truncate(end);
+        self.writes.truncate(left);
+        self.tags.truncate(left);
+        self.thin_out_at = self.thin_out_at.min(2 * left);
+    }
+
+    fn key(&self, at: usize) -> &[u8] {
+        let start = at.checked_sub(1).map_or(0, |before| self.writes[before].end);
+        &self.bytes[start..start + self.writes[at].key_len]
+    }
+
+    /// The writes to a key, and perhaps to a few others.
+    fn tagged(&self, key: &[u8]) -> impl DoubleEndedIterator<Item = usize> {
+        let tag = tag(key);
+        self.tags.iter().enumerate().filter(move |(_, it)| **it == tag).map(|(at, _)| at)
+    }
+}
+
+/// Tells most keys apart at a glance.
+fn tag(key: &[u8]) -> u32 {
+    let mix =
+        |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31);
+    let (words, rest) = key.as_chunks();
+    let mut last = [0; 8];
+    last[..rest.len()].copy_from_slice(rest);
+    let words = words.iter().chain([&last]).map(|word| u64::from_le_bytes(*word));
+    words.fold(key.len() as u64, mix) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Hlc, Origin};
+
+    use super::*;
+
+    fn dot(stamp: u64) -> Dot {
+        Dot { stamp: Hlc(stamp), origin: Origin(1) }
+    }
+
+    fn put(deferred: &mut DeferredWrites, stamp: u64, key: &[u8], creates: bool) {
+        let value = &stamp.to_le_bytes();
+        let effect =
+            Effect::PutString { table: 0, key, value, deadline: None, raw: false, creates };
+        deferred.push(dot(stamp), key, &effect, false);
+    }
+
+    /// When the writes were made that are left of a key, or of all.
+    fn take(deferred: &mut DeferredWrites, key: Option<&[u8]>) -> Vec<u64> {
+        let mut stamps = Vec::new();
+        deferred.take(key, |of, dot, effect, _| {
+            assert!(key.is_none_or(|key| key == of));
+            let Effect::PutString { value, .. } = effect else { panic!("something else") };
+            assert_eq!(**value, dot.stamp.0.to_le_bytes());
+            stamps.push(dot.stamp.0);
+        });
+        stamps
+    }
+
+    #[test]
+    fn a_key_that_is_written_again_and_again_takes_no_more_room_than_others() {
+        let mut deferred = DeferredWrites::default();
+        put(&mut deferred, 1, b"old", false);
+        put(&mut deferred, 2, b"busy", true);
+        (3..10_000).for_each(|stamp| put(&mut deferred, stamp, b"busy", false));
+        put(&mut deferred, 10_000, b"new", true);
+        assert!(deferred.len() <= 2 * 4, "{}", deferred.len());
+        assert!(!deferred.is_seen(b"busy", &VersionVector::default()));
+        assert_eq!(take(&mut deferred, Some(b"busy")).last(), Some(&9_999));
+        assert_eq!(take(&mut deferred, None), [1, 10_000]);
+    }
+
+    #[test]
+    fn what_a_new_key_replaced_stays() {
+        let mut deferred = DeferredWrites::default();
+        (1..=100).for_each(|stamp| put(&mut deferred, stamp, b"key", true));
+        assert_eq!(take(&mut deferred, None).len(), 100);
+    }
+
+    #[test]
+    fn many_keys_are_too_much_sometime_and_are_forgotten_in_order() {
+        let mut deferred = DeferredWrites::default();
+        let writes = 1..=WRITES_MAX as u64;
+        writes.clone().for_each(|stamp| put(&mut deferred, stamp, &stamp.to_le_bytes(), false));
+        assert!(deferred.is_full());
+        let mut stable = VersionVector::default();
+        stable.advance(dot(24));
+        deferred.compact(&stable);
+        assert!(!deferred.is_full());
+        assert_eq!(take(&mut deferred, None), writes.skip(24).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,264 @@
+//! What effects say of the places of a key.
+//!
+//! In the log an effect is what it is in any keyspace, and followers play it back as such. Other regions take it for a
+//! statement about places. Where that needs more than the effect has, an [`Note::Detail`] stands before it.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Dot, VersionVector};
+
+use super::codec::{clock_of_bytes, sums_of_bytes};
+use super::sketch::{places_of_string, places_of_updates};
+use super::{Amount, CellDelta, CellValue, CounterRun, Delta, Place, Write};
+use crate::Kind;
+use crate::collection::Content;
+use crate::collection::element::{FieldElement, Score, ScoredElement, split_placed, take_bytes};
+use crate::record::codec::{Scope, Table};
+use crate::record::{Cause, DecodeError, Edit, Effect, Note};
+
+/// What a place holds, as bytes; None: nothing.
+pub(crate) type PlaceValue = Option<Box<[u8]>>;
+
+/// What an effect makes of its key.
+#[derive(Default, Debug)]
+pub(crate) struct KeyWrite {
+    /// The key holds nothing besides.
+    pub(crate) is_whole: bool,
+    /// But its deadline stays: what others add to a key that has expired expires as well.
+    pub(crate) is_expiry: bool,
+    /// What some of its places hold then.
+    pub(crate) places: Vec<(Place, PlaceValue)>,
+}
+
+impl KeyWrite {
+    pub(crate) fn of(effect: &Effect<'_>) -> KeyWrite {
+        match *effect {
+            Effect::PutString { value, deadline, .. } => {
+                let mut places = places_of_string(value);
+                places.extend(until(deadline));
+                KeyWrite { is_whole: true, places, ..KeyWrite::default() }
+            }
+            Effect::PutCollection { content, deadline, .. } => {
+                let mut places = elements(content);
+                places.extend(until(deadline));
+                KeyWrite { is_whole: true, places, ..KeyWrite::default() }
+            }
+            Effect::Edit { edits, creates, .. } => {
+                let kind = edits.kind();
+                let places = edits.iter().filter_map(|edit| of_edit(&edit, kind)).collect();
+                KeyWrite { is_whole: creates, places, ..KeyWrite::default() }
+            }
+            Effect::RaiseRegisters { updates, .. } => {
+                KeyWrite { places: places_of_updates(updates.iter()), ..KeyWrite::default() }
+            }
+            Effect::SetDeadline { deadline, .. } => {
+                let ends = deadline.map_or(Box::default(), |ms| ms.to_le_bytes().into());
+                KeyWrite { places: vec![(Place::Deadline, Some(ends))], ..KeyWrite::default() }
+            }
+            Effect::Delete { cause, .. } => {
+                let is_expiry = cause == Cause::Expired;
+                KeyWrite { is_whole: true, is_expiry, ..KeyWrite::default() }
+            }
+            // These say what became of a value that others may not have. No region that is merged writes them.
+            Effect::Append { .. } | Effect::SetRange { .. } | Effect::Extend { .. } => {
+                KeyWrite::default()
+            }
+            Effect::Note(_) | Effect::Flush { .. } | Effect::Swap { .. } => KeyWrite::default(),
+        }
+    }
+}
+
+fn until(deadline: Option<u64>) -> Option<(Place, PlaceValue)> {
+    deadline.map(|ms| (Place::Deadline, Some(ms.to_le_bytes().into())))
+}
+
+fn elements(content: Content<'_>) -> Vec<(Place, PlaceValue)> {
+    let (kind, mut rest) = (content.kind(), content.elements());
+    let next = || {
+        let (name, value): (_, Box<[u8]>) = match kind {
+            _ if rest.is_empty() => return None,
+            Kind::String => (&[][..], std::mem::take(&mut rest).into()),
+            Kind::List => {
+                let (position, value) = split_placed(take_bytes(&mut rest));
+                (position, value.into())
+            }
+            Kind::Stream => (take_bytes(&mut rest), take_bytes(&mut rest).into()),
+            Kind::Set | Kind::Hash => {
+                let element = FieldElement::take(&mut rest);
+                (element.field, field_to_bytes(kind, element.value, element.deadline))
+            }
+            Kind::SortedSet => {
+                let element = ScoredElement::take(&mut rest);
+                (element.member, element.score.to_bytes().into())
+            }
+        };
+        Some((Place::In(kind, name.into()), Some(value)))
+    };
+    std::iter::from_fn(next).collect()
+}
+
+fn of_edit(edit: &Edit<'_>, kind: Kind) -> Option<(Place, PlaceValue)> {
+    let (name, held) = match *edit {
+        Edit::Add(_) if kind == Kind::Stream => return None,
+        Edit::Set(name, value) if kind == Kind::Stream => (name, Some(value.into())),
+        Edit::Add(member) => (member, Some(Box::default())),
+        Edit::Set(field, value) => (field, Some(field_to_bytes(kind, value, None))),
+        Edit::SetUntil(field, value, at) => (field, Some(field_to_bytes(kind, value, Some(at)))),
+        Edit::Score(member, score) => (member, Some(score.to_bytes().into())),
+        Edit::Remove(name) => (name, None),
+        Edit::Append(element) | Edit::Insert(_, element) | Edit::Replace(_, element) => {
+            let (position, value) = split_placed(element);
+            (position, Some(value.into()))
+        }
+        // No region that is merged writes it: an index means something else elsewhere.
+        Edit::RemoveRange(..) => return None,
+    };
+    Some((Place::In(kind, name.into()), held))
+}
+
+/// A field of a hash holds its deadline, Unix milliseconds or 0, before its value; a member of a set holds nothing.
+pub(crate) fn field_to_bytes(kind: Kind, value: &[u8], deadline: Option<u64>) -> Box<[u8]> {
+    match kind {
+        Kind::Hash => [&deadline.unwrap_or(0).to_le_bytes(), value].concat().into(),
+        _ => Box::default(),
+    }
+}
+
+/// The other way round.
+pub(crate) fn field_of_bytes(held: &[u8]) -> (&[u8], Option<u64>) {
+    match held.split_first_chunk() {
+        Some((ms, value)) => (value, Some(u64::from_le_bytes(*ms)).filter(|&ms| ms > 0)),
+        None => (held, None),
+    }
+}
+
+/// The score that a member holds.
+pub(crate) fn score_of_bytes(held: &[u8]) -> Score {
+    held.try_into().map_or(Score::ZERO, Score::from_bytes)
+}
+
+/// The exact sum that a score is the nearest number to. None: nothing was added.
+pub(crate) fn exact_score(CellValue { value, added }: CellValue<'_>) -> Option<Amount> {
+    let score = value.map(score_of_bytes).unwrap_or_default();
+    added.and_then(|added| Some(Amount::of_float(score.value())?.plus(added)))
+}
+
+/// Whether a place holds a score that is not shown exactly.
+pub(super) fn is_rounded(place: &Place, reading: Option<CellValue<'_>>) -> bool {
+    let exact = reading.filter(|_| place.kind() == Some(Kind::SortedSet)).and_then(exact_score);
+    exact.is_some_and(|exact| Amount::of_float(exact.to_float()) != Some(exact))
+}
+
+/// All that a record of another region says.
+#[derive(Default, Debug)]
+pub(crate) struct RecordDelta {
+    pub(crate) keys: BTreeMap<(Table, Box<[u8]>), KeyDelta>,
+    /// Tables that it has emptied; what it says of their keys came later.
+    pub(crate) flushed: Vec<Table>,
+    /// A [`Note::Handler`], encoded.
+    pub(crate) handler: Option<Vec<u8>>,
+}
+
+/// More about an effect, see [`Note::Detail`].
+pub(crate) type Detail = (Place, Scope, Vec<CounterRun>);
+
+/// What it says of one key.
+#[derive(Default, Debug)]
+pub(crate) struct KeyDelta {
+    pub(crate) delta: Delta,
+    /// What its writer had seen of the key besides.
+    pub(crate) seen: VersionVector,
+    /// Of the next effect.
+    details: Vec<Detail>,
+}
+
+impl RecordDelta {
+    /// Whether it is about more than the keys that it names.
+    pub(crate) fn needs_alone(&self) -> bool {
+        !self.flushed.is_empty() || self.handler.is_some()
+    }
+
+    /// Of a record that is called so where it is about a key.
+    pub(crate) fn of(
+        name: impl Fn(&[u8]) -> Dot,
+        mut effects: &[u8],
+    ) -> Result<RecordDelta, DecodeError> {
+        let mut told = RecordDelta::default();
+        while !effects.is_empty() {
+            let effect = Effect::decode(&mut effects)?;
+            match (effect, effect.key()) {
+                (Effect::Note(Note::Detail { place, scope, sums, .. }), Some((table, key))) => {
+                    let detail = (Place::of_bytes(place)?, scope, sums_of_bytes(sums)?);
+                    told.keys.entry((table, key.into())).or_default().details.push(detail);
+                }
+                (Effect::Note(Note::Seen { clock, .. }), Some((table, key))) => {
+                    let seen = clock_of_bytes(clock)?;
+                    told.keys.entry((table, key.into())).or_default().seen.join(&seen);
+                }
+                (_, Some((table, key))) => {
+                    told.keys
+                        .entry((table, key.into()))
+                        .or_default()
+                        .add_effect(name(key), &effect);
+                }
+                (Effect::Flush { table }, None) => {
+                    let of_table = told.keys.iter_mut().filter(|((of, _), _)| *of == table);
+                    of_table.for_each(|(_, saying)| saying.clear());
+                    told.flushed.push(table);
+                }
+                (Effect::Note(note @ Note::Handler { .. }), None) => {
+                    note.encode(told.handler.insert(Vec::new()));
+                }
+                // What it spans is known by its names; names of databases are a region's own.
+                (_, None) => {}
+            }
+        }
+        Ok(told)
+    }
+}
+
+impl KeyDelta {
+    fn add_effect(&mut self, dot: Dot, effect: &Effect<'_>) {
+        let KeyWrite { is_whole, is_expiry, places } = KeyWrite::of(effect);
+        let narrow = |(_, scope, _): &Detail| *scope != Scope::Key;
+        let may_be = matches!(effect, Effect::PutString { creates: false, .. });
+        let is_narrow = may_be && self.details.iter().any(narrow);
+        let details: Vec<_> = self.details.extract_if(.., |detail| narrow(detail)).collect();
+        if is_whole && !is_narrow {
+            self.clear();
+        }
+        if is_expiry {
+            self.delta.places.insert(Place::Deadline, CellDelta::default());
+        }
+        for (place, _, sums) in details.iter().filter(|(_, scope, _)| *scope == Scope::Nothing) {
+            let nothing = CellDelta { sums: sums.clone(), ..CellDelta::nothing() };
+            self.delta.places.insert(place.clone(), nothing);
+        }
+        for (place, held) in places {
+            if is_narrow && place == Place::Deadline {
+                continue;
+            }
+            let mut incoming = self.delta.places.remove(&place).unwrap_or_else(|| self.unlisted());
+            let detail = details.iter().find(|(at, ..)| *at == place);
+            if detail.is_none_or(|(_, scope, _)| *scope != Scope::Sum) {
+                let write = held.map(|value| Write { dot, value });
+                incoming.writes = Some(write.into_iter().collect());
+            }
+            let sums = detail.into_iter().flat_map(|(.., sums)| sums);
+            incoming = sums.fold(incoming, |incoming, sum| incoming.with(*sum));
+            self.delta.places.insert(place, incoming);
+        }
+    }
+
+    /// The key holds nothing, but of some places it has to be told how much was seen.
+    fn clear(&mut self) {
+        let nothing = |sums| CellDelta { sums, ..CellDelta::nothing() };
+        let places = self.details.drain(..).map(|(place, _, sums)| (place, nothing(sums)));
+        self.delta = Delta { is_whole: true, places: places.collect() };
+    }
+
+    /// What is said of a place that is not spoken of.
+    fn unlisted(&self) -> CellDelta {
+        if self.delta.is_whole { CellDelta::nothing() } else { CellDelta::default() }
+    }
+}

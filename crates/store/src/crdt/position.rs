@@ -1,0 +1,182 @@
+//! Where an element of a merged list stands: bytes that sort as the elements do and refer to no neighbour.
+//!
+//! Between any two positions there is room for another. A position is a path of *steps*, each with the record that made it,
+//! so no two are alike. Who pushes adds one step to the beginning or the end of the list, whatever is in it: queues and
+//! stacks keep positions of some ten bytes for ever. Who inserts in between goes down from the deepest element that he
+//! has to, and steps of one origin that follow each other stay at one depth. Paths that sort without their neighbours are an old
+//! idea: Preguiça, Marquès, Shapiro and Letia, "A Commutative Replicated Data Type for Cooperative Editing" (2009).
+//!
+//! ```text
+//! a step    u64 stamp, with bit 63 set
+//!           origin, index in the record: each 1 byte below 248, else 248 + length - 1 and so many bytes
+//! ```
+//! All are big-endian. Of the steps that go on from one place the later ones stand behind; or before, if all their bits are
+//! inverted, and those come first.
+
+use trefoil_clock::{Dot, Hlc, ShardId};
+
+const BEHIND: u64 = 1 << 63;
+/// Bytes of a stamp.
+const STAMP: usize = 8;
+/// Numbers from here on say how many bytes they have.
+const LONG: u8 = 248;
+
+/// The element that a record inserts: the record, and which of its elements it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Inserted {
+    /// The record. It was made after all that made the neighbours.
+    pub dot: Dot,
+    /// Its elements count from 0 in the order in which they are inserted.
+    pub index: u32,
+}
+
+/// The position of a new element between two others; None is an end of the list.
+///
+/// # Panics
+/// If the neighbours are not in order, or one was made by a later record.
+#[must_use]
+pub fn between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<u8> {
+    let (left, right) = (left.unwrap_or_default(), right.unwrap_or_default());
+    let fits = |position: &[u8]| left < position && (right.is_empty() || position < right);
+    let starts = depths(left).map(|len| &left[..len]).chain(depths(right).map(|len| &right[..len]));
+    let mut starts: Vec<&[u8]> = starts.collect();
+    starts.sort_by_key(|start| start.len());
+    let behind = step(new);
+    let before = behind.iter().map(|byte| !byte).collect();
+    let steps = [behind, before];
+    let mut positions =
+        starts.iter().flat_map(|start| steps.each_ref().map(|step| [*start, step].concat()));
+    positions.find(|position| fits(position)).expect("a later step fits between two neighbours")
+}
+
+/// The lengths at which a position can be gone on from: none of it, one step, and so on.
+fn depths(position: &[u8]) -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(0), |&at| {
+        let rest = &position[at..];
+        let invert = if rest.first()? & 0x80 == 0 { 0xff } else { 0 };
+        let number = |at: usize| match rest.get(at)? ^ invert {
+            ..LONG => Some(1),
+            long => Some(usize::from(long - LONG) + 2),
+        };
+        let index = STAMP + number(STAMP)?;
+        Some(at + index + number(index)?).filter(|end| *end <= position.len())
+    })
+}
+
+/// Whether these are whole steps, none of them made later than this: then any later one finds room beside it.
+pub(super) fn is_valid(position: &[u8], latest: Hlc) -> bool {
+    let is_early = |at: usize| {
+        let stamp = position[at..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+        stamp.is_none_or(|stamp| if stamp < BEHIND { !stamp } else { stamp } <= latest.0 | BEHIND)
+    };
+    !position.is_empty()
+        && depths(position).last() == Some(position.len())
+        && depths(position).all(is_early)
+}
+
+/// A step that stands behind those before it.
+fn step(Inserted { dot, index }: Inserted) -> Vec<u8> {
+    assert!(dot.stamp.0 < BEHIND, "stamps are below 2^63 until the year 6400");
+    let mut step = (dot.stamp.0 | BEHIND).to_be_bytes().to_vec();
+    for number in [dot.origin.in_shard(ShardId(0)).0, index] {
+        let bytes = number.to_be_bytes();
+        let bytes = &bytes[number.leading_zeros() as usize / 8..];
+        if number >= u32::from(LONG) {
+            step.push(LONG + bytes.len() as u8 - 1);
+        }
+        step.extend_from_slice(if number == 0 { &[0] } else { bytes });
+    }
+    step
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use trefoil_clock::Origin;
+
+    use super::*;
+
+    /// A list that is built by inserting at places, each by a record of its own or by the one before.
+    fn build(places: impl Iterator<Item = (usize, u32, bool)>) -> Vec<Vec<u8>> {
+        let mut list: Vec<Vec<u8>> = Vec::new();
+        let mut new = Inserted { dot: Dot { stamp: Hlc(1 << 40), origin: Origin(0) }, index: 0 };
+        for (place, origin, goes_on) in places {
+            new = match goes_on {
+                true => Inserted { index: new.index + 1, ..new },
+                false => {
+                    let dot = Dot { stamp: Hlc(new.dot.stamp.0 + 1), origin: Origin(origin) };
+                    Inserted { dot, index: 0 }
+                }
+            };
+            let at = place.min(list.len());
+            let left = at.checked_sub(1).map(|left| &*list[left]);
+            let position = between(left, list.get(at).map(Vec::as_slice), new);
+            list.insert(at, position);
+        }
+        assert!(list.is_sorted_by(|a, b| a < b));
+        list
+    }
+
+    #[test]
+    fn what_is_no_position_is_found() {
+        let new =
+            |stamp| Inserted { dot: Dot { stamp: Hlc(stamp), origin: Origin(300) }, index: 7 };
+        let first = between(None, None, new(5));
+        let before = between(None, Some(&first), new(6));
+        for position in [&first, &before, &between(Some(&before), Some(&first), new(9))] {
+            assert!(is_valid(position, Hlc(9)) && !is_valid(position, Hlc(4)));
+            for len in 0..position.len() {
+                let is_step = depths(position).any(|end| end == len && len > 0);
+                assert_eq!(is_valid(&position[..len], Hlc(9)), is_step, "{len}");
+            }
+        }
+        assert!(!is_valid(b"a", Hlc(9)) && !is_valid(&[0xff; 20], Hlc(9)));
+    }
+
+    fn longest(list: &[Vec<u8>]) -> usize {
+        list.iter().map(Vec::len).max().unwrap_or(0)
+    }
+
+    #[test]
+    fn who_pushes_takes_one_step_whoever_pushed_before() {
+        let ends = (0..10_000).map(|i| (if i % 3 == 0 { 0 } else { usize::MAX }, i % 5, false));
+        assert_eq!(longest(&build(ends)), 10);
+        let one_record = (0..10_000).map(|i| (usize::MAX, 7, i > 0));
+        assert_eq!(longest(&build(one_record)), 12);
+    }
+
+    #[test]
+    fn who_writes_on_in_the_middle_stays_at_one_depth() {
+        let middle = (0..2).map(|_| (usize::MAX, 1, false));
+        let forward = middle.chain((1..5_000).map(|at| (at, 2, false)));
+        assert!(longest(&build(forward)) <= 20);
+        let middle = (0..2).map(|_| (usize::MAX, 1, false));
+        let backward = middle.chain((1..5_000).map(|_| (1, 2, false)));
+        assert!(longest(&build(backward)) <= 20);
+    }
+
+    proptest! {
+        #[test]
+        fn there_is_always_room(
+            places in prop::collection::vec((0usize..40, 0u32..1_000, any::<bool>()), 0..300),
+        ) {
+            build(places.into_iter());
+        }
+
+        /// Others may stand between two neighbours already, unseen: all find the same order, and none is another's.
+        #[test]
+        fn elements_of_several_regions_never_meet(
+            origins in prop::collection::vec(0u32..300, 2..9),
+            stamp in 5u64..1 << 62,
+        ) {
+            let ends = build([(0, 1, false), (1, 1, false)].into_iter());
+            let mut positions: Vec<_> = origins.iter().enumerate().map(|(i, &origin)| {
+                let dot = Dot { stamp: Hlc((1 << 41) + stamp), origin: Origin(origin) };
+                between(Some(&ends[0]), Some(&ends[1]), Inserted { dot, index: i as u32 })
+            }).collect();
+            positions.sort();
+            prop_assert!(positions.windows(2).all(|pair| pair[0] != pair[1]));
+            prop_assert!(ends[0] < positions[0] && positions[positions.len() - 1] < ends[1]);
+        }
+    }
+}

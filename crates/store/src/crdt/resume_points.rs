@@ -1,0 +1,68 @@
+//! What a region held at places of its log: where whoever holds something can go on.
+
+use trefoil_clock::{Lsn, Shards, VersionVector};
+
+/// So many are known: the longer ago, the fewer.
+const PLACES_MAX: usize = 256;
+
+/// Records that say how the region stands, ascending, and what it held before each. The first one is always known.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct ResumePoints(Vec<(Lsn, VersionVector)>);
+
+impl ResumePoints {
+    pub(crate) fn add(&mut self, lsn: Lsn, clock: VersionVector) {
+        self.0.push((lsn, clock));
+        if self.0.len() > PLACES_MAX {
+            // The one that is missed least: between near neighbours, for as long ago as it is.
+            let gap = |at: &usize| {
+                let [before, behind] = [at - 1, at + 1].map(|at| self.0[at].0.0);
+                ((behind - before) << 16) / (lsn.0 - behind + 1)
+            };
+            let least = (1..PLACES_MAX).min_by_key(gap);
+            least.into_iter().for_each(|at| drop(self.0.remove(at)));
+        }
+    }
+
+    /// The newest of these records before which there is nothing of some shards that somebody lacks who holds this.
+    pub(crate) fn reached_by(&self, holds: &VersionVector, shards: Shards) -> Option<Lsn> {
+        let mut newest_first = self.0.iter().rev();
+        let reaches = |(_, clock): &&(Lsn, VersionVector)| holds.includes_within(clock, shards);
+        newest_first.find(reaches).map(|(lsn, _)| *lsn)
+    }
+
+    /// The record that is so many before the newest one.
+    pub(crate) fn before(&self, count: usize) -> Option<Lsn> {
+        self.0.iter().rev().nth(count).map(|(lsn, _)| *lsn)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Dot, Hlc, Origin};
+
+    use super::*;
+
+    #[test]
+    fn who_holds_something_goes_on_behind_it_however_long_the_log_is() {
+        let clock = |stamp| {
+            let mut clock = VersionVector::default();
+            clock.advance(Dot { stamp: Hlc(stamp), origin: Origin(1) });
+            clock
+        };
+        let mut resume_points = ResumePoints::default();
+        const END: u64 = 100_000;
+        for at in 1..=END {
+            resume_points.add(Lsn(at), clock(at));
+        }
+        assert_eq!(resume_points.0.len(), PLACES_MAX);
+        assert_eq!(resume_points.before(1), Some(Lsn(END - 1)));
+        for ago in [0, 1, 10, 100, 1_000, 10_000, 50_000] {
+            let reached =
+                resume_points.reached_by(&clock(END - ago), Shards::ALL).expect("one is known").0;
+            let missed = END - ago - reached;
+            assert!(missed <= ago / 5, "{ago} records ago {missed} too many are told");
+        }
+        assert_eq!(resume_points.reached_by(&clock(1), Shards::ALL), Some(Lsn(1)));
+        assert_eq!(ResumePoints::default().reached_by(&clock(1), Shards::ALL), None);
+    }
+}

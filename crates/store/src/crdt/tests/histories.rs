@@ -1,0 +1,169 @@
+//! Every history of a few commands in three regions, heard in every order there is.
+//!
+//! A history is a set of events, each with the events that its region had heard before. Whatever part of it somebody has
+//! heard, and in whatever order, he holds the same, and shows what the specification says.
+
+use trefoil_clock::{Hlc, Origin};
+
+use super::specification::value;
+use super::*;
+
+const REGIONS: u32 = 3;
+
+/// The events so far, and what is held by who has heard some of them: by their bits, for all sets that can be.
+struct Histories<'c> {
+    commands: &'c [Command],
+    events: Vec<(Record, Event)>,
+    held: Vec<Region>,
+    spoil: Spoil,
+    /// Histories that were gone through.
+    count: u64,
+}
+
+/// Makes a record wrong, so that a mistake can be found.
+type Spoil = fn(&mut Record);
+
+/// What went wrong, and after which events.
+type Disagreement = (&'static str, Vec<Event>);
+
+impl Histories<'_> {
+    /// Whether somebody can have heard these and no others.
+    fn is_closed(&self, heard: u64) -> bool {
+        let mut all = self.events.iter().enumerate();
+        all.all(|(at, (_, event))| heard & 1 << at == 0 || event.past & !heard == 0)
+    }
+
+    /// All histories that go on from this one with up to `more` events.
+    fn go_on(&mut self, more: usize) -> Result<(), Disagreement> {
+        self.count += 1;
+        if more == 0 {
+            return Ok(());
+        }
+        let origins = self.events.iter().map(|(record, _)| record.dot.origin.0);
+        // Regions are alike: one that has done nothing yet stands for the others.
+        let begun = origins.max().map_or(0, |last| last + 1);
+        for origin in 0..REGIONS.min(begun + 1) {
+            let own = self.events.iter().enumerate();
+            let own = own.filter(|(_, (record, _))| record.dot.origin == Origin(origin));
+            let own = own.fold(0, |own, (at, _)| own | 1 << at);
+            for past in 0..1u64 << self.events.len() {
+                if own & !past != 0 || !self.is_closed(past) {
+                    continue;
+                }
+                for &command in self.commands {
+                    let stamp = Hlc(self.events.len() as u64 + 1);
+                    let dot = Dot { stamp, origin: Origin(origin) };
+                    let region = &self.held[past as usize];
+                    let done = region.command(command, dot, &VersionVector::default());
+                    let Some((mut record, event)) = done else { continue };
+                    (self.spoil)(&mut record);
+                    self.events.push((record, Event { past, ..event }));
+                    self.hear_last()?;
+                    self.go_on(more - 1)?;
+                    self.events.pop();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds out what is held by who has heard the last event, in every order.
+    fn hear_last(&mut self) -> Result<(), Disagreement> {
+        let last = 1 << (self.events.len() - 1);
+        let events: Vec<Event> = self.events.iter().map(|(_, event)| event.clone()).collect();
+        for heard in last..last << 1 {
+            if !self.is_closed(heard) {
+                continue;
+            }
+            let mut held: Option<Region> = None;
+            for at in (0..events.len()).filter(|at| heard & 1 << at != 0) {
+                let before = heard & !(1 << at);
+                if !self.is_closed(before) {
+                    continue;
+                }
+                let mut region = self.held[before as usize].clone();
+                region.hear(&self.events[at].0);
+                let first = held.get_or_insert_with(|| region.clone());
+                let has = |it: &Region| (it.clock.clone(), it.value.clone(), it.dots.cells.clone());
+                if has(first) != has(&region) {
+                    return Err(("the order of arrival matters", events));
+                }
+            }
+            let held = held.expect("something was heard last");
+            if held.value != value(&events, heard) {
+                return Err(("something else is shown than was specified", events));
+            }
+            self.held[heard as usize] = held;
+        }
+        Ok(())
+    }
+}
+
+/// Goes through all histories of so many events. How many there were.
+fn go_through(commands: &[Command], events: usize, spoil: Spoil) -> Result<u64, Disagreement> {
+    let (held, count) = (vec![Region::default(); 1 << events], 0);
+    let mut histories = Histories { commands, events: Vec::new(), held, spoil, count };
+    histories.go_on(events)?;
+    Ok(histories.count)
+}
+
+/// There are so many histories: fewer would mean that some are left out.
+fn check(commands: &[Command], events: usize, histories: u64) {
+    let count = go_through(commands, events, |_| {}).expect("all agree");
+    assert_eq!(count, histories);
+}
+
+#[test]
+fn strings_and_counters_agree() {
+    check(&[Command::Set(5), Command::Add(Kind::String, 0, 1), Command::Delete], 5, 180_351);
+}
+
+#[test]
+fn sets_agree() {
+    let commands = [Command::Write(Kind::Set, 1, 0), Command::Remove(Kind::Set, 1)];
+    check(&[commands[0], commands[1], Command::Write(Kind::Set, 2, 0)], 5, 131_660);
+}
+
+#[test]
+fn fields_and_scores_agree() {
+    let commands = [Command::Write(Kind::Hash, 1, 5), Command::Add(Kind::Hash, 1, 2)];
+    check(&[commands[0], commands[1], Command::Remove(Kind::Hash, 1)], 5, 180_351);
+}
+
+#[test]
+fn deadlines_agree() {
+    check(&[Command::Set(5), Command::Expire(9), Command::Expire(0), Command::Delete], 4, 4_142);
+}
+
+#[test]
+fn kinds_that_compete_agree() {
+    let (set, hash) = (Command::Write(Kind::Set, 1, 0), Command::Add(Kind::Hash, 1, 2));
+    check(&[Command::Set(5), set, Command::Remove(Kind::Set, 1), hash, Command::Delete], 4, 12_910);
+}
+
+/// Each of these mistakes is found: else the histories would prove nothing.
+#[test]
+fn mistakes_are_found() {
+    let commands = [Command::Set(5), Command::Add(Kind::String, 0, 1), Command::Delete];
+    let everything = |record: &mut Record| {
+        let last = |origin| Dot { stamp: Hlc(99), origin: Origin(origin) };
+        (0..REGIONS).for_each(|origin| record.clock.advance(last(origin)));
+    };
+    let nothing = |record: &mut Record| {
+        record.clock = VersionVector::default();
+        record.clock.advance(record.dot);
+    };
+    let no_sums = |record: &mut Record| {
+        let dot = record.dot;
+        let statements = record.delta.places.values_mut();
+        statements.for_each(|incoming| incoming.sums.retain(|sum| sum.last == dot.stamp));
+    };
+    let mistakes: [(&str, Spoil); 3] = [
+        ("a delete takes what it has not seen", everything),
+        ("a write leaves what it has seen", nothing),
+        ("who overwrites a counter does not say how much of it he saw", no_sums),
+    ];
+    for (mistake, spoil) in mistakes {
+        assert!(go_through(&commands, 4, spoil).is_err(), "not found: {mistake}");
+    }
+}

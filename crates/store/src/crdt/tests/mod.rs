@@ -1,0 +1,187 @@
+//! Merging against its specification: all short histories there are, and long ones drawn at random over a network.
+
+mod histories;
+mod network;
+mod specification;
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Dot, VersionVector};
+
+use super::*;
+use specification::{Act, Event};
+
+/// The value of a key, as a store would hold it.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+struct Value(BTreeMap<Place, Box<[u8]>>);
+
+impl StoredValue for Value {
+    fn kind(&self) -> Option<Kind> {
+        self.0.keys().next_back()?.kind()
+    }
+
+    fn get(&self, place: &Place) -> Option<Box<[u8]>> {
+        self.0.get(place).cloned()
+    }
+
+    fn has_only(&self, places: &mut dyn Iterator<Item = &Place>) -> bool {
+        let content = self.0.keys().filter(|place| place.kind().is_some()).count();
+        content == places.filter(|place| self.0.contains_key(place)).count()
+    }
+}
+
+impl Value {
+    fn change(&mut self, changes: &Changes, dots: &DotMap) {
+        if changes.clears {
+            self.0.clear();
+        }
+        for place in &changes.places {
+            let shown = dots.reading(place).map(|reading| add_up(&reading));
+            // A deadline of nothing is none.
+            match shown.filter(|value| *place != Place::Deadline || !value.is_empty()) {
+                Some(value) => drop(self.0.insert(place.clone(), value)),
+                None => drop(self.0.remove(place)),
+            }
+        }
+        if self.kind().is_none() {
+            self.0.clear();
+        }
+    }
+}
+
+fn number(bytes: &[u8]) -> i64 {
+    std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+fn bytes(number: i64) -> Box<[u8]> {
+    number.to_string().into_bytes().into()
+}
+
+fn add_up(reading: &CellValue<'_>) -> Box<[u8]> {
+    match (reading.value, reading.added) {
+        (Some(value), None) => value.into(),
+        (value, added) => {
+            let value = Amount::from(value.map_or(0, number));
+            value.plus(added.unwrap_or_default()).to_text().into_bytes().into()
+        }
+    }
+}
+
+/// A region that holds one key.
+#[derive(Clone, Default, Debug)]
+struct Region {
+    clock: VersionVector,
+    dots: DotMap,
+    value: Value,
+}
+
+/// A record of one key, on its way to the others.
+#[derive(Clone, Debug)]
+struct Record {
+    dot: Dot,
+    /// What its origin held, with itself.
+    clock: VersionVector,
+    delta: Delta,
+}
+
+impl Region {
+    fn hear(&mut self, record: &Record) {
+        let clocks = Clocks { own: &self.clock, theirs: &record.clock };
+        let changes = self.dots.join(&record.delta, clocks, &self.value);
+        self.value.change(&changes, &self.dots);
+        self.clock.advance(record.dot);
+    }
+
+    /// Carries out a command as a store does. None: it changes nothing here, or the key is of another type.
+    fn command(&self, command: Command, dot: Dot, held: &VersionVector) -> Option<(Record, Event)> {
+        let (place, act) = command.part();
+        let (now, kind) = (self.value.kind(), place.kind());
+        let is_there = self.value.get(&place).is_some();
+        let is_last = is_there && self.value.0.keys().filter(|at| at.kind().is_some()).count() == 1;
+        let is_whole = match command {
+            Command::Delete if now.is_some() => true,
+            Command::Delete => return None,
+            Command::Set(_) => true,
+            Command::Expire(_) if now.is_none() => return None,
+            Command::Expire(_) => false,
+            _ if now.is_some() && now != kind => return None,
+            Command::Remove(..) if !is_there => return None,
+            Command::Remove(..) => is_last,
+            _ => now.is_none(),
+        };
+        let mut dots = self.dots.clone();
+        let mut delta = Delta { is_whole, places: BTreeMap::new() };
+        let nothing = |sums| CellDelta { writes: Some(Vec::new()), sums };
+        if is_whole {
+            let cleared = dots.clear().into_iter();
+            delta.places = cleared.map(|(place, sums)| (place, nothing(sums))).collect();
+        }
+        match &act {
+            Act::Write(value) => {
+                let write = Write { dot, value: value.clone() };
+                let sums = dots.hold(&place, Some(write.clone()));
+                delta.places.insert(place.clone(), CellDelta { writes: Some(vec![write]), sums });
+            }
+            Act::Remove if is_whole => {}
+            Act::Remove => {
+                let sums = dots.hold(&place, None);
+                delta.places.insert(place.clone(), nothing(sums));
+            }
+            Act::Add(by) => {
+                let stable = self.value.get(&place).filter(|_| !is_whole);
+                let sum = dots.add(&place, dot, held, (*by).into(), stable);
+                let incoming = delta.places.remove(&place).unwrap_or_else(|| match is_whole {
+                    true => CellDelta::nothing(),
+                    false => CellDelta::default(),
+                });
+                delta.places.insert(place.clone(), incoming.with(sum));
+            }
+        }
+        let mut clock = self.clock.clone();
+        clock.advance(dot);
+        let event = Event { dot, past: 0, is_whole, place, act };
+        let record = Record { dot, clock, delta };
+        let mut hearer = self.clone();
+        hearer.hear(&record);
+        assert_eq!(hearer.dots.cells, dots.cells, "who writes knows what he would hear");
+        Some((record, event))
+    }
+}
+
+/// What clients do, by the parts of a key that it concerns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Command {
+    /// SET.
+    Set(u8),
+    /// HSET, SADD (a value of nothing), ZADD, LSET, SETRANGE.
+    Write(Kind, u8, u8),
+    /// INCRBY, HINCRBY, ZINCRBY.
+    Add(Kind, u8, i64),
+    /// HDEL, SREM, ZREM, LPOP.
+    Remove(Kind, u8),
+    /// DEL.
+    Delete,
+    /// PEXPIREAT, or PERSIST if it is 0.
+    Expire(u8),
+}
+
+impl Command {
+    fn part(self) -> (Place, Act) {
+        let string = || Place::In(Kind::String, Box::default());
+        let place = |kind, name: u8| match kind {
+            Kind::String => string(),
+            kind => Place::In(kind, [name].into()),
+        };
+        match self {
+            Command::Set(value) => (string(), Act::Write(bytes(value.into()))),
+            Command::Write(kind, name, value) => {
+                (place(kind, name), Act::Write(bytes(value.into())))
+            }
+            Command::Add(kind, name, by) => (place(kind, name), Act::Add(by)),
+            Command::Remove(kind, name) => (place(kind, name), Act::Remove),
+            Command::Delete => (string(), Act::Remove),
+            Command::Expire(0) => (Place::Deadline, Act::Write(Box::default())),
+            Command::Expire(at) => (Place::Deadline, Act::Write(bytes(at.into()))),
+        }
+    }
+}

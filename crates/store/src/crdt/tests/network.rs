@@ -1,0 +1,281 @@
+//! Long histories over links: records arrive in the order of their origin, when what they depend on has arrived, and
+//! regions forget what everybody knows to be known to everybody.
+
+use std::collections::VecDeque;
+
+use proptest::prelude::*;
+use proptest::test_runner::{RngAlgorithm, TestError, TestRng, TestRunner};
+use trefoil_clock::{Hlc, Horizon, Origin, RegionId};
+
+use super::specification::value;
+use super::*;
+
+const REGIONS: usize = 3;
+
+/// What travels from one region to another, in order.
+#[derive(Clone, Debug)]
+enum Message {
+    Record(usize),
+    /// What the sender holds, and what he knows all to hold.
+    Clocks(VersionVector, VersionVector),
+}
+
+#[derive(Clone, Default, Debug)]
+struct Node {
+    region: Region,
+    /// Events that it has heard, by their bits.
+    heard: u64,
+    last: u64,
+    horizon: Horizon,
+}
+
+struct Network {
+    /// Regions forget what everybody has, though not everybody knows that.
+    is_hasty: bool,
+    nodes: [Node; REGIONS],
+    /// From one, to another.
+    links: [[VecDeque<Message>; REGIONS]; REGIONS],
+    records: Vec<Record>,
+    events: Vec<Event>,
+}
+
+impl Network {
+    fn new(is_hasty: bool) -> Network {
+        let nodes = std::array::from_fn(|at| {
+            let mut node = Node::default();
+            let others = (0..REGIONS).filter(|&other| other != at);
+            let others = others.map(|other| RegionId(other as u32));
+            node.horizon.set_others(&VersionVector::default(), others);
+            node
+        });
+        let (links, records, events) = Default::default();
+        Network { is_hasty, nodes, links, records, events }
+    }
+
+    fn send(&mut self, from: usize, message: &Message) {
+        let links = self.links[from].iter_mut().enumerate().filter(|(to, _)| *to != from);
+        links.for_each(|(_, link)| link.push_back(message.clone()));
+    }
+
+    fn command(&mut self, at: usize, command: Command, wall: u64) {
+        let node = &mut self.nodes[at];
+        let dot = Dot { stamp: Hlc(wall.max(node.last + 1)), origin: Origin(at as u32) };
+        let held = node.horizon.held(&node.region.clock);
+        let Some((record, event)) = node.region.command(command, dot, &held) else { return };
+        self.events.push(Event { past: node.heard, ..event });
+        node.last = dot.stamp.0;
+        node.heard |= 1 << self.records.len();
+        node.region.hear(&record);
+        self.send(at, &Message::Record(self.records.len()));
+        self.records.push(record);
+    }
+
+    /// The next message of a link arrives, unless it has to wait for others. Whether there was one.
+    fn deliver(&mut self, from: usize, to: usize) -> bool {
+        let Some(message) = self.links[from][to].front() else { return false };
+        let node = &mut self.nodes[to];
+        match message {
+            Message::Record(at) => {
+                let record = &self.records[*at];
+                if self.events[*at].past & !node.heard != 0 {
+                    return false;
+                }
+                node.region.hear(record);
+                node.heard |= 1 << at;
+                node.last = node.last.max(record.dot.stamp.0);
+                node.horizon.on_holds(RegionId(from as u32), &record.clock);
+            }
+            Message::Clocks(holds, knows) => {
+                node.horizon.on_holds(RegionId(from as u32), holds);
+                node.horizon.on_knows(RegionId(from as u32), knows);
+            }
+        }
+        self.links[from][to].pop_front();
+        true
+    }
+
+    fn deliver_all(&mut self) {
+        while (0..REGIONS * REGIONS).filter(|at| self.deliver(at / REGIONS, at % REGIONS)).count()
+            > 0
+        {}
+    }
+
+    fn tell_clocks(&mut self, at: usize) {
+        let Node { region, horizon, .. } = &self.nodes[at];
+        let message = Message::Clocks(region.clock.clone(), horizon.held(&region.clock));
+        self.send(at, &message);
+    }
+
+    fn compact(&mut self, at: usize) -> bool {
+        let Node { region, horizon, .. } = &mut self.nodes[at];
+        let stable = match self.is_hasty {
+            true => horizon.held(&region.clock),
+            false => horizon.stable(&region.clock),
+        };
+        region.dots.compact(&stable)
+    }
+
+    /// What each shows is what it has heard.
+    fn check(&self) -> Result<(), TestCaseError> {
+        for node in &self.nodes {
+            prop_assert_eq!(&node.region.value, &value(&self.events, node.heard));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Command(usize, Command, u64),
+    Deliver(usize, usize),
+    TellClocks(usize),
+    Settle(usize),
+}
+
+fn command() -> impl Strategy<Value = Command> {
+    let kind =
+        || prop_oneof![Just(Kind::Hash), Just(Kind::Hash), Just(Kind::Hash), Just(Kind::Set)];
+    prop_oneof![
+        1 => (0u8..9).prop_map(Command::Set),
+        4 => (kind(), 0u8..2, 0u8..9).prop_map(|(kind, name, to)| Command::Write(kind, name, to)),
+        4 => (0u8..2, -3i64..9).prop_map(|(name, by)| Command::Add(Kind::Hash, name, by)),
+        2 => (-3i64..9).prop_map(|by| Command::Add(Kind::String, 0, by)),
+        5 => (kind(), 0u8..2).prop_map(|(kind, name)| Command::Remove(kind, name)),
+        1 => Just(Command::Delete),
+        2 => (0u8..3).prop_map(Command::Expire),
+    ]
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let node = || 0..REGIONS;
+    prop_oneof![
+        3 => (node(), command(), 0u64..60).prop_map(|(at, does, wall)| Step::Command(at, does, wall)),
+        6 => (node(), node()).prop_map(|(from, to)| Step::Deliver(from, to)),
+        2 => node().prop_map(Step::TellClocks),
+        2 => node().prop_map(Step::Settle),
+    ]
+}
+
+/// Takes the steps, then lets everything arrive and settle.
+fn run(steps: Vec<Step>, mut network: Network) -> Result<(), TestCaseError> {
+    for step in steps {
+        match step {
+            Step::Command(at, command, wall) if network.records.len() < 64 => {
+                network.command(at, command, wall);
+            }
+            Step::Command(..) => {}
+            Step::Deliver(from, to) => drop(network.deliver(from, to)),
+            Step::TellClocks(at) => network.tell_clocks(at),
+            Step::Settle(at) => drop(network.compact(at)),
+        }
+        network.check()?;
+    }
+    network.deliver_all();
+    network.check()?;
+    for _ in 0..3 {
+        (0..REGIONS).for_each(|at| network.tell_clocks(at));
+        network.deliver_all();
+    }
+    for at in 0..REGIONS {
+        // What was hidden until the first time is forgotten by the second.
+        let nothing_is_left = network.compact(at) || network.compact(at);
+        let dots = &network.nodes[at].region.dots;
+        let is_open = dots.is_contested() || dots.has_siblings();
+        prop_assert!(nothing_is_left || is_open, "something is left behind");
+    }
+    network.check()
+}
+
+#[expect(clippy::disallowed_methods, reason = "a test has no other way to be told")]
+fn cases() -> u32 {
+    let more = std::env::var("TREFOIL_CASES").ok().and_then(|text| text.parse().ok());
+    more.unwrap_or(4_000)
+}
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    prop::collection::vec(step(), 0..120)
+}
+
+proptest! {
+    // `TREFOIL_CASES=1000000 cargo test --release -p trefoil-store network` goes through more.
+    #![proptest_config(ProptestConfig::with_cases(cases()))]
+
+    #[test]
+    fn who_forgets_what_is_settled_shows_the_same(steps in steps()) {
+        run(steps, Network::new(false))?;
+    }
+}
+
+#[test]
+fn who_forgets_too_early_is_found() {
+    let config = ProptestConfig { cases: 20_000, failure_persistence: None, ..Default::default() };
+    let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    let mut runner = TestRunner::new_with_rng(config, rng);
+    let found = runner.run(&steps(), |steps| run(steps, Network::new(true)));
+    assert!(matches!(found, Err(TestError::Fail(..))), "20,000 histories show nothing");
+}
+
+/// What all have is settled everywhere.
+fn settle_all() -> impl Iterator<Item = Step> {
+    let deliver_all = || (0..60).map(|at| Step::Deliver(at / 3 % 3, at % 3));
+    let rounds = (0..3).flat_map(move |_| (0..REGIONS).map(Step::TellClocks).chain(deliver_all()));
+    deliver_all().chain(rounds).chain((0..REGIONS).map(Step::Settle))
+}
+
+#[test]
+fn a_deadline_outlives_what_it_was_given_to() {
+    let (put, remove) = (|name| Command::Write(Kind::Hash, name, 1), Command::Remove);
+    let mut steps: Vec<Step> =
+        [put(1), put(2), Command::Expire(9)].map(|it| Step::Command(0, it, 0)).into();
+    steps.extend(settle_all());
+    steps.extend([
+        Step::Command(0, remove(Kind::Hash, 1), 0),
+        Step::Command(1, remove(Kind::Hash, 2), 0),
+        Step::Command(1, put(3), 0),
+        Step::Deliver(1, 0),
+        Step::Settle(0),
+        Step::Deliver(1, 0),
+    ]);
+    run(steps, Network::new(false)).expect("all have it");
+}
+
+#[test]
+fn what_lost_to_another_kind_is_kept_until_all_know_what_became_of_it() {
+    let (field, member) = (|name| Command::Write(Kind::Hash, name, 1), Command::Write);
+    let mut steps = vec![
+        Step::Command(2, member(Kind::Set, 1, 0), 1),
+        Step::Command(0, field(3), 50),
+        Step::Command(0, field(5), 50),
+    ];
+    steps.extend(settle_all());
+    steps.extend([
+        Step::Command(0, Command::Remove(Kind::Hash, 3), 0),
+        Step::Command(1, Command::Remove(Kind::Hash, 5), 0),
+        Step::Deliver(0, 1),
+        Step::Deliver(0, 2),
+        Step::Deliver(1, 0),
+        Step::Settle(0),
+        Step::Command(2, field(4), 0),
+        Step::Command(1, member(Kind::Set, 2, 0), 90),
+        Step::Deliver(2, 0),
+        Step::Settle(0),
+    ]);
+    run(steps, Network::new(false)).expect("all agree");
+}
+
+#[test]
+fn a_record_that_comes_again_changes_nothing() {
+    let mut network = Network::new(false);
+    network.command(0, Command::Set(5), 0);
+    for step in settle_all() {
+        match step {
+            Step::Deliver(from, to) => drop(network.deliver(from, to)),
+            Step::TellClocks(at) => network.tell_clocks(at),
+            Step::Settle(at) => assert!(network.compact(at)),
+            Step::Command(..) => unreachable!("nobody writes here"),
+        }
+    }
+    let record = network.records[0].clone();
+    network.nodes[1].region.hear(&record);
+    network.check().expect("it is still there");
+}

@@ -1,0 +1,108 @@
+//! Memory accounting for CRDT metadata.
+//!
+//! All access to a stripe's metadata goes through [`StripeMetaGuard`], which adds the change in size to
+//! the keyspace's totals when it is dropped. No caller has to remember to count.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use trefoil_clock::{Dot, VersionVector};
+
+use super::StripeMeta;
+use crate::record::Effect;
+use crate::sync::{Mutex, MutexGuard, lock};
+
+/// An edit of more elements is never deferred. Other replicas spend a cell on each element, and
+/// this one has to count a similar amount or it would accept more than they can hold.
+const DEFERRED_ELEMENTS_MAX: usize = 2;
+
+/// Totals over all stripes, in bytes.
+pub(crate) struct Usage {
+    total: AtomicUsize,
+    /// The part of `total` that is deferred writes: raw effects that no dot store has absorbed yet.
+    deferred: AtomicUsize,
+    /// No write is deferred while `deferred` is at or above this.
+    deferred_max: AtomicUsize,
+}
+
+impl Default for Usage {
+    fn default() -> Usage {
+        Usage { total: 0.into(), deferred: 0.into(), deferred_max: usize::MAX.into() }
+    }
+}
+
+impl Usage {
+    pub(crate) fn total(&self) -> usize {
+        self.total.load(Relaxed)
+    }
+
+    pub(crate) fn limit_deferred(&self, bytes: usize) {
+        self.deferred_max.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn has_excess_deferred(&self) -> bool {
+        self.deferred.load(Relaxed) > self.deferred_max.load(Relaxed)
+    }
+
+    fn may_defer(&self) -> bool {
+        self.deferred.load(Relaxed) < self.deferred_max.load(Relaxed)
+    }
+
+    pub(super) fn lock<'k>(&'k self, keys: &'k Mutex<StripeMeta>) -> StripeMetaGuard<'k> {
+        let keys = lock(keys);
+        let (total_before, deferred_before) = (keys.memory(), keys.deferred_memory());
+        StripeMetaGuard { keys, usage: self, total_before, deferred_before }
+    }
+}
+
+/// The locked metadata of a stripe.
+pub(crate) struct StripeMetaGuard<'k> {
+    keys: MutexGuard<'k, StripeMeta>,
+    usage: &'k Usage,
+    total_before: usize,
+    deferred_before: usize,
+}
+
+impl StripeMetaGuard<'_> {
+    /// [`StripeMeta::defer`], within the memory limit for deferred writes.
+    pub(crate) fn try_defer(&mut self, dot: Dot, effect: &Effect<'_>, is_narrow: bool) -> bool {
+        let is_small = match effect {
+            Effect::Edit { edits, .. } => edits.iter().nth(DEFERRED_ELEMENTS_MAX).is_none(),
+            Effect::PutCollection { .. } => false,
+            _ => true,
+        };
+        is_small && self.usage.may_defer() && self.keys.defer(dot, effect, is_narrow)
+    }
+
+    /// [`StripeMeta::can_defer`], within the memory limit for deferred writes.
+    pub(crate) fn may_defer(&self, key: &[u8], seen: &VersionVector) -> bool {
+        self.usage.may_defer() && self.keys.can_defer(key, seen)
+    }
+}
+
+impl Deref for StripeMetaGuard<'_> {
+    type Target = StripeMeta;
+
+    fn deref(&self) -> &StripeMeta {
+        &self.keys
+    }
+}
+
+impl DerefMut for StripeMetaGuard<'_> {
+    fn deref_mut(&mut self) -> &mut StripeMeta {
+        &mut self.keys
+    }
+}
+
+impl Drop for StripeMetaGuard<'_> {
+    fn drop(&mut self) {
+        // Deferred writes count by capacity, so most of them leave the shared totals untouched.
+        let adjust = |total: &AtomicUsize, change: usize| {
+            if change != 0 {
+                total.fetch_add(change, Relaxed);
+            }
+        };
+        adjust(&self.usage.total, self.memory().wrapping_sub(self.total_before));
+        adjust(&self.usage.deferred, self.deferred_memory().wrapping_sub(self.deferred_before));
+    }
+}

@@ -1,0 +1,96 @@
+//! How long things take, for SLOWLOG, LATENCY and INFO.
+//!
+//! Workers time their commands one by one and count the times in histograms of their own. What is
+//! shared is touched only for what took long: one comparison with [`Timing::notice_ns`] tells whether a
+//! command is to be looked at more closely, be it that it was slow or that somebody monitors.
+
+mod event;
+mod histogram;
+pub mod redact;
+mod series;
+mod slow_log;
+mod stopwatch;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+pub use event::Event;
+pub use histogram::{Distribution, Histogram};
+pub use series::{Sample, Series, Summary};
+pub use slow_log::{SlowCommand, SlowLog};
+pub use stopwatch::{Lap, Stopwatch};
+
+/// See the module.
+pub struct Timing {
+    /// Commands that take at least so long are looked at more closely, nanoseconds.
+    notice_ns: AtomicU64,
+    /// Events that take at least so long are kept, milliseconds; 0: none are.
+    threshold_ms: AtomicU64,
+    slow: Mutex<SlowLog>,
+    /// By the event's number.
+    events: [Mutex<Series>; Event::ALL.len()],
+}
+
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing {
+            notice_ns: AtomicU64::new(u64::MAX),
+            threshold_ms: AtomicU64::new(0),
+            slow: Mutex::default(),
+            events: std::array::from_fn(|_| Mutex::default()),
+        }
+    }
+}
+
+impl Timing {
+    /// See [`Timing::set_notice_ns`].
+    #[inline]
+    #[must_use]
+    pub fn notice_ns(&self) -> u64 {
+        self.notice_ns.load(Relaxed)
+    }
+
+    /// Commands that take at least so long are looked at more closely.
+    pub fn set_notice_ns(&self, nanos: u64) {
+        self.notice_ns.store(nanos, Relaxed);
+    }
+
+    /// Events that take at least so long are kept from now on, milliseconds; 0: none are.
+    pub fn set_threshold_ms(&self, millis: u64) {
+        self.threshold_ms.store(millis, Relaxed);
+    }
+
+    /// Whether events are kept, so that their time is worth a look at the clock.
+    #[inline]
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.threshold_ms.load(Relaxed) != 0
+    }
+
+    /// An event took so long: kept if that is long enough.
+    #[inline]
+    pub fn on_event(&self, event: Event, spent: Duration) {
+        let threshold_ms = self.threshold_ms.load(Relaxed);
+        if threshold_ms != 0 && spent >= Duration::from_millis(threshold_ms) {
+            self.keep(event, spent);
+        }
+    }
+
+    #[cold]
+    fn keep(&self, event: Event, spent: Duration) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.series(event).add(now.as_secs(), spent.as_millis() as u64);
+    }
+
+    /// When an event took long.
+    pub fn series(&self, event: Event) -> MutexGuard<'_, Series> {
+        self.events[event as usize].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The slow commands.
+    pub fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
+        self.slow.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,68 @@
+//! Times the commands of a worker, one after another: one look at the clock per command.
+//!
+//! What a command took is the time since the one before it ended, so the shell starts the watch anew
+//! before a batch of commands, behind all that it did besides.
+
+use std::time::Duration;
+
+use quanta::Clock;
+
+/// See the module.
+pub struct Stopwatch {
+    clock: Clock,
+    lap: Lap,
+}
+
+/// A moment, in the clock's own unit.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Lap(u64);
+
+impl Stopwatch {
+    pub fn new() -> Stopwatch {
+        let clock = Clock::new();
+        Stopwatch { lap: Lap(clock.raw()), clock }
+    }
+
+    /// Begins anew.
+    #[inline]
+    pub fn start(&mut self) {
+        self.lap = self.now();
+    }
+
+    /// This moment.
+    pub fn now(&self) -> Lap {
+        Lap(self.clock.raw())
+    }
+
+    /// How long ago that was.
+    pub fn since(&self, lap: Lap) -> Duration {
+        Duration::from_nanos(self.clock.delta_as_nanos(lap.0, self.clock.raw()))
+    }
+
+    /// When the last command ended: the next one begins there.
+    #[inline]
+    pub fn last(&self) -> Lap {
+        self.lap
+    }
+
+    /// A command that began then ends: how long it took, nanoseconds.
+    #[inline]
+    pub fn end(&mut self, begun: Lap) -> u64 {
+        self.start();
+        self.clock.delta_as_nanos(begun.0, self.lap.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_runs_within_a_command_counts_to_it_as_well() {
+        let mut watch = Stopwatch::new();
+        let outer = watch.last();
+        let inner = watch.end(watch.last()) + watch.end(watch.last());
+        // Rounded down, each of them.
+        assert!(watch.end(outer) + 2 >= inner);
+    }
+}
