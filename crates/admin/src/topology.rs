@@ -27,7 +27,7 @@ const SILENT_MS: u64 = 2_000;
 /// A node that serves clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Seat {
-    /// Who.
+    /// The member's id.
     pub(crate) node: NodeId,
     /// Where its clients connect.
     pub(crate) host: String,

@@ -1,7 +1,6 @@
-//! The configuration file: one parameter a line, `#` starts a comment, quotes as in redis-cli.
+//! Parses and rewrites the configuration file: one parameter per line, quoted as in redis-cli.
 //!
-//! A rewrite keeps comments, blank lines and the order. It goes to a file beside the old one, is
-//! synced, and takes its place in one step, so that a crash leaves the one or the other.
+//! A rewrite preserves comments, blank lines and order, and replaces the file atomically.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! Where the values of parameters are.
+//! Binds each parameter to its storage in the settings.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
@@ -7,7 +7,7 @@ use std::sync::{PoisonError, RwLock};
 use crate::settings::Settings;
 use crate::shape::{OutputLimit, Value};
 
-/// A place among the settings.
+/// An accessor for the field that stores a parameter.
 #[derive(Clone, Copy)]
 pub enum Place {
     /// A switch.
@@ -51,8 +51,7 @@ impl Place {
         })
     }
 
-    /// Puts a value in force. Values of another kind than the place's are no values of its shape,
-    /// and ignored.
+    /// Stores a value. A value of the wrong type is ignored.
     pub fn store(self, name: &'static str, settings: &Settings, value: Value) {
         match (self, value) {
             (Place::Flag(at), Value::Flag(flag)) => at(settings).store(flag, Relaxed),

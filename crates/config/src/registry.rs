@@ -21,18 +21,18 @@ use replication::REPLICATION;
 use scripting::SCRIPTING;
 use timing::TIMING;
 
-/// What can be configured, by one name.
+/// The declaration of a configuration parameter.
 #[derive(Clone, Copy)]
 pub struct Parameter {
     /// Its name.
     pub name: &'static str,
     /// Other names for the same; CONFIG GET shows each that it is asked for.
     pub aliases: &'static [&'static str],
-    /// The texts that it takes.
+    /// Its type and valid range.
     pub shape: Shape,
     /// Where its value is.
     pub place: Place,
-    /// Its value before anybody says otherwise, as text.
+    /// Its default, as text.
     pub default: &'static str,
     /// When it can be changed.
     pub change: Change,

@@ -1,7 +1,6 @@
-//! What can be configured, as the rest of the node reads it: relaxed atomics, no lock on a hot path.
+//! The current configuration values. Hot paths read them as relaxed atomics, without locks.
 //!
-//! Names, texts and ranges (CONFIG GET and SET, the configuration file) are the registry's; this is
-//! only where the values are.
+//! The parameter registry defines their names, syntax and ranges.
 
 mod freshness;
 mod logging;
@@ -94,17 +93,17 @@ pub struct Settings {
     pub threads: AtomicU64,
     /// Where the log, snapshots and the node's identity are kept.
     pub data_dir: RwLock<Vec<u8>>,
-    /// What is about other nodes.
+    /// Replication and cluster settings.
     pub replication: ReplicationSettings,
-    /// What followers answer, and answers that do not come.
+    /// Read consistency and forwarding settings.
     pub freshness: FreshnessSettings,
-    /// Which changes are told on channels, as Redis spells it.
+    /// The value of `notify-keyspace-events`.
     pub notify_text: RwLock<Vec<u8>>,
     /// The same as bits, see [`trefoil_replica::notify`]; 0: none.
     pub notify: AtomicU64,
     /// Which collections OBJECT ENCODING calls compact.
     pub encodings: EncodingSettings,
-    /// What is kept of what takes long.
+    /// SLOWLOG and latency settings.
     pub timing: TimingSettings,
     /// How long a script may run before other clients get BUSY; 0 means never.
     pub busy_reply_threshold_ms: AtomicU64,
@@ -182,7 +181,7 @@ impl Settings {
         self.replication.policy()
     }
 
-    /// Whether somebody has set this parameter, be it to its default.
+    /// Whether the parameter was set explicitly, even if to its default.
     #[must_use]
     pub fn is_given(&self, name: &str) -> bool {
         self.given.read().unwrap_or_else(PoisonError::into_inner).contains(name)
@@ -281,7 +280,7 @@ pub struct LagLimits {
 }
 
 impl Fsync {
-    /// The option's words.
+    /// The value of the `fsync` parameter.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -291,7 +290,7 @@ impl Fsync {
         }
     }
 
-    /// Reads the option's words.
+    /// Parses a value of the `fsync` parameter.
     #[must_use]
     pub fn parse(word: &[u8]) -> Option<Fsync> {
         [Fsync::Always, Fsync::Everysec, Fsync::No]

@@ -1,6 +1,4 @@
-//! How the values of parameters are spelled: parsed from text, and shown.
-//!
-//! The words of refusals are Redis's.
+//! Parses and formats parameter values, with Redis's error messages.
 
 use trefoil_commands::parse_i64;
 
@@ -39,7 +37,7 @@ pub struct OutputLimit {
     pub soft_seconds: u64,
 }
 
-/// What texts a parameter takes.
+/// A parameter's type and valid range.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
     /// Two words: the one for false, the one for true.
@@ -52,7 +50,7 @@ pub enum Shape {
     Word(&'static [&'static str]),
     /// Any bytes.
     Text,
-    /// A text in a form of its own, which this puts into its plainest spelling, or refuses.
+    /// Text that this function validates and normalizes.
     Checked(fn(&[u8]) -> Result<Vec<u8>, &'static str>),
     /// Pairs of seconds and changes; empty for none.
     SavePoints,

@@ -1,6 +1,6 @@
-//! A command about more than lies on one node: its parts, each for a node that has what it is about, and the reply that theirs make.
+//! Scatter-gather for commands whose keys are stored on several nodes.
 //!
-//! How a command is divided and what comes of the replies say the tips that Redis gives to proxies of clusters with it.
+//! The command's Redis Cluster tips determine how it is split and how the replies are combined.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use trefoil_replica::regions::Home;
 use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::Value;
 
-/// What one node is to do.
+/// The subcommand for one node.
 pub struct Part {
-    /// Which.
+    /// The target node.
     pub home: Arc<Home>,
-    /// Of what it walks over only these shards count.
+    /// Restricts a keyspace scan to these shards.
     pub within: Shards,
     /// The command, encoded.
     pub command: Vec<u8>,
@@ -22,7 +22,7 @@ pub struct Part {
     pub keys: Vec<usize>,
 }
 
-/// See the module.
+/// The remaining parts of a split command, and the replies so far.
 pub struct ScatterGather {
     /// Those that are yet to be sent.
     parts: VecDeque<Part>,
@@ -84,7 +84,7 @@ impl ScatterGather {
         self.answers.push((std::mem::take(&mut self.keys), answer));
     }
 
-    /// What the client is told.
+    /// Writes the combined reply.
     pub fn reply(mut self, out: &mut Reply<'_>) {
         let failed = self.answers.iter().find_map(|(_, answer)| match answer {
             Value::Error(text) => Some(String::from_utf8_lossy(text).into_owned()),

@@ -1,13 +1,11 @@
-//! Commands that take long, and the thread that runs them.
+//! Runs long commands on a background thread, with optimistic concurrency control.
 //!
-//! A worker sets the keys of such a command apart ([`Txn::set_apart`]) and hands it over; the connection waits, the
-//! worker goes on. When it is done the worker runs the command again, finds what came of it, and has the keys adopt
-//! that. So nobody holds a key for longer than a moment, and no client waits for what another one does.
+//! The worker detaches a snapshot of the keys (`Txn::set_apart`), submits the command and parks the
+//! connection. When the result is ready, the worker installs it if the keys have not changed. Locks
+//! are held only briefly, so other clients do not wait.
 //!
-//! The thread takes one command at a time. While it is busy, workers do such commands themselves: apart as well, and
-//! outside the exclusive gate.
-//!
-//! [`Txn::set_apart`]: trefoil_store::txn::Txn::set_apart
+//! The thread runs one command at a time. While it is busy, workers run long commands themselves,
+//! also on detached keys and outside the exclusive gate.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, PoisonError};
@@ -23,7 +21,7 @@ use crate::sync::{Condvar, Mutex, MutexGuard};
 use crate::table::Run;
 use crate::waiters::Request;
 
-/// The way to the thread.
+/// The submission slot of the background thread.
 #[derive(Default)]
 pub struct LongCalls {
     state: Mutex<State>,
@@ -51,18 +49,18 @@ pub(crate) struct LongCall {
     pub(crate) effort: Effort,
 }
 
-/// What a command takes.
+/// A long command's cost and retry state.
 #[derive(Clone, Copy)]
 pub(crate) struct Effort {
     /// Elements that it goes through, about.
     pub(crate) elements: u64,
-    /// So many times it was done for nothing, because its keys changed meanwhile.
+    /// Attempts discarded because the keys changed meanwhile.
     pub(crate) failures: u32,
-    /// The reign in which its keys were set apart: in another one they may be as new, and others.
+    /// The role generation at detachment. Key versions are not comparable across generations.
     pub(crate) role_generation: u64,
 }
 
-/// What came of it.
+/// The result of a long command.
 pub(crate) struct Finished {
     pub(crate) apart: Apart,
     pub(crate) writer: Writer,
@@ -76,14 +74,14 @@ pub(crate) struct Finished {
     pub(crate) took_ns: u64,
 }
 
-/// Where what came of a command is put for its session.
+/// A slot that receives the result for a waiting session.
 pub struct Completion {
     address: Address,
     finished: Mutex<Option<Finished>>,
 }
 
 impl LongCall {
-    /// Runs it, on its keys apart.
+    /// Runs the command on its detached keys.
     pub(crate) fn run(self) -> Finished {
         let LongCall { request, db, protocol, string_len_max, reply_len_max, .. } = self;
         let LongCall { apart, mut writer, effort, .. } = self;
@@ -107,7 +105,7 @@ impl LongCall {
 }
 
 impl Completion {
-    /// What has come of it already.
+    /// Creates a slot that is already filled.
     pub(crate) fn kept(address: Address, finished: Finished) -> Arc<Completion> {
         Arc::new(Completion { address, finished: Mutex::new(Some(finished)) })
     }
@@ -122,7 +120,7 @@ impl Completion {
 }
 
 impl LongCalls {
-    /// Hands a command of a session over, or gives it back: the thread has something else to do.
+    /// Submits a command, or returns it if the thread is busy.
     pub(crate) fn hand_over(
         &self,
         call: Box<LongCall>,

@@ -1,5 +1,5 @@
-//! What the peers thread keeps on disk besides the log: the role that people gave this node, and the
-//! nodes whose acknowledgements count. Small text files, replaced as a whole.
+//! Replication state in the data directory, such as the configured role and the electable set. Each
+//! item is a small text file that is replaced atomically.
 
 use std::fmt::Write as _;
 use std::io;
@@ -23,7 +23,7 @@ pub const INCOMING: &str = "incoming.part";
 /// The table of the piece that holds the databases' names instead of entries.
 pub const NAMES_TABLE: u8 = 255;
 
-/// That of pieces that say how the region stands among others, and what gave way to what they have written.
+/// The table of the pieces that hold replication progress and the conflict log.
 pub const PROGRESS_TABLE: u8 = 254;
 
 const ROLE: &str = "replication.role";
@@ -40,16 +40,16 @@ pub struct LeaderAddress {
     pub host: String,
     /// A port of it.
     pub port: u16,
-    /// Which one.
+    /// The protocol spoken on `port`.
     pub door: PortKind,
 }
 
-/// What is behind a port.
+/// Distinguishes a client port from a peer port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PortKind {
-    /// Clients are served there; they can ask for the other one.
+    /// The RESP port, where REPLICATION PEER returns the peer port.
     Clients,
-    /// Other nodes are.
+    /// The peer protocol's port.
     Peers,
 }
 
@@ -67,10 +67,10 @@ pub enum SavedRole {
     },
 }
 
-/// Keeps who this node is, as the server's `node.id` has it.
+/// Writes `node.id`.
 ///
 /// # Errors
-/// It is not certain to be on disk.
+/// The write or the sync failed.
 pub fn save_identity<D: Disk>(disk: &D, identity: Identity) -> io::Result<()> {
     let Identity { node, cluster } = identity;
     save(disk, "node.id", &format!("node {node}\ncluster {cluster}\n"))
@@ -99,10 +99,10 @@ pub fn load_role<D: Disk>(disk: &D) -> io::Result<Option<SavedRole>> {
     load(disk, ROLE, parse_role)
 }
 
-/// Keeps the role.
+/// Stores the role.
 ///
 /// # Errors
-/// It is not certain to be on disk.
+/// The write or the sync failed.
 pub fn save_role<D: Disk>(disk: &D, role: &SavedRole) -> io::Result<()> {
     let mut text = String::new();
     match role {
@@ -127,10 +127,10 @@ pub fn load_members<D: Disk>(disk: &D) -> io::Result<SavedMembers> {
     Ok(load(disk, MEMBERS, parse_members)?.unwrap_or_default())
 }
 
-/// Keeps the members.
+/// Stores the electable set.
 ///
 /// # Errors
-/// It is not certain to be on disk.
+/// The write or the sync failed.
 pub fn save_members<D: Disk>(disk: &D, members: &SavedMembers) -> io::Result<()> {
     let mut text = format!("acks {}\n", members.acks);
     for node in &members.nodes {
@@ -148,10 +148,10 @@ pub fn load_generation<D: Disk>(disk: &D) -> io::Result<u64> {
     Ok(load(disk, GENERATION, parse)?.unwrap_or(0))
 }
 
-/// Keeps how often it has.
+/// Stores the number of starts.
 ///
 /// # Errors
-/// It is not certain to be on disk.
+/// The write or the sync failed.
 pub fn save_generation<D: Disk>(disk: &D, generation: u64) -> io::Result<()> {
     save(disk, GENERATION, &format!("generation {generation}\n"))
 }
@@ -210,10 +210,10 @@ pub fn load_witness<D: Disk>(disk: &D) -> io::Result<bool> {
     Ok(load(disk, MEMBER_KIND, parse)?.is_some())
 }
 
-/// Keeps that it is.
+/// Marks the directory as a witness's.
 ///
 /// # Errors
-/// It is not certain to be on disk.
+/// The write or the sync failed.
 pub fn save_witness<D: Disk>(disk: &D) -> io::Result<()> {
     save(disk, MEMBER_KIND, "witness\n")
 }

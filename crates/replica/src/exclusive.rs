@@ -1,15 +1,12 @@
-//! The exclusive gate: either all workers run batches, or one of them runs something alone.
+//! The exclusive gate: a non-blocking big-reader lock over the whole keyspace.
 //!
-//! A big-reader lock that nobody blocks on. A worker enters its own shared side once per batch, on a
-//! cache line of its own. One that needs to be alone claims the gate, which keeps others from
-//! entering again, and tries until all have left; meanwhile its connection is parked and its thread
-//! goes on.
+//! A worker takes shared access once per batch, on its own cache line. For exclusive access it
+//! claims the gate, which keeps others from entering, and retries until they have left. Meanwhile
+//! the connection is parked and the thread keeps running.
 //!
-//! [`ExclusiveGate`] is what the workers share, a [`GateHandle`] is one worker's dealings with it.
-//!
-//! Invariants: while a worker is alone, no other is inside; at most one claims at a time; whoever
-//! may have kept a claimant waiting wakes it, and whoever gives a claim up wakes all; a claim is
-//! given up at the end of a turn in which nobody on that worker wanted it any more.
+//! Invariants: there is at most one claim; no thread is inside during another's exclusive access; a
+//! thread that may have delayed the claimant wakes it; releasing a claim wakes all threads; a claim
+//! is released at the end of a turn in which no connection needed it.
 
 use crossbeam_utils::CachePadded;
 
@@ -18,7 +15,7 @@ use crate::sync::{AtomicBool, AtomicUsize};
 
 const FREE: usize = usize::MAX;
 
-/// See the module.
+/// The shared lock state. Each thread uses it through a [`GateHandle`].
 pub struct ExclusiveGate {
     claimed_by: CachePadded<AtomicUsize>,
     inside: Box<[CachePadded<AtomicBool>]>,
@@ -30,7 +27,7 @@ pub enum Wake {
     /// Nobody waits.
     #[default]
     None,
-    /// One waits to be alone.
+    /// The thread that is waiting for exclusive access.
     One(usize),
     /// They were kept out, and may come in again.
     All,
@@ -89,8 +86,8 @@ impl ExclusiveGate {
         Some(self.claimed_by.load(SeqCst)).filter(|&claimant| claimant != FREE)
     }
 
-    /// Does something inside, for a party that is no worker and has the last seat (snapshots). None:
-    /// somebody is alone or wants to be. Says which worker is to be woken.
+    /// Runs `work` with shared access in the last slot, which belongs to the snapshot thread.
+    /// Returns `None` if the gate is claimed, and the workers to wake.
     pub fn visit<T>(&self, work: impl FnOnce() -> T) -> (Option<T>, Wake) {
         let seat = self.inside.len() - 1;
         if let Some(claimant) = self.enter(seat) {
@@ -116,7 +113,7 @@ impl ExclusiveGate {
     }
 }
 
-/// One worker's dealings with the gate, from turn to turn.
+/// One thread's access to the gate.
 #[derive(Debug)]
 pub struct GateHandle {
     worker: usize,
@@ -132,7 +129,7 @@ pub struct GateHandle {
 }
 
 impl GateHandle {
-    /// Outside.
+    /// Creates a handle that holds no access.
     #[must_use]
     pub fn new(worker: usize) -> GateHandle {
         GateHandle {
@@ -145,7 +142,7 @@ impl GateHandle {
         }
     }
 
-    /// A pass that stays outside, for a worker that stands in for one that is alone.
+    /// Creates a handle that never enters, for the stand-in of a worker with exclusive access.
     #[must_use]
     pub fn barred(worker: usize) -> GateHandle {
         GateHandle { is_barred: true, ..GateHandle::new(worker) }
@@ -164,7 +161,7 @@ impl GateHandle {
         self.claiming
     }
 
-    /// Begins a turn: comes in, unless somebody is alone or wants to be.
+    /// Starts a turn with shared access, unless the gate is claimed.
     #[inline]
     pub fn begin(&mut self, gate: &ExclusiveGate) {
         self.wanted = false;
@@ -201,9 +198,8 @@ impl GateHandle {
         std::mem::take(&mut self.wake)
     }
 
-    /// Claims the gate, or goes on claiming it. True: this worker is alone until
-    /// [`GateHandle::leave_exclusive`]. False: it is outside, because others can't be alone or leave us alone
-    /// while it runs batches; the command is to be run again when the worker is woken.
+    /// Claims the gate. On true, access is exclusive until [`Self::leave_exclusive`]. On false, the
+    /// worker has no access at all and must retry the command when it is woken.
     #[must_use]
     pub fn try_exclusive(&mut self, gate: &ExclusiveGate) -> bool {
         if self.is_barred {
@@ -224,14 +220,13 @@ impl GateHandle {
         self.wanted = false;
     }
 
-    /// Gives the gate back and goes on as one of many.
+    /// Downgrades from exclusive to shared access.
     pub fn leave_exclusive(&mut self, gate: &ExclusiveGate) {
         self.give_up(gate);
         self.enter(gate);
     }
 
-    /// A connection that may have wanted to be alone is gone, and its claim with it. Whom it kept
-    /// out is to be woken, this worker as well.
+    /// Drops the claim of a closed connection. Returns the workers to wake, including this one.
     #[must_use]
     pub fn abandon(&mut self, gate: &ExclusiveGate) -> Wake {
         if !self.claiming {

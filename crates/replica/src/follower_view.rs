@@ -1,19 +1,19 @@
-//! What a worker of a follower knows of the node during a turn, so that each read need not ask.
+//! A worker's per-turn cache of replication status, which keeps shared state off the read path.
 
 use trefoil_clock::{EpochTable, Lsn, NodeId, Position};
 
 use crate::replica::Replica;
 use crate::replication::LinkState;
 
-/// See the module. Of a node that leads it is not kept up to date.
+/// The cached status. It is refreshed only on followers.
 #[derive(Default)]
 pub struct FollowerView {
     /// Which state of [`crate::replication::Replication`] the rest is of.
     version: u64,
     pub epochs: EpochTable,
-    /// Whom commands may be sent to. None: who leads is not known.
+    /// The node to forward commands to, if the leader is known.
     pub leader: Option<NodeId>,
-    /// Records come.
+    /// The replication link is up.
     pub is_linked: bool,
     /// The last record that the leader is known to have.
     pub leader_end: Lsn,
@@ -44,8 +44,7 @@ impl FollowerView {
         self.applied = replica.keyspace.sequencer().last_lsn();
     }
 
-    /// Whether this history went another way before it came to a record. An epoch that is not known
-    /// here yet may be one to come.
+    /// Whether `seen` is on a diverged branch. An unknown later epoch does not count as diverged.
     pub fn has_lost(&self, seen: Position) -> bool {
         self.epochs.last().is_some_and(|last| seen.epoch <= last.epoch)
             && self.epochs.position(seen.lsn) != seen

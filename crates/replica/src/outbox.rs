@@ -53,7 +53,7 @@ impl Outbox {
         self.wanted.load(Ordering::Relaxed)
     }
 
-    /// Told by the peers thread: messages are taken, or not any more.
+    /// Set by the peer thread: messages are taken, or not any more.
     pub fn set_wanted(&self, wanted: bool) {
         self.wanted.store(wanted, Ordering::Relaxed);
         if !wanted {

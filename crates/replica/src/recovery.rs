@@ -1,13 +1,12 @@
-//! Start: the newest valid snapshot, then the log from where it began. A running node does the same when
-//! its history was cut or a snapshot was installed.
+//! Recovery: loads the newest valid snapshot and replays the log from the snapshot's start. It runs
+//! at startup, after a log truncation and after a full sync.
 //!
-//! Invariants: nothing is served before the log has been replayed up to the snapshot's end (rule
-//! 13); a snapshot that ends behind the log's end, or that is damaged, is passed over for an older
-//! one, and said so; damage changes nothing on disk. A snapshot's name alone proves that the log was
-//! durable up to its end, so a log that ends earlier is never taken for a whole one. Once an older
-//! snapshot was used instead, a newer one is void for ever: its records will be numbered again.
-//! Records that a cut of history voids are not applied. An epoch that anything on the disk tells of is
-//! never used for other records.
+//! * Nothing is served until replay reaches the snapshot's end (safety rule 13).
+//! * A snapshot that is damaged or ends after the log is reported and skipped for an older one.
+//!   It is then invalid for good, because its LSNs will be reused.
+//! * A snapshot's file name proves that the log was durable up to its end, exposing a short log.
+//! * Corruption causes no change on disk.
+//! * Truncated records are not applied, and no epoch found on disk is reused.
 
 mod attempt;
 mod epochs;
@@ -69,7 +68,7 @@ fn list(rejected: &[Rejected]) -> String {
     lines.join("; ")
 }
 
-/// What was found.
+/// A summary of what recovery found on disk.
 #[derive(Debug)]
 pub struct Report {
     /// Keys in the snapshot that was loaded.
@@ -82,8 +81,8 @@ pub struct Report {
     pub snapshot_bytes: u64,
     /// Newer ones that could not be used.
     pub rejected: Vec<Rejected>,
-    /// Nothing is served before this record is applied (rule 13). It may be behind the log's end only if
-    /// the snapshot came from another node.
+    /// Nothing is served until this record is applied (safety rule 13). It can exceed the log's end
+    /// only if the snapshot came from another node.
     pub ready_after: Lsn,
     /// What the log held.
     pub log: Recovered,
@@ -99,7 +98,7 @@ pub struct Report {
     pub next_epoch: Epoch,
 }
 
-/// A keyspace as it was, and the log to go on with.
+/// The recovered keyspace and log of a leader.
 pub struct Started<D: Disk> {
     /// The data.
     pub keyspace: Keyspace,
@@ -109,7 +108,7 @@ pub struct Started<D: Disk> {
     pub report: Report,
 }
 
-/// A log to go on with; no epoch has begun.
+/// A recovered log in which no new epoch has started.
 pub struct Loaded<D: Disk> {
     /// The log.
     pub writer: Writer<D>,
@@ -140,13 +139,11 @@ pub fn start<D: Disk>(disk: D, options: StartOptions) -> Result<Started<D>, Star
     Ok(Started { keyspace, writer, report })
 }
 
-/// Loads what the disk holds into a keyspace, whatever that held before. Begins no epoch: a node that
-/// follows does not, one that leads calls [`Loaded::lead`].
-///
-/// Nobody else uses the keyspace meanwhile, nor the log, whose writer is gone.
+/// Replaces the keyspace's contents with the data on disk. The caller must have exclusive use of
+/// the keyspace and the log. A leader then starts an epoch with [`Loaded::lead`].
 ///
 /// # Errors
-/// The keyspace holds nothing of use then.
+/// Recovery failed, and the keyspace's contents are unusable.
 pub fn load_into<D: Disk>(
     keyspace: &Keyspace,
     disk: D,

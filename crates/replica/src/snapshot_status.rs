@@ -1,10 +1,7 @@
-//! Who wants a snapshot, whether one is being taken, and how the last one went.
+//! Snapshot requests and results, shared between the workers and the snapshot thread.
 //!
-//! Workers ask and look; the snapshot thread waits here, takes it and tells. A snapshot has a
-//! ticket, so that who waits for one (SAVE) knows its own.
-//!
-//! Invariants: one snapshot at a time; `finished <= begun <= finished + 1` in tickets; a flag here
-//! is behind the truth for at most the time of a call.
+//! Snapshots run one at a time and are numbered, so that SAVE can wait for its own. Invariant:
+//! `finished <= begun <= finished + 1`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock};
@@ -17,7 +14,7 @@ use trefoil_config::SavePoint;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Busy;
 
-/// What the snapshot thread is to do.
+/// The snapshot thread's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotWork {
     /// Take one.
@@ -28,7 +25,7 @@ pub enum SnapshotWork {
     Stop,
 }
 
-/// See the module.
+/// The requested, running and last completed snapshots.
 #[derive(Default)]
 pub struct SnapshotStatus {
     state: Mutex<State>,
@@ -69,7 +66,7 @@ impl SnapshotStatus {
         self.ask_with(&mut self.lock()).map(|_| ())
     }
 
-    /// Asks for one, and if one is being taken, for another one after it. Whether that is so.
+    /// Requests a snapshot. Returns true if it has to wait for a running one.
     pub fn ask_or_schedule(&self) -> bool {
         let mut state = self.lock();
         let busy = self.ask_with(&mut state).is_err();
@@ -136,8 +133,7 @@ impl SnapshotStatus {
         true
     }
 
-    /// For the snapshot thread: it ended, well if there is an LSN up to which the log is covered,
-    /// and the count of the log's bytes at that time.
+    /// Records the result. On success, `covered` is the start LSN and the log's byte count then.
     pub fn on_finished(&self, now_ms: u64, covered: Option<(Lsn, u64)>) {
         let mut state = self.lock();
         state.finished = state.begun;
@@ -167,8 +163,7 @@ impl SnapshotStatus {
         self.asked.notify_all();
     }
 
-    /// No snapshot may be taken from now on, because the data is about to be exchanged. False: one is
-    /// still being taken, and will soon be given up; to be asked again.
+    /// Blocks snapshots while the data is replaced. Returns false until a running one has aborted.
     #[must_use]
     pub fn hold(&self) -> bool {
         let mut state = self.lock();

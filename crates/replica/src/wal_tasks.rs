@@ -1,7 +1,6 @@
-//! Carries out what the peers thread asks of the log thread, between two rounds of the driver.
+//! Runs tasks from the peer thread between iterations of the log driver.
 //!
-//! The log's writer, the data and the files change together here, and in an order that a crash at any
-//! place leaves in a state from which a start goes on.
+//! A task changes the log writer, the keyspace and the files in an order that is safe to crash in.
 
 use std::io;
 

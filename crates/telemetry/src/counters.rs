@@ -1,5 +1,4 @@
-//! What INFO reports, besides the counters of the store: one set per worker, written by its owner
-//! with relaxed stores, summed by whoever asks.
+//! Command and traffic statistics for INFO. Each worker writes its own, and readers sum them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::PoisonError;
@@ -18,7 +17,7 @@ const SAMPLE_EVERY_MS: u64 = 100;
 const ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_LENGTH_MAX: usize = 32;
 
-/// What is counted of a command on one worker.
+/// One worker's statistics for one command.
 #[derive(Default)]
 pub struct Calls {
     /// It ran, well or not.
@@ -65,7 +64,7 @@ pub struct Traffic {
     pub output_bytes: Count,
 }
 
-/// See the module.
+/// The statistics of all workers, with samples for computing rates.
 pub struct Counters {
     calls: Box<[Arc<[Calls]>]>,
     traffic: Box<[CachePadded<Traffic>]>,

@@ -1,5 +1,4 @@
-//! Commands that ask the cluster for something: the request goes to whoever leads the control plane, and
-//! the connection waits for the answer.
+//! Sends a command's request to the control plane's leader and waits for the result.
 
 use std::sync::Arc;
 
@@ -11,12 +10,11 @@ use trefoil_node::session::{Asked, Waiting};
 use trefoil_node::worker::NodeCall;
 use trefoil_replica::control_plane::Answer;
 
-/// So long at most; the control thread itself gives up sooner.
+/// The request timeout. The control thread's own timeout is shorter.
 pub(super) const PATIENCE_MS: u64 = 20_000;
-/// Whoever has just begun to lead the control plane has heard of nobody yet. It is asked again for so
-/// long, milliseconds.
+/// How long to retry while a new Raft leader has not yet heard from the members.
 pub(super) const EARLY_MS: u64 = 1_500;
-/// This often.
+/// The interval between those retries.
 pub(super) const AGAIN_MS: u64 = 100;
 
 const BUSY: CommandError = CommandError::Other("ERR too many cluster requests are pending");
@@ -28,7 +26,7 @@ const ALONE: CommandError = CommandError::Other(
     "ERR this node is alone: form a cluster by starting other nodes with --join",
 );
 
-/// What is agreed upon, as this node knows it.
+/// This node's copy of the replicated cluster state.
 pub(super) fn view(call: &NodeCall<'_>) -> Result<Arc<ControlView>, CommandError> {
     call.worker.node.control_plane.view().ok_or(UNKNOWN_YET)
 }
@@ -41,7 +39,7 @@ pub(super) fn view_of_cluster(call: &NodeCall<'_>) -> Result<Arc<ControlView>, C
     view(call)
 }
 
-/// Asks when the command comes. None: the answer is not there yet, and the command is to be run again.
+/// Submits the request on the first call. Returns `None` while the command must be retried.
 pub(super) fn ask(
     call: &mut NodeCall<'_>,
     request: impl FnOnce() -> Request,
@@ -122,7 +120,7 @@ fn read(answer: Answer) -> Result<Done, CommandError> {
     answer.map_err(refusal)
 }
 
-/// Why nothing came of it, or that this is not known.
+/// Converts a failed request to an error reply.
 pub(super) fn refusal(error: RequestError) -> CommandError {
     let code = match error {
         RequestError::Unanswered => "UNKNOWN",

@@ -1,4 +1,4 @@
-//! CONFIG: the configuration by name.
+//! CONFIG: reads, changes and rewrites the configuration.
 
 use std::sync::atomic::Ordering::Relaxed;
 

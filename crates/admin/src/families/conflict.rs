@@ -1,4 +1,4 @@
-//! CONFLICT: what several regions wrote at once, which of it is shown, and who decides that.
+//! CONFLICT: inspects concurrent writes and manages the conflict handler.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! CONSISTENCY and SESSION: what a connection's commands see, and its session on other nodes.
-//! READONLY, READWRITE and ASKING, which clients of clusters send, change nothing here.
+//! CONSISTENCY and SESSION: read guarantees, and moving a session between nodes. READONLY,
+//! READWRITE and ASKING are accepted for cluster clients and have no effect.
 
 mod level;
 mod reads;

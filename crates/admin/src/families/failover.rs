@@ -1,8 +1,7 @@
-//! FAILOVER: another node is to lead. Redis's command, and what we add: a plan, and a failover that is
-//! waited for.
+//! FAILOVER, with the extensions PLAN and NOW. Any member accepts it.
 //!
-//! Any member of the cluster may be asked. The leader lets writes wait, sees that the next one has
-//! everything, and gives its lease back: clients wait, they get no errors.
+//! The leader pauses writes, waits for its successor to catch up and releases its lease, so clients
+//! see a delay but no errors.
 
 mod begin;
 mod now;

@@ -1,4 +1,4 @@
-//! Answers that are maps of named values: a map in RESP3, names and values in turn in RESP2.
+//! Builds replies of named fields: a map in RESP3, a flat array in RESP2.
 
 use trefoil_wire::resp::Reply;
 

@@ -1,4 +1,4 @@
-//! What the HELP subcommands and the containers themselves answer.
+//! Shared handlers for HELP subcommands and container commands.
 
 use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};

@@ -1,4 +1,4 @@
-//! HINTS: what this node keeps for others that are away.
+//! HINTS: the state of hinted handoff to unavailable replicas.
 
 use std::sync::Arc;
 

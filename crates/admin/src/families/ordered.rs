@@ -1,5 +1,4 @@
-//! Commands that the peers thread carries out: the reply comes once that is done, so that what is sent
-//! behind them finds the new state.
+//! Runs commands on the peer thread and delays the reply, so that later commands see their effect.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,8 +19,7 @@ const NOT_YET: CommandError = CommandError::Other(
     "UNKNOWN the request was accepted but has not completed; check ROLE and REPLICATION MEMBERS",
 );
 
-/// Gives the order when the command comes and answers when it is carried out. Within a transaction,
-/// where nothing waits, it answers at once.
+/// Submits a command and replies when it is done, or immediately inside a transaction.
 pub(super) fn carry_out(
     call: &mut NodeCall<'_>,
     order: impl FnOnce() -> PeerCommand,
@@ -54,8 +52,7 @@ pub(super) fn carry_out(
     Ok(Flow::Retry)
 }
 
-/// Changes parameters, all or none. What says when writes are acknowledged or refused is in force when
-/// this is answered.
+/// Sets parameters atomically, and replies once any new acknowledgement policy is in effect.
 pub(super) fn configure(
     call: &mut NodeCall<'_>,
     pairs: &[(&[u8], &[u8])],

@@ -1,7 +1,6 @@
-//! Durability on demand: SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF, SHUTDOWN.
+//! SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF and SHUTDOWN.
 //!
-//! There is no fork and no second format: every one of them is a snapshot, after which the log
-//! before it goes. SAVE holds only its own connection, not the server (COMPATIBILITY.md).
+//! Every kind of save takes a snapshot and then trims the log. SAVE blocks only its own connection.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};

@@ -1,4 +1,4 @@
-//! REPLICAOF, and ROLE: who leads and who follows, in Redis's words.
+//! REPLICAOF, SLAVEOF and ROLE.
 
 use std::net::IpAddr;
 

@@ -1,9 +1,7 @@
-//! WAIT and WAITAOF: a client waits until what it wrote is safer.
+//! WAIT and WAITAOF: block until earlier writes are replicated or durable.
 //!
-//! WAIT counts followers whose readers see it, WAITAOF those that have it on disk, and this node's own
-//! disk, whatever the fsync policy is. What it waits for is everything written until the command
-//! came, by any client: at least its own writes. A connection that waits is woken by what
-//! followers acknowledge.
+//! WAIT counts followers that applied them. WAITAOF counts followers that synced them, and the
+//! local disk under any fsync policy. Both cover the earlier writes of all clients.
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};

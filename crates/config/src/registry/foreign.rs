@@ -1,7 +1,7 @@
-//! Parameters of Redis that decide nothing here, so that its configuration files and tools work.
+//! Redis parameters that have no effect, accepted so that existing files and tools work.
 //!
-//! Two kinds. What would only tune something that is done in another way is remembered. What promises
-//! something that is not there has one value, and another is refused with the reason.
+//! Tuning parameters are only stored. A parameter for an unsupported feature accepts one value and
+//! rejects others with a reason.
 
 use super::{ANY, Parameter, Place, Shape, YES_NO, parameter};
 

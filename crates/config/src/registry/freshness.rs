@@ -1,4 +1,4 @@
-//! The parameters of what followers answer, and of answers that do not come.
+//! Parameters for read consistency, forwarding and reply timeouts.
 
 use super::{COUNT, Parameter, parameter};
 use crate::place::Place;

@@ -1,4 +1,4 @@
-//! Parameters about what takes long.
+//! Parameters for SLOWLOG and latency tracking.
 
 use super::{ANY, Parameter, Place, Shape, YES_NO, parameter};
 

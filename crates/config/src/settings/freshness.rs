@@ -1,4 +1,4 @@
-//! What can be configured of what a follower answers, and of answers that do not come.
+//! Settings for read consistency, forwarding and reply timeouts.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
@@ -22,7 +22,7 @@ pub struct FreshnessSettings {
     pub follower_writes: AtomicU8,
     /// How long an answer of the leader is waited for, milliseconds; 0: for ever.
     pub forward_timeout_ms: AtomicU64,
-    /// How long commands wait for somebody to lead, milliseconds; in a cluster that agrees on who does.
+    /// How long commands wait for an election, in milliseconds.
     pub leader_wait_ms: AtomicU64,
     /// How long a reply waits for acknowledgements, milliseconds; 0: for ever.
     pub ack_timeout_ms: AtomicU64,
@@ -53,7 +53,7 @@ impl FreshnessSettings {
     /// Names of `session-scope`.
     pub const SCOPES: &[&str] = &["host", "connection"];
 
-    /// How fresh reads are to be of connections that did not say.
+    /// The default read consistency.
     #[must_use]
     pub fn consistency(&self) -> Consistency {
         match self.default_consistency.load(Relaxed) {

@@ -1,4 +1,4 @@
-//! What can be configured of replication.
+//! Replication settings.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
@@ -32,7 +32,7 @@ pub struct ReplicationSettings {
     pub peer: RwLock<Vec<u8>>,
     /// Where other nodes are told to connect, `host:port`; empty: `peer`.
     pub peer_announce: RwLock<Vec<u8>>,
-    /// What nodes of a cluster prove to each other; empty: nothing.
+    /// The shared secret that authenticates peers; empty for none.
     pub peer_secret: RwLock<Vec<u8>>,
     /// Path of this node's certificate for its links; empty: links are not encrypted.
     pub peer_tls_cert_file: RwLock<Vec<u8>>,
@@ -64,17 +64,17 @@ pub struct ReplicationSettings {
     pub regions: RwLock<Vec<u8>>,
     /// This region is new, and waits for the data of the others.
     pub region_joins: AtomicBool,
-    /// Bytes per second that each other region is told at most; 0: as many as the link takes.
+    /// The send rate limit per remote region, in bytes per second; 0 for none.
     pub region_bandwidth: AtomicU64,
-    /// Bytes per second that are told of shards on their way to a node; 0: as many as it takes.
+    /// The send rate limit for shard moves, in bytes per second; 0 for none.
     pub move_bandwidth: AtomicU64,
-    /// So many regions have each shard: one of [`COPIES`].
+    /// The replication factor N: an index into [`COPIES`].
     pub copies: AtomicU8,
-    /// Regions keep records for others that are away.
+    /// Enables sloppy quorums with hinted handoff.
     pub sloppy: AtomicBool,
-    /// So many replicas tell what they hold before a command reads, the one that runs it included: one of [`QUORUMS`].
+    /// The read quorum R, including this node: an index into [`QUORUMS`].
     pub read_quorum: AtomicU8,
-    /// So many hold a write before it is acknowledged: the same.
+    /// The write quorum W, including this node: an index into [`QUORUMS`].
     pub write_quorum: AtomicU8,
     /// A label.
     pub zone: RwLock<Vec<u8>>,
@@ -92,15 +92,15 @@ pub const COPIES: &[&str] = &["all", "2", "3", "4", "5", "6", "7", "8"];
 /// The words of `r` and `w`.
 pub const QUORUMS: &[&str] =
     &["1", "2", "3", "4", "5", "6", "7", "8", "quorum", "all", "local_quorum"];
-/// The one that means more than half.
+/// The index that means a majority.
 pub const QUORUM: u8 = 8;
 const ALL: u8 = 9;
 const LOCAL_QUORUM: u8 = 10;
 
-/// Stands for a number of replicas: more than half of those in the zone of the one that runs a command. There are always fewer.
+/// A sentinel above any replica count: a majority of the replicas in the coordinator's zone.
 pub const LOCAL: u8 = 63;
 
-/// What one of [`QUORUMS`] means of so many replicas.
+/// Converts an index into [`QUORUMS`] to a number of replicas.
 #[must_use]
 pub fn quorum(word: u8, replicas: usize) -> u8 {
     match word {
@@ -111,7 +111,7 @@ pub fn quorum(word: u8, replicas: usize) -> u8 {
     }
 }
 
-/// More than half of so many.
+/// The smallest majority of `replicas`.
 #[must_use]
 pub fn majority(replicas: usize) -> usize {
     replicas / 2 + 1
@@ -120,14 +120,14 @@ pub fn majority(replicas: usize) -> usize {
 /// How many replicas take part in a command, the one that runs it included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quorums {
-    /// R: so many tell what they hold before it reads; or [`LOCAL`].
+    /// R: the replicas that must respond to a read, or [`LOCAL`].
     pub reads: u8,
-    /// W: so many hold what it writes before it is answered; or [`LOCAL`].
+    /// W: the replicas that must acknowledge a write, or [`LOCAL`].
     pub writes: u8,
 }
 
 impl Quorums {
-    /// Whether only replicas nearby count for some of it.
+    /// Whether either quorum is restricted to the local zone.
     #[must_use]
     pub fn are_local(self) -> bool {
         [self.reads, self.writes].contains(&LOCAL)
@@ -150,14 +150,14 @@ impl ReplicationSettings {
         }
     }
 
-    /// How many regions have each shard. None: all have everything.
+    /// The replication factor, or `None` if every node stores all data.
     #[must_use]
     pub fn copies(&self) -> Option<usize> {
         let word = self.copies.load(Relaxed);
         (word > 0).then_some(usize::from(word) + 1)
     }
 
-    /// How many of so many replicas take part in a command whose connection does not say it.
+    /// The default quorums for this number of replicas.
     #[must_use]
     pub fn quorums(&self, replicas: usize) -> Quorums {
         let count = |of: &AtomicU8| quorum(of.load(Relaxed), replicas);
@@ -180,7 +180,7 @@ impl ReplicationSettings {
         text(&self.sentinel_name).split_ascii_whitespace().map(str::to_owned).collect()
     }
 
-    /// So many automatic failovers within a minute are not held up; 0: any number.
+    /// The automatic failovers allowed per minute; 0 for no limit.
     #[must_use]
     pub fn failovers_free(&self) -> usize {
         usize::try_from(self.failover_per_minute_max.load(Relaxed)).unwrap_or(usize::MAX)

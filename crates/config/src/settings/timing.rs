@@ -1,4 +1,4 @@
-//! What is kept of what takes long: SLOWLOG, LATENCY, and the times in INFO.
+//! Settings for SLOWLOG, LATENCY and the latency figures in INFO.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};

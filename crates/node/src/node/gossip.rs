@@ -23,7 +23,7 @@ impl Node {
         }
     }
 
-    /// What this node, known to the others as `own`, tells about itself.
+    /// The metadata that this node gossips about itself.
     #[must_use]
     pub fn about(&self, own: &Member, raft_leader: Option<NodeId>) -> Metadata {
         let standing = self.control_plane.proposals.standing();

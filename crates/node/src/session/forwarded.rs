@@ -10,21 +10,21 @@ use crate::session::transaction::Queue;
 
 /// How a command goes to the leader, and what is done with its reply.
 pub struct ForwardedRequest {
-    /// Who is to do it.
+    /// The target node.
     pub to: NodeId,
-    /// Where that is, if it does not lead this node but has what does not lie here.
+    /// The target's address, if it is a shard owner instead of this node's leader.
     pub home: Option<Arc<Home>>,
-    /// The reply is passed on. If not, the client does not want to hear it (CLIENT REPLY).
+    /// Whether to relay the reply; false under CLIENT REPLY OFF or SKIP.
     pub heard: bool,
     /// It may change data: whether it did is unknown if the answer is lost.
     pub writes: bool,
-    /// It may take as long as it likes (WAIT).
+    /// The forwarding timeout does not apply, as for WAIT.
     pub patient: bool,
     /// EXEC: the commands that were queued here, to be queued there first.
     pub queue: Option<Box<Queue>>,
-    /// EXEC: it depends on keys that are watched over the connection that there is.
+    /// For EXEC: it depends on a WATCH made over the current forwarding connection.
     pub watched: bool,
-    /// It is about more than lies on one node, and goes to several.
+    /// Set if the command is split across several nodes.
     pub spread: Option<Box<ScatterGather>>,
     /// The database that is selected once this (EXEC) was carried out.
     pub selects: Option<u8>,

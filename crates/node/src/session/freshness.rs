@@ -1,4 +1,4 @@
-//! What one connection of a follower knows of its session, and what it has under way at the leader.
+//! A connection's consistency settings, session clock and forwarding state.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,7 +19,7 @@ use crate::session::{Restrictions, Session};
 /// Whom a node has failed stays with another one for so long, milliseconds.
 const STAYS_MS: u64 = 60_000;
 
-/// See the module. Boxed: connections to a leader have none.
+/// Per-connection consistency state. It is boxed because connections to a leader need none.
 #[derive(Default)]
 pub struct Freshness {
     /// CONSISTENCY; None: the default is in force.
@@ -32,9 +32,9 @@ pub struct Freshness {
     floors: u64,
     /// Since when the next read waits, Unix milliseconds.
     pub waits_since_ms: Option<u64>,
-    /// Whom its last command was sent to: there are those in flight, and the keys that it watches.
+    /// The node that has this connection's forwarded commands and watched keys.
     pub(crate) at: Option<NodeId>,
-    /// How the command that was just told to be forwarded goes.
+    /// The command that is about to be forwarded.
     pub(crate) forwarded: Option<ForwardedRequest>,
     /// Commands at the leader whose replies have not come.
     pub(crate) in_flight: u32,
@@ -46,17 +46,17 @@ pub struct Freshness {
     stays_until_ms: u64,
     /// The connection to the leader is to be given up: what is watched over it does not matter any more.
     gives_up: bool,
-    /// The other end is a node that forwards what its clients send, to the leader of this reign.
+    /// Set if the client is a forwarding node: the role generation in which it connected.
     pub peer_generation: Option<u64>,
     /// CONSISTENCY R and W: words of [`trefoil_config::settings::QUORUMS`]; None: the keyspace's are in force.
     pub quorums: [Option<u8>; 2],
-    /// What its last command was about, where not every node has everything.
+    /// The shards that the last command touched, under partial replication.
     pub(crate) shards: Option<Shards>,
-    /// Of what its commands walk over only these shards count: another node asks for its part.
+    /// Restricts keyspace scans to these shards, for another node's scatter-gather.
     pub within: Option<Shards>,
-    /// The question to other replicas whose answers say what may be read by all that has come until now; 0: none was asked.
+    /// The read barrier that covers all commands received so far, or 0.
     pub(crate) question: u64,
-    /// What it is about.
+    /// The shards that the read barrier covers.
     pub(crate) asked_about: Shards,
     /// Set between SESSION READS START and STOP.
     pub recorded_reads: Option<ReadTracker>,
@@ -77,8 +77,8 @@ enum Probe {
 }
 
 impl Freshness {
-    /// Whether the session's clock says all: the leader was asked after the connection was made, and
-    /// what it had acknowledged by then is applied here. If a probe has to be sent for that: None.
+    /// Whether this node has applied all that the leader had acknowledged when the connection
+    /// opened. Returns `None` if the caller must send a probe.
     pub(crate) fn is_probed(&mut self, probes: &Probes, applied: Lsn) -> Option<bool> {
         let ticket = match self.probe {
             Probe::None => probes.draw(),
@@ -120,7 +120,7 @@ impl Session {
         Quorums { reads: r.unwrap_or(reads), writes: w.unwrap_or(writes) }
     }
 
-    /// Who has to hold what the reply to its last command depends on. None: as many replicas as the keyspace says.
+    /// The write quorum for the last command's reply, or `None` for the keyspace's default.
     #[must_use]
     pub fn write_quorum(&self) -> Option<WriteQuorum> {
         let Freshness { quorums: [_, word], shards, .. } = **self.freshness.as_ref()?;
@@ -128,21 +128,21 @@ impl Session {
         (!is_usual).then_some(WriteQuorum { word, shards })
     }
 
-    /// The same of what others did, which may be about anything.
+    /// The write quorum for output that may depend on any shard.
     #[must_use]
     pub fn write_quorum_of_all(&self) -> Option<WriteQuorum> {
         let word = self.freshness.as_ref()?.quorums[1]?;
         Some(WriteQuorum { word: Some(word), shards: None })
     }
 
-    /// What CONSISTENCY R and W have said.
+    /// The values set with CONSISTENCY R and W.
     #[must_use]
     pub fn quorum_overrides(&self) -> [Option<&'static str>; 2] {
         let said = self.freshness.as_ref().map(|freshness| freshness.quorums).unwrap_or_default();
         said.map(|word| QUORUMS.get(usize::from(word?)).copied())
     }
 
-    /// More commands have come: what others told before says nothing of what these may read.
+    /// Invalidates the read barrier, which does not cover newly received commands.
     pub fn on_received(&mut self) {
         if let Some(freshness) = &mut self.freshness {
             freshness.question = 0;
@@ -217,7 +217,7 @@ impl Session {
         }
     }
 
-    /// The leader said where it stood behind what this session sent: the session has seen that much.
+    /// Advances the session to the leader's position after a forwarded command.
     pub fn on_leader_position(&mut self, node: &Node, at: Position) {
         if self.login.changes_users {
             node.await_users(at.lsn);
@@ -232,17 +232,17 @@ impl Session {
         }
     }
 
-    /// How the command goes to the leader that [`crate::worker::Flow::Forward`] was said of.
+    /// Takes the request after a command returned `Flow::Forward`.
     pub fn take_forwarded_request(&mut self) -> Option<ForwardedRequest> {
         self.freshness.as_mut()?.forwarded.take()
     }
 
-    /// Whether the connection to the leader is to be made anew; asked once.
+    /// Takes the flag that asks for a new connection to the leader.
     pub fn take_reconnect(&mut self) -> bool {
         self.freshness.as_mut().is_some_and(|freshness| std::mem::take(&mut freshness.gives_up))
     }
 
-    /// So many of its commands are at the leader or on their way; so many bytes may have to be sent again.
+    /// Records the number of forwarded commands in flight and the bytes kept for resending.
     pub fn set_in_flight(&mut self, commands: usize, kept_bytes: usize) {
         let freshness = self.freshness.get_or_insert_default();
         freshness.in_flight = u32::try_from(commands).unwrap_or(u32::MAX);
@@ -253,8 +253,7 @@ impl Session {
         }
     }
 
-    /// A leader did not carry out what it was sent. Whether that may be tried again: it is then put off
-    /// for a moment, unless somebody else leads by now.
+    /// Starts a backoff after node `by` did not execute a command. Returns whether to retry.
     pub fn put_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
         let is_placed = node.regions.as_ref().is_some_and(|it| it.map().copies().is_some());
         if !node.control_plane.is_managed() && !is_placed {
@@ -275,7 +274,7 @@ impl Session {
         }
     }
 
-    /// Whether a node has failed it lately, so that it is to stay with one that does not.
+    /// Whether a recent forwarding failure pins the connection to its current target.
     pub(crate) fn stays(&self, now_ms: u64) -> bool {
         self.freshness.as_ref().is_some_and(|freshness| now_ms < freshness.stays_until_ms)
     }
@@ -310,8 +309,7 @@ impl Session {
         self.restrictions.clear(Restrictions::AT_LEADER);
     }
 
-    /// The connection to the leader is gone, and with it what was watched there: the next EXEC comes to
-    /// nothing.
+    /// Handles a lost forwarding connection. Its watches are gone, so the next EXEC aborts.
     pub fn on_leader_lost(&mut self) {
         if self.needs_leader() {
             self.end_watching();
@@ -319,7 +317,7 @@ impl Session {
         }
     }
 
-    /// What was begun at a leader is given up, since it does not lead any more, or because it is over.
+    /// Discards the state that this connection had on the leader.
     pub(crate) fn abandon_leader(&mut self) {
         if self.needs_leader() {
             self.on_leader_lost();
@@ -333,7 +331,7 @@ impl Session {
         self.freshness.as_ref().is_some_and(|freshness| freshness.peer_generation.is_some())
     }
 
-    /// RESET: a new session. What it was is only remembered as far as it is still under way.
+    /// Starts a new session for RESET, keeping track of commands still in flight.
     pub fn reset_freshness(&mut self) {
         let Some(before) = self.freshness.take() else { return };
         let watched = self.needs_leader();

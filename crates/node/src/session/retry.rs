@@ -1,5 +1,4 @@
-//! Commands that a leader did not carry out are tried again for a while: another one may be about to
-//! lead, or the same one again.
+//! Backoff for forwarded commands that the leader did not execute, as during a failover.
 
 use trefoil_clock::NodeId;
 
@@ -8,7 +7,7 @@ const PAUSE_MS: u64 = 20;
 /// Who was not put off for so long begins anew, milliseconds.
 const FORGOTTEN_MS: u64 = 1_000;
 
-/// See the module. Times are Unix milliseconds.
+/// The retry state of one connection. Times are Unix milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RetryBackoff {
     /// Who did not carry them out.
@@ -18,7 +17,7 @@ pub(crate) struct RetryBackoff {
 }
 
 impl RetryBackoff {
-    /// Put off once more. None: that has gone on for too long.
+    /// Schedules another retry, or returns `None` after the timeout.
     pub(crate) fn once_more(
         before: Option<RetryBackoff>,
         by: NodeId,

@@ -1,4 +1,4 @@
-//! What is done with a read on a follower.
+//! Decides whether a follower serves a read, delays it or forwards it to the leader.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,7 +8,7 @@ use trefoil_replication::single_leader::{Consistency, Decision, ReadView, Sessio
 use crate::session::Session;
 use crate::worker::Worker;
 
-/// See the module.
+/// How a read is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadRoute {
     /// It is answered here.
@@ -17,7 +17,7 @@ pub enum ReadRoute {
     Wait,
     /// The leader answers it.
     Forward,
-    /// What the session saw is lost.
+    /// The session observed writes that a failover lost.
     Lost,
 }
 

@@ -103,7 +103,7 @@ impl Worker {
         alone
     }
 
-    /// Gives the gate back and goes on as one of many.
+    /// Downgrades from exclusive to shared access.
     pub(super) fn leave_exclusive(&mut self) {
         self.publish();
         self.node.timing.on_event(Event::Exclusive, self.stopwatch.since(self.alone_since));

@@ -1,15 +1,11 @@
-//! What a follower does with its leader's records: it applies those that are committed, in order,
-//! beside its readers.
+//! Applies the leader's committed records on a follower, in order and concurrently with reads.
 //!
-//! [`ApplyQueue`] is what the node shares, [`Applier`] the work of one thread, which is one more party
-//! of the exclusive gate: inside its shared side for a slice of records at a time, alone for those
-//! that empty or exchange tables. Sans-IO but for the sleep in [`Applier::run`].
+//! One thread runs the [`Applier`]. It takes the exclusive gate in shared mode for each batch, and
+//! exclusively for records that flush or swap tables. It does no I/O: the log thread receives the
+//! same messages separately.
 //!
-//! It logs nothing and decides nothing: the log thread gets the same messages by another way, and the
-//! watermark comes from the leader.
-//!
-//! Invariants: whatever is visible is committed; the stream's time is never behind a record that
-//! [`ApplyQueue::applied`] covers.
+//! Invariants: only committed data is visible; the replicated clock is never older than an applied
+//! record.
 
 #[cfg(all(test, shuttle))]
 mod interleavings;
@@ -31,13 +27,12 @@ use crate::replica::Replica;
 /// While there is more to do, others are told at the latest after so many slices.
 const SLICES_PER_CALL: u32 = 8;
 
-/// What a step came to.
+/// The result of a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     /// Everything that may be applied is.
     Idle,
-    /// Somebody runs alone, or others have still to leave for the applier to be alone: it is woken
-    /// when that is over.
+    /// Waiting for the exclusive gate, which will wake it.
     Blocked,
 }
 
@@ -47,7 +42,7 @@ enum Slice {
     Blocked,
 }
 
-/// See the module.
+/// The state of the thread that applies the leader's records.
 pub struct Applier {
     replica: Arc<Replica>,
     writer: Writer,
@@ -60,7 +55,7 @@ pub struct Applier {
 }
 
 impl Applier {
-    /// The applier of a node, with a seat at the gate and counters behind those of the workers.
+    /// Creates the applier. Its gate slot and counters follow those of the workers.
     #[must_use]
     pub fn new(replica: Arc<Replica>, on_applied: Box<dyn Fn() + Send>) -> Applier {
         let seat = replica.applier_seat();

@@ -1,4 +1,4 @@
-//! A part of a message: what the applier takes at once, and how it walks over it.
+//! Iterates over the committed records of a received message.
 
 use std::sync::Arc;
 
@@ -49,8 +49,7 @@ pub(crate) struct ApplyBatch {
 }
 
 impl ApplyBatch {
-    /// The next records, at most a slice of them and at most `count`, and the cursor behind them.
-    /// Records that are applied already are passed over.
+    /// Decodes up to `count` unapplied records, at most one slice, and returns the next cursor.
     pub(crate) fn gather(&self, count: usize) -> Result<(Vec<Record<'_>>, Cursor), ApplyFailure> {
         let mut records = Vec::with_capacity(count.min(SLICE_RECORDS));
         let (mut cursor, mut bytes, mut expected) = (self.cursor, 0, self.applied.next());

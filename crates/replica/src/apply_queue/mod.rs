@@ -1,13 +1,10 @@
-//! What waits to be applied, between the thread that receives records and the one that applies them.
+//! The queue of records that a follower has received but not yet applied.
 //!
-//! Records wait until they are known to be committed. The receiver pushes messages and raises the
-//! watermark; the applier takes shares, says how far it came, and sleeps while there is nothing it may
-//! do. Whoever waits for the exclusive gate while the applier is inside, or the other way round, rings
-//! here as at a worker's mailbox.
+//! The peer thread pushes messages and advances the commit position. The applier takes batches of
+//! committed records, and sleeps here until there are more or the exclusive gate wakes it.
 //!
-//! Invariants: records are applied in order, each once, none above the watermark; `bytes` is what was
-//! pushed and is not applied to its end; while the queue is paused the applier is neither inside the
-//! gate nor does it claim it.
+//! Invariants: only committed records are applied, in order and once; `bytes` counts messages not
+//! fully applied; a paused applier neither holds nor claims the gate.
 
 pub(crate) mod batch;
 
@@ -25,7 +22,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// The lowest limit that a small `maxmemory` leads to.
 const BYTES_MAX_FLOOR: u64 = 4 << 20;
 
-/// See the module.
+/// Received records, with the commit and applied positions.
 pub struct ApplyQueue {
     state: Mutex<State>,
     /// The applier sleeps here.
@@ -58,10 +55,10 @@ struct Waiting {
     last: Lsn,
 }
 
-/// What the applier may do while it waits.
+/// The condition that an idle applier waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum IdleWait {
-    /// There is something to do as soon as records may be applied.
+    /// Waiting for committed records.
     Ready,
     /// The exclusive gate is closed to it.
     Blocked,
@@ -80,7 +77,7 @@ impl State {
 }
 
 impl ApplyQueue {
-    /// An empty queue behind data that holds the records up to `applied`.
+    /// Creates an empty queue for a keyspace that reflects the log up to `applied`.
     #[must_use]
     pub fn new(applied: Lsn) -> ApplyQueue {
         ApplyQueue {
@@ -117,8 +114,8 @@ impl ApplyQueue {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether nothing more is to be received before something was applied. Never while all that waits
-    /// is not known to be committed: that is only heard of by receiving more.
+    /// Whether to stop receiving. Never true while nothing queued is committed, because the commit
+    /// position arrives on the same link.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.bytes() > self.bytes_max.load(Ordering::Relaxed) && self.lock().is_committed()
@@ -157,7 +154,7 @@ impl ApplyQueue {
         }
     }
 
-    /// Rings: the exclusive gate opened for the applier, or was left by others for it.
+    /// Wakes the applier to retry the exclusive gate.
     pub fn wake(&self) {
         self.lock().rung = true;
         self.bell.notify_one();
@@ -169,8 +166,7 @@ impl ApplyQueue {
         self.bell.notify_one();
     }
 
-    /// Keeps the applier from touching data. Returns when it does not, and claims no gate: at once, or
-    /// when its thread has ended a slice.
+    /// Pauses the applier, and blocks until it has finished its batch and released the gate.
     pub fn pause(&self) {
         let mut state = self.call_off();
         while state.engaged {
@@ -178,7 +174,7 @@ impl ApplyQueue {
         }
     }
 
-    /// The same for those who can't wait: whether it does not any more. If not, to be asked again.
+    /// Requests a pause without blocking. Returns whether the applier has paused yet.
     #[must_use]
     pub fn try_pause(&self) -> bool {
         !self.call_off().engaged
@@ -191,14 +187,13 @@ impl ApplyQueue {
         state
     }
 
-    /// Lets it go on.
+    /// Ends a pause.
     pub fn resume(&self) {
         self.lock().paused = false;
         self.bell.notify_one();
     }
 
-    /// Forgets everything that waits, because the data was or will be loaded anew: `applied` is the
-    /// last record that it holds then. Nothing above it counts as committed. Only while paused.
+    /// Empties the paused queue and resets both positions to `applied`, for a reload of the data.
     pub fn clear(&self, applied: Lsn) {
         let mut state = self.lock();
         assert!(state.paused && !state.engaged, "a running applier keeps its data");
@@ -209,8 +204,7 @@ impl ApplyQueue {
         self.applied.store(applied.0, Ordering::Release);
     }
 
-    /// Forgets the records behind `to`, none of which is applied: they were cut off the log. Only
-    /// while paused.
+    /// Drops the unapplied records after `to`, following a log truncation. Only while paused.
     pub fn cut(&self, to: Lsn) {
         let mut state = self.lock();
         assert!(state.paused && !state.engaged, "a running applier keeps its records");
@@ -226,7 +220,7 @@ impl ApplyQueue {
         state.commit = state.commit.min(to);
     }
 
-    /// For the applier: sleeps until there is something to do. False: it is to end.
+    /// Blocks until there is work. Returns false if the applier must stop.
     pub(super) fn wait(&self, patience: IdleWait) -> bool {
         let mut state = self.lock();
         loop {
@@ -243,7 +237,7 @@ impl ApplyQueue {
         }
     }
 
-    /// For the applier: what is to be applied next. None: nothing now.
+    /// The next batch of committed records, if any.
     pub(super) fn share(&self) -> Option<ApplyBatch> {
         let mut state = self.lock();
         if !state.has_share() {
@@ -259,8 +253,7 @@ impl ApplyQueue {
         })
     }
 
-    /// For the applier: it came so far with the share that it was given. Whether nothing is left that
-    /// may be applied.
+    /// Records progress through a batch. Returns whether all committed records are applied.
     pub(super) fn advance(&self, share: &ApplyBatch) -> bool {
         let mut state = self.lock();
         if let Some(next) = state.waiting.front_mut() {
@@ -274,7 +267,7 @@ impl ApplyQueue {
         !state.has_share()
     }
 
-    /// For the applier: it holds no share and is outside of the gate, which it does not claim.
+    /// Records that the applier has no batch and neither holds nor claims the gate.
     pub(super) fn disengage(&self) {
         let mut state = self.lock();
         state.engaged = false;

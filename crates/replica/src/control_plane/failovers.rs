@@ -1,6 +1,4 @@
-//! The failover that a client of this node asked for and does not wait for: what became of it.
-//!
-//! Invariant: one at a time, so that its answer is found again.
+//! Tracks the asynchronous FAILOVER that a client started on this node. One runs at a time.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -11,14 +9,14 @@ use trefoil_cluster::state::Granted;
 
 use super::{Answer, Requests};
 
-/// How far a failover is, in Redis's words.
+/// The `master_failover_state` of INFO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailoverState {
     /// There is none.
     None,
-    /// The next leader is to have everything first.
+    /// The successor is catching up.
     WaitingForSync,
-    /// The old leader leads no more, the next one not yet.
+    /// The old leader has resigned, and its successor has not started.
     InProgress,
 }
 
@@ -33,7 +31,7 @@ impl FailoverState {
         }
     }
 
-    /// What is agreed upon says of it.
+    /// Derives it from the replicated cluster state.
     #[must_use]
     pub fn seen_in(view: &ControlView) -> FailoverState {
         let revoked =
@@ -46,7 +44,7 @@ impl FailoverState {
     }
 }
 
-/// See the module.
+/// The pending failover request and the result of the previous one.
 #[derive(Default)]
 pub struct Failovers(Mutex<All>);
 
@@ -58,14 +56,13 @@ struct All {
 }
 
 impl Failovers {
-    /// One was asked for.
+    /// Records a request made during `epoch`.
     pub fn begin(&self, request: u64, epoch: Epoch) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *all = All { asked: Some((request, epoch)), last: None };
     }
 
-    /// Whether one is under way; `present` is the epoch now. Looks for its answer, which may come after
-    /// the next leader has begun.
+    /// Polls for the result, which may arrive after the epoch has advanced to `present`.
     pub fn is_under_way(&self, requests: &Requests, present: Epoch) -> bool {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((request, asked_in)) = all.asked else { return false };
@@ -78,7 +75,7 @@ impl Failovers {
         }
     }
 
-    /// What came of the last one.
+    /// The result of the last failover.
     pub fn last(&self) -> Option<Answer> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).last.clone()
     }

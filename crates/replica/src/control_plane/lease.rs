@@ -1,10 +1,8 @@
-//! The lease under which a leader serves (rules 5 to 11): replies leave only while it is held, and it is
-//! looked at after the work, before they do.
+//! The leader lease, which prevents split brain (safety rules 5 to 11). The control thread renews
+//! it. Workers check it after executing commands and before replying. A standalone node needs none.
 //!
-//! A node that leads alone needs none. In a cluster the control thread renews it, workers look at it.
-//!
-//! Invariants: `until_ms` rises while it is needed, except that [`Lease::require`] begins it anew;
-//! whoever reads it compares with a clock that was read after the work.
+//! Invariants: the expiry time only rises, except in [`Lease::require`]; it is compared with a
+//! clock reading taken after the commands ran.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Needed by nobody.
 const FREE: u64 = u64::MAX;
 
-/// See the module.
+/// The time until which this node may reply as the leader.
 #[derive(Default)]
 pub struct Lease {
     /// Milliseconds of the clock.
@@ -24,7 +22,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Of a node that needs none.
+    /// Creates a lease that is not required.
     #[must_use]
     pub fn free() -> Lease {
         Lease { until_ms: AtomicU64::new(FREE), ..Lease::default() }
@@ -48,7 +46,7 @@ impl Lease {
         self.until_ms.load(Ordering::Acquire) != FREE
     }
 
-    /// Whether replies to what was done before now may leave.
+    /// Whether replies to commands that have already run may be sent.
     #[inline]
     #[must_use]
     pub fn holds(&self) -> bool {
@@ -67,7 +65,7 @@ impl Lease {
         self.lapsed_since_ms.store(0, Ordering::Release);
     }
 
-    /// It is held until then. Does nothing while it is not needed. Whether it was not held before.
+    /// Extends the lease if it is required. Returns whether it was newly acquired.
     pub fn renew(&self, until_ms: u64) -> bool {
         let renewed = self.until_ms.fetch_update(Ordering::AcqRel, Ordering::Acquire, |before| {
             (before != FREE).then_some(before.max(until_ms.min(FREE - 1)))
@@ -81,7 +79,7 @@ impl Lease {
         had_lapsed || now_ms >= before
     }
 
-    /// Told by the control thread when it sees that it has lapsed. Whether that is news.
+    /// Records that the lease has expired. Returns false if that was already known.
     pub fn mark_expired(&self) -> bool {
         if self.holds() {
             return false;
@@ -92,7 +90,7 @@ impl Lease {
             .is_ok()
     }
 
-    /// For how long it is known to have lapsed, milliseconds. None: it has not.
+    /// Milliseconds since the expiry was noticed, or `None` if it has not expired.
     #[must_use]
     pub fn expired_for_ms(&self) -> Option<u64> {
         match self.lapsed_since_ms.load(Ordering::Acquire) {

@@ -1,6 +1,4 @@
-//! What gossip shows of the members, and what this node tells about itself.
-//!
-//! Nothing here decides anything: it is for people, and for choosing whom to ask.
+//! Member liveness and metadata from gossip. It is advisory: used for display and for routing.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -10,13 +8,13 @@ use trefoil_cluster::gossip::{MemberRow, MemberState, NodeRecord};
 /// A member, as gossip shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
-    /// Who.
+    /// The member's id.
     pub node: NodeId,
-    /// How it is.
+    /// Its state according to the failure detector.
     pub state: MemberState,
-    /// Since when, milliseconds of the lease's clock.
+    /// When it entered that state, in milliseconds on the lease clock.
     pub since_ms: u64,
-    /// The newest that it said about itself.
+    /// The latest metadata that it announced.
     pub record: Option<NodeRecord>,
 }
 
@@ -27,7 +25,7 @@ impl From<MemberRow<'_>> for MemberStatus {
     }
 }
 
-/// See the module.
+/// The latest gossip status of the other members.
 #[derive(Default)]
 pub struct Membership(Mutex<Vec<MemberStatus>>);
 
@@ -38,7 +36,7 @@ impl Membership {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Told by the control thread.
+    /// Set by the control thread.
     pub fn set_seen(&self, seen: Vec<MemberStatus>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = seen;
     }

@@ -1,8 +1,7 @@
-//! What a node and the cluster's agreement tell each other: the control thread decides nothing about
-//! data, and the peers thread nothing about who leads.
+//! The interface between the data path and the control plane. The control thread decides which node
+//! leads, and the peer thread replicates data; they communicate through this shared state.
 //!
-//! Invariants: a wish that is replaced by a newer one of its kind was not needed any more; an answer
-//! is kept until it is asked for, or too many others came.
+//! A newer proposal supersedes an older one of its kind. Results are kept until fetched or evicted.
 
 mod failovers;
 mod lease;
@@ -23,13 +22,13 @@ pub use membership::{MemberStatus, Membership};
 pub use proposals::{Electable, PendingProposals, Resigned, ShardStatus};
 pub use requests::{Answer, QueuedRequest, Requests};
 
-/// See the module.
+/// State shared with the control thread.
 pub struct ControlPlane {
-    /// Replies of a leader leave under it.
+    /// A leader may reply only while it holds this lease.
     pub lease: Lease,
-    /// What the peers thread wants agreed upon.
+    /// Proposals from the peer thread.
     pub proposals: PendingProposals,
-    /// What people want.
+    /// Requests from operators.
     pub requests: Requests,
     /// The failover that this node's clients asked for.
     pub failovers: Failovers,
@@ -60,7 +59,7 @@ impl Default for ControlPlane {
 }
 
 impl ControlPlane {
-    /// Whether the cluster decides who leads: epochs are granted, nobody begins one by itself.
+    /// Whether the control plane grants epochs, instead of this node starting its own.
     #[inline]
     #[must_use]
     pub fn is_managed(&self) -> bool {
@@ -72,13 +71,13 @@ impl ControlPlane {
         self.managed.store(managed, Ordering::Release);
     }
 
-    /// What is agreed upon, as of the last change. None: not yet known.
+    /// The latest replicated cluster state, if known yet.
     #[must_use]
     pub fn view(&self) -> Option<Arc<ControlView>> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Told by the control thread.
+    /// Set by the control thread.
     pub fn set_view(&self, view: Arc<ControlView>) {
         self.note_reign(&view);
         let policy = view.state.keyspaces.get(DEFAULT_KEYSPACE).filter(|_| view.state.is_managed());
@@ -87,7 +86,7 @@ impl ControlPlane {
         *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
     }
 
-    /// Records that may be lost with a leader that waits for no acknowledgement. None: any number.
+    /// The most records that a failover may lose under asynchronous replication, if limited.
     pub(crate) fn max_loss(&self) -> Option<u64> {
         Some(self.max_loss.load(Ordering::Acquire)).filter(|&records| records != u64::MAX)
     }
@@ -105,7 +104,7 @@ impl ControlPlane {
         }
     }
 
-    /// For how long this node has known of this epoch, milliseconds. None: since before it began.
+    /// Milliseconds since this node learned of `epoch`, or `None` if that was before it started.
     pub fn epoch_age_ms(&self, epoch: Epoch) -> Option<u64> {
         let role_generation = *self.role_generation.lock().unwrap_or_else(PoisonError::into_inner);
         let (_, since_ms) = role_generation.filter(|(granted, _)| *granted == epoch)?;

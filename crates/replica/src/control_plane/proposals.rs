@@ -1,4 +1,4 @@
-//! What the peers thread tells the control thread. The newest of each kind is what counts.
+//! Reports and proposals from the peer thread to the control thread. The latest of each kind wins.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -7,22 +7,22 @@ use trefoil_clock::{Epoch, NodeId, Position};
 use trefoil_cluster::state::ResignReason;
 use trefoil_replication::single_leader::Acks;
 
-/// Where this node stands with its shard.
+/// This node's replication state, as used in elections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ShardStatus {
     /// The epoch that it leads in.
     pub led: Option<Epoch>,
-    /// It takes no records of this epoch or an older one any more, and all that it took is in the log.
+    /// It rejects records of this epoch or older, and has logged all that it accepted.
     pub fenced: Option<Epoch>,
     /// Where its log ends.
     pub end: Position,
-    /// It has all that it loaded a part of.
+    /// Its log reaches the end of any snapshot that it installed.
     pub whole: bool,
-    /// It still has all that it acknowledged: since the power went, if it did, it has caught up.
+    /// It has every record that it acknowledged. False after a power loss until it catches up.
     pub intact: bool,
 }
 
-/// Who is to be electable, and by which rule.
+/// A proposed set of electable nodes, with the acknowledgement rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Electable {
     /// The epoch that it is for.
@@ -33,20 +33,20 @@ pub struct Electable {
     pub acks: Acks,
 }
 
-/// This node leads no more, of its own accord.
+/// A leader's voluntary resignation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Resigned {
     /// The epoch that is over.
     pub epoch: Epoch,
     /// Where its log ends.
     pub end: Position,
-    /// Who is to lead next, if somebody was asked for.
+    /// The requested successor, if any.
     pub to: Option<NodeId>,
     /// Why.
     pub reason: ResignReason,
 }
 
-/// See the module.
+/// One slot per kind of message that awaits the control thread.
 #[derive(Default)]
 pub struct PendingProposals(Mutex<All>);
 
@@ -64,7 +64,7 @@ impl PendingProposals {
         act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Told by the peers thread. Whether it is anything else than before but the end of the log.
+    /// Updates the status. Returns whether anything but the log's end changed.
     pub fn stand(&self, standing: ShardStatus) -> bool {
         self.with(|all| {
             let before = std::mem::replace(&mut all.standing, standing);
@@ -72,12 +72,12 @@ impl PendingProposals {
         })
     }
 
-    /// Where the node stands.
+    /// The last reported status.
     pub fn standing(&self) -> ShardStatus {
         self.with(|all| all.standing)
     }
 
-    /// Asks for a set. The answer is [`crate::replication::PeerCommand::Published`].
+    /// Proposes an electable set. `PeerCommand::Published` confirms it.
     pub fn publish(&self, electable: Electable) {
         self.with(|all| all.electable = Some(electable));
     }

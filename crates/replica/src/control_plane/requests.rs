@@ -1,5 +1,5 @@
-//! What people ask of the cluster, and the answers. A command asks, its connection waits, the control
-//! thread answers.
+//! Operator requests to the control plane. A command submits one, and its connection waits until
+//! the control thread stores the result.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -9,18 +9,18 @@ use trefoil_cluster::control::{Done, Request, RequestError};
 /// Requests that wait at the same time, and answers that nobody has fetched.
 const KEPT_MAX: usize = 256;
 
-/// What came of a request.
+/// The result of a request.
 pub type Answer = Result<Done, RequestError>;
 
 /// A request on its way to the control thread.
 pub struct QueuedRequest {
     /// Its number on this node.
     pub id: u64,
-    /// What is asked.
+    /// The requested operation.
     pub request: Request,
 }
 
-/// See the module.
+/// A bounded queue of requests, and their unclaimed results.
 #[derive(Default)]
 pub struct Requests(Mutex<All>);
 
@@ -32,7 +32,7 @@ struct All {
 }
 
 impl Requests {
-    /// Asks; the caller wakes the control thread. None: too many wait.
+    /// Queues a request and returns its id, or `None` if full. The caller wakes the control thread.
     pub fn ask(&self, request: Request) -> Option<u64> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if all.asked.len() >= KEPT_MAX {
@@ -49,7 +49,7 @@ impl Requests {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).asked.pop_front()
     }
 
-    /// Told by the control thread; it wakes those who wait.
+    /// Stores a result. The caller wakes the waiting connections.
     pub fn answer(&self, id: u64, answer: Answer) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.answers.insert(id, answer);

@@ -1,7 +1,7 @@
-//! What writing an archive again would do, key by key: what the lost branch made of it, what is here now.
+//! A dry run of [`super::Reapply`] that compares each archived key with its current value.
 //!
-//! It tells what [`super::Reapply`] would do, by the same rules, and changes nothing. What a key was at
-//! the fork is known only if nobody has changed it since; otherwise changes of a part are told as such.
+//! A key's value at the fork is known only if it has not changed since. Otherwise partial updates
+//! are reported without their result.
 
 use std::collections::BTreeMap;
 
@@ -46,25 +46,25 @@ impl ValuePreview {
     }
 }
 
-/// What the lost branch made of a key.
+/// A key's final state in the archive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Lost {
     /// A value.
     Value(ValuePreview),
     /// It deleted it.
     Deleted,
-    /// It changed a part of what is not known any more: the first of these changes, as commands.
+    /// The first partial updates, as commands. The value that they applied to is unknown.
     Parts(Vec<String>),
 }
 
-/// What writing it again would do.
+/// The effect that reapplying would have on a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// It would be written: nobody has changed it since.
     Writes,
     /// Nothing: it has been changed since.
     Changed,
-    /// Nothing: it is so already, or it was not a client who did it.
+    /// Skipped: the value is already the same, or no client made the change.
     Nothing,
 }
 
@@ -101,7 +101,7 @@ pub struct KeyDiff {
     has_changed: bool,
 }
 
-/// See the module.
+/// An incremental comparison of an archive with the keyspace.
 pub struct Diff {
     reader: DivergedReader<FsFile>,
     fork: Lsn,

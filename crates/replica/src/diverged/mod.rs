@@ -1,8 +1,7 @@
-//! Tails that were cut off from this node's log: what they hold, who had been told that it was kept, and
-//! how a person gets it back.
+//! Diverged archives: log tails that were truncated after a failover.
 //!
-//! The log writes the archives and checks them; here they are named, summed up, shown as commands and
-//! written again.
+//! The log crate writes and verifies them. This module lists, displays, compares and reapplies
+//! them.
 
 mod diff;
 mod reapply;
@@ -42,7 +41,7 @@ pub enum DivergedError {
     /// Its checksums hold, and its records make no sense.
     #[error("a record of the archive can't be read: {0}")]
     Run(#[from] RunError),
-    /// The same of an effect.
+    /// An effect is malformed.
     #[error("a record of the archive can't be read: {0}")]
     Effect(#[from] DecodeError),
 }
@@ -54,7 +53,7 @@ pub fn disk(settings: &Settings) -> Result<FsDisk, DivergedError> {
     Ok(FsDisk::open_unlocked(&dir)?)
 }
 
-/// What people call an archive of this name: epoch, first and last record.
+/// The id shown to operators: epoch, first LSN and last LSN.
 #[must_use]
 pub fn id(archive: &str) -> String {
     let numbers = archive.trim_start_matches("diverged-").trim_end_matches(".log");

@@ -1,9 +1,8 @@
-//! Writes what an archive holds once more, where nobody has changed the key since.
+//! Reapplies a diverged archive to the keys that have not changed since the fork.
 //!
-//! A key counts as changed if its version is behind the fork: then the newer history has written it.
-//! A key that is not there has no version. What creates it is written, though the newer history may
-//! have deleted it; what changes only a part of it is not. Nothing is done about whole databases
-//! (FLUSHDB, SWAPDB), nor for what had expired or was evicted.
+//! A key has changed if its version is later than the fork. A missing key has no version, so
+//! effects that create it are applied even if the new history deleted it, and partial updates are
+//! skipped. FLUSHDB, SWAPDB, expiry and eviction are never reapplied.
 
 use std::collections::HashMap;
 
@@ -16,7 +15,7 @@ use trefoil_store::{Keyspace, Value};
 
 use super::DivergedError;
 
-/// How far it has come.
+/// Counts of the work done so far.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Reapplied {
     /// Records that were looked at.
@@ -31,7 +30,7 @@ pub struct Reapplied {
     pub depends_on: Lsn,
 }
 
-/// See the module.
+/// An incremental REPLICATION DIVERGED APPLY.
 pub struct Reapply {
     reader: DivergedReader<FsFile>,
     /// The last record that both histories have.

@@ -1,8 +1,7 @@
-//! Receipts: what was lost by a cut, and what had been promised about it. A receipt stays when its
-//! archive is dropped.
+//! Receipts record what a log truncation lost and how much of it had been acknowledged.
 //!
-//! Beside the archive, by its name and `.receipt`: lines of a name and a value, for people as well.
-//! Written to a file of another name, synced and renamed.
+//! A receipt is a text file of names and values, written atomically next to its archive with the
+//! suffix `.receipt`. It stays when the archive is dropped.
 
 use std::collections::HashSet;
 use std::io;
@@ -19,7 +18,7 @@ use crate::replica::Replica;
 /// Keys that a receipt names.
 pub const KEYS_NAMED_MAX: usize = 100;
 
-/// What is known of a cut when it is made.
+/// The circumstances of a truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cut {
     /// About when, Unix milliseconds: by the newest stamp that was seen.
@@ -31,8 +30,8 @@ pub struct Cut {
 }
 
 impl Cut {
-    /// What a node knows when its log is cut. What it acknowledged while it led, on its own, it
-    /// acknowledged all; of other records it knows what was committed.
+    /// Captures them. All records that this node wrote as a leader without waiting for followers
+    /// count as acknowledged; others count up to the commit position.
     pub(crate) fn now(replica: &Replica, archive: &DivergedName) -> Cut {
         let (replication, policy) = (&replica.replication, replica.settings.policy());
         let led = replication.epochs().entry_of(archive.last).is_some_and(|entry| {
@@ -45,7 +44,7 @@ impl Cut {
     }
 }
 
-/// What was lost.
+/// A summary of the records lost in a truncation.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Receipt {
     /// The archive's id.
@@ -54,7 +53,7 @@ pub struct Receipt {
     pub cut_at_ms: u64,
     /// The policy then.
     pub acks: String,
-    /// The same.
+    /// The acknowledgement level at that time.
     pub ack_level: String,
     /// Records, those without a change included.
     pub records: u64,

@@ -1,4 +1,4 @@
-//! An archive as people read it: a line per change, as the command that would make it.
+//! Formats an archive as one equivalent command per effect.
 
 use trefoil_log::{Disk, DivergedName, DivergedReader};
 use trefoil_store::Kind;

@@ -1,5 +1,5 @@
-//! Attempts to load a state: a snapshot and the log behind it. If they do not fit each other, or records
-//! turn out to be void, the next attempt begins with nothing.
+//! Loads a snapshot and replays the log after it. If they do not match, or replayed records turn
+//! out to have been truncated, the next attempt starts from an empty keyspace.
 
 use trefoil_clock::{EpochEntry, Hlc, Lsn};
 use trefoil_log::{
@@ -30,7 +30,7 @@ pub(super) struct LoadedSnapshot {
 
 type Loaded = (LoadedSnapshot, Recovered, Vec<Rejected>);
 
-/// What the attempts so far have shown.
+/// The state carried from one attempt to the next.
 pub(super) struct Attempts<'a, D: Disk> {
     keyspace: &'a Keyspace,
     disk: &'a D,
@@ -154,7 +154,7 @@ type ApplyError = Box<dyn std::error::Error + Send + Sync>;
 enum Replayed {
     /// All that count were applied, and nothing else.
     Whole(Box<Recovered>),
-    /// Records were applied that later notes, which are known now, void.
+    /// Replay applied records that a later truncation note invalidates.
     Void(Voids),
 }
 

@@ -1,8 +1,7 @@
-//! The epochs of a recovered history, and the next one.
+//! Recovers the epoch table and chooses the next epoch.
 //!
-//! Invariant: an epoch begins above every epoch that anything on the disk tells of, void records,
-//! snapshots and archives included. So records that were cut off or lost never share a position with
-//! new ones.
+//! A new epoch exceeds every epoch on disk, including those in truncated records, snapshots and
+//! archives, so new records never reuse the position of a lost one.
 
 use trefoil_clock::{Epoch, EpochEntry, EpochTable, Lsn};
 use trefoil_log::{
@@ -12,7 +11,7 @@ use trefoil_log::{
 use super::{Loaded, StartError};
 use crate::data_dir::{SHARD, stream};
 
-/// What the disk tells of epochs.
+/// The epochs found on disk.
 pub(super) struct Epochs {
     /// Those of the history that counts.
     pub(super) table: EpochTable,

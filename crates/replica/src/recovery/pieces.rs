@@ -1,7 +1,7 @@
-//! Loads the pieces of a snapshot, with several threads.
+//! Loads a snapshot in parallel.
 //!
-//! A piece is a part of one stripe of one table, so threads that load different pieces seldom meet. A large
-//! collection comes in several pieces of one range, which are loaded one after the other by one thread.
+//! A piece covers part of one stripe, so threads rarely contend. A large collection spans several
+//! pieces, which one thread loads in order.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread;

@@ -1,8 +1,7 @@
-//! When writes are refused because too few followers are attached.
+//! Write admission: a leader refuses writes while too few followers are connected.
 //!
-//! Two reasons of different strength. `acks` is a promise: writes are refused because they could not be
-//! acknowledged. `min-replicas-to-write` is Redis's precaution: followers were heard of lately, which
-//! says nothing about a single write.
+//! `acks` refuses writes that could not be acknowledged. Redis's `min-replicas-to-write` only
+//! requires recent contact with followers, and guarantees nothing about an individual write.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -29,7 +28,7 @@ impl Replica {
         self.replication.is_leading() && self.replication.followers().iter().any(waits)
     }
 
-    /// Whether a leader refuses writes now, because too few followers are attached. The peers thread
+    /// Whether a leader refuses writes now, because too few followers are attached. The peer thread
     /// asks on each tick; who serves clients reads what it made of that,
     /// [`super::Replication::is_blocked`].
     #[must_use]

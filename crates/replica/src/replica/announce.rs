@@ -17,7 +17,7 @@ use crate::replication::{LAG_CHANNEL, LagChange, LagEvent};
 const CHANNEL: &[u8] = b"+switch-master";
 
 impl Replica {
-    /// Tells people and programs of alerts: a line, the counter, the channel.
+    /// Logs, counts and publishes alerts.
     pub fn announce_lag(&self, events: &[LagEvent]) {
         for event in events {
             let message = event.message();
@@ -32,7 +32,7 @@ impl Replica {
         }
     }
 
-    /// Told by the control thread: this is agreed upon from now on.
+    /// Set by the control thread: this is agreed upon from now on.
     pub fn publish_view(&self, view: Arc<ControlView>) {
         let leader = |view: &ControlView| view.state.shards.get(&view.shard).map(|it| it.leader);
         let before = self.control_plane.view().as_deref().and_then(leader);

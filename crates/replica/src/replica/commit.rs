@@ -5,12 +5,12 @@ use trefoil_config::settings::{Fsync, Quorums};
 
 use super::Replica;
 
-/// Replicas that have to hold something.
+/// The replicas that must acknowledge a record before a reply is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteQuorum {
     /// How many, a word of [`trefoil_config::settings::QUORUMS`]. None: as many as the keyspace says.
     pub word: Option<u8>,
-    /// Of each of these shards. None: of all that lie here.
+    /// The shards that each need a quorum, or `None` for all local shards.
     pub shards: Option<Shards>,
 }
 

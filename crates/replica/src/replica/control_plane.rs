@@ -3,7 +3,7 @@
 use crate::replica::Replica;
 
 impl Replica {
-    /// Told by the control thread: the lease is held until then. What waited for it goes on.
+    /// Extends the leader lease and releases the replies that waited for it.
     pub fn renew_lease(&self, until_ms: u64) {
         if self.control_plane.lease.renew(until_ms) {
             tracing::info!("leader lease acquired: a majority of the cluster is reachable");
@@ -13,14 +13,13 @@ impl Replica {
         }
     }
 
-    /// Told by the control thread: somebody may have waited for an answer or for what is agreed upon.
+    /// Wakes connections that wait for a request's result or a change in cluster state.
     pub fn note_answer(&self) {
         self.replication.note_change();
         self.host.wake_waiting();
     }
 
-    /// Asked by the control thread: if the lease has lapsed, nothing is served any more. Whether that is
-    /// news.
+    /// Stops serving if the lease has expired. Returns true the first time that it notices.
     pub fn check_lease_expiry(&self) -> bool {
         let lapsed = self.control_plane.lease.mark_expired();
         if lapsed {

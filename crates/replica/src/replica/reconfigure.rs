@@ -1,4 +1,4 @@
-//! What has to be told when the configuration has changed.
+//! Propagates configuration changes to the components that cache them.
 
 use std::sync::PoisonError;
 use std::sync::atomic::AtomicU64;

@@ -1,4 +1,4 @@
-//! How links stand, for ROLE, INFO, REPLICATION LAG and the metrics.
+//! The state of replication links, for ROLE, INFO, REPLICATION LAG and metrics.
 
 use std::net::IpAddr;
 
@@ -45,7 +45,7 @@ impl FollowerRow {
     }
 }
 
-/// What a follower does.
+/// The state of a follower, as seen by its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerState {
     /// It loads a snapshot: so many bytes of so many.
@@ -106,11 +106,11 @@ pub struct LeaderLink {
     pub end: Lsn,
     /// When it was last heard of, Unix milliseconds of this node's clock; 0: never.
     pub heard_ms: u64,
-    /// Why the last attempt failed, for people.
+    /// Why the last attempt failed, for operators.
     pub trouble: Option<String>,
 }
 
-/// How a follower's link stands.
+/// The state of a follower's link to its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkState {
     /// It is being dialled.

@@ -1,7 +1,6 @@
-//! Alerts about followers that are too far behind.
+//! Replication lag alerts.
 //!
-//! An alert is raised above a limit and ends at half of it, so that a follower that hovers around the
-//! limit does not raise one a second. Each kind of lag has its own.
+//! Each kind of lag raises an alert above its limit and clears it at half the limit.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +9,7 @@ use trefoil_config::settings::LagLimits;
 
 use super::follower::FollowerRow;
 
-/// What a follower has too much of.
+/// The unit in which lag is measured.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum LagKind {
     /// Records.
@@ -57,13 +56,13 @@ impl LagKind {
 /// An alert begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LagEvent {
-    /// Whose lag.
+    /// The lagging follower.
     pub follower: NodeId,
-    /// Of what.
+    /// The unit of `lag` and `limit`.
     pub kind: LagKind,
-    /// Which of the two.
+    /// Whether the alert was raised or cleared.
     pub change: LagChange,
-    /// How much it is; 0 for a follower that is not there any more, `u64::MAX` if nobody knows.
+    /// The lag: 0 if the follower is gone, `u64::MAX` if unknown.
     pub lag: u64,
     /// The limit in force.
     pub limit: u64,
@@ -95,15 +94,14 @@ impl LagEvent {
 /// The channel that tells of alerts.
 pub const LAG_CHANNEL: &str = "__trefoil__:lag";
 
-/// Which alerts are raised. The peers thread has one.
+/// Which alerts are raised. The peer thread has one.
 #[derive(Default)]
 pub struct LagMonitor {
     raised: BTreeSet<(NodeId, LagKind)>,
 }
 
 impl LagMonitor {
-    /// Compares the followers with the limits: marks in the rows who is lagging, and tells what changed
-    /// since the last call.
+    /// Marks lagging followers in `rows`, and returns the alerts raised or cleared.
     pub fn look(&mut self, rows: &mut [FollowerRow], limits: &LagLimits) -> Vec<LagEvent> {
         let mut events = Vec::new();
         for row in &mut *rows {

@@ -1,10 +1,8 @@
-//! What everybody may know of replication: the role, how far writes are committed, who follows whom.
+//! Replication status that the peer thread publishes for workers, commands and metrics.
 //!
-//! The peers thread decides and writes here; workers, commands and metrics read. Nothing here decides.
-//!
-//! Invariants: `remote` never goes back within an epoch; it is `Lsn::MAX` exactly while no follower's
-//! acknowledgement is waited for; a reply that depends on a record leaves only when `remote` and the own
-//! log cover it.
+//! Invariants: `remote` never decreases within an epoch, and is `Lsn::MAX` exactly when no
+//! acknowledgements are required; a reply is sent only when both `remote` and the local log cover
+//! the records that it depends on.
 
 pub(crate) mod follower;
 mod lag;
@@ -22,20 +20,19 @@ pub use follower::{FollowerRow, FollowerState, LeaderLink, LinkState};
 pub use lag::{LAG_CHANNEL, LagChange, LagEvent, LagKind, LagMonitor};
 pub use order::{PeerCommand, PeerCommands};
 
-/// What a node is to its shard.
+/// A node's role in single-leader replication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Role {
-    /// It numbers records and acknowledges writes.
+    /// It assigns LSNs and acknowledges writes.
     Leading = 0,
-    /// It led, was not stopped cleanly, and asks its followers what they hold before it leads again.
+    /// It crashed as the leader and is fetching missing records from its followers.
     Recovering = 1,
-    /// It has another node's records.
+    /// It replicates a leader's log.
     Following = 2,
     /// It is (re)loading its data: from disk, or from a leader's snapshot.
     Loading = 3,
-    /// It led until somebody proved that there is a newer epoch. It serves nothing until it is told
-    /// whom to follow.
+    /// It has seen a newer epoch, and serves nothing until it is given a leader.
     Deposed = 4,
 }
 
@@ -43,9 +40,8 @@ impl Role {
     const ALL: [Role; 5] =
         [Role::Leading, Role::Recovering, Role::Following, Role::Loading, Role::Deposed];
 
-    /// How the log of a node that stops in this role ends. Only who leads or follows holds all that it
-    /// ever numbered: one that recovers has still to ask its followers, and one that another node deposed
-    /// must not lead on when it is started again.
+    /// How to close the log in this role. A recovering node may lack its own records, and a deposed
+    /// one must not resume leading after a restart.
     #[must_use]
     pub fn stop(self) -> Stop {
         match self {
@@ -67,7 +63,7 @@ impl Role {
     }
 }
 
-/// See the module.
+/// The node's role, commit positions and links.
 pub struct Replication {
     role: AtomicU8,
     /// Counts changes of the role.
@@ -116,7 +112,7 @@ pub struct Replication {
     state: Mutex<State>,
     /// Where other nodes connect; 0: nowhere.
     pub peer_port: AtomicU16,
-    /// What the peers thread is asked to do.
+    /// Commands for the peer thread.
     pub orders: PeerCommands,
 }
 
@@ -179,14 +175,14 @@ impl Replication {
         Role::ALL[usize::from(self.role.load(Ordering::Acquire))]
     }
 
-    /// Whether writes are numbered here.
+    /// Whether this node assigns LSNs to writes.
     #[inline]
     #[must_use]
     pub fn is_leading(&self) -> bool {
         self.role() == Role::Leading
     }
 
-    /// Told by the peers thread, inside the exclusive gate or before anything is served.
+    /// Set by the peer thread, inside the exclusive gate or before anything is served.
     pub fn set_role(&self, role: Role) {
         if self.role.swap(role as u8, Ordering::AcqRel) != role as u8 {
             self.role_generation.fetch_add(1, Ordering::AcqRel);
@@ -194,22 +190,21 @@ impl Replication {
         self.on_change();
     }
 
-    /// Another number after every change of the role. A reply that waits for a record must not outlive
-    /// the reign in which it was given: the record may be cut off, and its number given to another.
+    /// Increases on every role change. A waiting reply is valid only within its generation, because
+    /// its record may later be truncated and the LSN reused.
     #[inline]
     #[must_use]
     pub fn role_generation(&self) -> u64 {
         self.role_generation.load(Ordering::Acquire)
     }
 
-    /// Told by the peers thread before it gives leadership back: what is committed by now stays so,
-    /// whoever leads next.
+    /// Records the commit position at resignation. Every successor has the records up to it.
     pub fn set_final_commit(&self, committed: Lsn) {
         let mut parting = self.parting.lock().unwrap_or_else(PoisonError::into_inner);
         *parting = (self.role_generation(), committed);
     }
 
-    /// Up to which record replies of a reign may leave that is over.
+    /// The LSN up to which replies from a past role generation may still be sent.
     #[must_use]
     pub fn final_commit(&self, role_generation: u64) -> Lsn {
         let parting = self.parting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -222,14 +217,14 @@ impl Replication {
         self.ready.load(Ordering::Acquire)
     }
 
-    /// Told by the peers thread.
+    /// Set by the peer thread.
     pub fn set_ready(&self, ready: bool) {
         if self.ready.swap(ready, Ordering::AcqRel) != ready {
             self.on_change();
         }
     }
 
-    /// Told by the peers thread: data whose last record this is may not be read any more.
+    /// Stops serving reads. `last` is the last record that was visible.
     pub fn hide(&self, last: Lsn) {
         if self.is_ready() {
             // Replies about later ones have not left.
@@ -243,7 +238,7 @@ impl Replication {
         Lsn(self.shown.load(Ordering::Relaxed))
     }
 
-    /// The same when the data is exchanged: of the next nobody has seen anything.
+    /// Returns and resets [`Self::shown`] when the data is replaced.
     pub fn take_shown(&self) -> Lsn {
         Lsn(self.shown.swap(0, Ordering::Relaxed))
     }
@@ -255,15 +250,14 @@ impl Replication {
         self.gates.load(Ordering::Relaxed)
     }
 
-    /// The last record that followers hold as the policy wants it; `Lsn(u64::MAX)` if it wants none.
+    /// The last record that enough followers acknowledged; `Lsn(u64::MAX)` if none have to.
     #[inline]
     #[must_use]
     pub fn remote(&self) -> Lsn {
         Lsn(self.remote.load(Ordering::Acquire))
     }
 
-    /// Told by the peers thread. None: followers are not waited for. Whether replies may leave now
-    /// that could not before.
+    /// Sets [`Self::remote`]; `None` requires no followers. Returns whether it releases replies.
     pub fn set_remote(&self, remote: Option<Lsn>) -> bool {
         let after = remote.map_or(u64::MAX, |lsn| lsn.0);
         // Who does not wait yet sees the bound before it may rely on it.
@@ -277,7 +271,7 @@ impl Replication {
         Lsn(self.commit.load(Ordering::Acquire))
     }
 
-    /// Told by the peers thread.
+    /// Set by the peer thread.
     pub fn set_commit(&self, commit: Lsn) {
         self.commit.store(commit.0, Ordering::Release);
     }
@@ -294,7 +288,7 @@ impl Replication {
         self.degraded.load(Ordering::Relaxed)
     }
 
-    /// Told by the peers thread.
+    /// Set by the peer thread.
     pub fn set_admission(&self, blocked: bool, degraded: bool) {
         self.degraded.store(degraded, Ordering::Relaxed);
         if self.blocked.swap(blocked, Ordering::Relaxed) != blocked {
@@ -319,7 +313,7 @@ impl Replication {
         self.fresh_at_ms.load(Ordering::Relaxed)
     }
 
-    /// Told by the peers thread.
+    /// Set by the peer thread.
     pub fn set_fresh_at_ms(&self, ms: u64) {
         self.fresh_at_ms.store(ms, Ordering::Relaxed);
         self.on_change();
@@ -331,7 +325,7 @@ impl Replication {
         Lsn(self.log_floor.load(Ordering::Relaxed))
     }
 
-    /// Told by the peers thread.
+    /// Set by the peer thread.
     pub fn set_log_floor(&self, floor: Lsn) {
         self.log_floor.store(floor.0, Ordering::Relaxed);
     }
@@ -348,7 +342,7 @@ impl Replication {
         self.identity().cluster
     }
 
-    /// Told by the peers thread when a node gives its history up for another.
+    /// Set by the peer thread when a node gives its history up for another.
     pub fn set_identity(&self, identity: Identity) {
         self.state().identity = identity;
     }
@@ -359,13 +353,13 @@ impl Replication {
         self.state().epochs.clone()
     }
 
-    /// Told by the peers thread.
+    /// Set by the peer thread.
     pub fn set_epochs(&self, epochs: EpochTable) {
         self.state().epochs = epochs;
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// Another one whenever [`Replication::epochs`] or [`Replication::leader`] are.
+    /// Changes whenever [`Self::epochs`] or [`Self::leader`] does.
     #[inline]
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
@@ -383,7 +377,7 @@ impl Replication {
         self.state().members.clone()
     }
 
-    /// Told by the peers thread, once they are on disk.
+    /// Set by the peer thread, once they are on disk.
     pub fn set_members(&self, members: Vec<NodeId>) {
         self.state().members = members;
         self.on_change();
@@ -395,7 +389,7 @@ impl Replication {
         Arc::clone(&self.state().followers)
     }
 
-    /// Told by the peers thread.
+    /// Set by the peer thread.
     pub fn set_followers(&self, followers: Vec<FollowerRow>) {
         let mut state = self.state();
         let has_more = |row: &FollowerRow| {
@@ -411,31 +405,31 @@ impl Replication {
         }
     }
 
-    /// The configuration has changed: the peers thread is to take it over.
+    /// The configuration has changed: the peer thread is to take it over.
     pub(crate) fn ask_to_reconfigure(&self) {
         self.configuration.fetch_add(1, Ordering::AcqRel);
         self.orders.put(PeerCommand::Reconfigure);
     }
 
-    /// Which configuration is to be in force: another number for each.
+    /// The version of the requested configuration.
     #[must_use]
     pub fn configuration(&self) -> u64 {
         self.configuration.load(Ordering::Acquire)
     }
 
-    /// Told by the peers thread: it has taken this configuration over, or a newer one.
+    /// Set by the peer thread: it has taken this configuration over, or a newer one.
     pub fn set_configured(&self, configuration: u64) {
         self.configured.store(configuration, Ordering::Release);
         self.on_change();
     }
 
-    /// Whether the peers thread has taken over what was configured. Yes if there is none.
+    /// Whether the peer thread has taken over what was configured. Yes if there is none.
     #[must_use]
     pub fn is_configured(&self) -> bool {
         self.configured.load(Ordering::Acquire) >= self.configuration()
     }
 
-    /// Something has changed that commands wait for, though it stands elsewhere.
+    /// Advances [`Self::changes`] for state that is stored elsewhere.
     pub(crate) fn note_change(&self) {
         self.on_change();
     }
@@ -444,40 +438,39 @@ impl Replication {
         self.changes.fetch_add(1, Ordering::Release);
     }
 
-    /// Another number whenever something has changed that a command may wait for: what followers have
-    /// acknowledged, whether writes are refused, the role, the members, the leader, how fresh a follower's
-    /// data is, the configuration in force.
+    /// A counter of events that commands wait for: acknowledgements, and changes of write
+    /// admission, role, members, leader, freshness or configuration.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// A command waits for a change. Whoever says so looks at the changes once more before it sleeps.
+    /// Requests a wakeup on the next change. Recheck [`Self::changes`] before sleeping.
     pub fn expect_change(&self) {
         self.expects_change.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// Asked behind a change: whether somebody is to be woken. They say so again if they wait on.
+    /// Takes the wakeup request, after a change.
     pub(crate) fn is_change_expected(&self) -> bool {
         fence(Ordering::SeqCst);
         self.expects_change.swap(false, Ordering::Relaxed)
     }
 
-    /// Whom this node follows, and how that stands. None: it leads.
+    /// The link to this node's leader, if it follows one.
     #[must_use]
     pub fn leader(&self) -> Option<LeaderLink> {
         self.state().leader.clone()
     }
 
-    /// Told by the peers thread: nobody leads now.
+    /// Records that there is no leader.
     pub fn forget_leader(&self) {
         if self.leader().is_some() {
             self.set_leader(None);
         }
     }
 
-    /// Told by the peers thread.
+    /// Set by the peer thread.
     pub fn set_leader(&self, leader: Option<LeaderLink>) {
         fn what_counts(link: &LeaderLink) -> (&str, u16, LinkState, Option<NodeId>) {
             (&link.host, link.port, link.state, link.node)

@@ -1,4 +1,4 @@
-//! What the peers thread is asked to do by commands and other threads.
+//! Commands for the peer thread, from workers and other threads.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -8,7 +8,7 @@ use trefoil_cluster::state::{Directive, ResignReason};
 
 use crate::control_plane::Electable;
 
-/// An order.
+/// A request for the peer thread.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerCommand {
     /// REPLICAOF: give this node's own history up and follow the leader whose clients use this address.
@@ -26,9 +26,9 @@ pub enum PeerCommand {
     Reconfigure,
     /// A snapshot was taken, or could not be.
     SnapshotEnded,
-    /// Somebody waits for the answer of a probe that is sent after now.
+    /// Send a read-index probe to the leader.
     Probe,
-    /// The cluster has agreed upon this.
+    /// Execute a directive from the control plane.
     Agreed {
         /// Which cluster.
         cluster: ClusterId,
@@ -44,19 +44,18 @@ pub enum PeerCommand {
         /// Within this time, milliseconds; else this node leads on.
         within_ms: u64,
     },
-    /// It is too late for that: this node leads on.
+    /// Abort the handover and keep leading.
     LeadOn,
     /// Give leadership back, whoever takes it.
     StepDown(ResignReason),
 }
 
-/// Orders that wait for the peers thread. Bounded by what they are: a later one of the same kind takes
-/// an earlier one's place.
+/// The command queue. It is bounded because a command replaces an earlier one of its kind.
 #[derive(Default)]
 pub struct PeerCommands(Mutex<VecDeque<PeerCommand>>);
 
 impl PeerCommands {
-    /// Adds an order. The caller wakes the peers thread.
+    /// Queues a command. The caller wakes the peer thread.
     pub fn put(&self, order: PeerCommand) {
         let mut orders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let same_kind = |other: &PeerCommand| match order {
@@ -67,7 +66,7 @@ impl PeerCommands {
         orders.push_back(order);
     }
 
-    /// Takes the oldest order.
+    /// Takes the oldest command.
     pub fn take(&self) -> Option<PeerCommand> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }

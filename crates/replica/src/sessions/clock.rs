@@ -1,15 +1,15 @@
-//! What a session has seen: one position, shared by the session's connections.
+//! The session clock behind read-your-writes and monotonic reads.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
 use trefoil_clock::Position;
 
-/// See the module.
+/// The latest log position that any connection of a session has observed.
 #[derive(Default, Debug)]
 pub struct Clock {
     seen: Mutex<Position>,
-    /// When it was last asked for, in the registry's count of questions.
+    /// The registry's lookup count at the last use, for LRU eviction.
     pub(super) used: AtomicU64,
 }
 

@@ -29,7 +29,7 @@ const SESSIONS_MAX: usize = 64 << 10;
 /// How many are forgotten at once.
 const FORGOTTEN: usize = SESSIONS_MAX / 16;
 
-/// Whose clock it is.
+/// Identifies a session.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Key {
     /// Of the connections with this name (CLIENT SETNAME).
@@ -38,19 +38,19 @@ pub enum Key {
     Host(IpAddr),
 }
 
-/// See the module.
+/// A bounded map of session clocks.
 #[derive(Default)]
 pub struct Sessions {
     clocks: Mutex<HashMap<Key, Arc<Clock>>>,
     questions: AtomicU64,
-    /// Questions to the leader where it stands.
+    /// Requests for the leader's position.
     pub probes: Probes,
     floor: Mutex<Floor>,
     /// How often the floor was raised.
     floors: AtomicU64,
 }
 
-/// What connections have seen at least that existed when the node's data was replaced.
+/// The minimum read position for connections that predate a reload of the data.
 #[derive(Clone, Copy, Default)]
 pub struct Floor {
     pub seen: Position,
@@ -61,8 +61,8 @@ pub struct Floor {
 }
 
 impl Sessions {
-    /// The clock of a session. One that `is_lost` (what it saw is in no history any more) is replaced:
-    /// connections that hold it go on saying so, new ones begin anew.
+    /// Returns a session's clock. A clock that `is_lost` to a failover is replaced for new
+    /// connections, while existing ones keep reporting the loss.
     pub fn clock(&self, key: Key, is_lost: impl Fn(Position) -> bool) -> Arc<Clock> {
         let question = self.questions.fetch_add(1, Ordering::Relaxed);
         let mut clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
@@ -77,8 +77,7 @@ impl Sessions {
         Arc::clone(clock)
     }
 
-    /// The node's data is about to be replaced, and what it shows may go back: connections up to now
-    /// (the next one will be `next_client`) have seen `applied`, and must not be shown less.
+    /// Keeps reads monotonic across a reload: clients below `next_client` must see `applied`.
     pub fn on_data_replaced(&self, applied: Position, next_client: u64) {
         let mut floor = self.floor.lock().unwrap_or_else(PoisonError::into_inner);
         floor.seen = applied.max(floor.seen);
@@ -86,7 +85,7 @@ impl Sessions {
         self.floors.fetch_add(1, Ordering::Release);
     }
 
-    /// The node's data is of another cluster now: all sessions begin anew.
+    /// Resets all sessions after the node has joined another cluster.
     pub fn begin_anew(&self) {
         let mut floor = self.floor.lock().unwrap_or_else(PoisonError::into_inner);
         let anew = self.floors.fetch_add(1, Ordering::Release) + 1;

@@ -1,7 +1,6 @@
-//! Questions to the leader where it stands, shared by all sessions that wait for one that is sent after
-//! they came.
+//! Read-index probes: requests for the leader's position, shared by all waiting sessions.
 //!
-//! Invariant: a ticket is answered only by a probe that was sent after the ticket was drawn.
+//! Invariant: a ticket is answered only by a probe sent after the ticket was issued.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use trefoil_clock::Lsn;
 
-/// See the module.
+/// The probes in flight and the latest response.
 #[derive(Default)]
 pub struct Probes {
     /// How many were sent.
@@ -25,11 +24,11 @@ struct State {
     answered: (u64, Lsn),
 }
 
-/// Drawn when somebody needs a probe.
+/// A claim on the response to the next probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProbeTicket(u64);
 
-/// What came of a ticket.
+/// The status of a ticket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProbeState {
     /// A probe has to be sent.
@@ -41,7 +40,7 @@ pub enum ProbeState {
 }
 
 impl Probes {
-    /// The next probe is needed.
+    /// Returns a ticket for the next probe.
     #[must_use]
     pub fn draw(&self) -> ProbeTicket {
         ProbeTicket(self.sent.load(Ordering::SeqCst) + 1)

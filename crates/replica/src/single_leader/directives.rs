@@ -1,7 +1,7 @@
-//! What the cluster has agreed upon, carried out: who leads, whom to follow, when to stop.
+//! Executes the control plane's directives: lead, follow, fence or hand over.
 //!
-//! Invariants: a managed node leads in epochs that were granted to it only; once it has said that it is
-//! fenced it takes no record of that epoch; once it has resigned it acknowledges nothing.
+//! Invariants: a managed node leads only in epochs granted to it; after reporting an epoch as
+//! fenced it accepts no record of that epoch; after resigning it acknowledges nothing.
 
 use trefoil_clock::{ClusterId, Epoch, NodeId, Position};
 use trefoil_cluster::state::{Addresses, Directive, ResignReason};
@@ -19,13 +19,13 @@ use crate::replication::{PeerCommand, Role};
 /// A pause for a handover outlasts it by so much, milliseconds: whoever takes the role ends it.
 const PAUSE_MARGIN_MS: u64 = 1_000;
 
-/// See the module.
+/// This node's progress in executing directives.
 #[derive(Default)]
 pub(super) struct ControlState {
     /// The epoch that was revoked, until another one is granted.
     fenced: Option<Epoch>,
     handover: Option<Handover>,
-    /// What was asked to be published, until it is.
+    /// Proposed electable sets that are not yet committed.
     pub(super) asked: Proposals<SavedMembers>,
     /// To be told once nothing is acknowledged any more.
     parting: Option<Resigned>,
@@ -50,7 +50,7 @@ impl<D: Disk> Peers<D> {
         self.replica.control_plane.is_managed()
     }
 
-    /// Whether the cluster does not know a node, as far as this one has heard.
+    /// Whether `node` is missing from the latest known membership.
     pub(super) fn is_unknown_node(&self, node: NodeId) -> bool {
         let view = self.replica.control_plane.view().filter(|_| self.is_managed());
         view.is_some_and(|view| !view.state.members.contains_key(&node))
@@ -62,7 +62,7 @@ impl<D: Disk> Peers<D> {
         self.part = Part::Idle;
     }
 
-    /// The cluster asks for this.
+    /// Accepts a directive from the control plane.
     pub(super) fn take_directive(&mut self, cluster: ClusterId, directive: Directive) {
         match directive {
             Directive::Nothing => {}
@@ -137,12 +137,12 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Whether a leader is not to be looked for now.
+    /// Whether this node is fenced and must not connect to a leader.
     pub(super) fn is_fenced(&self) -> bool {
         self.agreed.is_fenced()
     }
 
-    /// The epoch that was granted can't be led in.
+    /// Declines a granted epoch.
     pub(super) fn refuse_grant(&mut self, epoch: Epoch) {
         let end = self.replica.replication.epochs().position(self.log_end());
         self.replica.control_plane.proposals.resign(Resigned {
@@ -154,7 +154,7 @@ impl<D: Disk> Peers<D> {
         self.replica.host.wake_control();
     }
 
-    /// Tells the agreement where this node stands.
+    /// Reports this node's status to the control plane.
     pub(super) fn stand(&mut self) {
         if self.change.is_some() {
             return;
@@ -180,7 +180,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Asks for members to be agreed upon. The answer is [`Peers::on_published`].
+    /// Proposes an electable set. [`Peers::on_published`] confirms it.
     pub(super) fn publish(&mut self, saved: SavedMembers) {
         if *self.agreed.asked.newest().unwrap_or(&self.members) == saved {
             return;
@@ -196,8 +196,8 @@ impl<D: Disk> Peers<D> {
         self.replica.host.wake_control();
     }
 
-    /// Whether the rule that is to come has to be agreed upon first, so that an election by it finds what
-    /// was acknowledged under either (rule 10).
+    /// Whether the pending rule must go through consensus first, so that an election finds the
+    /// writes acknowledged under either rule (safety rule 10).
     pub(super) fn is_rule_unpublished(&mut self) -> bool {
         if !self.is_managed() || !matches!(self.part, Part::Leading(_)) {
             return false;
@@ -215,13 +215,12 @@ impl<D: Disk> Peers<D> {
         true
     }
 
-    /// The members that elections are to know next. Those that are being agreed upon stay wanted: their leader's
-    /// core waits for them.
+    /// The next electable set, including pending proposals, which the leader is waiting for.
     pub(super) fn next_members(&self) -> &[NodeId] {
         &self.agreed.asked.newest().unwrap_or(&self.members).nodes
     }
 
-    /// Who left the cluster since it was to become electable is never agreed upon: asks for those who may be.
+    /// Proposes again without nodes that have left the cluster, which would never be accepted.
     pub(super) fn drop_unknown_nodes(&mut self) {
         let is_unknown_node = |node: &&NodeId| self.is_unknown_node(**node);
         let Some(&stranger) = self.next_members().iter().find(is_unknown_node) else { return };
@@ -233,7 +232,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// It is agreed who is electable. What was wanted after that is asked for anew.
+    /// Handles a committed electable set, and proposes any later change.
     pub(super) fn on_published(&mut self, published: &Electable) {
         if !matches!(self.part, Part::Leading(_))
             || published.epoch != self.replica.replication.epoch()
@@ -320,7 +319,7 @@ impl<D: Disk> Peers<D> {
         self.report_resignation();
     }
 
-    /// It took too long, the cluster says. Whoever has handed over by now has said so, or will.
+    /// Aborts a handover that timed out, unless this node has already resigned.
     pub(super) fn abort_handover(&mut self) {
         if self.agreed.handover.take().is_some() {
             self.undo_handover();
@@ -350,7 +349,7 @@ impl<D: Disk> Peers<D> {
         self.report_resignation();
     }
 
-    /// Once nothing is acknowledged any more, says so.
+    /// Reports the resignation once this node has stopped acknowledging.
     pub(super) fn report_resignation(&mut self) {
         if self.change.is_none()
             && let Some(resigned) = self.agreed.parting.take()
@@ -360,7 +359,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Whether a handover wants to be looked at often.
+    /// Whether a handover is in progress and needs frequent polling.
     pub(super) fn is_handing_over(&self) -> bool {
         self.agreed.handover.is_some()
     }

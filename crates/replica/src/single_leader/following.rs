@@ -1,4 +1,4 @@
-//! Following: carries out what the follower's core wants.
+//! Drives the follower state machine: feeds it events and executes its actions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,7 +24,7 @@ use crate::wal::{Received, ReceivedRun};
 const REDIAL_MS_MIN: u64 = 5;
 const REDIAL_MS_MAX: u64 = 250;
 
-/// See the module.
+/// The follower state machine and its link to the leader.
 pub(super) struct Following<D: Disk> {
     pub(super) core: Follower,
     pub(super) leader: LeaderAddress,
@@ -42,7 +42,7 @@ pub(super) struct Following<D: Disk> {
     /// What was published of how fresh its data is, as the core has it.
     fresh_at: Option<u64>,
     incoming: Option<Incoming<D>>,
-    /// What a recovering leader gets of our log.
+    /// The log tail being sent to a recovering leader.
     pub(super) tail: Option<Tail<D>>,
     /// The history that this node is about to join.
     pub(super) adopting: Option<ClusterId>,

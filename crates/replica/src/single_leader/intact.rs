@@ -1,9 +1,8 @@
-//! Whether the log still has all that this node ever acknowledged. After a power loss it may not, unless
-//! all was synced before it was acknowledged; then the node is no witness of what others may lack, until
-//! it has caught up with a leader.
+//! Tracks whether the log still has every record that this node acknowledged.
 //!
-//! What a process handed to its operating system survives the process, so what counts is whether the
-//! machine has run since: the name of that boot is kept in a file, by whoever knows the log to be intact.
+//! Unsynced writes survive a process crash but not a power loss, so the node stores the machine's
+//! boot id while its log is intact. After an unclean reboot, elections can't rely on its log until
+//! it has caught up with a leader.
 
 use trefoil_config::settings::Fsync;
 use trefoil_log::Disk;
@@ -12,7 +11,7 @@ use trefoil_replication::single_leader::AckLevel;
 use super::{Part, Peers};
 use crate::data_dir::{Boot, load_boot, save_boot};
 
-/// See the module.
+/// Whether the log is intact, and in which boot that was recorded.
 pub(super) struct LogIntegrity {
     boot: Option<String>,
     is_intact: bool,
@@ -61,14 +60,14 @@ impl<D: Disk> Peers<D> {
         self.intact.is_intact
     }
 
-    /// The log is about to be given up, to be had from a leader again.
+    /// Marks the log as incomplete before it is replaced from a leader.
     pub(super) fn mark_log_incomplete(&mut self) {
         self.intact.is_intact = false;
         self.intact.kept = None;
         keep(&self.disk, &Boot::Doubtful);
     }
 
-    /// Looks whether the log has become intact again, and keeps that it is.
+    /// Checks whether the log has caught up, and persists that.
     pub(super) fn update_log_integrity(&mut self) {
         let again = match &self.part {
             Part::Leading(_) => true,

@@ -1,4 +1,4 @@
-//! Leading: carries out what the leader's core wants.
+//! Drives the leader state machine: feeds it events and executes its actions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,7 +30,7 @@ const KEEPS_LOG_MS: u64 = 60_000;
 /// Bytes that wait for a slow link, from which on it gets no more published messages.
 const PUBLISHED_UNSENT_MAX: usize = 32 << 20;
 
-/// See the module.
+/// The leader state machine and the resources that it uses.
 pub(super) struct Leading<D: Disk> {
     pub(super) core: Leader,
     readers: BTreeMap<LinkId, TailReader<D>>,
@@ -370,7 +370,7 @@ impl<D: Disk> Peers<D> {
         self.save_acks(acks);
     }
 
-    /// The rule of which more members have to be heard: the one kept, or the one that is to come.
+    /// The current or the pending rule, whichever needs more members in an election.
     pub(super) fn election_acks(&self) -> Acks {
         let (before, after) = (self.members.acks, self.rule());
         if self.is_managed() {
@@ -398,7 +398,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Lets replies go that may.
+    /// Publishes the commit position, which releases waiting replies.
     pub(super) fn publish_watermarks(&mut self) {
         let waits = self.replies_wait();
         let Part::Leading(leading) = &mut self.part else { return };
@@ -423,7 +423,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// What the core has to know of the own log.
+    /// The log positions that the state machine needs.
     pub(super) fn log_state(&self) -> LogState {
         self.replica.log.state()
     }
@@ -539,7 +539,7 @@ impl<D: Disk> Peers<D> {
         self.replica.replication.set_configured(configuration);
     }
 
-    /// What may be lost is agreed upon, and may be another number by now.
+    /// Applies the current cluster-wide `max-loss`.
     pub(super) fn keep_max_loss(&mut self) {
         let wanted = self.replica.control_plane.max_loss();
         if matches!(&self.part, Part::Leading(leading) if leading.core.max_loss() != wanted) {

@@ -1,4 +1,4 @@
-//! A link to another node: bytes in, messages out, and back. Sockets are the shell's.
+//! Buffering and framing for a link to another node. The caller owns the socket.
 
 use std::net::IpAddr;
 
@@ -10,22 +10,22 @@ use trefoil_wire::peer::{
 /// Bytes that came and were not looked at, from which on a link is not read from.
 const UNREAD_MAX: usize = 16 << 20;
 
-/// What came over a link, and who is at its other end.
+/// The receive buffer and handshake state of a link.
 pub(super) struct Inbound {
     pub(super) reader: FrameReader,
-    /// Until the greeting is over.
+    /// Present during the handshake.
     pub(super) greeting: Option<Greeting>,
-    /// Who it is, once the greeting is over.
+    /// The peer's id, after the handshake.
     pub(super) peer: Option<NodeId>,
     /// Since when it exists.
     pub(super) since_ms: u64,
     /// When something last came.
     pub(super) heard_ms: u64,
-    /// All that is unread is the beginning of one message: the rest is needed, however long it is.
+    /// The buffer holds only part of one message, so reading must continue past the size limit.
     pub(super) incomplete: bool,
     /// We dialled: our leader is at the other end.
     pub(super) dialled: bool,
-    /// From where somebody dialled us.
+    /// The source address of an accepted connection.
     pub(super) ip: Option<IpAddr>,
 }
 
@@ -68,7 +68,7 @@ impl Inbound {
     }
 }
 
-/// What is to be sent over a link.
+/// The send buffer of a link.
 #[derive(Default)]
 pub struct Outbound {
     bytes: Vec<u8>,

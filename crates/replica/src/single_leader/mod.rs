@@ -1,12 +1,10 @@
-//! What a node does with other nodes: the replication cores, composed with log, store and links.
+//! Single-leader replication: connects the state machines to the log, the keyspace and the links.
 //!
-//! Sans-IO: one thread of the shell (or a simulation) moves bytes between sockets and links, dials,
-//! and calls [`Peers::step`] when something happened or [`Peers::deadline`] has come. Nothing here
-//! waits: what needs the log thread is a task with a ticket, what needs all workers to stand still is
-//! tried again.
+//! The server or the simulator moves bytes between sockets and links, and calls [`Peers::step`] on
+//! each event and at [`Peers::deadline`]. Nothing here blocks.
 //!
-//! Invariants: one core at a time decides, the one of the role; messages of links are not looked at
-//! while a change of role or of history is under way; the role changes only while no command runs.
+//! Invariants: only the current role's state machine runs; messages wait during a transition; the
+//! role changes only while no command is running.
 
 mod directives;
 mod following;
@@ -58,7 +56,7 @@ const LINKS_MAX: usize = 256;
 /// Links among them of nobody knows whom: their descriptors are needed for better things.
 const GREETINGS_MAX: usize = 32;
 
-/// What the shell brings along.
+/// The environment and startup facts that the server or simulator provides.
 pub struct PeersOptions {
     /// Proves that both sides know the cluster's secret; None: there is no secret.
     pub secret: Option<ClusterSecret>,
@@ -85,7 +83,7 @@ pub struct Dial {
     pub leader: LeaderAddress,
 }
 
-/// See the module.
+/// The replication driver: the current role's state machine and all peer links.
 pub struct Peers<D: Disk> {
     replica: Arc<Replica>,
     disk: D,
@@ -185,7 +183,7 @@ impl<D: Disk> Peers<D> {
         peers
     }
 
-    /// Something happened, or a deadline has come.
+    /// Processes pending events and timeouts.
     pub fn step(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.advance_transition();
@@ -262,14 +260,14 @@ impl<D: Disk> Peers<D> {
         Some(link)
     }
 
-    /// There is no connection, for a reason that people may want to know.
+    /// Reports a failed connection attempt.
     pub fn on_dial_failed(&mut self, trouble: String) {
         if let Part::Following(following) = &mut self.part {
             following.on_link_error(self.now_ms, trouble);
         }
     }
 
-    /// Somebody has connected. None: there are too many links.
+    /// Registers an accepted connection. Returns `None` if there are too many links.
     pub fn on_accepted(&mut self, ip: Option<IpAddr>) -> Option<LinkId> {
         let greetings = self.inbound.values().filter(|link| link.greeting.is_some()).count();
         if self.inbound.len() >= LINKS_MAX || greetings >= GREETINGS_MAX {
@@ -298,7 +296,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Where to put bytes that came over a link. None: not now (or it is gone).
+    /// The link's receive buffer, or `None` if it is full or closed.
     pub fn space(&mut self, link: LinkId) -> Option<&mut [u8]> {
         let busy = self.is_full();
         let inbound = self.inbound.get_mut(&link)?;
@@ -306,7 +304,7 @@ impl<D: Disk> Peers<D> {
         (inbound.has_room() && !holds_back).then(|| inbound.reader.space())
     }
 
-    /// So many bytes were put there.
+    /// Reports that `bytes` were read into [`Self::space`].
     pub fn filled(&mut self, link: LinkId, bytes: usize) {
         if let Some(inbound) = self.inbound.get_mut(&link) {
             inbound.heard_ms = self.now_ms;

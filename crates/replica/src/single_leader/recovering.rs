@@ -1,5 +1,4 @@
-//! Recovering: a leader that did not stop cleanly asks its members what they hold, before it leads on
-//! in a new epoch.
+//! Leader recovery: after a crash, fetches missing records from followers before a new epoch.
 
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use crate::replication::Role;
 /// With `async`: how long all members are waited for.
 const ASYNC_WAIT_MS: u64 = 3_000;
 
-/// See the module.
+/// The state of a leader's recovery.
 pub(super) struct RecoveryDriver {
     core: Recovering,
 }

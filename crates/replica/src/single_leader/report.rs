@@ -1,4 +1,4 @@
-//! What commands, metrics and people are told of the links.
+//! Reports the state of replication links to commands, metrics and the server log.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,7 +17,7 @@ use crate::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
 const REPORT_MS: u64 = 100;
 
 impl<D: Disk> Peers<D> {
-    /// Renews what everybody may know.
+    /// Publishes the current link state.
     pub(super) fn report(&mut self) {
         if self.now_ms >= self.report_at_ms {
             self.report_at_ms = self.now_ms + REPORT_MS;
@@ -73,8 +73,7 @@ impl<D: Disk> Peers<D> {
         self.send_publications(&links);
     }
 
-    /// Whether this message asks for what is behind a follower's own log, all of which is of this
-    /// history.
+    /// Whether the message asks to resume a follower's log that has not diverged.
     pub(super) fn knows_all_of(&self, link: LinkId, fence: &Fence, message: &Message<'_>) -> bool {
         let Message::Follow(follow) = message else { return false };
         let replication = &self.replica.replication;
@@ -85,7 +84,7 @@ impl<D: Disk> Peers<D> {
             && replication.epochs().holds(follow.end, self.log_end())
     }
 
-    /// Such a follower goes on from its log, unless this one does not reach back so far.
+    /// Counts such a follower's sync, which is partial if this log reaches back far enough.
     pub(super) fn count_welcomed(&self, link: LinkId) {
         if matches!(self.row_state(link), Some(RowState::CatchingUp | RowState::Streaming)) {
             self.replica.replication.partial_syncs.fetch_add(1, Relaxed);
@@ -183,7 +182,7 @@ pub(super) fn say(event: &LeaderEvent) {
     }
 }
 
-/// Why a leader closes a link, for people.
+/// Why a leader closes a link, for operators.
 pub(super) fn closed_because(reason: CloseReason) -> &'static str {
     match reason {
         CloseReason::Replaced => "a newer link replaced it",
@@ -204,7 +203,7 @@ pub(super) fn closed_because(reason: CloseReason) -> &'static str {
     }
 }
 
-/// Why a follower closes its link, for people.
+/// Why a follower closes its link, for operators.
 pub(super) fn left_because(reason: FollowerCloseReason) -> String {
     match reason {
         FollowerCloseReason::WrongCluster

@@ -1,7 +1,7 @@
-//! Snapshots on their way: the leader's file that is being sent, the follower's that is being written.
+//! Snapshot transfer for a full sync.
 //!
-//! Any snapshot on disk that begins late enough will do; else one is taken. Its file stays open, so
-//! that a later snapshot may remove its name meanwhile.
+//! The leader reuses a recent enough snapshot or takes a new one. It keeps the file open, so a
+//! later snapshot can unlink it during the transfer.
 
 use std::io;
 
@@ -131,13 +131,13 @@ impl<D: Disk> Peers<D> {
     }
 }
 
-/// The place of a snapshot that is being received.
+/// The file of a snapshot being received.
 pub(super) struct Incoming<D: Disk> {
     file: D::File,
 }
 
 impl<D: Disk> Incoming<D> {
-    /// Opens the place, keeping so many bytes of what is there.
+    /// Opens the file and keeps its first `keep` bytes, to resume a transfer.
     pub(super) fn open(disk: &D, keep: u64) -> io::Result<Incoming<D>> {
         if keep > 0 {
             let file = disk.open(INCOMING)?;

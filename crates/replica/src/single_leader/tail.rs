@@ -1,5 +1,4 @@
-//! Giving a recovering leader what this follower holds behind its end: a slice at a time, as the link
-//! takes it.
+//! Streams a follower's log tail to a recovering leader, with backpressure.
 
 use trefoil_clock::Lsn;
 use trefoil_log::{Disk, TailError, TailReader, put_run};
@@ -20,7 +19,7 @@ pub(super) struct Tail<D: Disk> {
 }
 
 impl<D: Disk> Peers<D> {
-    /// Begins to give the records behind `after`, up to `up_to`.
+    /// Starts sending the records in `(after, up_to]`.
     pub(super) fn begin_tail(&mut self, after: Lsn, up_to: Lsn) {
         let identity = self.replica.replication.identity();
         let mut reader = TailReader::new(self.disk.clone(), identity, stream());
@@ -37,7 +36,7 @@ impl<D: Disk> Peers<D> {
         self.advance_tail();
     }
 
-    /// Goes on as far as the link has room; says so when that was all.
+    /// Sends as much as the link has room for, then an end marker.
     pub(super) fn advance_tail(&mut self) {
         let Part::Following(following) = &mut self.part else { return };
         let Some(mut tail) = following.tail.take() else { return };

@@ -1,20 +1,20 @@
-//! Keeps what is told over a link within so many bytes a second: after each piece it rests for as long as that takes.
+//! Limits a link's bandwidth by pausing after each send.
 
-/// See the module.
+/// The earliest time of the next send.
 #[derive(Default)]
 pub(super) struct Throttle {
     rests_until_us: u64,
 }
 
 impl Throttle {
-    /// So many bytes were told, perhaps none, of which there are to be no more than so many a second. 0: any number, and a rest is over.
+    /// Accounts for sent bytes. A rate of 0 means unlimited and ends any pause.
     pub(super) fn on_told(&mut self, bytes: usize, per_second: u64, now_ms: u64) {
         let rest_us = (1_000_000 * bytes as u64).checked_div(per_second);
         self.rests_until_us =
             rest_us.map_or(0, |rest_us| self.rests_until_us.max(1_000 * now_ms) + rest_us);
     }
 
-    /// When more may be told.
+    /// When the next send is allowed.
     pub(super) fn next_ms(&self) -> u64 {
         self.rests_until_us / 1_000
     }

@@ -1,7 +1,7 @@
-//! Changes of role and of history, step by step, none of which waits.
+//! Role changes, log truncation and snapshot installation, as non-blocking state machines.
 //!
-//! While one is under way no message is looked at and no order taken. A change that touches data or
-//! role passes through a moment in which no command runs and nothing is applied.
+//! Messages and commands wait during a transition. Data and role change only while the workers and
+//! the applier are paused.
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, Identity, Lsn};
 use trefoil_log::{Disk, EpochCause, keep_used_epoch, list_diverged, used_epoch};
@@ -15,19 +15,19 @@ use crate::replica::Replica;
 use crate::replication::Role;
 use crate::wal::{Outcome, Task, Ticket};
 
-/// What is under way.
+/// A transition in progress.
 pub(super) enum Transition {
-    /// To follow somebody: nobody writes any more, then what was written is in the log.
+    /// Stop writes, drain the log queue, then follow `leader`.
     Follow { leader: LeaderAddress, adopts: bool, stage: Stage },
     /// To lead: everything received is applied, then an epoch begins.
     Lead { epoch: NextEpoch, stage: Stage },
-    /// Not to lead any more.
+    /// Step down.
     Depose,
-    /// To lose a tail.
+    /// Truncate a diverged log tail.
     Cut { to: Lsn, rebuild: bool, stage: Stage },
     /// To load a snapshot that was received.
     Install { adopting: Option<ClusterId>, stage: Stage },
-    /// To begin anew in another history.
+    /// Join another cluster with an empty log.
     Adopt { cluster: ClusterId, stage: Stage },
 }
 
@@ -44,9 +44,9 @@ pub(super) enum NextEpoch {
 pub(super) enum Stage {
     /// Commands, or the applier, may be running.
     Begun,
-    /// They are not; the log is being written.
+    /// Commands and the applier are paused while the log queue drains.
     Quiet,
-    /// The log thread is at it.
+    /// The log thread is running the task.
     Asked(Ticket, Option<EpochEntry>),
 }
 
@@ -126,8 +126,7 @@ impl<D: Disk> Peers<D> {
         self.change = Some(Transition::lead(NextEpoch::From(above)));
     }
 
-    /// Leads no more, because somebody leads in this epoch: it is not to be used here, not even after a
-    /// restart.
+    /// Steps down after seeing epoch `known`, and durably rules out reusing that epoch.
     pub(super) fn depose(&mut self, known: Epoch) {
         if let Err(error) = keep_used_epoch(&self.disk, known) {
             tracing::error!("cannot save that epoch {known} is in use: {error}");
@@ -135,7 +134,7 @@ impl<D: Disk> Peers<D> {
         self.change = Some(Transition::Depose);
     }
 
-    /// Goes on as far as possible.
+    /// Advances the transition until it has to wait.
     pub(super) fn advance_transition(&mut self) {
         while let Some(change) = self.change.take() {
             match self.go_on(change) {
@@ -332,8 +331,8 @@ impl<D: Disk> Peers<D> {
         Ok(())
     }
 
-    /// Whether replies may have to wait for followers: by the rule that is wanted, by the one before, as long as
-    /// elections go by it, or because no more than so much may be lost.
+    /// Whether replies may wait for followers, because of the configured rule, a previous rule that
+    /// elections still use, or `max-loss`.
     pub(super) fn replies_wait(&self) -> bool {
         let in_force = match &self.part {
             Part::Leading(leading) => leading.core.policy().acks,

@@ -1,17 +1,14 @@
-//! Snapshots while serving: pieces of the keyspace, each as it is when its turn comes, and the log
-//! from the start on, which makes them one state again.
+//! Fuzzy snapshots: the keyspace is copied piece by piece while writes continue. Replaying the log
+//! from the snapshot's start makes the copy consistent. The caller paces [`Snapshot::step`].
 //!
-//! Sans-IO but for the [`Disk`]: a thread of the shell calls [`Snapshot::step`] and decides when.
+//! A write holds its stripe locks from taking its LSN until its values have changed, and each piece
+//! is encoded under its stripe's lock. Every piece therefore reflects all records before the start
+//! LSN. Exclusive transactions take their LSN before locking, so the snapshot also enters the
+//! exclusive gate to read the start LSN and to copy each piece.
 //!
-//! Why it is right. A record takes its LSN while the stripes of its keys are locked, and keeps them
-//! until its values are changed; a piece is encoded under the lock of its stripe. So a record that
-//! was numbered before the start was sampled is wholly in every piece that it belongs to. Exclusive
-//! transactions take their number before they lock what they touch: therefore the snapshot is one
-//! more party at the exclusive gate, and samples its start, and takes each piece, inside it.
-//!
-//! Invariants: a stripe is held for one segment of its index, large values are shared, not copied,
-//! meanwhile; a snapshot gets its name only when the log is durable up to its end (rule 13); older
-//! snapshots and the log before the start go only after that.
+//! Invariants: a stripe is locked for one index segment at a time, and large values are shared
+//! instead of copied; the file gets its final name only when the log is durable up to its end
+//! (safety rule 13); older snapshots and log segments are deleted only after that.
 
 mod policy;
 
@@ -37,12 +34,12 @@ use crate::wal::LogHealth;
 /// Bits of a place that the range in a piece's head does without, to make room for the stripe.
 const PLACE_DROPPED_BITS: u32 = 10;
 
-/// What a step came to.
+/// The result of a step.
 #[derive(Debug)]
 pub enum Step {
     /// There is more to do.
     Working,
-    /// Somebody runs alone: try again soon.
+    /// The exclusive gate is taken; retry shortly.
     Blocked,
     /// All pieces are written; the log has to become durable up to the end.
     Syncing,
@@ -84,7 +81,7 @@ pub struct Snapshot<D: Disk> {
 }
 
 impl<D: Disk> Snapshot<D> {
-    /// Begins a snapshot. None: somebody runs alone, try again soon.
+    /// Starts a snapshot. Returns `None` while the exclusive gate is taken; retry shortly.
     pub fn begin(replica: &Arc<Replica>, disk: D) -> io::Result<Option<Snapshot<D>>> {
         let sampled = inside_the_gate(replica, || {
             let start = replica.keyspace.sequencer().last();

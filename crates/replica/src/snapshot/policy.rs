@@ -1,5 +1,4 @@
-//! When a snapshot is taken by itself: at the save points of the configuration, and when the log has
-//! outgrown the data.
+//! Triggers automatic snapshots: at the configured save points, or when the log outgrows the data.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;

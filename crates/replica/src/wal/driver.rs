@@ -1,9 +1,8 @@
-//! What the log thread does: take, merge, write, sync, tell.
+//! The log thread's loop: take batches, order them by LSN, write, sync and publish progress.
 //!
-//! The thread itself belongs to the shell; a simulation calls [`LogDriver::turn`] by itself.
-//!
-//! Invariants: progress is told only after the disk has it; a failed sync ends the node; a full
-//! disk loses nothing, the driver keeps what it could not write and tries again.
+//! The server or the simulator calls [`LogDriver::turn`]. Progress is published only after the I/O
+//! completes. A failed sync stops the node. On a full disk, the driver keeps its records and
+//! retries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,28 +36,28 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 )]
 pub struct LogFailure(#[source] pub WriteError, pub Lsn);
 
-/// What the log thread tells others of.
+/// A notification from the log thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
     /// More is written.
     Written,
     /// More is durable, and perhaps more is written.
     Synced,
-    /// Writes had to wait for the log thread, and no longer have to.
+    /// Backpressure has ended.
     Room,
 }
 
-/// What a turn came to.
+/// The result of one iteration.
 pub enum Turn {
     /// There is more to come.
     Continue,
-    /// Everything that was handed over is synced, and this is to be carried out now.
+    /// All queued records are synced, and the caller must run this task.
     Asked(Task, Ticket),
     /// Everything is written, and the clean stop is marked if it is one.
     Stopped,
 }
 
-/// See the module.
+/// Moves records from the log queue to disk.
 pub struct LogDriver<D: Disk> {
     queue: Arc<LogQueue>,
     writer: Writer<D>,
@@ -96,7 +95,7 @@ pub struct LogDriver<D: Disk> {
 pub type Clock = Box<dyn Fn() -> Duration + Send>;
 
 impl<D: Disk> LogDriver<D> {
-    /// A driver for a writer that stands where the queue begins.
+    /// Creates a driver. The writer must end where the queue begins.
     pub fn new(
         queue: Arc<LogQueue>,
         writer: Writer<D>,
@@ -130,14 +129,14 @@ impl<D: Disk> LogDriver<D> {
         }
     }
 
-    /// The same with another thread for syncs that nobody waits for one by one.
+    /// Moves background syncs to another thread.
     #[must_use]
     pub fn with_syncer(mut self, syncer: Syncer<D>) -> LogDriver<D> {
         self.syncer = Some(syncer);
         self
     }
 
-    /// The same with a simulation's time.
+    /// Replaces the clock, for simulation.
     #[must_use]
     pub fn with_clock(mut self, clock: Clock) -> LogDriver<D> {
         self.last_sync = clock();
@@ -145,8 +144,8 @@ impl<D: Disk> LogDriver<D> {
         self
     }
 
-    /// Writes the batches that are there, for a thread that would else wake the log thread for them. All else is left to that one, and
-    /// these as well where they are synced in groups, or the disk fails.
+    /// Writes queued batches on the calling thread, to save waking the log thread. Group commits,
+    /// disk errors and all other work are left to the log thread.
     pub fn write_inline(&mut self) -> Result<(), LogFailure> {
         if self.queue.fsync() == Fsync::Always || self.failing || !self.tasks.is_empty() {
             self.queue.pass_on();
@@ -379,7 +378,7 @@ impl<D: Disk> LogDriver<D> {
         Ok(())
     }
 
-    /// Notes that an epoch of this node begins, for certain.
+    /// Durably starts an epoch led by this node.
     pub(crate) fn begin_epoch(
         &mut self,
         entry: EpochEntry,
@@ -395,7 +394,7 @@ impl<D: Disk> LogDriver<D> {
         &mut self.writer
     }
 
-    /// The records behind `to` are cut off.
+    /// Resumes after the log was truncated to `to`.
     pub(crate) fn continue_after(&mut self, to: Lsn) {
         self.merge = ReorderBuffer::starting_after(to);
         self.noted = None;
@@ -403,7 +402,7 @@ impl<D: Disk> LogDriver<D> {
         self.tell();
     }
 
-    /// The log is another one.
+    /// Resumes with a replacement log.
     pub(crate) fn continue_with(&mut self, writer: Writer<D>, epoch: Epoch) {
         self.retired_bytes += self.writer.log_bytes();
         self.writer = writer;

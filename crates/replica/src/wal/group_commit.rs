@@ -1,11 +1,8 @@
-//! How many records a sync of `fsync always` waits for.
+//! Adaptive group commit for `fsync always`.
 //!
-//! While one group of records is synced the clients of the group before get their replies and send
-//! what comes next. With two groups of equal size the disk and the clients work at the same time.
-//! But whoever syncs the first record that comes leaves everybody else to the next sync, and so on
-//! in turns of few and many. So a group waits a little for half of what the last two had together.
-//!
-//! Invariant: the wait is at most half of what a sync takes, and at most [`WAIT_MAX`].
+//! With two equal groups, clients prepare one while the disk syncs the other. Syncing as soon as a
+//! record arrives would alternate between tiny and large groups, so each group waits for the mean
+//! size of the last two. The wait is at most half a sync, and at most [`WAIT_MAX`].
 
 use std::time::Duration;
 

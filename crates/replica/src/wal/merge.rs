@@ -1,7 +1,6 @@
-//! Puts the workers' runs in the order of their LSNs.
+//! Restores LSN order among the workers' batches.
 //!
-//! Each worker's runs rise, but two workers' interleave; the log holds them dense. A run whose
-//! predecessor another worker has not handed over yet waits.
+//! Workers' LSNs interleave and the log has no gaps, so a run waits here for its predecessor.
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! From the workers' buffers to the log: a queue, a merge by LSN, and what the log thread does.
+//! The write path of the write-ahead log: queueing, ordering, group commit and syncing.
 
 mod driver;
 mod group_commit;

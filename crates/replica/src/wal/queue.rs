@@ -1,12 +1,10 @@
-//! The queue between the workers, or a leader's records, and the log thread.
+//! The queue of records waiting for the log thread, from workers or from the leader.
 //!
-//! Workers hand over a batch at the end of a turn, and get an emptied one back for the next. When
-//! somebody waits for the record (`fsync always`, followers' acknowledgements) they wake the log
-//! thread; otherwise it looks by itself every millisecond while there is traffic, because a wake costs
-//! more than a write.
+//! At the end of each turn, a worker swaps its batch for an empty one. It wakes the log thread only
+//! if a reply depends on the write. Otherwise that thread polls every millisecond while there is
+//! traffic, because a wakeup costs more than a write.
 //!
-//! Invariant: `bytes` is what was pushed and not given back, so what waits in the merge as well; a
-//! worker runs no writes while it is above [`BYTES_MAX`].
+//! Backpressure: workers run no writes while more than [`BYTES_MAX`] bytes are unwritten.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
@@ -23,7 +21,7 @@ use crate::sync::{
 };
 use crate::wal::{Received, Task, Ticket};
 
-/// How long the log thread looks by itself at a time.
+/// The log thread's polling interval.
 pub(super) const POLL: Duration = Duration::from_millis(1);
 
 /// Bytes that may wait for the log thread before writes have to wait.
@@ -40,13 +38,13 @@ const SPARE_CAPACITY_MAX: usize = 128 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum LogHealth {
-    /// It does.
+    /// The log accepts records.
     Writing = 0,
     /// The disk is full or fails: writes are refused until it recovers.
     Refusing = 1,
 }
 
-/// See the module.
+/// Pending work for the log thread, and the positions that it publishes.
 pub struct LogQueue {
     state: Mutex<State>,
     filled: Condvar,
@@ -70,7 +68,7 @@ pub struct LogQueue {
 #[derive(Default)]
 struct State {
     batches: Vec<LogBatch>,
-    /// What a leader has sent, behind all of `batches`.
+    /// Records from the leader, which follow `batches`.
     received: Vec<Arc<Received>>,
     tasks: VecDeque<(Task, Ticket)>,
     /// The epochs that received records belong to.
@@ -92,14 +90,13 @@ struct State {
 /// How the log thread ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stop {
-    /// The log holds all that this node ever numbered, and says so: the next start goes on.
+    /// The log has every record that this node wrote, so the next start can continue the epoch.
     Clean,
-    /// It may not: this node led and was still asking its followers, or it leads no more. The next start
-    /// has to find out again.
+    /// The node was recovering or deposed, so the next start must recover again.
     Unproven,
 }
 
-/// From where to where the log goes. Bytes count from an arbitrary beginning and only rise.
+/// The retained range of the log. Byte offsets have an arbitrary base and only rise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extent {
     /// Where it ends, and from which record on it can be streamed.
@@ -110,16 +107,16 @@ pub struct Extent {
     pub floor_bytes: u64,
 }
 
-/// What the log thread takes at once.
+/// The work for one iteration of the log thread.
 #[derive(Default, Debug)]
 pub struct LogWork {
     /// Batches in the order of their arrival.
     pub batches: Vec<LogBatch>,
-    /// What a leader has sent, behind all of `batches`.
+    /// Records from the leader, which follow `batches`.
     pub received: Vec<Arc<Received>>,
-    /// What is to be done besides, once all that is written.
+    /// A task to run after the records are written.
     pub task: Option<(Task, Ticket)>,
-    /// Somebody waits for a sync.
+    /// A sync was requested.
     pub sync_wanted: bool,
     /// The node stops; nothing comes after this.
     pub stop: Option<Stop>,
@@ -174,7 +171,7 @@ impl LogQueue {
         self.urgent.load(Ordering::Relaxed) || self.fsync() == Fsync::Always
     }
 
-    /// Told by the peers thread: somebody waits for records, whatever the fsync policy is.
+    /// Requests immediate writes regardless of the fsync policy.
     pub fn set_urgent(&self, urgent: bool) {
         if self.urgent.swap(urgent, Ordering::SeqCst) != urgent {
             // It may be looking by itself only.
@@ -183,7 +180,7 @@ impl LogQueue {
         }
     }
 
-    /// Told by the peers thread: followers need the records behind this one. None: no follower does.
+    /// Retains the records after `lsn` for followers. `None` releases them.
     pub fn set_needed_after(&self, lsn: Option<Lsn>) {
         self.needed_after.store(lsn.map_or(u64::MAX, |lsn| lsn.0), Ordering::Relaxed);
     }
@@ -204,7 +201,7 @@ impl LogQueue {
         }
     }
 
-    /// Told by the log thread.
+    /// Set by the log thread.
     pub fn set_health(&self, health: LogHealth) {
         self.health.store(health as u8, Ordering::Relaxed);
     }
@@ -228,7 +225,7 @@ impl LogQueue {
         self.bytes_logged.load(Ordering::Relaxed)
     }
 
-    /// A sync took so long.
+    /// Records the duration of a sync.
     pub(super) fn on_synced(&self, spent: Duration) {
         self.longest_sync.fetch_max(spent.as_nanos() as u64, Ordering::Relaxed);
     }
@@ -243,7 +240,7 @@ impl LogQueue {
         self.bytes_logged.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Told by the log thread.
+    /// Set by the log thread.
     pub fn set_progress(&self, appended: Lsn, durable: Lsn) {
         self.appended.store(appended.0, Ordering::Release);
         self.durable.store(durable.0, Ordering::Release);
@@ -255,13 +252,13 @@ impl LogQueue {
         self.extent().map(|extent| extent.end)
     }
 
-    /// From where to where the log goes; None: the log thread has not said so yet.
+    /// The retained range, once the log thread has published it.
     #[must_use]
     pub fn extent(&self) -> Option<Extent> {
         *self.extent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a leader's core has to know of it.
+    /// The log positions that the leader state machine needs.
     #[must_use]
     pub fn state(&self) -> LogState {
         let Some(Extent { end, end_bytes, floor_bytes }) = self.extent() else {
@@ -272,7 +269,7 @@ impl LogQueue {
         LogState { end, durable: self.durable().min(end), floor, end_bytes, floor_bytes }
     }
 
-    /// Told by the log thread, before the progress that it belongs to.
+    /// Set by the log thread, before the progress that it belongs to.
     pub fn set_extent(&self, extent: Extent) {
         *self.extent.lock().unwrap_or_else(PoisonError::into_inner) = Some(extent);
     }
@@ -298,7 +295,7 @@ impl LogQueue {
         spare
     }
 
-    /// The same without waking anybody: the caller writes it himself, or calls [`LogQueue::pass_on`].
+    /// Pushes without a wakeup. The caller writes the batch or calls [`LogQueue::pass_on`].
     pub fn put(&self, batch: LogBatch) -> LogBatch {
         self.add(&mut self.lock(), batch)
     }
@@ -329,14 +326,14 @@ impl LogQueue {
         }
     }
 
-    /// Hands over what a leader has sent: it follows everything that was handed over before.
+    /// Queues records from the leader.
     pub fn push_received(&self, received: Arc<Received>) {
         self.bytes.fetch_add(received.bytes.len(), Ordering::Relaxed);
         self.lock().received.push(received);
         self.filled.notify_one();
     }
 
-    /// Gives the log thread something to do behind everything that was handed over before.
+    /// Queues a task to run after all records queued so far are written.
     pub fn submit_task(&self, task: Task) -> Ticket {
         let ticket = Ticket::default();
         self.lock().tasks.push_back((task, ticket.clone()));
@@ -344,7 +341,7 @@ impl LogQueue {
         ticket
     }
 
-    /// Told by the peers thread before it hands over records of a new epoch.
+    /// Set by the peer thread before it hands over records of a new epoch.
     pub fn set_epochs(&self, epochs: EpochTable) {
         self.lock().epochs = epochs;
     }
@@ -355,7 +352,7 @@ impl LogQueue {
         self.lock().epochs.clone()
     }
 
-    /// Wakes the log thread: something that it began elsewhere has ended.
+    /// Wakes the log thread when a background operation completes.
     pub fn ring(&self) {
         self.lock().rung = true;
         self.filled.notify_one();
@@ -427,8 +424,8 @@ impl LogQueue {
         }
     }
 
-    /// For the log thread: waits until so many records are there, at most `patience`, and takes what
-    /// is. Whoever wants a sync or the end is not kept waiting.
+    /// Group commit: waits up to `patience` for `records` records, then takes the batches. A sync
+    /// or stop request ends the wait.
     pub fn gather(&self, records: usize, patience: Duration) -> Vec<LogBatch> {
         let mut state = self.lock();
         state.records_wanted = records;
@@ -445,7 +442,7 @@ impl LogQueue {
         self.take_batches(&mut state)
     }
 
-    /// For who writes in the log thread's place: the batches, and nothing else.
+    /// Takes only the batches, for an inline write.
     pub(super) fn batches(&self) -> Vec<LogBatch> {
         self.take_batches(&mut self.lock())
     }
@@ -456,14 +453,13 @@ impl LogQueue {
         batches
     }
 
-    /// For the log thread: received records are written. Whether writes had to wait for that.
+    /// Accounts for written records from the leader. Returns whether that ended backpressure.
     pub fn wrote_received(&self, bytes: usize) -> bool {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         before > BYTES_MAX && before - bytes <= BYTES_MAX
     }
 
-    /// For the log thread: gives written batches back to be filled again. Whether writes had to wait
-    /// for that and no longer have to.
+    /// Recycles written batches. Returns whether that ended backpressure.
     pub fn give_back(&self, batches: impl Iterator<Item = LogBatch>) -> bool {
         let mut state = self.lock();
         let mut written = 0;

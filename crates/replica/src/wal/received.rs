@@ -1,4 +1,4 @@
-//! Records as a leader has sent them: for the log and for the applier, in one copy.
+//! Records received from the leader, in one buffer that the log thread and the applier share.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use trefoil_store::record::Stamp;
 pub struct Received {
     /// The runs; at least one.
     pub runs: Vec<ReceivedRun>,
-    /// What they are ranges of.
+    /// The buffer that the runs index into.
     pub bytes: Vec<u8>,
 }
 

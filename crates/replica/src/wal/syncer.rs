@@ -1,7 +1,6 @@
-//! Syncs that nobody waits for one by one run on a thread of their own: a disk that takes a tenth of a
-//! second once a second must not keep records from being written, sent and acknowledged meanwhile.
+//! Runs background syncs on their own thread, so that a slow disk does not stall replication.
 //!
-//! Invariant: one sync runs at a time, and its outcome is told to the writer before the next begins.
+//! One sync runs at a time, and the writer gets its result before the next starts.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};

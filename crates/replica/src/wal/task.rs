@@ -1,7 +1,6 @@
-//! What the log thread is asked to do besides writing, by the peers thread.
+//! Tasks that the peer thread gives to the log thread, such as truncating the log.
 //!
-//! A task is carried out behind everything that was handed over before it, while nothing else is
-//! handed over: whoever gives one sees to that.
+//! A task runs after all earlier records are written. The caller must queue none until it is done.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,17 +9,17 @@ use trefoil_log::EpochCause;
 
 use crate::recovery::Report;
 
-/// What is to be done.
+/// An operation on the log other than appending.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Task {
-    /// An epoch of this node begins behind the last record: a note, synced.
+    /// Durably starts a new epoch after the last record.
     BeginEpoch {
         /// The epoch.
         entry: EpochEntry,
         /// Why it begins.
         cause: EpochCause,
     },
-    /// Records behind `to` are void: they are archived, and the log says so.
+    /// Archives and truncates the records after `to`.
     Cut {
         /// The last record that stays.
         to: Lsn,
@@ -41,20 +40,20 @@ pub enum Task {
     },
 }
 
-/// What came of a task.
+/// The result of a task.
 #[derive(Debug)]
 pub enum Outcome {
     /// It is done.
     Done,
     /// It is done, and the data was loaded anew.
     Reloaded(Box<Report>),
-    /// Nothing was done: what would be left could not be loaded, unless the data is loaded anew.
+    /// Nothing changed: the truncation requires reloading the data.
     NeedsRebuild,
-    /// It could not be done; the node goes on as it was, or, if it had begun to change things, stops.
+    /// The task failed. The node stops if the task had already changed anything.
     Failed(String),
 }
 
-/// Where the outcome of a task will be.
+/// A slot that receives a task's result.
 #[derive(Clone, Default, Debug)]
 pub struct Ticket(Arc<Mutex<Option<Outcome>>>);
 
@@ -65,7 +64,7 @@ impl Ticket {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Tells the outcome.
+    /// Stores the result.
     pub fn tell(&self, outcome: Outcome) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
     }

@@ -1,19 +1,19 @@
-//! Numbers that several regions add to: exact, so that it does not matter in which order.
+//! Fixed-point numbers for counters. Addition is exact, so replicas can add in any order.
 
-/// A number of steps of 10⁻¹⁷: as many digits behind the point as INCRBYFLOAT prints. Integers of 64 bits have room
-/// for a hundred times their range.
+/// A multiple of 10⁻¹⁷, the precision that INCRBYFLOAT prints. The range is over a hundred times
+/// that of `i64`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Amount(i128);
 
-/// Digits behind the point.
+/// Decimal places.
 const DIGITS: usize = 17;
 const STEPS: i128 = 10i128.pow(DIGITS as u32);
 
 impl Amount {
-    /// Nothing.
+    /// Zero.
     pub const ZERO: Amount = Amount(0);
 
-    /// None: it is no decimal number, or it has more digits than are kept.
+    /// Parses a plain decimal number. Returns `None` if it is malformed or has too many digits.
     #[must_use]
     pub fn of_text(text: &[u8]) -> Option<Amount> {
         let (is_negative, digits) = match text.strip_prefix(b"-") {
@@ -30,7 +30,7 @@ impl Amount {
         Some(Amount(if is_negative { -steps } else { steps }))
     }
 
-    /// Of a score. None: it is too large, or so small that too little of it would be left.
+    /// Converts a score. Returns `None` if it is out of range or would lose precision.
     #[must_use]
     pub fn of_float(value: f64) -> Option<Amount> {
         let rounded = || Amount::of_text(format!("{value:.DIGITS$}").as_bytes());
@@ -39,7 +39,7 @@ impl Amount {
         (error <= value.abs() * f64::EPSILON).then_some(amount)
     }
 
-    /// The shortest text that says it.
+    /// Formats it as a decimal number without trailing zeros.
     #[must_use]
     pub fn to_text(self) -> String {
         let sign = if self.0 < 0 { "-" } else { "" };
@@ -52,19 +52,19 @@ impl Amount {
         text.trim_end_matches('0').to_owned()
     }
 
-    /// The score that is nearest.
+    /// Returns the nearest `f64`.
     #[must_use]
     pub fn to_float(self) -> f64 {
         self.to_text().parse().expect("a decimal number is a float")
     }
 
-    /// Both together. What has no room stays at the end of the range.
+    /// Saturating addition.
     #[must_use]
     pub fn plus(self, other: Amount) -> Amount {
         Amount(self.0.saturating_add(other.0))
     }
 
-    /// What is left if another is taken away.
+    /// Saturating subtraction.
     #[must_use]
     pub fn minus(self, other: Amount) -> Amount {
         Amount(self.0.saturating_sub(other.0))
@@ -79,7 +79,7 @@ impl Amount {
     }
 }
 
-/// What digits say. None: one of them is none, or they are too many.
+/// Parses decimal digits. Returns `None` on any other byte or on overflow.
 fn number(digits: &[u8]) -> Option<i128> {
     let digit = |&byte: &u8| byte.is_ascii_digit().then(|| u64::from(byte - b'0'));
     let (first, rest) = digits.split_at(digits.len().min(18));

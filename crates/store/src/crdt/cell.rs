@@ -1,41 +1,41 @@
-//! One place of a key: who wrote what there, and what was added to it, as far as not everybody has seen it.
+//! The CRDT of one place: a multi-value register combined with an observed-reset counter.
 //!
-//! A place is a register that holds several values as long as nobody has seen them all, the multi-value register of
-//! Shapiro, Preguiça, Baquero and Zawirski, "A comprehensive study of Convergent and Commutative Replicated Data
-//! Types" (2011). Beside it stands a counter. Its additions are overwritten by who has seen them, not by others, as
-//! in Weidner and Almeida, "An Oblivious Observed-Reset Embeddable Replicated Counter" (2022); here an origin's
-//! additions are told as one sum, so a place that is counted up a million times stays small.
+//! The register keeps concurrent values until a write observes them all (Shapiro, Preguiça, Baquero
+//! and Zawirski, "A comprehensive study of Convergent and Commutative Replicated Data Types",
+//! 2011). A write resets only the increments that it observed (Weidner and Almeida, "An Oblivious
+//! Observed-Reset Embeddable Replicated Counter", 2022). Consecutive increments from one origin are
+//! summed in a [`CounterRun`], so a hot counter stays small.
 
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use super::{Amount, Place};
 
-/// A value that somebody wrote, and that nobody has replaced who had seen it.
+/// A register value that no causally later write has replaced.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {
     /// The record that wrote it.
     pub dot: Dot,
-    /// What it wrote.
+    /// The encoded value.
     pub value: Box<[u8]>,
 }
 
-/// A run of additions that one origin made, added up.
+/// The sum of consecutive increments from one origin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CounterRun {
-    /// The first addition, which names the run.
+    /// The dot of the first increment, which identifies the run.
     pub first: Dot,
-    /// The last one.
+    /// The timestamp of the last increment.
     pub last: Hlc,
-    /// All of them.
+    /// The sum of all increments.
     pub total: Amount,
-    /// The last one that was overwritten by somebody who had seen it; 0: none. At most `last`.
+    /// The timestamp of the last increment that a write has reset, or 0. At most `last`.
     pub reset_to: Hlc,
-    /// All up to that one: they count no more.
+    /// The sum of the increments up to `reset_to`, which no longer count.
     pub seen: Amount,
 }
 
 impl CounterRun {
-    /// Takes over what another copy of the same run knows better.
+    /// Merges another copy of the same run.
     fn join(&mut self, other: &CounterRun) {
         if other.last > self.last {
             (self.last, self.total) = (other.last, other.total);
@@ -45,7 +45,7 @@ impl CounterRun {
         }
     }
 
-    /// Somebody who has seen all of it writes something else.
+    /// Resets all increments so far.
     fn overwrite(&mut self) {
         (self.reset_to, self.seen) = (self.last, self.total);
     }
@@ -59,23 +59,23 @@ impl CounterRun {
     }
 }
 
-/// What somebody says of a place, as of his clock.
+/// The sender's state of one place, interpreted relative to its version vector.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct CellDelta {
-    /// All values that it has; others that his clock covers are gone. None: he only adds.
+    /// The sender's values; it has removed any others that it observed. `None` for an increment.
     pub writes: Option<Vec<Write>>,
-    /// Sums. If he tells of values, those that are missing and that his clock covers are gone as well.
+    /// Counter runs. If `writes` is set, the sender has removed any others that it observed.
     pub sums: Vec<CounterRun>,
 }
 
 impl CellDelta {
-    /// The place holds nothing.
+    /// The delta that removes a place.
     #[must_use]
     pub fn nothing() -> CellDelta {
         CellDelta { writes: Some(Vec::new()), sums: Vec::new() }
     }
 
-    /// Puts a sum in the place of what is said of its run.
+    /// Adds a counter run, replacing any other copy of it.
     #[must_use]
     pub fn with(mut self, sum: CounterRun) -> CellDelta {
         self.sums.retain(|other| other.first != sum.first);
@@ -84,16 +84,16 @@ impl CellDelta {
     }
 }
 
-/// The clocks of who hears something and of who says it.
+/// The causal contexts of both sides of a join.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks<'c> {
-    /// What the hearer holds, without what he hears.
+    /// The receiver's version vector, excluding the delta.
     pub own: &'c VersionVector,
-    /// What the speaker held, with what he says.
+    /// The sender's version vector, including the delta.
     pub theirs: &'c VersionVector,
 }
 
-/// See the module.
+/// The concurrent values and the counter runs of one place.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Cell {
     /// Ascending by dot.
@@ -102,39 +102,38 @@ pub(super) struct Cell {
     sums: Vec<CounterRun>,
 }
 
-/// What a place shows.
+/// The visible value of a cell: the last writer's value plus the live increments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CellValue<'c> {
-    /// The value of the latest write. None: there are only additions.
+    /// The value of the latest write, or `None` if there are only increments.
     pub value: Option<&'c [u8]>,
-    /// What was added to it and counts. None: nothing was, and the value need not be a number.
+    /// The sum of the live increments. If there are none, the value need not be a number.
     pub added: Option<Amount>,
 }
 
 impl Cell {
-    /// A place that nobody has changed lately.
+    /// The cell of a place whose value is causally stable.
     pub(super) fn stable(value: Option<Box<[u8]>>) -> Cell {
         let write = |value| Write { dot: Dot::STABLE, value };
         Cell { writes: value.map(write).into_iter().collect(), sums: Vec::new() }
     }
 
-    /// What was taken out of another one by [`Cell::writes`] and [`Cell::sums`].
+    /// Rebuilds a cell from [`Cell::writes`] and [`Cell::sums`].
     pub(super) fn of_parts(writes: Vec<Write>, sums: Vec<CounterRun>) -> Cell {
         Cell { writes, sums }
     }
 
-    /// The values that compete, ascending by dot.
+    /// The concurrent values, ascending by dot.
     pub(super) fn writes(&self) -> &[Write] {
         &self.writes
     }
 
-    /// All that is here, as it is told to who may lack any of it.
+    /// The cell's full state as a delta.
     pub(super) fn statement(&self) -> CellDelta {
         CellDelta { writes: Some(self.writes.clone()), sums: self.sums.clone() }
     }
 
-    /// Makes both sides call settled what one of them has forgotten to be recent; `own` and `theirs` are what each may have
-    /// forgotten.
+    /// Makes each side treat as stable what the other has compacted, given their stable frontiers.
     pub(super) fn align(
         &mut self,
         incoming: &mut CellDelta,
@@ -150,8 +149,8 @@ impl Cell {
         *incoming = CellDelta { writes: Some(told.writes), sums: told.sums };
     }
 
-    /// What another one has forgotten is part of his settled value. It was final by then: whoever has not seen it writes nothing
-    /// more.
+    /// Replaces the writes and runs that `other` has compacted with its stable value, which
+    /// includes them. This is safe because nothing concurrent with them can still arrive.
     fn adopt_stable(&mut self, other: &Cell, forgotten: &VersionVector) {
         let Some(stable) = other.writes.first().filter(|write| write.dot == Dot::STABLE) else {
             return;
@@ -176,7 +175,7 @@ impl Cell {
         }
     }
 
-    /// Whether different values compete for this place. They are remembered until a client writes over them.
+    /// Whether concurrent writes left different values. They stay until a client overwrites them.
     pub(super) fn has_siblings(&self, place: &Place) -> bool {
         let differ = || self.writes.windows(2).any(|pair| pair[0].value != pair[1].value);
         place.kind().is_some() && differ() && !place.merges_by_maximum()
@@ -188,12 +187,12 @@ impl Cell {
         self.sums.shrink_to_fit();
     }
 
-    /// Whether nothing is known of it, not even that something is gone.
+    /// Whether it has no values and no counter runs, not even reset ones.
     pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.sums.is_empty()
     }
 
-    /// Hears what somebody says of the place.
+    /// The causal join: drops what the sender observed and removed, and adds what is new here.
     pub(super) fn join(&mut self, incoming: &CellDelta, clocks: Clocks<'_>) {
         if let Some(writes) = &incoming.writes {
             let is_listed = |dot| writes.iter().any(|write| write.dot == dot);
@@ -207,14 +206,14 @@ impl Cell {
         for sum in &incoming.sums {
             match self.sums.binary_search_by_key(&sum.first, |own| own.first) {
                 Ok(at) => self.sums[at].join(sum),
-                // It was forgotten here, because everybody has all of it.
+                // The run was stable and has been compacted here.
                 Err(_) if clocks.own.covers(sum.first) => {}
                 Err(at) => self.sums.insert(at, *sum),
             }
         }
     }
 
-    /// What it shows. None: nothing.
+    /// The visible value, or `None` if the place was removed.
     pub(super) fn reading(&self) -> Option<CellValue<'_>> {
         let value = self.writes.last().map(|write| &*write.value);
         let counting = self.sums.iter().filter(|sum| sum.counts());
@@ -222,7 +221,7 @@ impl Cell {
         (value.is_some() || added.is_some()).then_some(CellValue { value, added })
     }
 
-    /// The latest record that has a part in what it shows.
+    /// The latest dot that contributes to the visible value.
     pub(super) fn newest(&self) -> Option<Dot> {
         let counting = self.sums.iter().filter(|sum| sum.counts());
         self.writes
@@ -233,20 +232,20 @@ impl Cell {
             .max()
     }
 
-    /// Forgets what everybody knows to be known to everybody. Whether that is all.
+    /// Drops stable counter runs that were fully reset. Returns whether the rest is stable.
     pub(super) fn compact(&mut self, stable: &VersionVector) -> bool {
         self.sums.retain(|sum| sum.counts() || !stable.covers(sum.last_dot()));
         self.writes.iter().all(|write| stable.covers(write.dot))
             && self.sums.iter().all(|sum| stable.covers(sum.last_dot()))
     }
 
-    /// Somebody who has seen all of this writes something else, or nothing.
+    /// Applies a local overwrite, or a removal if `by` is `None`.
     pub(super) fn replace(&mut self, by: Option<Write>) {
         self.writes = by.into_iter().collect();
         self.sums.iter_mut().for_each(CounterRun::overwrite);
     }
 
-    /// The run that an origin is in goes on, or, if all others have all of it, another one begins.
+    /// Extends the origin's counter run, or starts a new one if all replicas have the whole run.
     pub(super) fn add(&mut self, dot: Dot, held: &VersionVector, by: Amount) -> CounterRun {
         let is_open =
             |sum: &&mut CounterRun| sum.first.origin == dot.origin && !held.covers(sum.last_dot());
@@ -272,7 +271,7 @@ impl Cell {
         self.writes.iter().any(|write| write.dot == dot) || self.sums.iter().any(is_overwritten)
     }
 
-    /// What was added, as far as it has to be told of.
+    /// The counter runs, including reset ones that are not yet stable.
     pub(super) fn sums(&self) -> &[CounterRun] {
         &self.sums
     }

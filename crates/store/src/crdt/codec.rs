@@ -1,15 +1,15 @@
-//! How a log holds clocks, places and sums.
+//! The encoding of CRDT metadata in logs and snapshots.
 //!
 //! ```text
-//! a clock   for each origin, ascending: varint origin, u64 stamp of its last record
-//! a place   u8 kind of value (255: the deadline), the name
-//! sums      each: varint origin, u64 stamps of the first and the last addition, 16 bytes total,
-//!           u64 stamp up to which it was overwritten, 16 bytes what that was
-//! writes    each: varint origin, u64 stamp, the value as bytes
-//! recent    a clock as bytes, then for each place: the place, its writes, its sums, each as bytes
+//! clock    per origin, ascending: varint origin, u64 timestamp of its last record
+//! place    u8 value type (255: deadline, 254: HyperLogLog register), then the name
+//! sums     per counter run: varint origin, u64 timestamps of the first and last increment,
+//!          i128 total, u64 timestamp up to which it was reset, i128 amount reset
+//! writes   per write: varint origin, u64 timestamp, value*
+//! dot map  clock*, then per place: place*, writes*, sums*
 //! ```
-//! *Bytes* are a varint length and so many bytes.
-//! Numbers of a fixed length are little-endian.
+//!
+//! Fields marked `*` start with their length as a varint. Fixed-width numbers are little-endian.
 
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
@@ -20,15 +20,13 @@ use crate::Kind;
 use crate::record::DecodeError;
 use crate::record::codec::{encode_version, put_bytes, take_bytes, take_origin};
 
-/// The place that is in no value.
+/// The type byte of [`Place::Deadline`].
 const DEADLINE: u8 = u8::MAX;
 /// A register of a HyperLogLog; its name is a `u16` index.
 const REGISTER: u8 = u8::MAX - 1;
 const STREAM: u8 = Kind::Stream as u8;
 
-/// A clock as [`Note::Merged`] has it.
-///
-/// [`Note::Merged`]: crate::record::Note::Merged
+/// Encodes a version vector, as stored in [`crate::record::Note::Merged`].
 #[must_use]
 pub fn clock_to_bytes(clock: &VersionVector) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(clock.ends().len() * 14);
@@ -36,15 +34,15 @@ pub fn clock_to_bytes(clock: &VersionVector) -> Vec<u8> {
     bytes
 }
 
-/// The same behind other bytes.
+/// Appends [`clock_to_bytes`] to `out`.
 pub(crate) fn put_clock(out: &mut Vec<u8>, clock: &VersionVector) {
     clock.ends().for_each(|end| put_dot(out, end));
 }
 
-/// The other way round.
+/// Decodes [`clock_to_bytes`].
 ///
 /// # Errors
-/// These are not the bytes of a clock.
+/// The input is truncated or malformed.
 pub fn clock_of_bytes(mut bytes: &[u8]) -> Result<VersionVector, DecodeError> {
     let mut clock = VersionVector::default();
     while !bytes.is_empty() {
@@ -105,7 +103,7 @@ pub(crate) fn sums_of_bytes(mut bytes: &[u8]) -> Result<Vec<CounterRun>, DecodeE
 }
 
 impl DotMap {
-    /// As a snapshot has it.
+    /// Returns the encoding used in snapshots.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
@@ -144,8 +142,8 @@ pub(super) enum Compaction {
     Unknown,
 }
 
-/// Predicts [`DotMap::compact`] from the encoded form. This runs for every unsettled key several
-/// times a second, so the common cases avoid decoding.
+/// Predicts [`DotMap::compact`] from the encoded form. This runs for every key with metadata
+/// several times a second, so the common cases avoid decoding.
 pub(super) fn preview_compaction(
     mut bytes: &[u8],
     stable: &VersionVector,

@@ -1,4 +1,4 @@
-//! Values that two regions wrote at once, of which one had to give way: nothing goes in silence.
+//! A bounded log of write conflicts, so that operators can inspect the values that lost.
 
 use std::collections::VecDeque;
 
@@ -7,35 +7,35 @@ use super::{Place, Write};
 use crate::record::codec::Table;
 use crate::record::{DecodeError, Note};
 
-/// Bytes that are kept, about. The newest one is kept however long it is.
+/// The approximate size limit. The newest conflict is kept even if it exceeds this.
 const BYTES_MAX: usize = 16 << 20;
-/// What one takes besides its names and values.
+/// The size of a conflict, excluding its names and values.
 const HEAD_BYTES: usize = 200;
-/// One that was among so many last ones is the same again.
+/// A new conflict is checked for duplicates against this many recent ones.
 const REPEATED_MAX: usize = 64;
 
-/// See the module.
+/// Two concurrent writes of different values to one place.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conflict {
-    /// Where.
+    /// The key's table.
     pub table: Table,
     /// The key.
     pub key: Box<[u8]>,
     /// The field or the member; empty for a string, and for a value in a list.
     pub name: Box<[u8]>,
-    /// The later one.
+    /// The winner: the write with the later timestamp.
     pub kept: Write,
-    /// The one that gave way.
+    /// The losing write.
     pub lost: Write,
 }
 
-/// The last ones.
+/// The most recent conflicts.
 #[derive(Default)]
 pub struct Conflicts {
-    /// The newest one last.
+    /// Oldest first.
     last: VecDeque<Conflict>,
     bytes: usize,
-    /// How many there were.
+    /// The number of conflicts recorded, including those no longer retained.
     total: u64,
 }
 
@@ -52,12 +52,12 @@ impl Conflicts {
         }
     }
 
-    /// Those that are kept, the newest one first.
+    /// The retained conflicts, newest first.
     pub fn newest(&self) -> impl ExactSizeIterator<Item = &Conflict> {
         self.last.iter().rev()
     }
 
-    /// How many there were.
+    /// The number of conflicts recorded, including those no longer retained.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.total
@@ -69,7 +69,7 @@ impl Conflicts {
         self.bytes as u64
     }
 
-    /// Forgets them.
+    /// Empties the log without resetting the total.
     pub fn clear(&mut self) {
         self.last = VecDeque::new();
         self.bytes = 0;
@@ -86,7 +86,7 @@ impl Conflicts {
 }
 
 impl Conflict {
-    /// Of a [`Note::Conflict`].
+    /// Decodes a [`Note::Conflict`].
     pub(crate) fn decode(note: &Note<'_>) -> Result<Conflict, DecodeError> {
         let &Note::Conflict { table, key, name, kept, lost } = note else {
             return Err(DecodeError::NotAPut);
@@ -98,7 +98,7 @@ impl Conflict {
 }
 
 impl Place {
-    /// What clients call it.
+    /// The field, member or stream entry id, as shown to clients.
     pub(crate) fn name(&self) -> std::borrow::Cow<'_, [u8]> {
         match self {
             Place::In(crate::Kind::Stream, name) => match crate::stream::Name::decode(name) {

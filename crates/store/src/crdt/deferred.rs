@@ -1,38 +1,38 @@
-//! Writes of a stripe that nobody has asked about yet: kept as the effects that they are, for whoever does.
+//! Buffers a stripe's writes as raw effects, so that uncontended writes never build a dot map.
 
 use trefoil_clock::{Dot, VersionVector};
 
 use crate::prefetch::prefetch;
 use crate::record::Effect;
 
-/// More writes are not kept: each key that is asked for looks through the tags of all of them.
+/// The capacity, which bounds the linear scan of a lookup.
 const WRITES_MAX: usize = 1_024;
-/// With fewer nobody looks for those that later ones have replaced.
+/// Superseded writes are not pruned below this length.
 const WRITES_FEW: usize = if cfg!(test) { 2 } else { 64 };
 
-/// See the module. Each was made by who had seen all of its key.
+/// Writes not yet applied to the dot store. Each had observed all earlier writes to its key.
 #[derive(Default)]
 pub(super) struct DeferredWrites {
-    /// In the order in which they were made.
+    /// Oldest first.
     writes: Vec<Write>,
-    /// Of their keys, in the same order.
+    /// A hash of each write's key, in the same order.
     tags: Vec<u32>,
-    /// Of each its key, and its effect.
+    /// Each write's key followed by its encoded effect.
     bytes: Vec<u8>,
-    /// Whoever has seen this has seen them all.
+    /// Covers the dots of all writes.
     by: VersionVector,
-    /// With so many, those are dropped that later ones have replaced.
+    /// The length at which superseded writes are next pruned.
     thin_out_at: usize,
 }
 
 #[derive(Clone, Copy)]
 struct Write {
     dot: Dot,
-    /// It speaks of the value only, not of the deadline.
+    /// It changes the value but not the deadline.
     is_narrow: bool,
-    /// Nothing that was written to the key before matters any more.
+    /// It supersedes all earlier writes to its key.
     replaces: bool,
-    /// Where its bytes end among those of all.
+    /// Its end offset in `bytes`.
     end: usize,
     key_len: usize,
 }
@@ -51,7 +51,7 @@ impl DeferredWrites {
         self.writes.len() >= WRITES_MAX
     }
 
-    /// Starts to bring into the cache what the next short write will touch.
+    /// Prefetches the memory that the next small write will touch.
     pub(super) fn prefetch(&self) {
         let bytes = self.bytes.as_ptr_range().end;
         let write = self.writes.as_ptr_range().end;
@@ -67,7 +67,7 @@ impl DeferredWrites {
         if self.writes.len() >= self.thin_out_at.max(WRITES_FEW) {
             self.thin_out();
         }
-        // Who writes a key anew says less of what was there before than who writes over it.
+        // Unlike an overwrite, a write that creates its key does not supersede earlier metadata.
         let replaces = !is_narrow && matches!(effect, Effect::PutString { creates: false, .. });
         self.tags.push(tag(key));
         self.bytes.extend_from_slice(key);
@@ -77,14 +77,14 @@ impl DeferredWrites {
         self.by.advance(dot);
     }
 
-    /// Whether who has seen this much has seen all of a key that is here.
+    /// Whether `seen` covers all deferred writes to `key`.
     pub(super) fn is_seen(&self, key: &[u8], seen: &VersionVector) -> bool {
-        // Who wrote the last one had seen those before it.
+        // The last write had observed the earlier ones.
         let last = || self.tagged(key).rev().find(|at| self.key(*at) == key);
         seen.includes(&self.by) || last().is_none_or(|at| seen.covers(self.writes[at].dot))
     }
 
-    /// Takes out the writes to a key, or to all.
+    /// Drains the writes to `key`, or all writes if it is `None`.
     pub(super) fn take(
         &mut self,
         key: Option<&[u8]>,
@@ -104,9 +104,9 @@ impl DeferredWrites {
         });
     }
 
-    /// Forgets who made what everybody has seen.
+    /// Drops causally stable writes.
     pub(super) fn compact(&mut self, stable: &VersionVector) {
-        // What stands behind one that is not settled is forgotten with it.
+        // Only a prefix is dropped: writes after an unstable one stay as long as it does.
         let mut are_stable = self.writes.first().is_some_and(|first| stable.covers(first.dot));
         if are_stable {
             self.retain(|_, write, _| {
@@ -122,9 +122,9 @@ impl DeferredWrites {
         }
     }
 
-    /// Drops what was replaced: a key that is written again and again takes no more room than others.
+    /// Prunes superseded writes, so that a hot key does not fill the buffer.
     fn thin_out(&mut self) {
-        // Of each tag the last write so far: open addressing, never more than half full.
+        // The latest write per tag, in an open-addressed table that is at most half full.
         let mut last = [u16::MAX; 2 * WRITES_MAX];
         let mut is_replaced = [false; WRITES_MAX];
         for (at, &tag) in self.tags.iter().enumerate() {
@@ -138,7 +138,7 @@ impl DeferredWrites {
             }
         }
         self.retain(|at, _, _| !is_replaced[at]);
-        // If it was worth little it is done rarely.
+        // Doubling amortizes the cost when little was pruned.
         self.thin_out_at = 2 * self.writes.len();
     }
 
@@ -170,14 +170,14 @@ impl DeferredWrites {
         &self.bytes[start..start + self.writes[at].key_len]
     }
 
-    /// The writes to a key, and perhaps to a few others.
+    /// The indexes of the writes to `key`, with false positives.
     fn tagged(&self, key: &[u8]) -> impl DoubleEndedIterator<Item = usize> {
         let tag = tag(key);
         self.tags.iter().enumerate().filter(move |(_, it)| **it == tag).map(|(at, _)| at)
     }
 }
 
-/// Tells most keys apart at a glance.
+/// A cheap hash of a key.
 fn tag(key: &[u8]) -> u32 {
     let mix =
         |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31);
@@ -205,7 +205,7 @@ mod tests {
         deferred.push(dot(stamp), key, &effect, false);
     }
 
-    /// When the writes were made that are left of a key, or of all.
+    /// Drains writes and returns their timestamps.
     fn take(deferred: &mut DeferredWrites, key: Option<&[u8]>) -> Vec<u64> {
         let mut stamps = Vec::new();
         deferred.take(key, |of, dot, effect, _| {

@@ -1,7 +1,7 @@
-//! What effects say of the places of a key.
+//! Translates logged effects into CRDT deltas.
 //!
-//! In the log an effect is what it is in any keyspace, and followers play it back as such. Other regions take it for a
-//! statement about places. Where that needs more than the effect has, an [`Note::Detail`] stands before it.
+//! All replication modes log the same effects. Followers replay them, while other writable replicas
+//! read them as deltas. A [`Note::Detail`] before an effect supplies any missing information.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,17 @@ use crate::collection::element::{FieldElement, Score, ScoredElement, split_place
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, DecodeError, Edit, Effect, Note};
 
-/// What a place holds, as bytes; None: nothing.
+/// The encoded value of a place, or `None` if it is absent.
 pub(crate) type PlaceValue = Option<Box<[u8]>>;
 
-/// What an effect makes of its key.
+/// The places that one effect writes, without causal information.
 #[derive(Default, Debug)]
 pub(crate) struct KeyWrite {
-    /// The key holds nothing besides.
+    /// The effect replaces the key: unlisted places are removed.
     pub(crate) is_whole: bool,
-    /// But its deadline stays: what others add to a key that has expired expires as well.
+    /// The key expired. Its deadline is kept, so that concurrent additions expire too.
     pub(crate) is_expiry: bool,
-    /// What some of its places hold then.
+    /// The new values.
     pub(crate) places: Vec<(Place, PlaceValue)>,
 }
 
@@ -59,7 +59,7 @@ impl KeyWrite {
                 let is_expiry = cause == Cause::Expired;
                 KeyWrite { is_whole: true, is_expiry, ..KeyWrite::default() }
             }
-            // These say what became of a value that others may not have. No region that is merged writes them.
+            // These depend on the previous value, so a CRDT keyspace never logs them.
             Effect::Append { .. } | Effect::SetRange { .. } | Effect::Extend { .. } => {
                 KeyWrite::default()
             }
@@ -110,13 +110,13 @@ fn of_edit(edit: &Edit<'_>, kind: Kind) -> Option<(Place, PlaceValue)> {
             let (position, value) = split_placed(element);
             (position, Some(value.into()))
         }
-        // No region that is merged writes it: an index means something else elsewhere.
+        // A CRDT keyspace never logs this, because list indexes differ between replicas.
         Edit::RemoveRange(..) => return None,
     };
     Some((Place::In(kind, name.into()), held))
 }
 
-/// A field of a hash holds its deadline, Unix milliseconds or 0, before its value; a member of a set holds nothing.
+/// Encodes a hash field as its deadline (Unix ms, or 0) and its value. A set member is empty.
 pub(crate) fn field_to_bytes(kind: Kind, value: &[u8], deadline: Option<u64>) -> Box<[u8]> {
     match kind {
         Kind::Hash => [&deadline.unwrap_or(0).to_le_bytes(), value].concat().into(),
@@ -124,7 +124,7 @@ pub(crate) fn field_to_bytes(kind: Kind, value: &[u8], deadline: Option<u64>) ->
     }
 }
 
-/// The other way round.
+/// Decodes [`field_to_bytes`] into value and deadline.
 pub(crate) fn field_of_bytes(held: &[u8]) -> (&[u8], Option<u64>) {
     match held.split_first_chunk() {
         Some((ms, value)) => (value, Some(u64::from_le_bytes(*ms)).filter(|&ms| ms > 0)),
@@ -132,28 +132,28 @@ pub(crate) fn field_of_bytes(held: &[u8]) -> (&[u8], Option<u64>) {
     }
 }
 
-/// The score that a member holds.
+/// Decodes the score of a sorted set member.
 pub(crate) fn score_of_bytes(held: &[u8]) -> Score {
     held.try_into().map_or(Score::ZERO, Score::from_bytes)
 }
 
-/// The exact sum that a score is the nearest number to. None: nothing was added.
+/// A score plus its increments, before rounding to `f64`. `None` if there are no increments.
 pub(crate) fn exact_score(CellValue { value, added }: CellValue<'_>) -> Option<Amount> {
     let score = value.map(score_of_bytes).unwrap_or_default();
     added.and_then(|added| Some(Amount::of_float(score.value())?.plus(added)))
 }
 
-/// Whether a place holds a score that is not shown exactly.
+/// Whether the place is a score whose exact value does not fit an `f64`.
 pub(super) fn is_rounded(place: &Place, reading: Option<CellValue<'_>>) -> bool {
     let exact = reading.filter(|_| place.kind() == Some(Kind::SortedSet)).and_then(exact_score);
     exact.is_some_and(|exact| Amount::of_float(exact.to_float()) != Some(exact))
 }
 
-/// All that a record of another region says.
+/// The deltas of one remote record.
 #[derive(Default, Debug)]
 pub(crate) struct RecordDelta {
     pub(crate) keys: BTreeMap<(Table, Box<[u8]>), KeyDelta>,
-    /// Tables that it has emptied; what it says of their keys came later.
+    /// The tables that it flushed. The deltas in `keys` apply after the flush.
     pub(crate) flushed: Vec<Table>,
     /// A [`Note::Handler`], encoded.
     pub(crate) handler: Option<Vec<u8>>,
@@ -162,23 +162,23 @@ pub(crate) struct RecordDelta {
 /// More about an effect, see [`Note::Detail`].
 pub(crate) type Detail = (Place, Scope, Vec<CounterRun>);
 
-/// What it says of one key.
+/// The part of a remote record that concerns one key.
 #[derive(Default, Debug)]
 pub(crate) struct KeyDelta {
     pub(crate) delta: Delta,
-    /// What its writer had seen of the key besides.
+    /// Causal context for this key beyond that of the record.
     pub(crate) seen: VersionVector,
-    /// Of the next effect.
+    /// Details that apply to the next effect.
     details: Vec<Detail>,
 }
 
 impl RecordDelta {
-    /// Whether it is about more than the keys that it names.
+    /// Whether merging it needs exclusive access to the keyspace.
     pub(crate) fn needs_alone(&self) -> bool {
         !self.flushed.is_empty() || self.handler.is_some()
     }
 
-    /// Of a record that is called so where it is about a key.
+    /// Decodes a record's effects. `name` returns the record's dot in a key's shard.
     pub(crate) fn of(
         name: impl Fn(&[u8]) -> Dot,
         mut effects: &[u8],
@@ -209,7 +209,7 @@ impl RecordDelta {
                 (Effect::Note(note @ Note::Handler { .. }), None) => {
                     note.encode(told.handler.insert(Vec::new()));
                 }
-                // What it spans is known by its names; names of databases are a region's own.
+                // The dots already identify the shards, and database numbering is local.
                 (_, None) => {}
             }
         }
@@ -250,14 +250,14 @@ impl KeyDelta {
         }
     }
 
-    /// The key holds nothing, but of some places it has to be told how much was seen.
+    /// Removes all places, keeping the observed counter runs that the removal resets.
     fn clear(&mut self) {
         let nothing = |sums| CellDelta { sums, ..CellDelta::nothing() };
         let places = self.details.drain(..).map(|(place, _, sums)| (place, nothing(sums)));
         self.delta = Delta { is_whole: true, places: places.collect() };
     }
 
-    /// What is said of a place that is not spoken of.
+    /// The implicit delta of a place that is not listed.
     fn unlisted(&self) -> CellDelta {
         if self.delta.is_whole { CellDelta::nothing() } else { CellDelta::default() }
     }

@@ -1,7 +1,7 @@
-//! Who decides what is shown where several values were written at once: the latest write, or a handler that somebody has set.
+//! Conflict resolution: last-writer-wins, or a user-defined handler.
 //!
-//! All values stay stored until a client writes over them, so a handler may be changed at any time, and every region comes to the
-//! same: what it says is a view of them.
+//! Siblings stay stored until a client overwrites them, and a handler only computes a view of them.
+//! Replicas therefore converge even if the handler changes.
 
 use std::sync::Arc;
 
@@ -13,40 +13,40 @@ use crate::crdt::effects::{field_of_bytes, field_to_bytes, score_of_bytes};
 use crate::record::Note;
 use crate::stream::{StreamEntry, StreamId};
 
-/// Decides between values. It must say the same in every region: it may go by nothing but what it is given.
+/// Resolves siblings to one value. It must be a pure function, or replicas would diverge.
 pub trait Resolver: Send + Sync {
-    /// What is shown. None: it can't decide, and the latest value is.
+    /// Returns the visible value, or `None` to fall back to last-writer-wins.
     fn decide(&self, siblings: &Siblings<'_>) -> Option<Vec<u8>>;
 }
 
-/// Values that were written at once.
+/// Concurrently written values of one place.
 #[derive(Clone, Copy, Debug)]
 pub struct Siblings<'s> {
     /// The key.
     pub key: &'s [u8],
     /// The field; empty for a string, and for a value in a list.
     pub name: &'s [u8],
-    /// As clients know them, the latest one last.
+    /// The values in client-visible form, oldest first.
     pub writes: &'s [Write],
 }
 
-/// Makes a handler of its source.
+/// Compiles a handler's source code.
 pub type Compile = Box<dyn Fn(&[u8]) -> Arc<dyn Resolver> + Send + Sync>;
 
-/// The handler in force.
+/// The current conflict handler.
 #[derive(Clone, Default)]
 pub struct Handler {
-    /// The record that set it. None: nobody ever did.
+    /// The record that set it, if any.
     pub set_by: Option<Dot>,
-    /// What it is called.
+    /// Its user-given name.
     pub name: Box<[u8]>,
-    /// Its source. Empty: the latest value is shown.
+    /// Its source code. Empty for last-writer-wins.
     pub source: Box<[u8]>,
     pub(crate) decide: Option<Arc<dyn Resolver>>,
 }
 
 impl Handler {
-    /// Of a [`Note::Handler`].
+    /// Compiles the handler in a [`Note::Handler`].
     pub(crate) fn new(note: &Note<'_>, compile: Option<&Compile>) -> Option<Handler> {
         let &Note::Handler { dot, name, source } = note else { return None };
         let decide = compile.filter(|_| !source.is_empty()).map(|compile| compile(source));
@@ -59,7 +59,7 @@ impl Handler {
         }
     }
 
-    /// What a place holds by its decision. None: it has none to make.
+    /// The resolved value of a place, or `None` if the handler does not apply or declines.
     pub(crate) fn held(&self, key: &[u8], place: &Place, dots: &DotMap) -> Option<Box<[u8]>> {
         let kind =
             place.kind().filter(|kind| matches!(kind, Kind::String | Kind::Hash | Kind::List))?;
@@ -72,7 +72,7 @@ impl Handler {
     }
 }
 
-/// What was written, as clients know it.
+/// Converts a write's value to its client-visible form.
 pub(crate) fn shown(kind: Kind, write: &Write) -> Write {
     let held = &write.value;
     let value = match kind {

@@ -1,22 +1,20 @@
-//! What concurrent writes of several regions make of a key: the same everywhere, whatever the order they come in.
+//! Delta-state CRDTs, which make multi-leader and leaderless replicas converge.
 //!
-//! A key is a set of [places](Place): its string, the fields of a hash, the members of a set. A record says of some of
-//! them what they hold now, as of the clock of who made it ([`Delta`]); for places that it doesn't list nothing changes,
-//! or, if it speaks of the whole key, they hold nothing. Who hears it drops what the speaker had seen and does not have
-//! any more, keeps what he had not seen, and adds what is new: the causal join of Almeida, Shoker and Baquero, "Delta
-//! State Replicated Data Types" (2018). So a delete takes what it saw and leaves no trace, and a value that nobody has
-//! seen gone stays.
+//! A key is an observed-remove map from [places](Place), such as hash fields, to cells. A *dot*
+//! (origin and timestamp) identifies each write. A record carries a [`Delta`] per key and its
+//! writer's version vector. Merging drops the writes that the sender had observed and no longer
+//! has, keeps concurrent ones and adds new ones, so deletes need no tombstones. This is the causal
+//! join of Almeida, Shoker and Baquero, "Delta State Replicated Data Types" (2018).
 //!
-//! Most of a key has long been seen by everybody. That is *settled* and lies in the store as the value of any key, with
-//! nothing beside it. [`DotMap`] is the rest: what was written so lately that a record may yet come from somebody who has not
-//! seen it. It is a core: it says what is to be changed in the value, and changes nothing itself.
+//! A write is *causally stable* once nothing concurrent with it can arrive. Stable data is stored
+//! as a plain value, and a [`DotMap`] tracks only the rest. A join returns [`Changes`], which
+//! `txn::merged` applies to the stored value.
 //!
-//! Invariants, which `tests` holds against a specification that knows nothing of clocks:
-//! * Who has heard the same records shows the same, and the same as if he had settled nothing.
-//! * Records come in an order in which nobody hears one before those that its speaker had seen.
-//! * A place that was written lately has a cell. If two kinds of values compete for a key, all of it is in cells.
-//! * Where a key has become another one, or nothing, by records that did not speak of all of it, others may go on with
-//!   what it was. Nothing of it is forgotten until everybody knows.
+//! Invariants, which `tests` checks against a specification without version vectors:
+//! * Replicas that merged the same records have the same value, with or without compaction.
+//! * Records are delivered in causal order.
+//! * A place with an unstable write has a cell. During a type conflict, every place has one.
+//! * If partial deltas empty a key or change its type, its metadata stays until that is stable.
 
 mod amount;
 mod arena_map;
@@ -58,7 +56,7 @@ pub use sketch::Class;
 pub use state::LastWrites;
 pub(crate) use state::{CrdtState, StripeMeta};
 
-/// A part of a key that is written by itself.
+/// A part of a key that merges independently of the others.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Place {
     /// When the key expires. It does not make a key exist.
@@ -70,7 +68,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// Where a string is.
+    /// The only place of a string.
     pub(crate) fn string() -> Place {
         Place::In(Kind::String, Box::default())
     }
@@ -90,7 +88,7 @@ impl Place {
         }
     }
 
-    /// Whether others may go on from it, who write later than this.
+    /// Whether writes after `latest` can safely build on this place.
     fn is_valid(&self, latest: Hlc) -> bool {
         match self {
             Place::In(Kind::List, position) => position::is_valid(position, latest),
@@ -99,26 +97,26 @@ impl Place {
     }
 }
 
-/// What a record says of a key.
+/// The change that one record makes to one key.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Delta {
-    /// Places that are not listed hold nothing.
+    /// The delta describes the whole key: unlisted places are empty on the sender.
     pub is_whole: bool,
-    /// What is said of places.
+    /// The change to each listed place.
     pub places: BTreeMap<Place, CellDelta>,
 }
 
 impl Delta {
-    /// Looks at what came from another region, which had seen nothing later than this.
+    /// Validates a remote delta whose sender had seen no timestamp after `latest`.
     pub(crate) fn check(&self, latest: Hlc) -> Result<(), DecodeError> {
         let is_valid = self.places.keys().all(|place| place.is_valid(latest));
         if is_valid { Ok(()) } else { Err(DecodeError::NotAValue) }
     }
 }
 
-/// The value of a key as it lies in the store.
+/// Read access to a key's current value in the store.
 pub trait StoredValue {
-    /// What it is. None: there is none.
+    /// Its type, or `None` if the key does not exist.
     fn kind(&self) -> Option<Kind>;
 
     /// Its type for merging.
@@ -126,32 +124,32 @@ pub trait StoredValue {
         self.kind().map(Class::Plain)
     }
 
-    /// What a place of it holds.
+    /// The encoded value of a place.
     fn get(&self, place: &Place) -> Option<Box<[u8]>>;
 
-    /// Whether it holds nothing besides these places; its deadline does not count.
+    /// Whether it has no places other than these and its deadline.
     fn has_only(&self, places: &mut dyn Iterator<Item = &Place>) -> bool;
 }
 
-/// What is to be changed in the value that the store holds.
+/// The updates that bring the stored value in line with a join's result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Changes {
-    /// All of it goes first.
+    /// Delete the value first.
     pub clears: bool,
-    /// Then these places get what [`DotMap::reading`] says, or nothing.
+    /// Then set each of these places to [`DotMap::reading`], or remove it if that is `None`.
     pub places: Vec<Place>,
 }
 
-/// What was written lately to a key, see the module.
+/// The CRDT metadata of one key: a cell for each place with unstable writes or siblings.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DotMap {
     cells: Cells,
-    /// Nothing is forgotten before this is settled.
+    /// Compaction waits until this is stable.
     pub(crate) kept_until: VersionVector,
 }
 
 impl DotMap {
-    /// Hears what a record says; `shown` is the value that the key has now. A record that is heard again changes nothing.
+    /// Merges a remote delta into a key whose current value is `shown`. Idempotent.
     pub fn join(&mut self, delta: &Delta, clocks: Clocks<'_>, shown: &impl StoredValue) -> Changes {
         if clocks.own.includes(clocks.theirs) {
             return Changes { clears: false, places: Vec::new() };
@@ -177,7 +175,7 @@ impl DotMap {
         let after = if delta.is_whole { self.newest_kind() } else { self.kind_after(delta, shown) };
         let clears = delta.is_whole || after != before;
         if clears && !delta.is_whole && shown.get(&Place::Deadline).is_some() {
-            // It outlives what it was given to.
+            // The deadline outlives the value that it was set on.
             self.cell(&Place::Deadline, shown);
         }
         let is_another = before.is_some() && after != before;
@@ -195,8 +193,8 @@ impl DotMap {
         Changes { clears, places }
     }
 
-    /// Prepares for hearing all of a key from a region that does not count this one yet: what is settled there may be new here, and is
-    /// never older than what is settled here.
+    /// Prepares to join a key's full state from a peer that does not count this replica yet. The
+    /// peer's stable values may be new here, and are never older than the local stable ones.
     pub(crate) fn renew(&mut self, delta: &Delta) {
         for (place, incoming) in &delta.places {
             let stable = incoming.writes.iter().flatten().find(|write| write.dot == Dot::STABLE);
@@ -207,8 +205,8 @@ impl DotMap {
         }
     }
 
-    /// Takes over what somebody else has of a key of which nothing is remembered here, by who does not count yet: what everybody
-    /// else knows is new, too. But what was written here, and is gone, stays gone.
+    /// Bootstraps a key without metadata from a peer's full state, on a replica that is joining.
+    /// Stable writes count as new, but writes that were observed and removed here stay removed.
     pub(crate) fn begin(&mut self, delta: &Delta, own: &VersionVector) -> Changes {
         let is_new = |dot: Dot| dot == Dot::STABLE || !own.covers(dot);
         let cells = delta.places.iter().map(|(place, incoming)| {
@@ -229,7 +227,7 @@ impl DotMap {
         self.cells.open(place, || Cell::stable(shown.get(place)))
     }
 
-    /// What a place shows, if it was written lately. None: nothing.
+    /// The visible value of a place, or `None` if it has no cell or was removed.
     #[must_use]
     pub fn reading(&self, place: &Place) -> Option<CellValue<'_>> {
         let cell = self.cells.get(place)?;
@@ -240,23 +238,23 @@ impl DotMap {
         cell.reading()
     }
 
-    /// The values that compete for a place, the latest one last, if any do.
+    /// The siblings of a place, oldest first, if it has any.
     pub(crate) fn competing(&self, place: &Place) -> Option<&[Write]> {
         let cell = self.cells.get(place).filter(|cell| cell.has_siblings(place))?;
         Some(cell.writes())
     }
 
-    /// All that is here of a key whose value has these places, as it is told to who may lack any of it.
+    /// The key's full state for a state transfer, given the places of its stored value.
     pub(crate) fn whole(&self, value: Vec<(Place, PlaceValue)>) -> Delta {
         let stable = |value| Cell::stable(Some(value)).statement();
         let value = value.into_iter().filter_map(|(place, held)| Some((place, stable(held?))));
         let dots = self.cells.iter().map(|(place, cell)| (place.clone(), cell.statement()));
-        // Of what is recent the cell says all.
+        // Cells come last, so they override the stored value.
         Delta { is_whole: true, places: value.chain(dots).collect() }
     }
 
-    /// Prepares for hearing all of a key from a region that may have forgotten other things than this one: `stable` is what
-    /// each of them knew to be settled, this one first.
+    /// Prepares to join a key's full state from a peer that has compacted to a different point.
+    /// `own` and `theirs` are the two stable frontiers.
     pub(crate) fn align(
         &mut self,
         delta: &mut Delta,
@@ -268,7 +266,7 @@ impl DotMap {
         }
     }
 
-    /// Places that several values compete for.
+    /// The places with conflicting concurrent values.
     pub(crate) fn siblings(&self) -> impl Iterator<Item = (&Place, &[Write])> {
         let cells = self.cells.iter().filter(|(place, cell)| cell.has_siblings(place));
         cells.map(|(place, cell)| (place, cell.writes()))
@@ -278,24 +276,23 @@ impl DotMap {
         self.siblings().next().is_some()
     }
 
-    /// Forgets what everybody knows to be known to everybody: no record will come from who has not seen it. Whether
-    /// there is nothing left to remember.
+    /// Drops causally stable metadata. Returns whether the map is now empty.
     pub fn compact(&mut self, stable: &VersionVector) -> bool {
         if !self.cells.is_empty() && !stable.includes(&self.kept_until) {
             return false;
         }
         self.kept_until = VersionVector::default();
-        // What is hidden may have to be shown yet, and would be forgotten by some before others.
+        // A hidden type may become visible again, and replicas compact at different times.
         let is_contested = self.is_contested();
         self.cells.retain(|place, cell| {
-            // What a score shows may be rounded, and is added to exactly.
+            // The stored score may be rounded, and later increments need the exact sum.
             let is_stable = cell.compact(stable) && !effects::is_rounded(place, cell.reading());
             !cell.is_empty() && (is_contested || !is_stable || cell.has_siblings(place))
         });
         self.cells.is_empty()
     }
 
-    /// What the key is after a record that did not speak of all of it.
+    /// The key's type after a partial delta.
     fn kind_after(&self, delta: &Delta, shown: &impl StoredValue) -> Option<Class> {
         let before = shown.class();
         let is_gone = |place: &&Place| place.class().is_some() && self.reading(place).is_none();
@@ -306,7 +303,7 @@ impl DotMap {
         if before.is_some() && goes_on && !is_emptied { before } else { self.newest_kind() }
     }
 
-    /// Places that are not shown because the key is of this kind.
+    /// The places that are hidden because `kind` won a type conflict.
     #[must_use]
     pub fn hidden_by(&self, kind: Class) -> Vec<Place> {
         let is_hidden = |place: &&Place| place.class().is_some_and(|of| of != kind);
@@ -316,20 +313,20 @@ impl DotMap {
         }
     }
 
-    /// Whether values of several kinds compete for the key.
+    /// Whether concurrent writes gave the key different types.
     fn is_contested(&self) -> bool {
         let (first, last) = self.kinds();
         first != last
     }
 
-    /// The first and the last kind that places in cells are of.
+    /// The types of the first and the last cell. Cells are sorted by type.
     fn kinds(&self) -> (Option<Class>, Option<Class>) {
-        // Only the first place may be none of a value.
+        // Only the deadline has no type, and it sorts first.
         let first = self.cells.keys().take(2).find_map(Place::class);
         (first, self.cells.keys().next_back().and_then(Place::class))
     }
 
-    /// The kind of the latest value.
+    /// The type of the latest write.
     fn newest_kind(&self) -> Option<Class> {
         let cells = self.cells.iter();
         let newest = cells.filter_map(|(place, cell)| Some((cell.newest()?, place.class()?)));
@@ -337,10 +334,10 @@ impl DotMap {
     }
 }
 
-/// What a region does itself, having seen all that is here. What is returned has to be told beside what is written: others
-/// may have heard more of a run of additions, which stays.
+/// Local writes, which observe everything in the map. The returned counter runs must be logged with
+/// the write, so that peers reset only the increments that it observed.
 impl DotMap {
-    /// A place holds this from now on, or nothing.
+    /// Overwrites a place, or removes it if `by` is `None`.
     pub fn hold(&mut self, place: &Place, by: Option<Write>) -> Vec<CounterRun> {
         let mut cell = self.cells.open(place, Cell::default);
         cell.replace(by);
@@ -352,7 +349,7 @@ impl DotMap {
         sums
     }
 
-    /// The key holds nothing from now on.
+    /// Removes all places.
     pub fn clear(&mut self) -> Vec<(Place, Vec<CounterRun>)> {
         self.cells.retain(|_, cell| {
             cell.replace(None);
@@ -361,8 +358,8 @@ impl DotMap {
         self.cells.iter().map(|(place, cell)| (place.clone(), cell.sums().to_vec())).collect()
     }
 
-    /// The key has expired: as [`DotMap::clear`], but its deadline, which is this if nobody has changed it lately, stays
-    /// for what others may have added.
+    /// Like [`DotMap::clear`], but keeps the deadline so that concurrent additions expire too.
+    /// `stable` is the stored deadline, used if it has no cell.
     pub fn expire(&mut self, stable: Option<Box<[u8]>>) -> Vec<(Place, Vec<CounterRun>)> {
         let deadline = self.cells.remove(&Place::Deadline);
         let cleared = self.clear();
@@ -371,8 +368,8 @@ impl DotMap {
         cleared
     }
 
-    /// Something is added to what a place holds; `stable` is that, if nobody has changed it lately. `held` is what all
-    /// others are known to have: a run of additions that they have all of is not gone on with.
+    /// Increments a place. `stable` is its stored value, used if it has no cell. `held` covers the
+    /// records that all replicas have; a counter run within it is closed and a new one starts.
     pub fn add(
         &mut self,
         place: &Place,
@@ -384,20 +381,20 @@ impl DotMap {
         self.cells.open(place, || Cell::stable(stable)).add(dot, held, by)
     }
 
-    /// Whether a record of this region has written a place, or taken away what was there, as far as that is told.
+    /// Whether the local record `dot` wrote this place or reset its counter.
     #[must_use]
     pub fn is_written_by(&self, place: &Place, dot: Dot) -> bool {
         self.cells.get(place).is_some_and(|cell| cell.is_written_by(dot))
     }
 
-    /// The key is of another kind now, or gone, by a record that has this clock: nothing is forgotten before all know.
+    /// Delays compaction until `clock` is stable. Used when a key is removed or changes type.
     pub fn keep_until(&mut self, clock: &VersionVector) {
         if !self.cells.is_empty() {
             self.kept_until.join(clock);
         }
     }
 
-    /// Whether there is nothing to remember.
+    /// Whether the key needs no metadata.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.cells.is_empty()

@@ -1,32 +1,32 @@
-//! Where an element of a merged list stands: bytes that sort as the elements do and refer to no neighbour.
+//! Position identifiers for the list CRDT: byte strings that sort in list order.
 //!
-//! Between any two positions there is room for another. A position is a path of *steps*, each with the record that made it,
-//! so no two are alike. Who pushes adds one step to the beginning or the end of the list, whatever is in it: queues and
-//! stacks keep positions of some ten bytes for ever. Who inserts in between goes down from the deepest element that he
-//! has to, and steps of one origin that follow each other stay at one depth. Paths that sort without their neighbours are an old
-//! idea: Preguiça, Marquès, Shapiro and Letia, "A Commutative Replicated Data Type for Cooperative Editing" (2009).
+//! A position is a path of *steps*, each made unique by a dot, and another always fits between two.
+//! A push takes a single step, so queues and stacks keep positions of about ten bytes. An insert
+//! extends the shortest usable prefix of a neighbour, so consecutive inserts stay at one depth. See
+//! Preguiça, Marquès, Shapiro and Letia, "A Commutative Replicated Data Type for Cooperative
+//! Editing" (2009).
 //!
 //! ```text
-//! a step    u64 stamp, with bit 63 set
-//!           origin, index in the record: each 1 byte below 248, else 248 + length - 1 and so many bytes
+//! step   u64 timestamp, with bit 63 set
+//!        origin, index in the record: each 1 byte if below 248, else 247 + length, then the bytes
 //! ```
-//! All are big-endian. Of the steps that go on from one place the later ones stand behind; or before, if all their bits are
-//! inverted, and those come first.
+//!
+//! Numbers are big-endian, so a later step sorts after its siblings. Inverted, it sorts before.
 
 use trefoil_clock::{Dot, Hlc, ShardId};
 
 const BEHIND: u64 = 1 << 63;
 /// Bytes of a stamp.
 const STAMP: usize = 8;
-/// Numbers from here on say how many bytes they have.
+/// A first byte of at least this value encodes a length.
 const LONG: u8 = 248;
 
-/// The element that a record inserts: the record, and which of its elements it is.
+/// Uniquely identifies an inserted element.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Inserted {
-    /// The record. It was made after all that made the neighbours.
+    /// The inserting record, which is later than those that inserted the neighbours.
     pub dot: Dot,
-    /// Its elements count from 0 in the order in which they are inserted.
+    /// The element's index among those that the record inserts.
     pub index: u32,
 }
 
@@ -49,7 +49,7 @@ pub fn between(left: Option<&[u8]>, right: Option<&[u8]>, new: Inserted) -> Vec<
     positions.find(|position| fits(position)).expect("a later step fits between two neighbours")
 }
 
-/// The lengths at which a position can be gone on from: none of it, one step, and so on.
+/// The lengths of the prefixes that consist of whole steps, starting with 0.
 fn depths(position: &[u8]) -> impl Iterator<Item = usize> {
     std::iter::successors(Some(0), |&at| {
         let rest = &position[at..];
@@ -63,7 +63,7 @@ fn depths(position: &[u8]) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Whether these are whole steps, none of them made later than this: then any later one finds room beside it.
+/// Whether `position` consists of whole steps no later than `latest`, as [`between`] requires.
 pub(super) fn is_valid(position: &[u8], latest: Hlc) -> bool {
     let is_early = |at: usize| {
         let stamp = position[at..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
@@ -74,7 +74,7 @@ pub(super) fn is_valid(position: &[u8], latest: Hlc) -> bool {
         && depths(position).all(is_early)
 }
 
-/// A step that stands behind those before it.
+/// Encodes a step that sorts after all earlier ones.
 fn step(Inserted { dot, index }: Inserted) -> Vec<u8> {
     assert!(dot.stamp.0 < BEHIND, "stamps are below 2^63 until the year 6400");
     let mut step = (dot.stamp.0 | BEHIND).to_be_bytes().to_vec();
@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    /// A list that is built by inserting at places, each by a record of its own or by the one before.
+    /// Builds a list from (index, origin, whether the insert continues the previous record).
     fn build(places: impl Iterator<Item = (usize, u32, bool)>) -> Vec<Vec<u8>> {
         let mut list: Vec<Vec<u8>> = Vec::new();
         let mut new = Inserted { dot: Dot { stamp: Hlc(1 << 40), origin: Origin(0) }, index: 0 };
@@ -163,7 +163,7 @@ mod tests {
             build(places.into_iter());
         }
 
-        /// Others may stand between two neighbours already, unseen: all find the same order, and none is another's.
+        /// Concurrent inserts between the same neighbours get distinct positions.
         #[test]
         fn elements_of_several_regions_never_meet(
             origins in prop::collection::vec(0u32..300, 2..9),

@@ -1,54 +1,54 @@
-//! How a region stands among others, as its log and its snapshots have it.
+//! A replica's replication progress and shard ownership, as stored in its log and snapshots.
 
 use trefoil_clock::{Origin, Shards, VersionVector};
 
 use super::{clock_of_bytes, clock_to_bytes};
 use crate::record::{DecodeError, Note};
 
-/// What lies with a region, where not each has everything.
+/// The shards that a replica stores under partial replication.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShardOwnership {
-    /// Its clients read and write these shards there.
+    /// Shards that it serves to clients.
     pub serves: Shards,
-    /// It takes these over, and merges what comes of them.
+    /// Shards that are moving to it: merged, but not yet served.
     pub takes: Shards,
-    /// It keeps records of these in its log, for others that are away.
+    /// Shards whose records it only logs, for hinted handoff to unavailable replicas.
     pub keeps: Shards,
 }
 
 impl ShardOwnership {
-    /// Shards that records change data of.
+    /// The shards whose records are merged into its keyspace.
     #[must_use]
     pub fn merges(self) -> Shards {
         self.serves.with(self.takes)
     }
 
-    /// All that it has to do with, what is common to all included.
+    /// All shards that it receives, including the common shard.
     #[must_use]
     pub fn all(self) -> Shards {
         self.merges().with(self.keeps).with(Shards::COMMON)
     }
 }
 
-/// How a region stands among others.
+/// The version vectors that a region or leaderless node periodically logs and announces.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegionProgress {
-    /// Who numbers the region's records.
+    /// The origin in the dots of its writes.
     pub origin: Origin,
-    /// What it holds.
+    /// The records that it has.
     pub clock: VersionVector,
-    /// What it vouches for: others may forget by it. Part of what it holds.
+    /// The part of `clock` that it has durably acknowledged. Peers compact based on this.
     pub acked: VersionVector,
-    /// What everybody is known to hold.
+    /// The records that all replicas are known to have.
     pub held: VersionVector,
-    /// What everybody is known to know that of.
+    /// Stable frontier: every replica knows that all replicas have these records.
     pub stable: VersionVector,
-    /// What lies there; nothing, where each has everything.
+    /// Its shards. Empty if every replica stores all data.
     pub holdings: ShardOwnership,
 }
 
 impl RegionProgress {
-    /// The same where this lies here: of anything else nothing counts.
+    /// Sets the shard ownership and restricts the version vectors to those shards.
     #[must_use]
     pub fn with_holdings(self, holdings: ShardOwnership) -> RegionProgress {
         let [clock, acked, held, stable] =
@@ -56,10 +56,10 @@ impl RegionProgress {
         RegionProgress { clock, acked, held, stable, holdings, ..self }
     }
 
-    /// Of a [`Note::Progress`].
+    /// Decodes a [`Note::Progress`].
     ///
     /// # Errors
-    /// It is another note, or these are no clocks.
+    /// The note has another type, or a version vector is malformed.
     pub fn decode(note: &Note<'_>) -> Result<RegionProgress, DecodeError> {
         let &Note::Progress { origin, clock, acked, held, stable, holdings } = note else {
             return Err(DecodeError::NotAPut);

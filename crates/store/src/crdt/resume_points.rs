@@ -1,11 +1,11 @@
-//! What a region held at places of its log: where whoever holds something can go on.
+//! A sparse index from version vectors to LSNs, to find where a peer can resume in the log.
 
 use trefoil_clock::{Lsn, Shards, VersionVector};
 
-/// So many are known: the longer ago, the fewer.
+/// The index size. Older entries are spaced further apart.
 const PLACES_MAX: usize = 256;
 
-/// Records that say how the region stands, ascending, and what it held before each. The first one is always known.
+/// The LSNs of progress records, ascending, with their version vectors. The first is never evicted.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct ResumePoints(Vec<(Lsn, VersionVector)>);
 
@@ -13,7 +13,7 @@ impl ResumePoints {
     pub(crate) fn add(&mut self, lsn: Lsn, clock: VersionVector) {
         self.0.push((lsn, clock));
         if self.0.len() > PLACES_MAX {
-            // The one that is missed least: between near neighbours, for as long ago as it is.
+            // Evict the entry that leaves the smallest gap relative to its age.
             let gap = |at: &usize| {
                 let [before, behind] = [at - 1, at + 1].map(|at| self.0[at].0.0);
                 ((behind - before) << 16) / (lsn.0 - behind + 1)
@@ -23,14 +23,14 @@ impl ResumePoints {
         }
     }
 
-    /// The newest of these records before which there is nothing of some shards that somebody lacks who holds this.
+    /// The latest point up to which a peer with version vector `holds` has all records of `shards`.
     pub(crate) fn reached_by(&self, holds: &VersionVector, shards: Shards) -> Option<Lsn> {
         let mut newest_first = self.0.iter().rev();
         let reaches = |(_, clock): &&(Lsn, VersionVector)| holds.includes_within(clock, shards);
         newest_first.find(reaches).map(|(lsn, _)| *lsn)
     }
 
-    /// The record that is so many before the newest one.
+    /// The point `count` entries before the newest.
     pub(crate) fn before(&self, count: usize) -> Option<Lsn> {
         self.0.iter().rev().nth(count).map(|(lsn, _)| *lsn)
     }

@@ -1,11 +1,10 @@
-//! What a keyspace remembers of what was written to it lately, by its own region and by others.
+//! The CRDT state of a keyspace: one causal context, and the metadata of each stripe.
 //!
-//! Beside each stripe lie the keys of it that were written so lately that a record may yet come from a region that has
-//! not seen it. Whoever changes a key holds its stripe, so the locks here are never waited for, but for a moment by
-//! [`CrdtState::compact`].
+//! A key has metadata while a write concurrent with its own may still arrive. Writers already hold
+//! the key's stripe, so the metadata locks are contended only by [`CrdtState::compact`].
 //!
-//! Most writes are settled before anybody asks who made them. They are put off: kept as the effects that they are, and
-//! looked at when another region, or something that is added, comes to the same key.
+//! Most writes become stable without meeting a concurrent one, so they are first stored as raw
+//! effects ([`DeferredWrites`]) and enter the dot store only when needed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -23,13 +22,13 @@ use crate::record::codec::{TABLES, Table};
 use crate::record::{Effect, Note, Stamp};
 use crate::sync::{Mutex, MutexGuard, OnceLock, lock, try_lock};
 
-/// What has come as another region's state, as long as the rest is yet to come.
+/// The causal context of a state transfer that has reached only some stripes so far.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct PartialSync {
-    /// What is held of it.
+    /// The records that the transferred state reflects.
     pub(crate) clock: VersionVector,
-    /// Who wrote this is forgotten in it. Of what came at another time that can't be said before all is here: a run of additions may go on there
-    /// that was over here.
+    /// The sender's stable frontier. It applies to other stripes only once the transfer is
+    /// complete, because a counter run that ended here may have continued on the sender.
     pub(crate) stable: VersionVector,
 }
 
@@ -40,49 +39,49 @@ impl PartialSync {
     }
 }
 
-/// The last records of the log.
+/// The LSN of the last local write in each shard, and the end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LastWrites {
-    /// Of each shard the last one that this region has made itself; before it makes any that is the one with which its reign began.
+    /// By shard. Before the first write, it is the first record of the current origin.
     pub(crate) own: [Lsn; SHARDS as usize + 1],
-    /// The last one that there is.
+    /// The last record in the log, local or merged.
     pub end: Lsn,
 }
 
 impl LastWrites {
-    /// The last record that this region has made of every shard is `own`, the last one that there is `end`.
+    /// Uses `own` as the last local write of every shard.
     #[must_use]
     pub fn new(own: Lsn, end: Lsn) -> LastWrites {
         LastWrites { own: [own; _], end }
     }
 
-    /// The last one that this region has made of a shard, or of all.
+    /// The last local write to `shard` or to the data common to all shards.
     #[must_use]
     pub fn of(&self, shard: ShardId) -> Lsn {
         let own = self.own.get(shard.0 as usize).copied().unwrap_or_default();
         own.max(self.own[0])
     }
 
-    /// The last one that this region has made.
+    /// The last local write to any shard.
     #[must_use]
     pub fn last(&self) -> Lsn {
         self.own.into_iter().max().unwrap_or_default()
     }
 }
 
-/// The keys of a stripe.
+/// The CRDT metadata of one stripe.
 #[derive(Default)]
 pub(crate) struct StripeMeta {
     pub(crate) known: DotStore,
-    /// What was put off. Of a key that is known there is nothing.
+    /// Never contains a key that is in `known`.
     deferred: DeferredWrites,
-    /// What is held of this stripe besides what the region holds.
+    /// Set while a state transfer has put this stripe ahead of the replica's version vector.
     pub(crate) ahead: Option<Box<PartialSync>>,
 }
 
 impl StripeMeta {
-    /// Keeps an effect for later, if nothing of its key is known and there is room. `is_narrow`: it speaks of the value
-    /// only, not of the deadline.
+    /// Defers an effect if its key has no dot map and there is room, and returns whether it did.
+    /// `is_narrow` means that the effect changes the value but not the deadline.
     pub(crate) fn defer(&mut self, dot: Dot, effect: &Effect<'_>, is_narrow: bool) -> bool {
         let Some((_, key)) = effect.key() else { return false };
         let may_wait = !self.deferred.is_full() && !self.is_known(key);
@@ -96,7 +95,7 @@ impl StripeMeta {
         !self.known.is_empty() && self.known.contains_key(key)
     }
 
-    /// Whether what somebody writes to a key who has seen this much can be put off: he has seen all that is recent of it.
+    /// Whether a write with causal context `seen` can be deferred: none here is concurrent with it.
     pub(crate) fn can_defer(&self, key: &[u8], seen: &VersionVector) -> bool {
         self.ahead.is_none()
             && !self.deferred.is_full()
@@ -104,7 +103,8 @@ impl StripeMeta {
             && self.deferred.is_seen(key, seen)
     }
 
-    /// Takes out what was put off: of a key, or, if it is much, all. `visit` is given each with what is known of its key.
+    /// Drains the deferred writes of `key`, or of all keys if it is `None` or the buffer is full.
+    /// `visit` applies each to its key's dot map.
     pub(crate) fn catch_up(
         &mut self,
         key: Option<&[u8]>,
@@ -121,14 +121,14 @@ impl StripeMeta {
         self.deferred.compact(stable);
     }
 
-    /// What is held of this stripe, if the region holds this.
+    /// This stripe's version vector, given the replica's.
     pub(crate) fn clock(&self, held: &VersionVector) -> VersionVector {
         let mut clock = held.clone();
         self.ahead.iter().for_each(|ahead| clock.join(&ahead.clock));
         clock
     }
 
-    /// What may be forgotten of this stripe, if the region knows this to be settled.
+    /// This stripe's stable frontier, given the replica's.
     pub(crate) fn stable(&self, known: &VersionVector) -> VersionVector {
         let mut stable = known.clone();
         self.ahead.iter().for_each(|ahead| stable.join(&ahead.stable));
@@ -145,24 +145,24 @@ impl StripeMeta {
         self.deferred.memory()
     }
 
-    /// Whether it was looked at, or may have to be.
+    /// The number of dot maps plus the number of deferred writes.
     pub(crate) fn len(&self) -> usize {
         self.known.len() + self.deferred.len()
     }
 }
 
-/// See the module.
+/// All CRDT metadata of a keyspace, with its conflict handler and conflict log.
 pub(crate) struct CrdtState {
-    /// Each region has some shards only, and records of each are numbered by themselves.
+    /// Partial replication: each replica stores some shards, and each shard has its own dots.
     is_divided: bool,
     known: Mutex<CausalContext>,
     tables: [OnceLock<Box<[Mutex<StripeMeta>]>>; TABLES as usize],
     handler: Mutex<Handler>,
     pub(crate) compile: OnceLock<Compile>,
     conflicts: Mutex<Conflicts>,
-    /// Shards that are about to go: others decide by now what of them has expired or is evicted.
+    /// Bit set of shards being handed off. Their new owners decide on expiry and eviction.
     leaving: AtomicU64,
-    /// While the log is replayed behind a snapshot: keys whose state there has all records up to this one.
+    /// Lets log replay skip records that the loaded snapshot already reflects.
     recalled: Mutex<SnapshotLsns>,
     pub(crate) usage: Usage,
 }
@@ -175,29 +175,29 @@ struct SnapshotLsns {
     last: Lsn,
 }
 
-/// What is known of who holds what.
+/// The records that this replica has seen, and its knowledge of the other replicas' progress.
 pub(crate) struct CausalContext {
-    /// Who numbers this region's records.
+    /// The origin in the dots of local writes.
     pub(crate) origin: Origin,
-    /// When the last one was made, of each shard.
+    /// The timestamp of the last local write, by shard.
     last: [Hlc; SHARDS as usize + 1],
-    /// Their numbers in the log, or that of the record with which this one began to number them.
+    /// The LSNs of those writes, or of the current origin's first record.
     last_lsns: [Lsn; SHARDS as usize + 1],
-    /// Records of all others that are held here.
+    /// The records of all other origins that have been merged.
     pub(crate) merged: VersionVector,
-    /// What this region has vouched for.
+    /// The records that this replica has durably acknowledged.
     pub(crate) acked: VersionVector,
-    /// What everybody is known to hold.
+    /// The records that all replicas are known to have.
     pub(crate) held: VersionVector,
-    /// What everybody is known to know that of.
+    /// Stable frontier: every replica knows that all replicas have these records.
     pub(crate) stable: VersionVector,
-    /// As much of that is forgotten.
+    /// The stable frontier at the last compaction.
     compacted: VersionVector,
-    /// The same of all stripes that are ahead.
+    /// The join of all stripes' partial state transfers.
     pub(crate) ahead: PartialSync,
-    /// Where the log says how the region stands.
+    /// The positions of progress records in the log.
     pub(crate) resume_points: ResumePoints,
-    /// What lies here, where data is divided.
+    /// This replica's shards under partial replication.
     pub(crate) holdings: ShardOwnership,
 }
 
@@ -222,7 +222,7 @@ impl CausalContext {
         }
     }
 
-    /// This lies here from now on. What was held of anything else counts no more. Whether anything has gone.
+    /// Restricts all version vectors to the new shards. Returns whether any shard's data must go.
     fn set_ownership(&mut self, holdings: ShardOwnership) -> bool {
         let before = std::mem::replace(&mut self.holdings, holdings);
         if before == holdings {
@@ -239,7 +239,7 @@ impl CausalContext {
         !holdings.merges().includes(before.merges())
     }
 
-    /// What is settled, with what others have said of that whose state is here by now; `clock` is what is held.
+    /// The stable frontier, including that of a state transfer which `clock` shows to be complete.
     pub(crate) fn stable(&self, clock: &VersionVector) -> VersionVector {
         let mut stable = self.stable.clone();
         if clock.includes(&self.ahead.clock) {
@@ -248,12 +248,12 @@ impl CausalContext {
         stable
     }
 
-    /// All that this covers is here.
+    /// Records that this replica has everything that `clock` covers.
     pub(crate) fn hold(&mut self, clock: &VersionVector) {
         for end in clock.ends() {
             match self.is_own(end) {
                 false => self.merged.advance(end),
-                // Of a shard that has come back. What is common to all never leaves: who lacks records of that has lost them.
+                // The shard has moved back here. Shard 0 never moves, so a gap there is data loss.
                 true if end.origin.shard() != ShardId(0) => self.advance(end),
                 true => {}
             }
@@ -264,13 +264,13 @@ impl CausalContext {
         dot.origin.in_shard(ShardId(0)) == self.origin
     }
 
-    /// The last record that this region has made of each shard, ascending.
+    /// The dot of the last local write in each shard, in shard order.
     fn own_ends(&self) -> impl Iterator<Item = Dot> {
         let ends = (0..).zip(self.last).filter(|(_, stamp)| *stamp > Hlc(0));
         ends.map(|(shard, stamp)| Dot { stamp, origin: self.origin.in_shard(ShardId(shard)) })
     }
 
-    /// This region has made a record.
+    /// Records a local write.
     fn advance(&mut self, dot: Dot) {
         if let Some(last) = self.last.get_mut(dot.origin.shard().0 as usize) {
             *last = dot.stamp.max(*last);
@@ -283,14 +283,14 @@ impl CausalContext {
         clock
     }
 
-    /// The last record that is held of an origin.
+    /// The timestamp of the last record seen from `origin`.
     pub(crate) fn end(&self, origin: Origin) -> Hlc {
         let is_own = origin.in_shard(ShardId(0)) == self.origin;
         let own = self.last.get(origin.shard().0 as usize).filter(|_| is_own);
         self.merged.end(origin).max(own.copied().unwrap_or_default())
     }
 
-    /// What is held of some shards.
+    /// The replica's version vector, restricted to `shards`.
     pub(crate) fn clock_within(&self, shards: Shards) -> VersionVector {
         let mut clock = self.merged.within(shards);
         let own = self.own_ends().filter(|end| shards.has(end.origin.shard()));
@@ -300,7 +300,7 @@ impl CausalContext {
 }
 
 impl CrdtState {
-    /// Data is divided if there are `holdings`.
+    /// `holdings` is `None` if every replica stores all data.
     pub(crate) fn new(origin: Origin, holdings: Option<ShardOwnership>) -> CrdtState {
         let (is_divided, holdings) = (holdings.is_some(), holdings.unwrap_or_default());
         let known = Mutex::new(CausalContext::new(origin, holdings));
@@ -319,7 +319,7 @@ impl CrdtState {
         }
     }
 
-    /// What lies here. None: data is not divided.
+    /// This replica's shards, or `None` if every replica stores all data.
     pub(crate) fn holdings(&self) -> Option<ShardOwnership> {
         self.is_divided.then(|| self.known().holdings)
     }
@@ -328,18 +328,18 @@ impl CrdtState {
         self.is_divided
     }
 
-    /// The shard that records of a stripe are numbered in.
+    /// The shard whose dots identify writes to `stripe`.
     #[inline]
     pub(crate) fn shard_of(&self, stripe: usize) -> ShardId {
         if self.is_divided { shard_of_stripe(stripe) } else { ShardId(0) }
     }
 
-    /// What clocks have to say of a stripe.
+    /// The shards whose version vector entries apply to `stripe`.
     pub(crate) fn about(&self, stripe: usize) -> Shards {
         Shards::COMMON.with(self.shard_of(stripe).into())
     }
 
-    /// Forgets everything, as if new.
+    /// Clears everything except the origin and the shard ownership.
     pub(crate) fn reset(&self) {
         let mut known = self.known();
         *known = CausalContext::new(known.origin, known.holdings);
@@ -360,7 +360,7 @@ impl CrdtState {
         lock(&self.conflicts)
     }
 
-    /// A [`Note::Handler`] says who decides, unless a later record has. Whether that is new.
+    /// Applies a [`Note::Handler`] by last-writer-wins. Returns whether it won.
     pub(crate) fn install_handler(&self, note: &Note<'_>) -> bool {
         let new = Handler::new(note, self.compile.get());
         let mut handler = self.handler();
@@ -369,7 +369,7 @@ impl CrdtState {
         is_new
     }
 
-    /// What a snapshot has of a key, with all records up to this one.
+    /// Restores a key's dot map from a snapshot, where it reflects the log up to `lsn`.
     pub(crate) fn recall(&self, table: Table, stripe: usize, key: &[u8], dots: DotMap, lsn: Lsn) {
         if !dots.is_empty() {
             self.keys(table, stripe).known.update(key, |stored| *stored = dots);
@@ -379,7 +379,7 @@ impl CrdtState {
         recalled.last = recalled.last.max(lsn);
     }
 
-    /// Whether a snapshot that was loaded has what this record did to a key.
+    /// Whether the loaded snapshot already reflects record `lsn` in this key's metadata.
     pub(crate) fn is_recalled(&self, table: Table, key: &[u8], lsn: Lsn) -> bool {
         let recalled = &mut lock(&self.recalled).keys;
         if recalled.is_empty() {
@@ -397,13 +397,13 @@ impl CrdtState {
         lock(&self.known)
     }
 
-    /// Starts to bring the keys of a stripe into the cache.
+    /// Prefetches a stripe's metadata.
     pub(crate) fn prefetch(&self, table: Table, stripe: usize) {
         let keys = self.tables[usize::from(table)].get().and_then(|table| table.get(stripe));
         keys.iter().for_each(|keys| prefetch_all(std::slice::from_ref(*keys)));
     }
 
-    /// The same for where the next write to it is put off, once these are there.
+    /// Prefetches the slot for the next deferred write. Call it after [`Self::prefetch`].
     pub(crate) fn prefetch_deferred(&self, table: Table, stripe: usize) {
         let keys = self.tables[usize::from(table)].get().and_then(|table| table.get(stripe));
         keys.and_then(try_lock).iter().for_each(|keys| keys.deferred.prefetch());
@@ -415,7 +415,7 @@ impl CrdtState {
         self.usage.lock(&table[stripe])
     }
 
-    /// The name of the record that this region has made at this time in a shard.
+    /// Returns the dot of a local write and adds it to the version vector.
     pub(crate) fn name(&self, stamp: Hlc, shard: ShardId) -> Dot {
         let mut known = self.known();
         let dot = Dot { stamp, origin: known.origin.in_shard(shard) };
@@ -423,20 +423,18 @@ impl CrdtState {
         dot
     }
 
-    /// See [`Keyspace::set_leaving`].
-    ///
-    /// [`Keyspace::set_leaving`]: crate::Keyspace::set_leaving
+    /// See [`crate::Keyspace::set_leaving`].
     pub(crate) fn leaving(&self) -> &AtomicU64 {
         &self.leaving
     }
 
-    /// The last record of this reign's epoch that is common to all shards.
+    /// The timestamp of the current origin's last write to the data common to all shards.
     pub(crate) fn last_common(&self) -> Hlc {
         let known = self.known();
         known.clock().end(known.origin)
     }
 
-    /// Numbers a record of this region, of these shards: whoever sees the number sees the record in the region's clock.
+    /// Assigns a local write its LSN and adds it to the version vector, atomically.
     pub(crate) fn number(&self, shards: Shards, number: impl FnOnce() -> Stamp) -> Stamp {
         let mut known = self.known();
         let stamp = number();
@@ -447,29 +445,29 @@ impl CrdtState {
         stamp
     }
 
-    /// The last records that this region has made, and what `end` says behind that.
+    /// Reads the last local writes and the end of the log, atomically.
     pub(crate) fn written(&self, end: impl FnOnce() -> Lsn) -> LastWrites {
         let known = self.known();
         LastWrites { own: known.last_lsns, end: end() }
     }
 
-    /// Numbers something else, and says what is held with all records that are numbered before it.
+    /// Assigns an LSN to a record without a dot, and returns the version vector just before it.
     pub(crate) fn number_behind(&self, number: impl FnOnce() -> Stamp) -> (VersionVector, Stamp) {
         let known = self.known();
         (known.clock(), number())
     }
 
-    /// What this region holds.
+    /// The replica's version vector.
     pub(crate) fn clock(&self) -> VersionVector {
         self.known().clock()
     }
 
-    /// What is held here of some shards.
+    /// The replica's version vector, restricted to `shards`.
     pub(crate) fn clock_within(&self, shards: Shards) -> VersionVector {
         self.known().clock_within(shards)
     }
 
-    /// What may have been seen here of any key of some shards.
+    /// An upper bound on what reads of `shards` have observed, including partial state transfers.
     pub(crate) fn seen(&self, shards: Shards) -> VersionVector {
         let known = self.known();
         let mut seen = known.clock_within(shards);
@@ -477,12 +475,12 @@ impl CrdtState {
         seen
     }
 
-    /// What is held of some stripes, and not of others.
+    /// The records that only some stripes reflect, because a state transfer is incomplete.
     pub(crate) fn ahead(&self) -> VersionVector {
         self.known().ahead.clock.clone()
     }
 
-    /// This is how the region stands from here on; `lsn` is the record that says so, if it is in the log.
+    /// Applies a progress record. `lsn` is `None` if it comes from a snapshot.
     pub(crate) fn record_progress(&self, lsn: Option<Lsn>, progress: &RegionProgress) {
         let RegionProgress { origin, clock, acked, held, stable, holdings } = progress;
         let (mut known, origin) = (self.known(), *origin);
@@ -500,7 +498,7 @@ impl CrdtState {
         known.stable.join(stable);
         let has_strays = self.is_divided && known.set_ownership(*holdings);
         if let Some(lsn) = lsn {
-            // Stripes that are ahead have changes behind them that nobody has who holds only the rest.
+            // A peer can resume here only if it also has the partially transferred state.
             let mut held = clock.clone();
             held.join(&known.ahead.clock);
             known.resume_points.add(lsn, held);
@@ -511,7 +509,7 @@ impl CrdtState {
             *recalled = SnapshotLsns::default();
         }
         if has_strays {
-            // Here, not where the keys are deleted: whoever plays the log back does the same.
+            // Metadata is dropped here, not with the keys, so that log replay drops it too.
             let is_stray = |stripe: &usize| !holdings.merges().has(shard_of_stripe(*stripe));
             let recalled = &recalled.keys;
             for (table, stripes) in (0..TABLES).zip(&self.tables) {
@@ -519,7 +517,7 @@ impl CrdtState {
                 for stripe in (0..STRIPES).filter(is_stray) {
                     let mut keys = self.usage.lock(&stripes[stripe]);
                     let mut known = std::mem::take(&mut *keys).known;
-                    // It may have come back before the snapshot that was loaded.
+                    // The shard may have moved back before the loaded snapshot was taken.
                     let is_later = |key: &[u8]| {
                         recalled.get(&(table, key.into())).is_some_and(|known| lsn <= Some(*known))
                     };
@@ -530,11 +528,11 @@ impl CrdtState {
         }
     }
 
-    /// Forgets what everybody knows to be held by everybody, if that is more than when this was done last.
+    /// Drops causally stable metadata, if the stable frontier has advanced since the last call.
     pub(crate) fn compact(&self) {
         let mut known = self.known();
         let clock = known.clock();
-        // What it says to be settled is in the log by then.
+        // A transfer ends only once its stable frontier is in the local log too.
         let is_known = |it: &PartialSync, stable: &VersionVector| {
             clock.includes(&it.clock) && stable.includes(&it.stable)
         };
@@ -556,7 +554,7 @@ impl CrdtState {
         }
     }
 
-    /// About how many keys something is remembered of.
+    /// The approximate number of keys with metadata.
     pub(crate) fn len(&self) -> usize {
         let tables = self.tables.iter().filter_map(OnceLock::get);
         tables.flat_map(|table| table.iter().map(|keys| lock(keys).len())).sum()

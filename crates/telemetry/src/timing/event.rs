@@ -1,4 +1,4 @@
-//! What can take so long that others notice: the events of LATENCY.
+//! The events that LATENCY monitors.
 
 /// An event. What Redis has as well goes by Redis's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

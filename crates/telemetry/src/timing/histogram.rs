@@ -1,7 +1,6 @@
-//! How long commands took: counts by time, in steps of a sixteenth of each power of two.
+//! A log-linear latency histogram with 16 buckets per power of two.
 //!
-//! Written by one worker, read by any. A time is known within 6 %, from 64 ns to 17 s; what is shorter or
-//! longer counts as that.
+//! It is accurate to 6% from 64 ns to 17 s. Values outside that range are clamped.
 
 use trefoil_store::Count;
 
@@ -13,7 +12,7 @@ const FIRST_POWER: u32 = 6;
 const LAST_POWER: u32 = 33;
 const LEN: usize = (LAST_POWER - FIRST_POWER + 1) as usize * STEPS;
 
-/// See the module.
+/// Bucket counts that one worker writes and any thread reads.
 pub struct Histogram([Count; LEN]);
 
 impl Default for Histogram {
@@ -75,7 +74,7 @@ impl Distribution {
         self.total
     }
 
-    /// What this part of them, in percent, did not exceed, nanoseconds; 0 if there are none.
+    /// A percentile in nanoseconds, or 0 if there are no samples.
     #[must_use]
     pub fn percentile(&self, percent: f64) -> u64 {
         let wanted =

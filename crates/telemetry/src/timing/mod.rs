@@ -1,8 +1,7 @@
-//! How long things take, for SLOWLOG, LATENCY and INFO.
+//! Latency tracking for SLOWLOG, LATENCY and INFO.
 //!
-//! Workers time their commands one by one and count the times in histograms of their own. What is
-//! shared is touched only for what took long: one comparison with [`Timing::notice_ns`] tells whether a
-//! command is to be looked at more closely, be it that it was slow or that somebody monitors.
+//! Each worker has its own histograms. A single comparison with [`Timing::notice_ns`] decides
+//! whether a command needs the shared state, because it was slow or MONITOR is active.
 
 mod event;
 mod histogram;
@@ -22,7 +21,7 @@ pub use series::{Sample, Series, Summary};
 pub use slow_log::{SlowCommand, SlowLog};
 pub use stopwatch::{Lap, Stopwatch};
 
-/// See the module.
+/// The slow log and latency history that all workers share.
 pub struct Timing {
     /// Commands that take at least so long are looked at more closely, nanoseconds.
     notice_ns: AtomicU64,
@@ -69,7 +68,7 @@ impl Timing {
         self.threshold_ms.load(Relaxed) != 0
     }
 
-    /// An event took so long: kept if that is long enough.
+    /// Records an event if it reached the threshold.
     #[inline]
     pub fn on_event(&self, event: Event, spent: Duration) {
         let threshold_ms = self.threshold_ms.load(Relaxed);

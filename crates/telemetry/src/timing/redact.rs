@@ -1,4 +1,4 @@
-//! How SLOWLOG and MONITOR show a call: without its secrets, and long ones shortened.
+//! Redacts and truncates command arguments for SLOWLOG and MONITOR.
 
 use trefoil_commands::Spec;
 use trefoil_wire::Args;

@@ -1,6 +1,4 @@
-//! When one kind of event took long, for LATENCY: the worst of each second.
-//!
-//! Invariant: at most [`SAMPLES_MAX`] samples, in the order of time, one per second.
+//! The LATENCY history of one event: the worst sample per second, up to [`SAMPLES_MAX`] samples.
 
 use std::collections::VecDeque;
 
@@ -16,14 +14,14 @@ pub struct Sample {
     pub millis: u64,
 }
 
-/// See the module.
+/// Recent latency spikes in time order, and the all-time maximum.
 #[derive(Default)]
 pub struct Series {
     samples: VecDeque<Sample>,
     millis_max: u64,
 }
 
-/// What a series comes to.
+/// Summary statistics of a series.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Summary {
     /// How many samples there are.

@@ -1,19 +1,16 @@
-//! The last commands that took long, for SLOWLOG.
-//!
-//! Invariants: entries are bounded in number and size, whatever was sent; ids rise and are never
-//! used again, also not after a reset.
+//! The entries of SLOWLOG. Their number and size are bounded, and ids are never reused.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-/// What is kept of a command that took long.
+/// A SLOWLOG entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlowCommand {
     /// When it ended, Unix seconds.
     pub ended_s: u64,
     /// How long it ran, microseconds; what its reply waited for does not count.
     pub micros: u64,
-    /// Its arguments, shortened for people.
+    /// Its arguments, shortened for operators.
     pub args: Vec<Box<[u8]>>,
     /// Where it came from.
     pub peer: SocketAddr,
@@ -21,7 +18,7 @@ pub struct SlowCommand {
     pub name: Box<[u8]>,
 }
 
-/// See the module.
+/// The most recent slow commands.
 #[derive(Default)]
 pub struct SlowLog {
     /// Oldest first.
@@ -56,7 +53,7 @@ impl SlowLog {
         self.commands.is_empty()
     }
 
-    /// Forgets them.
+    /// Empties the log without resetting the total.
     pub fn clear(&mut self) {
         self.commands = VecDeque::new();
     }

@@ -1,13 +1,12 @@
-//! Times the commands of a worker, one after another: one look at the clock per command.
+//! Times consecutive commands with one clock read each.
 //!
-//! What a command took is the time since the one before it ended, so the shell starts the watch anew
-//! before a batch of commands, behind all that it did besides.
+//! A command starts when the previous one ends, so the caller restarts the watch before each batch.
 
 use std::time::Duration;
 
 use quanta::Clock;
 
-/// See the module.
+/// A worker's command timer.
 pub struct Stopwatch {
     clock: Clock,
     lap: Lap,

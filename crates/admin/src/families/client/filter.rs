@@ -45,7 +45,7 @@ pub(super) const OPTIONS: &[Arg] = &[
 const FLAGS: &[u8] = b"ABEIMNOPRSTUbcdeirtux";
 const DATABASES: i64 = 16;
 
-/// See the module.
+/// Conditions that a connection must all meet.
 #[derive(Default)]
 pub(super) struct Filter<'a> {
     conditions: Vec<Condition<'a>>,

@@ -1,7 +1,5 @@
-//! CLIENT KILL: closes connections, of any worker.
-//!
-//! They leave the registry at once, so they are neither listed nor counted again; their workers
-//! close them as soon as they read their mail. One's own is closed behind the reply.
+//! CLIENT KILL. Connections leave the registry immediately, and their workers close them
+//! asynchronously. The caller's own connection closes after the reply.
 
 use std::collections::BTreeMap;
 

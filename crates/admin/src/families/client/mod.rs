@@ -1,4 +1,4 @@
-//! CLIENT: what a connection says of itself, and what one does to others.
+//! CLIENT: inspects and controls connections.
 
 mod filter;
 mod identity;

@@ -1,4 +1,4 @@
-//! CLIENT PAUSE, UNPAUSE and UNBLOCK: who has to wait, and who no longer.
+//! CLIENT PAUSE, UNPAUSE and UNBLOCK.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_i64};
 use trefoil_node::clients::Wait;

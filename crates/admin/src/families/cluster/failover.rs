@@ -1,4 +1,4 @@
-//! CLUSTER FAILOVER: the follower that is asked is to lead.
+//! CLUSTER FAILOVER: promotes the follower that receives it.
 
 use trefoil_cluster::control::Force;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};

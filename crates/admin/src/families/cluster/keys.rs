@@ -1,4 +1,4 @@
-//! Slots of keys, and keys of slots.
+//! CLUSTER KEYSLOT, COUNTKEYSINSLOT and GETKEYSINSLOT.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! CLUSTER MEMBERS: who belongs to the cluster, and how each of them is.
+//! CLUSTER MEMBERS: the members and their health.
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;

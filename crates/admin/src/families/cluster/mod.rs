@@ -1,7 +1,6 @@
-//! CLUSTER: what clients of Redis Cluster ask, and what people ask of the cluster.
+//! CLUSTER: discovery for Redis Cluster clients, and cluster administration.
 //!
-//! There is one shard with all slots: its leader has them, its followers are replicas. No slot moves, so
-//! nobody is sent elsewhere unless `follower-writes` says so.
+//! One shard has all slots, so clients are redirected only if `follower-writes` asks for it.
 
 mod failover;
 mod keys;

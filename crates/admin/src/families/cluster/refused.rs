@@ -1,4 +1,4 @@
-//! What Redis Cluster is told by hand and what a cluster here knows by itself: refused, with the reason.
+//! Redis Cluster's manual topology subcommands, which are rejected with a reason.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};

@@ -1,8 +1,7 @@
-//! CLUSTER VIEW: all that is agreed upon, as this node knows it, for programs. `trefoil status` asks for
-//! this.
+//! CLUSTER VIEW: this node's copy of the cluster state, as used by `trefoil status`.
 //!
-//! A map of named values; a later release may add some. What only one node knows (the raft leader whom
-//! it has not heard, a leader when its lease ends) is nil or 0 elsewhere.
+//! Later releases may add fields. Those that only one node knows, such as the lease's expiry, are
+//! nil or 0 on other nodes.
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;

@@ -1,5 +1,4 @@
-//! Who votes on who leads, and who belongs to the cluster: asked of whoever leads the control plane,
-//! which refuses what would lose a majority.
+//! Changes voters and members. The Raft leader rejects a change that would lose the majority.
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::Request;

@@ -1,4 +1,4 @@
-//! CONSISTENCY: how fresh a connection's reads are and, where several regions write, how many replicas take part in its commands.
+//! CONSISTENCY: sets a connection's read consistency and quorums.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};
 use trefoil_config::settings::{QUORUMS, Quorums};

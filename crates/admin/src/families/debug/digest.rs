@@ -1,7 +1,7 @@
-//! Digests of data by Valkey's rules, so that two servers can be compared (`DEBUG DIGEST` there).
+//! DEBUG DIGEST, compatible with Valkey so that the two servers' data can be compared.
 //!
-//! A value's digest begins with its type. Where order counts, what comes next is mixed in: added, and the sum
-//! hashed again. Where it does not, hashes are added without a carry, so that any order gives the same.
+//! A value's digest starts with its type. Ordered elements are XORed in and rehashed. Unordered
+//! ones are only XORed, so their order does not matter.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -18,7 +18,7 @@ use trefoil_wire::resp::format_double;
 const LEN: usize = 20;
 const DATABASES: u8 = 16;
 
-/// See the module.
+/// A running digest.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Digest([u8; LEN]);
 

@@ -1,4 +1,4 @@
-//! DEBUG: what test suites need, of servers and of clients.
+//! DEBUG: the subcommands that server and client test suites need.
 
 mod digest;
 

@@ -1,4 +1,4 @@
-//! FAILOVER as in Redis: the client is answered once it has begun. What comes of it is told by INFO.
+//! Redis's asynchronous FAILOVER: it replies once started, and INFO reports the result.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ fn refusal(error: RequestError) -> CommandError {
     }
 }
 
-/// While the leader waits for the next one, it can go on as if nothing had been.
+/// Aborts a failover while the leader is still waiting for its successor.
 pub(super) fn abort(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if !call.worker.node.control_plane.is_managed() {
         return Err(CommandError::Other("ERR No failover in progress."));

@@ -1,4 +1,4 @@
-//! FAILOVER PLAN: for each candidate what it lacks, whether it may be elected, and why not.
+//! FAILOVER PLAN: each candidate's lag and eligibility.
 
 use trefoil_cluster::control::{ControlView, Done, Request};
 use trefoil_cluster::controller::{Fitness, Outcome, Plan, PlanRow, Stage};
@@ -58,7 +58,7 @@ fn candidate(row: &PlanRow, view: &ControlView) -> Fields {
     fields
 }
 
-/// What the raft leader is doing: a word for programs, a sentence for people.
+/// The controller's stage, as a keyword and a description.
 pub(in crate::families) fn said(stage: Stage, now_ms: u64) -> (&'static str, String) {
     let left = |until_ms: u64| until_ms.saturating_sub(now_ms);
     match stage {

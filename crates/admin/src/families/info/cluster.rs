@@ -1,7 +1,7 @@
-//! INFO cluster, and what INFO replication says of failovers: what is agreed upon, as this node knows it.
+//! INFO cluster, and the failover fields of INFO replication.
 //!
-//! `cluster_enabled` is 0: clients that ask for it would take it for leave to forbid databases and
-//! commands over several slots. Clients of clusters ask CLUSTER, and are answered.
+//! `cluster_enabled` is 0, because clients would otherwise forbid SELECT and cross-slot commands.
+//! Cluster clients use CLUSTER instead.
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;

@@ -1,4 +1,4 @@
-//! What INFO tells of commands one by one: calls, errors, and how long they took.
+//! INFO commandstats, errorstats and latencystats.
 
 use trefoil_node::table::TABLE;
 use trefoil_telemetry::counters::Calls;

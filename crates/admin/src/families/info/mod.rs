@@ -1,5 +1,5 @@
-//! INFO: what a node tells about itself, in Redis's sections and with Redis's names where a field
-//! means the same. Fields of our own begin with `trefoil_` or are about the log.
+//! INFO. Sections and fields use Redis's names where the meaning is the same. Other fields start
+//! with `trefoil_` or describe the log.
 
 mod cluster;
 mod commands;

@@ -20,7 +20,7 @@ impl Lines {
         let _infallible = write!(self.0, "{name}:{value}\r\n");
     }
 
-    /// Bytes, once as a number and once for people.
+    /// Bytes, once as a number and once for operators.
     pub(super) fn bytes(&mut self, name: &str, bytes: u64) {
         self.field(name, bytes);
         self.field(&format!("{name}_human"), human(bytes));

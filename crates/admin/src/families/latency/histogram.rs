@@ -1,4 +1,4 @@
-//! LATENCY HISTOGRAM: how often a command took less than which time.
+//! LATENCY HISTOGRAM: cumulative latency distributions by command.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
 use trefoil_node::table::{Entry, TABLE};

@@ -1,4 +1,4 @@
-//! LATENCY: what took long besides commands, and how long commands take in general.
+//! LATENCY: latency spikes and per-command histograms.
 
 mod events;
 mod histogram;

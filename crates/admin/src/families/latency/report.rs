@@ -1,4 +1,4 @@
-//! LATENCY GRAPH and DOCTOR: events for people.
+//! LATENCY GRAPH and DOCTOR: human-readable reports.
 
 use std::fmt::Write as _;
 

@@ -1,7 +1,5 @@
-//! REPLICATION DIVERGED FETCH and STORE: an archive goes from the node that has it to the one that leads,
-//! where it can be applied. `trefoil diverged apply` does that.
-//!
-//! Invariant: an archive has its name only once all of it is there and synced.
+//! REPLICATION DIVERGED FETCH and STORE, which `trefoil diverged apply` uses to copy an archive to
+//! the leader. The copy gets its final name only once it is complete and synced.
 
 use std::io::{self, ErrorKind};
 

@@ -1,7 +1,4 @@
-//! REPLICATION LAG: one row per follower.
-//!
-//! On a leader the rows are what each follower has said last. A follower answers with one row about
-//! itself, in the same words.
+//! REPLICATION LAG: one row per follower. A follower reports only itself.
 
 use std::net::SocketAddr;
 

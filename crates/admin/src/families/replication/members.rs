@@ -1,5 +1,4 @@
-//! REPLICATION MEMBERS and FORGET: the followers whose acknowledgements count, which are those that may
-//! be made leader.
+//! REPLICATION MEMBERS and FORGET: the electable followers, whose acknowledgements count.
 
 use trefoil_clock::NodeId;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};

@@ -1,4 +1,4 @@
-//! REPLICATION: what is promised about acknowledged writes, how far followers are, who is electable.
+//! REPLICATION: inspects guarantees, lag, members and diverged archives.
 
 mod copy;
 mod diff;

@@ -1,5 +1,4 @@
-//! REPLICATION PEER: where other nodes connect. REPLICAOF names a port for clients; a follower asks
-//! there for this one.
+//! REPLICATION PEER: returns the peer port to a follower that only knows the client port.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,4 +1,4 @@
-//! REPLICATION VERIFY: whether other regions hold the same.
+//! REPLICATION VERIFY: compares this replica's data with the others'.
 
 use std::sync::Arc;
 

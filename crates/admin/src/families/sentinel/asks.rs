@@ -1,5 +1,4 @@
-//! Whether another leader could be agreed upon, whether this one is there, and that another one is to
-//! lead.
+//! SENTINEL subcommands for quorum checks, leader liveness and failover.
 
 use trefoil_cluster::control::Force;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec, parse_i64};

@@ -1,8 +1,5 @@
-//! SENTINEL: what clients of Redis Sentinel ask, answered by every node about its own cluster, so that
-//! an application finds the leader here with nothing changed but the addresses.
-//!
-//! The service goes by the names of `sentinel-name`, and by the keyspace's. The nodes are the sentinels
-//! of each other. What a Sentinel is configured with is agreed upon here, or has no meaning: refused.
+//! SENTINEL: every node acts as a Sentinel for its own cluster, so that Sentinel clients can find
+//! the leader. The service names are those in `sentinel-name`, and the keyspace's name.
 
 mod asks;
 mod names;

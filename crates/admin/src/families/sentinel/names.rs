@@ -1,4 +1,4 @@
-//! The names of the service, and who serves it.
+//! Resolves Sentinel service names to the cluster's topology.
 
 use trefoil_commands::CommandError;
 use trefoil_node::worker::NodeCall;

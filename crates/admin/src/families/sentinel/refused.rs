@@ -1,4 +1,4 @@
-//! What a Sentinel is told about other servers: refused, with the reason.
+//! SENTINEL's configuration subcommands, which are rejected with a reason.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};

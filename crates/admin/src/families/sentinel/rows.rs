@@ -1,5 +1,4 @@
-//! A leader, a follower, a sentinel: what is told of each, under Sentinel's names. All values are
-//! strings there.
+//! The fields that SENTINEL reports for a master, a replica and a sentinel. All are strings.
 
 use crate::families::fields::Fields;
 use crate::topology::{Seat, Topology, long_id};

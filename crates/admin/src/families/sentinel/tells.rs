@@ -1,4 +1,4 @@
-//! Where the leader is, who follows it, and who else can be asked.
+//! SENTINEL subcommands for discovering the leader, its followers and other sentinels.
 
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};

@@ -1,7 +1,6 @@
-//! Every history of a few commands in three regions, heard in every order there is.
+//! Enumerates every short history of three regions, in every causal delivery order.
 //!
-//! A history is a set of events, each with the events that its region had heard before. Whatever part of it somebody has
-//! heard, and in whatever order, he holds the same, and shows what the specification says.
+//! Replicas that received the same events must have the same state, and the specified value.
 
 use trefoil_clock::{Hlc, Origin};
 
@@ -10,7 +9,7 @@ use super::*;
 
 const REGIONS: u32 = 3;
 
-/// The events so far, and what is held by who has heard some of them: by their bits, for all sets that can be.
+/// The events so far, and the replica state for each causally closed bit set of them.
 struct Histories<'c> {
     commands: &'c [Command],
     events: Vec<(Record, Event)>,
@@ -27,7 +26,7 @@ type Spoil = fn(&mut Record);
 type Disagreement = (&'static str, Vec<Event>);
 
 impl Histories<'_> {
-    /// Whether somebody can have heard these and no others.
+    /// Whether the set is causally closed.
     fn is_closed(&self, heard: u64) -> bool {
         let mut all = self.events.iter().enumerate();
         all.all(|(at, (_, event))| heard & 1 << at == 0 || event.past & !heard == 0)
@@ -67,7 +66,7 @@ impl Histories<'_> {
         Ok(())
     }
 
-    /// Finds out what is held by who has heard the last event, in every order.
+    /// Computes the states that include the last event, in every delivery order.
     fn hear_last(&mut self) -> Result<(), Disagreement> {
         let last = 1 << (self.events.len() - 1);
         let events: Vec<Event> = self.events.iter().map(|(_, event)| event.clone()).collect();
@@ -99,7 +98,7 @@ impl Histories<'_> {
     }
 }
 
-/// Goes through all histories of so many events. How many there were.
+/// Checks all histories of the given length and returns their number.
 fn go_through(commands: &[Command], events: usize, spoil: Spoil) -> Result<u64, Disagreement> {
     let (held, count) = (vec![Region::default(); 1 << events], 0);
     let mut histories = Histories { commands, events: Vec::new(), held, spoil, count };
@@ -107,7 +106,7 @@ fn go_through(commands: &[Command], events: usize, spoil: Spoil) -> Result<u64, 
     Ok(histories.count)
 }
 
-/// There are so many histories: fewer would mean that some are left out.
+/// Also asserts the number of histories, so that none is skipped unnoticed.
 fn check(commands: &[Command], events: usize, histories: u64) {
     let count = go_through(commands, events, |_| {}).expect("all agree");
     assert_eq!(count, histories);
@@ -141,7 +140,7 @@ fn kinds_that_compete_agree() {
     check(&[Command::Set(5), set, Command::Remove(Kind::Set, 1), hash, Command::Delete], 4, 12_910);
 }
 
-/// Each of these mistakes is found: else the histories would prove nothing.
+/// Planted defects must be detected.
 #[test]
 fn mistakes_are_found() {
     let commands = [Command::Set(5), Command::Add(Kind::String, 0, 1), Command::Delete];

@@ -1,4 +1,4 @@
-//! Merging against its specification: all short histories there are, and long ones drawn at random over a network.
+//! Checks the CRDT against its specification: short histories exhaustively, long ones at random.
 
 mod histories;
 mod network;
@@ -37,7 +37,7 @@ impl Value {
         }
         for place in &changes.places {
             let shown = dots.reading(place).map(|reading| add_up(&reading));
-            // A deadline of nothing is none.
+            // An empty value means no deadline.
             match shown.filter(|value| *place != Place::Deadline || !value.is_empty()) {
                 Some(value) => drop(self.0.insert(place.clone(), value)),
                 None => drop(self.0.remove(place)),
@@ -79,7 +79,7 @@ struct Region {
 #[derive(Clone, Debug)]
 struct Record {
     dot: Dot,
-    /// What its origin held, with itself.
+    /// Its origin's version vector, including this record.
     clock: VersionVector,
     delta: Delta,
 }

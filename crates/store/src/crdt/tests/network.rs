@@ -1,5 +1,4 @@
-//! Long histories over links: records arrive in the order of their origin, when what they depend on has arrived, and
-//! regions forget what everybody knows to be known to everybody.
+//! Long random histories over causally ordered links, with compaction.
 
 use std::collections::VecDeque;
 
@@ -16,21 +15,21 @@ const REGIONS: usize = 3;
 #[derive(Clone, Debug)]
 enum Message {
     Record(usize),
-    /// What the sender holds, and what he knows all to hold.
+    /// The sender's version vector, and the records that it knows all replicas to have.
     Clocks(VersionVector, VersionVector),
 }
 
 #[derive(Clone, Default, Debug)]
 struct Node {
     region: Region,
-    /// Events that it has heard, by their bits.
+    /// The delivered events, as a bit set.
     heard: u64,
     last: u64,
     horizon: Horizon,
 }
 
 struct Network {
-    /// Regions forget what everybody has, though not everybody knows that.
+    /// A planted defect: compact once all replicas have a record, before they all know that.
     is_hasty: bool,
     nodes: [Node; REGIONS],
     /// From one, to another.
@@ -115,7 +114,7 @@ impl Network {
         region.dots.compact(&stable)
     }
 
-    /// What each shows is what it has heard.
+    /// Checks each region's value against the specification.
     fn check(&self) -> Result<(), TestCaseError> {
         for node in &self.nodes {
             prop_assert_eq!(&node.region.value, &value(&self.events, node.heard));
@@ -177,7 +176,7 @@ fn run(steps: Vec<Step>, mut network: Network) -> Result<(), TestCaseError> {
         network.deliver_all();
     }
     for at in 0..REGIONS {
-        // What was hidden until the first time is forgotten by the second.
+        // The second compaction drops what was hidden until the first.
         let nothing_is_left = network.compact(at) || network.compact(at);
         let dots = &network.nodes[at].region.dots;
         let is_open = dots.is_contested() || dots.has_siblings();
@@ -215,7 +214,7 @@ fn who_forgets_too_early_is_found() {
     assert!(matches!(found, Err(TestError::Fail(..))), "20,000 histories show nothing");
 }
 
-/// What all have is settled everywhere.
+/// Steps that make all fully replicated records stable.
 fn settle_all() -> impl Iterator<Item = Step> {
     let deliver_all = || (0..60).map(|at| Step::Deliver(at / 3 % 3, at % 3));
     let rounds = (0..3).flat_map(move |_| (0..REGIONS).map(Step::TellClocks).chain(deliver_all()));

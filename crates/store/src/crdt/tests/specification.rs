@@ -1,8 +1,7 @@
-//! What a key shows, told by who had seen what: no clocks, no cells, no order of arrival.
+//! The specification: a key's value in terms of happens-before alone.
 //!
-//! A value that was written counts until somebody who had seen it writes, removes or clears; of those that count the
-//! latest is shown. An addition counts until somebody who had seen it does so. The key is of the kind of the latest thing
-//! that counts.
+//! A write or an increment is live until an event that observed it writes, removes or clears its
+//! place. The latest live write is visible, and the latest live operation decides the key's type.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +17,13 @@ pub(super) enum Act {
     Remove,
 }
 
-/// Something that was done.
+/// An operation with its causal past.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
     pub(super) dot: Dot,
     /// The events that its origin had seen, as bits by their indexes.
     pub(super) past: u64,
-    /// It takes all that it has seen of the key first.
+    /// It first removes everything that it observed of the key.
     pub(super) is_whole: bool,
     pub(super) place: Place,
     pub(super) act: Act,
@@ -36,7 +35,7 @@ impl Event {
     }
 }
 
-/// What is shown by who has heard the events of `heard`, and no others.
+/// The value on a replica that has received exactly the events in `heard`.
 pub(super) fn value(events: &[Event], heard: u64) -> Value {
     let is_heard = |at: &usize| heard & 1 << at != 0;
     let counts = |at: &usize| {
