@@ -4,6 +4,8 @@
 //! Of our crates only the judges of histories and the cores of the cluster are linked here, with the little
 //! that those stand on: the checks run while the store, the log and the server do not build.
 
+#![forbid(unsafe_code)]
+
 mod bench;
 mod chaos;
 mod dist;

@@ -1,5 +1,7 @@
 //! Commands about connections, the server and the cluster, including INFO, Sentinel and the metrics.
 
+#![forbid(unsafe_code)]
+
 mod families;
 pub mod metrics;
 mod topology;

@@ -14,6 +14,8 @@
 //! connections and starts a `Worker` per thread, each worker drives its `Connection`s with what its
 //! `Workload` encodes, and the collected `stats` become a [`Report`].
 
+#![forbid(unsafe_code)]
+
 mod args;
 mod audience;
 mod connection;

@@ -9,6 +9,8 @@
 //! * A checker that gave up says so: [`Findings::undecided`] is not a pass.
 //! * Each finding shows the few operations that contradict each other, for people to read.
 
+#![forbid(unsafe_code)]
+
 mod excerpt;
 mod findings;
 mod history;

@@ -4,6 +4,8 @@
 //! Each command asks a node over the protocol of its clients and knows nothing that a client could not
 //! ask for. Nothing here reads a data directory: that is `trefoil log`.
 
+#![forbid(unsafe_code)]
+
 mod connection;
 mod diverged;
 mod failover;

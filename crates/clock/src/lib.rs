@@ -8,6 +8,8 @@
 //! * A restart is a new [`Epoch`] unless the stop before it was clean (marker synced last).
 //! * Stamps that one [`HlcClock`] hands out strictly increase.
 
+#![forbid(unsafe_code)]
+
 mod epoch;
 mod hlc;
 mod horizon;

@@ -7,6 +7,8 @@
 //!
 //! Adding a family is adding a file to `families/` and its commands to [`families::all`].
 
+#![forbid(unsafe_code)]
+
 mod call;
 mod deadline;
 mod error;

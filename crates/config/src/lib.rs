@@ -3,6 +3,8 @@
 //! The values are in [`Settings`]; the registry says how they are spelled and where they are. A
 //! change of several parameters is made whole or not at all.
 
+#![forbid(unsafe_code)]
+
 pub mod event_classes;
 mod file;
 mod place;

@@ -12,6 +12,8 @@
 //! * After a failed sync nothing is written any more.
 //! * A segment number is used once, so a recycled file's old frames never come back.
 
+#![forbid(unsafe_code)]
+
 mod aftermath;
 pub mod control;
 mod cursor;

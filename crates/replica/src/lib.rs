@@ -4,6 +4,8 @@
 //! The drivers execute the decisions of `trefoil-replication`. The caller supplies threads, sockets
 //! and a disk, so the server and the simulator run the same code.
 
+#![forbid(unsafe_code)]
+
 pub mod applier;
 pub mod apply_queue;
 pub mod control_plane;

@@ -1,3 +1,5 @@
 //! The replication protocols as pure state machines, one module for each mode.
 
+#![forbid(unsafe_code)]
+
 pub mod single_leader;

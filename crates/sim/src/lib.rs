@@ -10,6 +10,8 @@
 //! Clients of all run real commands on strings, lists, hashes, sets and sorted sets, and what keys hold is
 //! compared whole. The same seed gives the same run; a failure prints it.
 
+#![forbid(unsafe_code)]
+
 pub mod cluster;
 mod data;
 mod dice;

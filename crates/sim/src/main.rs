@@ -1,5 +1,7 @@
 //! Runs seeds of a simulation: one, some, or as many as fit into some minutes.
 
+#![forbid(unsafe_code)]
+
 mod report;
 mod sweep;
 

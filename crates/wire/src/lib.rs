@@ -9,6 +9,8 @@
 //! * In steady state no command costs an allocation.
 //! * The same bytes give the same frames, however they were split into reads.
 
+#![forbid(unsafe_code)]
+
 mod args;
 pub mod peer;
 pub mod resp;

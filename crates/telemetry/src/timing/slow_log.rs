@@ -53,7 +53,7 @@ impl SlowLog {
         self.commands.is_empty()
     }
 
-    /// Empties the log without resetting the total.
+    /// Empties the log without resetting the ids.
     pub fn clear(&mut self) {
         self.commands = VecDeque::new();
     }
