@@ -1,7 +1,8 @@
 //! `cargo xtask peers`: installs third-party servers, clients and linters for tests and benchmarks.
 //!
 //! Everything but the Debian packages goes into target/peers. Versions are pinned in
-//! tests/requirements.txt and tests/package.json. A second run with the same pins does nothing.
+//! tests/requirements.txt, tests/package.json and tests/conda.txt. A second run with the same pins
+//! does nothing.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -38,6 +39,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     install_debian_packages()?;
     install_python_packages()?;
     install_node_packages()?;
+    install_conda_packages()?;
     if options.bench {
         install_kevy()?;
     }
@@ -174,6 +176,29 @@ fn install_node_packages() -> Result<()> {
         std::fs::copy(pins, prefix.join("package.json"))?;
         let install = ["install", "--loglevel=error", "--no-audit", "--no-fund", "--prefix"];
         workspace::run(Command::new("npm").args(install).arg(&prefix))
+    })
+}
+
+/// Installs Redis 8 and SeaweedFS from conda-forge or, without micromamba, links to those on PATH.
+fn install_conda_packages() -> Result<()> {
+    let prefix = folder().join("conda");
+    install_pinned("conda.txt", &prefix, |pins| {
+        if prefix.exists() {
+            std::fs::remove_dir_all(&prefix)?;
+        }
+        if let Some(micromamba) = find_program("micromamba") {
+            let create = ["create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge", "-p"];
+            return workspace::run(Command::new(micromamba).args(create).arg(&prefix).arg("-f").arg(pins));
+        }
+        std::fs::create_dir_all(prefix.join("bin"))?;
+        for program in ["redis-server", "weed"] {
+            let found = find_program(program).context(
+                "the tests need Redis 8 (`redis-server`) and SeaweedFS (`weed`): put both on PATH, \
+                 or install micromamba and run this command again",
+            )?;
+            std::os::unix::fs::symlink(found, prefix.join("bin").join(program))?;
+        }
+        Ok(())
     })
 }
 
