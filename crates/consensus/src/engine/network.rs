@@ -1,0 +1,231 @@
+//! openraft's RPCs over a transport that may lose, duplicate and reorder messages.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{AsyncRuntime, RaftNetworkFactory, RaftNetworkV2};
+use tokio::sync::oneshot;
+use trefoil_clock::NodeId;
+
+use super::runtime::{Elapsed, Runtime};
+use super::storage::Store;
+use super::types::{self, RaftSnapshot, Types, Vote};
+use crate::action::Action;
+use crate::message::{Body, CallId, Message, Request, Response};
+
+/// Transmissions of a request before the RPC fails.
+const ATTEMPTS: usize = 20;
+/// A large request is given time to cross a link of this speed before it is retransmitted.
+const BYTES_PER_MS: u64 = 1_000;
+
+/// The RPCs in progress.
+#[derive(Default)]
+pub(super) struct Calls {
+    pub(super) last_seq: u64,
+    pub(super) retransmit_ms: u64,
+    pub(super) outgoing: BTreeMap<(NodeId, CallId), oneshot::Sender<Response>>,
+    pub(super) incoming: BTreeSet<(NodeId, CallId)>,
+    pub(super) sends: Vec<Action>,
+}
+
+impl Calls {
+    pub(super) fn send(&mut self, to: NodeId, call: CallId, body: Body) {
+        self.sends.push(Action::Send { to, message: Message { call, body } });
+    }
+}
+
+pub(super) struct Network(pub(super) Rc<RefCell<Calls>>);
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: u128, (): &()) -> Client {
+        Client { target: NodeId(target), calls: Rc::clone(&self.0) }
+    }
+}
+
+pub(super) struct Client {
+    target: NodeId,
+    calls: Rc<RefCell<Calls>>,
+}
+
+impl Client {
+    async fn call(&self, vote: &Vote, request: Request) -> Option<Response> {
+        let (sender, mut response) = oneshot::channel();
+        let call = self.register(vote, sender);
+        let wait_ms =
+            self.calls.borrow().retransmit_ms + request.payload_bytes() as u64 / BYTES_PER_MS;
+        for _ in 0..ATTEMPTS {
+            self.calls.borrow_mut().send(self.target, call, Body::Request(request.clone()));
+            if let Ok(response) =
+                Runtime::timeout(Duration::from_millis(wait_ms), &mut response).await
+            {
+                return response.ok();
+            }
+        }
+        None
+    }
+
+    fn register(&self, vote: &Vote, sender: oneshot::Sender<Response>) -> CallId {
+        let mut calls = self.calls.borrow_mut();
+        calls.last_seq = calls.last_seq.wrapping_add(1);
+        let call = CallId { term: types::ballot(vote).term, seq: calls.last_seq };
+        calls.outgoing.retain(|_, sender| !sender.is_closed());
+        calls.outgoing.insert((self.target, call), sender);
+        call
+    }
+
+    async fn request_vote(&self, vote: &Vote, request: Request) -> RpcResult<VoteResponse<Types>> {
+        match self.call(vote, request).await {
+            Some(Response::Voted { vote, last, granted }) => {
+                Ok(VoteResponse::new(types::pending_vote(vote), last.map(types::log_id), granted))
+            }
+            _ => Err(no_response().into()),
+        }
+    }
+}
+
+type RpcResult<T> = Result<T, RPCError<Types>>;
+
+fn no_response() -> NetworkError<Types> {
+    NetworkError::new(&Elapsed)
+}
+
+impl RaftNetworkV2<Types> for Client {
+    type SnapshotData = Vec<u8>;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<AppendEntriesResponse<Types>> {
+        let prev = rpc.prev_log_id.map(types::position);
+        let entries = rpc.entries.into_iter().map(types::entry).collect();
+        let commit = rpc.leader_commit.map(types::position);
+        match self.call(&rpc.vote, Request::Append { prev, entries, commit }).await {
+            Some(Response::Done) => Ok(AppendEntriesResponse::Success),
+            Some(Response::Conflict) if prev.is_some() => Ok(AppendEntriesResponse::Conflict),
+            Some(Response::HigherVote(vote)) => {
+                Ok(AppendEntriesResponse::HigherVote(types::pending_vote(vote)))
+            }
+            _ => Err(no_response().into()),
+        }
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<VoteResponse<Types>> {
+        let last = rpc.last_log_id.map(types::position);
+        self.request_vote(&rpc.vote, Request::Vote { last, transfer: rpc.leadership_transfer })
+            .await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<VoteResponse<Types>> {
+        let last = rpc.last_log_id.map(types::position);
+        self.request_vote(&rpc.vote, Request::PreVote { last }).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: RaftSnapshot,
+        cancel: impl Future<Output = ReplicationClosed> + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let request =
+            Request::Snapshot(Box::new(types::snapshot(&snapshot.meta, snapshot.snapshot)));
+        let response = match select(Box::pin(cancel), Box::pin(self.call(&vote, request))).await {
+            Either::Left((closed, _)) => return Err(closed.into()),
+            Either::Right((response, _)) => response,
+        };
+        match response {
+            Some(Response::Done) => Ok(SnapshotResponse::new(vote)),
+            Some(Response::HigherVote(higher)) if higher.term > types::ballot(&vote).term => {
+                Ok(SnapshotResponse::new(types::pending_vote(higher)))
+            }
+            _ => Err(no_response().into()),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<TransferLeaderResponse<Types>> {
+        let last = rpc.last_log_id().copied().map(types::position);
+        let request = Request::Transfer { to: NodeId(*rpc.to_node_id()), last };
+        self.call(rpc.from_leader(), request)
+            .await
+            .map(|_| Ok(()))
+            .ok_or_else(|| no_response().into())
+    }
+}
+
+/// Passes a peer's request to openraft. Returns `None` if there is nothing to send back.
+pub(super) async fn serve(
+    raft: &openraft::Raft<Types, Store>,
+    from: NodeId,
+    call: CallId,
+    request: Request,
+) -> Option<Response> {
+    let leader = Vote::new_committed(call.term.0, from.0);
+    let candidacy =
+        |last: Option<_>| VoteRequest::new(Vote::new(call.term.0, from.0), last.map(types::log_id));
+    let voted = |response: VoteResponse<Types>| Response::Voted {
+        vote: types::ballot(&response.vote),
+        last: response.last_log_id.map(types::position),
+        granted: response.vote_granted,
+    };
+    match request {
+        Request::PreVote { last } => raft.pre_vote(candidacy(last)).await.ok().map(voted),
+        Request::Vote { last, transfer } => {
+            let rpc = VoteRequest { leadership_transfer: transfer, ..candidacy(last) };
+            raft.vote(rpc).await.ok().map(voted)
+        }
+        Request::Append { prev, entries, commit } => {
+            let rpc = AppendEntriesRequest {
+                vote: leader,
+                prev_log_id: prev.map(types::log_id),
+                entries: entries.into_iter().map(types::raft_entry).collect(),
+                leader_commit: commit.map(types::log_id),
+            };
+            match raft.append_entries(rpc).await.ok()? {
+                AppendEntriesResponse::Success => Some(Response::Done),
+                AppendEntriesResponse::Conflict => Some(Response::Conflict),
+                AppendEntriesResponse::HigherVote(vote) => {
+                    Some(Response::HigherVote(types::ballot(&vote)))
+                }
+                // Only a transport that splits requests produces this.
+                AppendEntriesResponse::PartialSuccess(_) => None,
+            }
+        }
+        Request::Snapshot(snapshot) => {
+            let install = raft.install_full_snapshot(leader, types::raft_snapshot(*snapshot));
+            let vote = Box::pin(install).await.ok()?.vote;
+            Some(if vote == leader {
+                Response::Done
+            } else {
+                Response::HigherVote(types::ballot(&vote))
+            })
+        }
+        Request::Transfer { to, last } => {
+            let rpc = TransferLeaderRequest::new(leader, to.0, last.map(types::log_id));
+            Box::pin(raft.handle_transfer_leader(rpc)).await.ok().map(|_| Response::Done)
+        }
+    }
+}

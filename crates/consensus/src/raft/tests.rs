@@ -1,0 +1,291 @@
+//! Tests of the adapter: five nodes on a lossy network, with disks that lose unsynced writes.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use rand::seq::IteratorRandom;
+
+use super::*;
+use crate::action::Write;
+use crate::entry::{Entry, LogPosition, Payload};
+use crate::message::CallId;
+
+const NODES: usize = 5;
+
+struct Node {
+    raft: Raft,
+    disk: Start,
+    unsynced: VecDeque<(Ticket, Write)>,
+}
+
+struct Cluster {
+    now_ms: u64,
+    rng: Xoshiro256PlusPlus,
+    nodes: Vec<Node>,
+    /// Arrival time, sender, recipient and message.
+    network: Vec<(u64, usize, usize, Message)>,
+    delay_ms: std::ops::Range<u64>,
+    /// The probability that a message is lost, and that it arrives a second time much later.
+    loss: f64,
+    /// The probability that a disk completes a write in one step.
+    sync_rate: f64,
+    isolated: BTreeSet<usize>,
+    committed: BTreeMap<Index, Entry>,
+    leaders: BTreeMap<Term, usize>,
+    installs: usize,
+}
+
+fn id(slot: usize) -> NodeId {
+    NodeId(slot as u128)
+}
+
+fn with_voters(voters: &[usize]) -> Config {
+    let learners = (0..NODES).filter(|slot| !voters.contains(slot));
+    Config::new(voters.iter().copied().map(id).collect(), learners.map(id).collect())
+}
+
+impl Cluster {
+    /// Node 0 leads, and nodes 0 to 2 vote.
+    fn new(seed: u64) -> Cluster {
+        let mut cluster = Cluster {
+            now_ms: 0,
+            rng: Xoshiro256PlusPlus::seed_from_u64(seed),
+            nodes: Vec::new(),
+            network: Vec::new(),
+            delay_ms: 0..20,
+            loss: 0.0,
+            sync_rate: 1.0,
+            isolated: BTreeSet::new(),
+            committed: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            installs: 0,
+        };
+        for slot in 0..NODES {
+            let disk =
+                if slot == 0 { Start::founding(id(0), Vec::new()) } else { Start::default() };
+            let node = cluster.boot(slot, disk);
+            cluster.nodes.push(node);
+        }
+        cluster.run(500);
+        assert_eq!(cluster.nodes[0].raft.deadline(), None, "a cluster of one sleeps");
+        for voters in [&[0][..], &[0, 1, 2]] {
+            cluster.set_voters(0, voters).expect("the learners have caught up");
+            cluster.run(400);
+        }
+        cluster
+    }
+
+    fn boot(&mut self, slot: usize, disk: Start) -> Node {
+        let options = Options { tail_entries: 1, ..Options::new(id(slot), self.rng.random()) };
+        let raft = Raft::new(options, disk.clone(), self.now_ms).expect("every write leaves a log");
+        Node { raft, disk, unsynced: VecDeque::new() }
+    }
+
+    fn with<T>(
+        &mut self,
+        slot: usize,
+        act: impl FnOnce(&mut Raft, u64, &mut Vec<Action>) -> T,
+    ) -> T {
+        let mut out = Vec::new();
+        let result = act(&mut self.nodes[slot].raft, self.now_ms, &mut out);
+        for action in out {
+            match action {
+                Action::Send { to, message } => {
+                    let at_ms = self.now_ms + self.rng.random_range(self.delay_ms.clone());
+                    if self.rng.random_bool(self.loss) {
+                        let late_ms = at_ms + self.rng.random_range(0..1_500);
+                        self.network.push((late_ms, slot, to.0 as usize, message.clone()));
+                    }
+                    if !self.rng.random_bool(self.loss) {
+                        self.network.push((at_ms, slot, to.0 as usize, message));
+                    }
+                }
+                Action::Persist { ticket, write } => {
+                    self.nodes[slot].unsynced.push_back((ticket, write))
+                }
+                Action::Commit(entries) => {
+                    entries.iter().for_each(|entry| self.on_commit(slot, entry))
+                }
+                Action::Install(_) => self.installs += 1,
+                Action::Role(Role::Leader) => {
+                    let term = self.nodes[slot].raft.term();
+                    assert_eq!(self.leaders.insert(term, slot), None, "a term is won once");
+                }
+                Action::Role(Role::Follower { .. }) => {}
+            }
+        }
+        result
+    }
+
+    fn on_commit(&mut self, slot: usize, entry: &Entry) {
+        if let Some(earlier) = self.committed.insert(entry.index, entry.clone()) {
+            return assert_eq!(earlier, *entry, "all nodes commit the same entries");
+        }
+        let is_durable = |node: NodeId| {
+            let Start { snapshot, entries, .. } = &self.nodes[node.0 as usize].disk;
+            entries.contains(entry) || snapshot.as_ref().is_some_and(|it| it.index >= entry.index)
+        };
+        assert!(self.nodes[slot].raft.quorum().is_met(is_durable), "{entry:?} is not durable");
+    }
+
+    fn run(&mut self, for_ms: u64) {
+        for _ in 0..for_ms / 10 {
+            self.now_ms += 10;
+            let due: Vec<_> = self.network.extract_if(.., |it| it.0 <= self.now_ms).collect();
+            for (_, from, to, message) in due {
+                if self.isolated.contains(&from) == self.isolated.contains(&to) {
+                    self.with(to, |raft, now_ms, out| {
+                        raft.on_message(now_ms, id(from), message, out)
+                    });
+                }
+            }
+            for slot in 0..NODES {
+                if self.rng.random_bool(self.sync_rate)
+                    && let Some((ticket, write)) = self.nodes[slot].unsynced.pop_front()
+                {
+                    self.nodes[slot].disk.apply(write);
+                    self.with(slot, |raft, now_ms, out| raft.on_persisted(now_ms, ticket, out));
+                }
+                self.with(slot, Raft::on_timeout);
+            }
+        }
+    }
+
+    fn leader(&self) -> Option<usize> {
+        self.nodes.iter().position(|node| node.raft.is_ready())
+    }
+
+    fn set_voters(&mut self, slot: usize, voters: &[usize]) -> Result<Index, Refused> {
+        self.with(slot, |raft, now_ms, out| raft.change_config(now_ms, with_voters(voters), out))
+    }
+
+    fn propose(&mut self, slot: usize) -> Result<Index, Refused> {
+        let command = self.rng.random::<[u8; 4]>().to_vec();
+        self.with(slot, |raft, now_ms, out| raft.propose(now_ms, command, out))
+    }
+
+    fn assert_available(&mut self) {
+        let index = self.propose(self.leader().expect("a leader")).expect("a quorum");
+        self.run(600);
+        for slot in (0..NODES).filter(|slot| !self.isolated.contains(slot)) {
+            assert_eq!(self.nodes[slot].raft.committed(), index, "{:?}", self.nodes[slot].raft);
+        }
+    }
+
+    fn disturb(&mut self) {
+        let slot = self.rng.random_range(0..NODES);
+        let leader = self.leader().unwrap_or(slot);
+        let some = (0..NODES).sample(&mut self.rng, slot + 1);
+        let _ = self.propose(leader);
+        match self.rng.random_range(0..12) {
+            0 | 1 => self.nodes[slot] = self.boot(slot, self.nodes[slot].disk.clone()),
+            2 => self.isolated = some.into_iter().collect(),
+            3 => self.isolated.clear(),
+            4 | 5 => _ = self.set_voters(leader, &some),
+            6 => _ = self.with(leader, |raft, now_ms, out| raft.transfer(now_ms, id(slot), out)),
+            _ => {
+                _ = self.with(slot, |raft, _, out| raft.compact(raft.committed(), Vec::new(), out))
+            }
+        }
+    }
+}
+
+fn storm(seed: u64) -> Cluster {
+    println!("seed {seed}");
+    let mut cluster = Cluster::new(seed);
+    cluster.loss = 0.1;
+    cluster.sync_rate = cluster.rng.random_range(0.1..0.6);
+    for _ in 0..120 {
+        cluster.disturb();
+        let gap_ms = cluster.rng.random_range(0..200);
+        cluster.run(gap_ms);
+    }
+    cluster.loss = 0.0;
+    cluster.sync_rate = 1.0;
+    cluster.isolated.clear();
+    cluster.run(4_000);
+    cluster.assert_available();
+    cluster
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the environment sets the length of the test")]
+fn commits_survive_crashes_partitions_snapshots_and_membership_changes() {
+    let seeds = std::env::var("TREFOIL_RAFT_SEEDS").map_or(20, |it| it.parse().expect("a number"));
+    let (mut joint, mut installs) = (0, 0);
+    for cluster in (0..seeds).map(storm) {
+        let configs = cluster.committed.values().filter_map(Entry::config);
+        joint += configs.filter(|config| !config.outgoing.is_empty()).count() as u64;
+        installs += cluster.installs as u64;
+    }
+    assert!(joint > 2 * seeds && installs > 5 * seeds, "{joint} changes, {installs} snapshots");
+}
+
+#[test]
+fn a_seed_replays_exactly() {
+    let (first, second) = (storm(7), storm(7));
+    assert_eq!((first.committed, first.network), (second.committed, second.network));
+}
+
+#[test]
+fn all_voters_are_replaced_in_one_change() {
+    let mut cluster = Cluster::new(1);
+    cluster.set_voters(0, &[3, 4]).expect("both have caught up");
+    assert_eq!(cluster.set_voters(0, &[0]), Err(Refused::Pending));
+    cluster.run(1_000);
+    cluster.isolated.extend([0, 1, 2]);
+    assert_eq!(*cluster.nodes[4].raft.config(), with_voters(&[3, 4]));
+    cluster.assert_available();
+}
+
+#[test]
+fn an_isolated_leader_steps_down_and_does_not_disrupt_its_successor() {
+    let mut cluster = Cluster::new(2);
+    cluster.isolated.insert(0);
+    cluster.run(3_000);
+    assert_eq!(cluster.propose(0), Err(Refused::NotLeader));
+    let leaders = cluster.leaders.clone();
+    cluster.isolated.clear();
+    cluster.assert_available();
+    assert_eq!(cluster.leaders, leaders);
+}
+
+#[test]
+fn a_transfer_to_a_dead_node_ends_in_an_election() {
+    let mut cluster = Cluster::new(3);
+    cluster.isolated.insert(1);
+    cluster.with(0, |raft, now_ms, out| raft.transfer(now_ms, id(1), out)).expect("a voter");
+    assert_eq!(cluster.propose(0), Err(Refused::Transferring));
+    cluster.run(2_000);
+    cluster.assert_available();
+}
+
+#[test]
+fn round_trips_may_exceed_the_heartbeat_interval() {
+    let mut cluster = Cluster::new(4);
+    cluster.delay_ms = 40..41;
+    cluster.run(2_000);
+    cluster.assert_available();
+    assert_eq!(cluster.leaders.len(), 1);
+}
+
+#[test]
+fn malformed_appends_are_dropped() {
+    let mut cluster = Cluster::new(5);
+    let raft = &mut cluster.nodes[1].raft;
+    let (term, last) = (raft.term(), raft.last());
+    let valid = Entry { index: last.next(), term, payload: Payload::Blank };
+    let entries = [
+        Entry { index: Index(u64::MAX), ..valid.clone() },
+        Entry { term: Term(0), ..valid.clone() },
+        Entry { term: Term(term.0 + 1), ..valid.clone() },
+        Entry { payload: Payload::Config(Config::default()), ..valid.clone() },
+        valid,
+    ];
+    let appended = entries.map(|entry| {
+        let prev = Some(LogPosition { term, index: last });
+        let body = Body::Request(Request::Append { prev, entries: vec![entry], commit: None });
+        raft.on_message(0, id(0), Message { call: CallId { term, seq: 0 }, body }, &mut Vec::new());
+        raft.last() > last
+    });
+    assert_eq!(appended, [false, false, false, false, true]);
+}
