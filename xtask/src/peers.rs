@@ -187,8 +187,11 @@ fn install_conda_packages() -> Result<()> {
             std::fs::remove_dir_all(&prefix)?;
         }
         if let Some(micromamba) = find_program("micromamba") {
-            let create = ["create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge", "-p"];
-            return workspace::run(Command::new(micromamba).args(create).arg(&prefix).arg("-f").arg(pins));
+            let create =
+                ["create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge", "-p"];
+            return workspace::run(
+                Command::new(micromamba).args(create).arg(&prefix).arg("-f").arg(pins),
+            );
         }
         std::fs::create_dir_all(prefix.join("bin"))?;
         for program in ["redis-server", "weed"] {

@@ -7,18 +7,22 @@
 
 pub mod event_classes;
 mod file;
+mod loader;
 mod place;
 pub mod placement;
 pub mod region_map;
 mod registry;
 pub mod settings;
 mod shape;
+pub mod syntax;
+mod unsupported;
 pub mod version;
 
 use trefoil_commands::glob_match;
 
 use crate::settings::Settings;
-pub use file::{Line, LineError, RewriteError, parse_line, rewrite};
+pub use file::{RewriteError, rewrite};
+pub use loader::Loader;
 pub use place::Place;
 pub use registry::{Change, FSYNC, POLICIES, Parameter, SECTIONS, all, find, is_secret};
 pub use shape::{OUTPUT_CLASSES, OutputLimit, SavePoint, Shape, Value};

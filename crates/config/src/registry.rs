@@ -4,6 +4,7 @@
 mod foreign;
 mod freshness;
 mod logging;
+mod process;
 mod replication;
 mod scripting;
 mod timing;
@@ -93,6 +94,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Slow log and latency", TIMING),
     ("Scripting", SCRIPTING),
     ("Server log", LOGGING),
+    ("Process", process::PROCESS),
     ("Other", OTHERS),
     ("Redis compatibility", FOREIGN),
 ];
@@ -108,6 +110,12 @@ const fn parameter(
 }
 
 impl Parameter {
+    /// Whether a configuration file may give its value as several words.
+    pub(crate) fn takes_several_words(&self) -> bool {
+        matches!(self.shape, Shape::Checked(_) | Shape::SavePoints | Shape::OutputLimits)
+            || ["bind", "join", "proc-title-template"].contains(&self.name)
+    }
+
     const fn also(self, aliases: &'static [&'static str]) -> Parameter {
         Parameter { aliases, ..self }
     }
@@ -304,10 +312,10 @@ const CLIENTS: &[Parameter] = &[
     ),
     parameter(
         "databases",
-        Shape::Integer(1, i32::MAX as i64),
-        Place::Fixed("there are always 16 databases"),
+        Shape::Integer(1, 16),
+        Place::Number(|s| &s.databases),
         "16",
-        "Number of databases; always 16.",
+        "Number of databases, at most 16. Use the same value on all nodes.",
     )
     .at_start(),
 ];

@@ -4,6 +4,7 @@
 
 mod freshness;
 mod logging;
+mod process;
 mod replication;
 mod timing;
 
@@ -18,6 +19,7 @@ use crate::{SavePoint, Value};
 
 pub use freshness::{FollowerWrites, FreshnessSettings};
 pub use logging::LoggingSettings;
+pub use process::{Directive, ProcessSettings};
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
 };
@@ -111,6 +113,10 @@ pub struct Settings {
     pub lua_memory_limit: AtomicU64,
     /// Level, destination and format of the server log.
     pub logging: LoggingSettings,
+    /// The server process.
+    pub process: ProcessSettings,
+    /// The number of databases that clients can use.
+    pub databases: AtomicU64,
     save_points: RwLock<Vec<SavePoint>>,
     /// Parameters that somebody has set, be it to their default.
     given: RwLock<BTreeSet<&'static str>>,
@@ -248,6 +254,8 @@ impl Default for Settings {
             busy_reply_threshold_ms: AtomicU64::new(5_000),
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
+            process: ProcessSettings::default(),
+            databases: AtomicU64::new(16),
             save_points: RwLock::default(),
             given: RwLock::default(),
             remembered: RwLock::default(),

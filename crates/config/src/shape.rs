@@ -50,6 +50,8 @@ pub enum Shape {
     Word(&'static [&'static str]),
     /// Any bytes.
     Text,
+    /// File permissions in octal.
+    Mode,
     /// Text that this function validates and normalizes.
     Checked(fn(&[u8]) -> Result<Vec<u8>, &'static str>),
     /// Pairs of seconds and changes; empty for none.
@@ -89,6 +91,10 @@ impl Shape {
                 .ok_or_else(|| {
                     format!("argument(s) must be one of the following: {}", words.join(", "))
                 }),
+            Shape::Mode => match i64::from_str_radix(&String::from_utf8_lossy(text), 8) {
+                Ok(mode @ 0..=0o777) => Ok(Value::Number(mode)),
+                _ => Err("argument must be an octal mode such as 770".into()),
+            },
             Shape::Text => Ok(Value::Text(text.to_vec())),
             Shape::Checked(spell) => Ok(Value::Text(spell(text)?)),
             Shape::SavePoints => parse_save_points(text).map(Value::SavePoints),
@@ -105,6 +111,7 @@ impl Shape {
                 .ok()
                 .and_then(|at| words.get(at))
                 .map_or(vec![], |word| word.as_bytes().to_vec()),
+            (Shape::Mode, Value::Number(mode)) => format!("{mode:o}").into_bytes(),
             (_, Value::Number(number)) => number.to_string().into_bytes(),
             (_, Value::Text(text)) => text.clone(),
             (_, Value::SavePoints(points)) => {

@@ -1,21 +1,21 @@
 //! Settings as the configuration file and the command line say.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Result, bail};
+use trefoil_cli::terminal::print_error;
+use trefoil_config::Loader;
 use trefoil_config::settings::Settings;
-use trefoil_config::{ConfigError, Line};
 
 use crate::options::ServerOptions;
 
 /// What the words of `trefoil server` ask for.
 #[derive(Default, PartialEq, Eq, Debug)]
-struct Asked {
+struct Asked<'w> {
     file: Option<PathBuf>,
     help: bool,
     /// Names and values.
-    parameters: Vec<(String, String)>,
+    parameters: Vec<(&'w str, Vec<&'w str>)>,
 }
 
 /// The settings to start with. None: help was asked for, and given.
@@ -26,17 +26,22 @@ pub(crate) fn settings(options: &ServerOptions) -> Result<Option<Settings>> {
         return Ok(None);
     }
     let settings = Settings::default();
+    let mut loader = Loader::new(&settings);
     if let Some(file) = options.config.clone().or(asked.file.take()) {
-        read_file(&file, &settings)?;
+        loader.file(&file);
     }
-    for (name, value) in &asked.parameters {
-        put(&settings, name, value.as_bytes()).with_context(|| format!("--{name}"))?;
+    for (name, values) in &asked.parameters {
+        loader.flag(name, values);
+    }
+    if let Some((last, others)) = loader.finish().err().unwrap_or_default().split_last() {
+        others.iter().for_each(|error| print_error(error));
+        bail!("{last}");
     }
     Ok(Some(settings))
 }
 
 /// `--name value value --other=value`; a first word without dashes is a configuration file.
-fn read_words(words: &[String]) -> Result<Asked> {
+fn read_words(words: &[String]) -> Result<Asked<'_>> {
     let mut asked = Asked::default();
     let mut words = words.iter().peekable();
     if let Some(file) = words.next_if(|word| !word.starts_with('-')) {
@@ -61,50 +66,15 @@ fn read_words(words: &[String]) -> Result<Asked> {
             "config" => asked.file = Some(values.concat().into()),
             // As in Redis: no value means no snapshots.
             _ if values.is_empty() && name != "save" => bail!("--{name}: a value is missing"),
-            _ => asked.parameters.push((name.to_string(), values.join(" "))),
+            _ => asked.parameters.push((name, values)),
         }
     }
     Ok(asked)
 }
 
-fn read_file(path: &Path, settings: &Settings) -> Result<()> {
-    let text = fs::read_to_string(path)
-        .with_context(|| format!("the configuration file {} can't be read", path.display()))?;
-    let mut save = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        let place = || format!("{}, line {}", path.display(), number + 1);
-        let Line::Setting(name, mut value) =
-            trefoil_config::parse_line(line).with_context(place)?
-        else {
-            continue;
-        };
-        // Lines of `save` add up, and an empty one begins anew.
-        if name == "save" {
-            if value.is_empty() {
-                save.clear();
-            } else {
-                save.extend_from_slice(b" ");
-                save.extend_from_slice(&value);
-            }
-            value = save.trim_ascii().to_vec();
-        }
-        put(settings, &name, &value).with_context(place)?;
-    }
-    settings.set_config_file(fs::canonicalize(path)?);
-    Ok(())
-}
-
-fn put(settings: &Settings, name: &str, value: &[u8]) -> Result<()> {
-    trefoil_config::put(settings, &[(name.as_bytes(), value)]).map_err(|error| match error {
-        ConfigError::Unknown(name) => {
-            anyhow!("unknown parameter `{name}`; see `trefoil server --help`")
-        }
-        ConfigError::Refused { name, reason } => anyhow!("invalid value for `{name}`: {reason}"),
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::sync::atomic::Ordering::Relaxed;
 
     use super::*;
@@ -115,11 +85,11 @@ mod tests {
 
     #[test]
     fn options_take_several_words_and_equal_signs() {
-        let asked =
-            read_words(&words("a.conf --bind 127.0.0.1 ::1 --port=7 --save")).expect("good");
+        let line = words("a.conf --bind 127.0.0.1 ::1 --port=7 --save");
+        let asked = read_words(&line).expect("good");
         assert_eq!(asked.file, Some("a.conf".into()));
         let expected = [("bind", "127.0.0.1 ::1"), ("port", "7"), ("save", "")];
-        assert_eq!(asked.parameters, expected.map(|(n, v)| (n.to_string(), v.to_string())));
+        assert_eq!(asked.parameters, expected.map(|(n, v)| (n, v.split_whitespace().collect())));
         for bad in ["--port", "--port 7 -- 8", "a.conf b.conf"] {
             assert!(read_words(&words(bad)).is_err(), "{bad}");
         }

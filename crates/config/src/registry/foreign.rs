@@ -30,8 +30,6 @@ const PROCESS: &str = "Trefoil prints no logo and keeps its process title.";
 const CRASHES: &str = "Panics are always logged.";
 const CLUSTERS: &str = "Clusters are formed with `join`.";
 
-const IN_FRONT: &str =
-    "the server runs in the foreground; use systemd or a container to supervise it";
 const ON_STDERR: &str = "the server logs to standard error or to `logfile`";
 const PLACES: &str = "CPU affinity is left to the operating system";
 const BY_RUSTLS: &str = "TLS versions and ciphers are the rustls defaults";
@@ -85,17 +83,7 @@ pub(super) const FOREIGN: &[Parameter] = &[
         "0",
         "connections are not evicted; client-output-buffer-limit closes them",
     ),
-    only("daemonize", "no", IN_FRONT),
-    only("supervised", "no", IN_FRONT),
-    only("pidfile", "", IN_FRONT),
     only("syslog-enabled", "no", ON_STDERR),
-    only("unixsocket", "", "Unix sockets are not supported"),
-    only("unixsocketperm", "0", "Unix sockets are not supported"),
-    only(
-        "enable-debug-command",
-        "yes",
-        "DEBUG is always available and has no destructive subcommands",
-    ),
     only("enable-module-command", "no", "modules are not supported"),
     only("enable-protected-configs", "no", "protected parameters can only be set at startup"),
     only("oom-score-adj", "no", "set the OOM score in the service manager"),

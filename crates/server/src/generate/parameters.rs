@@ -128,6 +128,7 @@ fn values(shape: Shape) -> String {
         Shape::Memory(min, i64::MAX) => format!("size, {min} or more"),
         Shape::Memory(min, max) => format!("size, {min} to {max}"),
         Shape::Text | Shape::Checked(_) => "text".into(),
+        Shape::Mode => "octal mode".into(),
         Shape::SavePoints => "SECONDS CHANGES ...".into(),
         Shape::OutputLimits => "CLASS HARD SOFT SECONDS ...".into(),
     }

@@ -1,0 +1,162 @@
+//! The syntax of configuration files: one directive a line, `#` comment lines, and Redis's quoting.
+
+/// A line that holds a directive.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Line {
+    /// The directive, in lower case.
+    pub name: String,
+    /// Its arguments, at least one.
+    pub words: Vec<Vec<u8>>,
+}
+
+/// What is wrong with a line.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum LineError {
+    /// A quote that is not closed, or followed by something else than a blank.
+    #[error("unbalanced quotes")]
+    Quotes,
+    /// A name without a value.
+    #[error("a value is missing; write \"\" for an empty one")]
+    NoValue,
+    /// A `#` after a value. (In `user`, it starts a password hash.)
+    #[error("a comment must be on its own line; quote a value that contains `#`")]
+    Comment,
+}
+
+/// Splits a file at LF, CRLF or CR, and drops a UTF-8 byte-order mark.
+pub fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
+    text.split_inclusive(|&byte| byte == b'\n').flat_map(|line| {
+        let line = line.strip_suffix(b"\n").unwrap_or(line);
+        line.strip_suffix(b"\r").unwrap_or(line).split(|&byte| byte == b'\r')
+    })
+}
+
+/// Parses a line. Returns `None` for a blank line or a comment, which may be in any encoding.
+pub fn parse_line(line: &[u8]) -> Result<Option<Line>, LineError> {
+    let line = str::from_utf8(line).map_or(line.trim_ascii(), |text| text.trim().as_bytes());
+    if matches!(line, [] | [b'#', ..]) {
+        return Ok(None);
+    }
+    let mut words = split(line)?;
+    let name = String::from_utf8_lossy(&words.remove(0)).to_ascii_lowercase();
+    if words.is_empty() { Err(LineError::NoValue) } else { Ok(Some(Line { name, words })) }
+}
+
+/// Words separated by blanks; `"..."` with escapes, `'...'` without.
+fn split(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, LineError> {
+    let mut words: Vec<Vec<u8>> = Vec::new();
+    loop {
+        rest = rest.trim_ascii_start();
+        let Some(&first) = rest.first() else { return Ok(words) };
+        let (word, left) = match first {
+            b'"' | b'\'' => quoted(first, &rest[1..])?,
+            b'#' if words.len() > 1 && !words[0].eq_ignore_ascii_case(b"user") => {
+                return Err(LineError::Comment);
+            }
+            _ => {
+                let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
+                (rest[..end].to_vec(), &rest[end..])
+            }
+        };
+        if left.first().is_some_and(|byte| !byte.is_ascii_whitespace()) {
+            return Err(LineError::Quotes);
+        }
+        words.push(word);
+        rest = left;
+    }
+}
+
+/// A word in quotes, and what comes behind its closing quote.
+fn quoted(quote: u8, mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), LineError> {
+    let mut word = Vec::new();
+    loop {
+        match rest {
+            [] => return Err(LineError::Quotes),
+            [first, left @ ..] if *first == quote => return Ok((word, left)),
+            [b'\\', b'\'', left @ ..] if quote == b'\'' => {
+                word.push(b'\'');
+                rest = left;
+            }
+            [b'\\', b'x', high, low, left @ ..]
+                if quote == b'"' && high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
+            {
+                let digit = |byte: u8| (byte as char).to_digit(16).unwrap_or(0) as u8;
+                word.push(digit(*high) << 4 | digit(*low));
+                rest = left;
+            }
+            [b'\\', escaped, left @ ..] if quote == b'"' => {
+                word.push(match escaped {
+                    b'n' => b'\n',
+                    b'r' => b'\r',
+                    b't' => b'\t',
+                    b'b' => 8,
+                    b'a' => 7,
+                    other => *other,
+                });
+                rest = left;
+            }
+            [first, left @ ..] => {
+                word.push(*first);
+                rest = left;
+            }
+        }
+    }
+}
+
+/// The value as [`parse_line`] reads it back.
+pub(crate) fn quote(value: &[u8], several_words: bool) -> String {
+    let plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b'#');
+    let words = value.split(|&byte| several_words && byte == b' ');
+    if !value.is_empty() && words.clone().all(|word| !word.is_empty() && word.iter().all(plain)) {
+        return String::from_utf8_lossy(value).into_owned();
+    }
+    let mut quoted = String::from("\"");
+    for &byte in value {
+        match byte {
+            b'"' | b'\\' => {
+                quoted.push('\\');
+                quoted.push(byte as char);
+            }
+            b' '..=b'~' => quoted.push(byte as char),
+            _ => quoted.push_str(&format!("\\x{byte:02x}")),
+        }
+    }
+    quoted.push('"');
+    quoted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(line: &str) -> Result<Option<(String, Vec<u8>)>, LineError> {
+        Ok(parse_line(line.as_bytes())?.map(|line| (line.name, line.words.join(&b' '))))
+    }
+
+    #[test]
+    fn lines_are_read_as_redis_reads_them() {
+        let setting = |name: &str, value: &[u8]| Ok(Some((name.to_owned(), value.to_vec())));
+        assert_eq!(value("  # a comment"), Ok(None));
+        assert_eq!(value(""), Ok(None));
+        assert_eq!(value("Port 7000"), setting("port", b"7000"));
+        assert_eq!(value("save 3600 1  300 100"), setting("save", b"3600 1 300 100"));
+        assert_eq!(value("save \"\""), setting("save", b""));
+        assert_eq!(
+            value(r#"requirepass "a \"b\" \x00\n""#),
+            setting("requirepass", b"a \"b\" \0\n")
+        );
+        assert_eq!(value(r"requirepass 'a\'b\n'"), setting("requirepass", br"a'b\n"));
+        assert_eq!(value("port"), Err(LineError::NoValue));
+        assert_eq!(value("port \"7000"), Err(LineError::Quotes));
+        assert_eq!(value("port \"70\"00"), Err(LineError::Quotes));
+    }
+
+    #[test]
+    fn any_text_survives_being_written_and_read() {
+        for text in [&b""[..], b"plain", b"a b", b" a", b"#", b"\"\\'", b"\xff\0\n", b"a  b"] {
+            let line = format!("requirepass {}", quote(text, false));
+            assert_eq!(value(&line), Ok(Some(("requirepass".into(), text.to_vec()))));
+        }
+    }
+}
