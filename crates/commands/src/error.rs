@@ -48,6 +48,8 @@ pub enum CommandError {
     TakesLong(u64),
     /// Not a mistake: MIGRATE asks the node to perform its transfer. It is an error only where the client cannot be parked.
     NeedsTransfer,
+    /// Not a mistake: MC.GET has to write in order to hand out a recache token, so the node runs it again as MC.CLAIM.
+    NeedsRecacheToken,
     /// Anything that only one command says. The text starts with the code (`ERR ...`).
     Other(&'static str),
     /// The same with details.
@@ -92,6 +94,7 @@ impl CommandError {
             CommandError::NeedsTransfer => {
                 "ERR MIGRATE is not allowed inside a transaction or a script; send it on its own"
             }
+            CommandError::NeedsRecacheToken => "ERR this MC.GET has to write; use MC.CLAIM",
             CommandError::Other(text) => text,
             CommandError::Detailed(text) => text,
         };

@@ -36,6 +36,7 @@ impl Stream {
                 deadline: None,
                 raw: false,
                 creates: false,
+                item: None,
             };
             put.encode(&mut stream.bytes);
             stream.bounds.push(stream.bytes.len());

@@ -7,6 +7,7 @@
 //!     u64  deadline in Unix milliseconds, if HAS_DEADLINE
 //!     u64  the same of the field of a hash that expires first, or earlier, if HAS_SOONEST
 //!     key, payload (the value, or if SHARED, and then aligned, a reference to it)
+//!     8 bytes of memcached attributes if HAS_ITEM, and 5 more if LONG_ITEM
 //! ```
 //! 13 bytes of header for small strings: a key of 16 and a value of 64 fit the allocator's class
 //! of 96. It is not a value with behaviour: what a change means is decided in [`crate::txn`].
@@ -14,6 +15,7 @@
 //! Invariants: the allocation's size is `size_class` of its content; an entry of kind
 //! [`Kind::String`] with SHARED owns one count of its `Arc`.
 
+mod attributes;
 mod kind;
 mod size;
 
@@ -26,6 +28,7 @@ pub use size::size_class;
 use size::{read_varint, varint_len, write_varint};
 
 use crate::collection::SharedLarge;
+use crate::item::Item;
 
 /// A large value that the store, replies and snapshots share without copying.
 pub type SharedBytes = Arc<Vec<u8>>;
@@ -68,6 +71,7 @@ pub(crate) struct Content<'a> {
     pub(crate) kind: Kind,
     pub(crate) key: &'a [u8],
     pub(crate) payload: Payload<'a>,
+    pub(crate) item: Option<Item>,
 }
 
 /// A value of any kind, as it lies in an entry.
@@ -212,6 +216,9 @@ impl Entry {
                     base.add(aligned).cast::<SharedLarge>().write(Arc::clone(large));
                 }
             }
+            if let Some(item) = content.item {
+                self.write_item(item);
+            }
         }
     }
 
@@ -240,9 +247,7 @@ impl Entry {
 
     /// Adds marks to those that it has.
     pub(crate) fn mark(self, marks: Marks) {
-        let head = self.head() | (u64::from(marks.bits()) << FLAGS_SHIFT);
-        // SAFETY: the entry is alive, and the caller holds the stripe's lock.
-        unsafe { self.0.cast::<u64>().write(head) };
+        self.add_flags(marks.bits());
     }
 
     #[inline(always)]
@@ -339,6 +344,7 @@ impl Entry {
             kind: self.kind(),
             key: self.key(),
             payload: self.payload(),
+            item: self.item(),
         }
     }
 
@@ -432,7 +438,7 @@ impl Entry {
 
     fn size(self) -> usize {
         let parts = self.parts();
-        parts.payload_at + parts.payload_len
+        parts.payload_at + parts.payload_len + self.item_len()
     }
 
     fn class(self) -> usize {
@@ -476,9 +482,10 @@ impl Content<'_> {
             + if self.deadline.is_some() { 8 } else { 0 }
             + if self.soonest.is_some() { 8 } else { 0 }
             + self.key.len();
+        let after = payload_len + self.item.map_or(0, Item::encoded_len);
         match self.payload {
-            Payload::Inline(_) => before + payload_len,
-            _ => before.next_multiple_of(SHARED_ALIGN) + payload_len,
+            Payload::Inline(_) => before + after,
+            _ => before.next_multiple_of(SHARED_ALIGN) + after,
         }
     }
 }
@@ -502,6 +509,7 @@ mod tests {
             kind: Kind::String,
             key,
             payload: Payload::Inline(value),
+            item: None,
         }
     }
 

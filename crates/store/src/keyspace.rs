@@ -102,7 +102,7 @@ impl Keyspace {
 
     /// Whether what it holds is written by several regions.
     #[inline(always)]
-    pub(crate) fn is_merged(&self) -> bool {
+    pub fn is_merged(&self) -> bool {
         self.is_merged
     }
 

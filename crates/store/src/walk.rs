@@ -11,6 +11,7 @@ use trefoil_clock::{Lsn, ShardId, Shards};
 
 use crate::collection::{Content, ROW_LEN_MAX, SharedLarge};
 use crate::entry::{Entry, Kind, Marks, Payload, SharedBytes};
+use crate::item::Item;
 use crate::key::{Key, STRIPES, shard_of_stripe};
 use crate::keyspace::Keyspace;
 use crate::record::Effect;
@@ -302,7 +303,7 @@ pub struct LargeEntry {
 
 #[derive(Debug)]
 enum LargeValue {
-    String(SharedBytes),
+    String(SharedBytes, Option<Item>),
     Collection(SharedLarge),
 }
 
@@ -324,9 +325,10 @@ impl LargeEntry {
         encode_version(version, out);
         let large = match &self.value {
             LargeValue::Collection(large) => large,
-            LargeValue::String(value) => {
+            &LargeValue::String(ref value, item) => {
                 let raw = marks.has(Marks::RAW);
-                Effect::PutString { table, key, value, deadline, raw, creates: false }.encode(out);
+                Effect::PutString { table, key, value, deadline, raw, creates: false, item }
+                    .encode(out);
                 return false;
             }
         };
@@ -366,7 +368,7 @@ pub fn piece(
     let next_place = held.state().index.visit_segment(place, place_of, |pointer| {
         let entry = Entry::from_pointer(pointer);
         let (version, key) = (entry.version(), entry.key());
-        let (deadline, marks) = (entry.deadline(), entry.marks());
+        let (deadline, marks, item) = (entry.deadline(), entry.marks(), entry.item());
         if is_merged && version > start.0 {
             changed.insert(key);
         }
@@ -376,14 +378,15 @@ pub fn piece(
         };
         let value = match entry.payload() {
             Payload::Inline(value) => value,
-            Payload::Shared(shared) => return keep(LargeValue::String(shared.clone())),
+            Payload::Shared(shared) => return keep(LargeValue::String(shared.clone(), item)),
             Payload::Large(large) => return keep(LargeValue::Collection(large.clone())),
         };
         entries += 1;
         encode_version(version, out);
         if entry.is_string() {
             let raw = marks.has(Marks::RAW);
-            Effect::PutString { table, key, value, deadline, raw, creates: false }.encode(out);
+            Effect::PutString { table, key, value, deadline, raw, creates: false, item }
+                .encode(out);
         } else {
             let content = Content::of_own(entry.kind(), value);
             Effect::PutCollection { table, key, content, deadline, marks }.encode(out);

@@ -6,12 +6,14 @@ mod geo;
 mod hash;
 mod hyperloglog;
 mod list;
+mod memcached;
 mod set;
 mod sorted_set;
 pub(crate) mod stream;
 mod string;
 
 pub use generic::{Migrate, dumped, encoding_of, put_value, value_of};
+pub use memcached::memcached_equivalents;
 
 use crate::call::DataHandler;
 use crate::spec::{Command, Flags};
@@ -29,6 +31,7 @@ pub fn all() -> impl Iterator<Item = &'static Command<DataHandler>> {
         hyperloglog::COMMANDS,
         geo::COMMANDS,
         generic::COMMANDS,
+        memcached::COMMANDS,
     ]
     .into_iter()
     .flatten()

@@ -36,7 +36,15 @@ fn put(lsn: u64) -> Arc<Received> {
     let (key, value) = (&b"k"[..], &b"v"[..]);
     message(
         lsn,
-        &Effect::PutString { table: 0, key, value, deadline: None, raw: false, creates: false },
+        &Effect::PutString {
+            table: 0,
+            key,
+            value,
+            deadline: None,
+            raw: false,
+            creates: false,
+            item: None,
+        },
     )
 }
 

@@ -158,9 +158,9 @@ fn apply(
                 return Disposition::Changed;
             }
         }
-        Effect::PutString { value, deadline, raw, .. } => {
+        Effect::PutString { value, deadline, raw, item, .. } => {
             let deadline = deadline.map_or(Deadline::None, Deadline::At);
-            txn.put(&key, NewString { value: Value::Inline(value), raw }, deadline);
+            txn.put_with_item(&key, NewString { value: Value::Inline(value), raw }, item, deadline);
         }
         Effect::Delete { cause: Cause::Expired | Cause::Evicted, .. } => {
             return Disposition::Ignored;

@@ -30,6 +30,7 @@ fn puts<'a>(names: &'a [Vec<u8>], value: &'a [u8]) -> Vec<u8> {
         deadline: None,
         raw: false,
         creates: false,
+        item: None,
     };
     encoded(&names.iter().map(|name| put(&name[..])).collect::<Vec<_>>())
 }
@@ -234,7 +235,14 @@ fn a_leaders_write_over_an_expired_key_logs_its_end_first() {
     let [(_, effects)] = &records(&batch)[..] else { panic!("one record") };
     let (table, key) = (0, &b"k"[..]);
     let end = Effect::Delete { table, key, cause: Cause::Expired };
-    let new =
-        Effect::PutString { table, key, value: b"new", deadline: None, raw: false, creates: true };
+    let new = Effect::PutString {
+        table,
+        key,
+        value: b"new",
+        deadline: None,
+        raw: false,
+        creates: true,
+        item: None,
+    };
     assert_eq!(*effects, encoded(&[end, new]));
 }

@@ -9,6 +9,7 @@
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use super::{Amount, Place};
+use crate::{Kind, item};
 
 /// A register value that no causally later write has replaced.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,6 +18,16 @@ pub struct Write {
     pub dot: Dot,
     /// The encoded value.
     pub value: Box<[u8]>,
+}
+
+impl Write {
+    /// Returns whether the two values differ in more than their memcached attributes.
+    pub(crate) fn conflicts_with(&self, other: &Write, place: &Place) -> bool {
+        match place.kind() {
+            Some(Kind::String) => item::unwrap(&self.value).0 != item::unwrap(&other.value).0,
+            _ => self.value != other.value,
+        }
+    }
 }
 
 /// The sum of consecutive increments from one origin.
@@ -177,7 +188,7 @@ impl Cell {
 
     /// Whether concurrent writes left different values. They stay until a client overwrites them.
     pub(super) fn has_siblings(&self, place: &Place) -> bool {
-        let differ = || self.writes.windows(2).any(|pair| pair[0].value != pair[1].value);
+        let differ = || self.writes.windows(2).any(|pair| pair[0].conflicts_with(&pair[1], place));
         place.kind().is_some() && differ() && !place.merges_by_maximum()
     }
 

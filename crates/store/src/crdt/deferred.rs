@@ -200,8 +200,15 @@ mod tests {
 
     fn put(deferred: &mut DeferredWrites, stamp: u64, key: &[u8], creates: bool) {
         let value = &stamp.to_le_bytes();
-        let effect =
-            Effect::PutString { table: 0, key, value, deadline: None, raw: false, creates };
+        let effect = Effect::PutString {
+            table: 0,
+            key,
+            value,
+            deadline: None,
+            raw: false,
+            creates,
+            item: None,
+        };
         deferred.push(dot(stamp), key, &effect, false);
     }
 

@@ -33,8 +33,8 @@ pub(crate) struct KeyWrite {
 impl KeyWrite {
     pub(crate) fn of(effect: &Effect<'_>) -> KeyWrite {
         match *effect {
-            Effect::PutString { value, deadline, .. } => {
-                let mut places = places_of_string(value);
+            Effect::PutString { value, deadline, item, .. } => {
+                let mut places = places_of_string(value, item);
                 places.extend(until(deadline));
                 KeyWrite { is_whole: true, places, ..KeyWrite::default() }
             }

@@ -10,6 +10,7 @@ use trefoil_clock::Dot;
 use super::{DotMap, Place, Write};
 use crate::Kind;
 use crate::crdt::effects::{field_of_bytes, field_to_bytes, score_of_bytes};
+use crate::item::{self, Item};
 use crate::record::Note;
 use crate::stream::{StreamEntry, StreamId};
 
@@ -67,8 +68,17 @@ impl Handler {
         let shown: Vec<Write> = writes.iter().map(|write| shown(kind, write)).collect();
         let siblings = Siblings { key, name: &place.name(), writes: &shown };
         let value = self.decide.as_ref()?.decide(&siblings)?;
-        let ends = || field_of_bytes(&writes[writes.len() - 1].value).1;
-        Some(if kind == Kind::Hash { field_to_bytes(kind, &value, ends()) } else { value.into() })
+        let latest = &writes[writes.len() - 1].value;
+        Some(match kind {
+            Kind::Hash => field_to_bytes(kind, &value, field_of_bytes(latest).1),
+            Kind::String => {
+                // The flags describe the value, so they come from the write that was chosen.
+                let mut strings = writes.iter().map(|write| item::unwrap(&write.value));
+                let chosen = strings.rfind(|(string, _)| *string == value);
+                item::wrap(&value, chosen.unwrap_or(item::unwrap(latest)).1.map(Item::edited))
+            }
+            _ => value.into(),
+        })
     }
 }
 
@@ -76,6 +86,7 @@ impl Handler {
 pub(crate) fn shown(kind: Kind, write: &Write) -> Write {
     let held = &write.value;
     let value = match kind {
+        Kind::String => item::unwrap(held).0.into(),
         Kind::Hash => field_of_bytes(held).0.into(),
         Kind::SortedSet => score_of_bytes(held).value().to_string().into_bytes().into(),
         Kind::Stream => StreamEntry::decode(StreamId::MIN, held)

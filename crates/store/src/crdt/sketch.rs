@@ -7,6 +7,7 @@ use super::Place;
 use super::effects::PlaceValue;
 use crate::Kind;
 use crate::hyperloglog::{REGISTERS, Sketch, Update};
+use crate::item::{self, Item};
 
 /// A pseudo-register that every write sets, so that a sketch without elements exists too.
 pub(crate) const PRESENCE: u16 = REGISTERS as u16;
@@ -37,10 +38,10 @@ pub(crate) fn places_of_updates(updates: impl Iterator<Item = Update>) -> Vec<(P
 }
 
 /// The places of a string, which may be a sketch.
-pub(crate) fn places_of_string(value: &[u8]) -> Vec<(Place, PlaceValue)> {
+pub(crate) fn places_of_string(value: &[u8], item: Option<Item>) -> Vec<(Place, PlaceValue)> {
     match Sketch::parse_canonical(value).map(Sketch::registers) {
         Some(Ok(registers)) => places_of_updates(registers.updates()),
-        _ => vec![(Place::string(), Some(value.into()))],
+        _ => vec![(Place::string(), Some(item::wrap(value, item)))],
     }
 }
 

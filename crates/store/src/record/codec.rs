@@ -13,7 +13,7 @@ use super::note::Note;
 use super::varint;
 use crate::collection::Content;
 use crate::hyperloglog::{Encoding, Updates};
-use crate::{Kind, Marks};
+use crate::{Item, Kind, Marks};
 
 /// One of the sixteen tables of a keyspace. `SWAPDB` swaps names, tables stay.
 pub type Table = u8;
@@ -73,6 +73,8 @@ pub enum Effect<'a> {
         raw: bool,
         /// There was nothing before.
         creates: bool,
+        /// Its memcached attributes.
+        item: Option<Item>,
     },
     /// The key holds a collection of these elements from now on, and nothing else.
     PutCollection {
@@ -219,6 +221,7 @@ const EDIT_NEW: u8 = 15;
 const PUT_STRING_NEW: u8 = 16;
 const RAISE_SPARSE: u8 = 48;
 const RAISE_DENSE: u8 = 49;
+const PUT_ITEM: u8 = 56;
 
 const FLAG_DEADLINE: u8 = 1;
 const FLAG_RAW: u8 = 2;
@@ -254,19 +257,22 @@ impl<'a> Effect<'a> {
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
-            Effect::PutString { table, key, value, deadline: None, raw: false, creates } => {
+            Effect::PutString {
+                table,
+                key,
+                value,
+                deadline: None,
+                raw: false,
+                creates,
+                item: None,
+            } => {
                 out.extend_from_slice(&[if creates { PUT_STRING_NEW } else { PUT_STRING }, table]);
                 put_bytes(out, key);
                 put_bytes(out, value);
             }
-            Effect::PutString { table, key, value, deadline, raw, creates } => {
-                let flags = if deadline.is_some() { FLAG_DEADLINE } else { 0 }
-                    | if raw { FLAG_RAW } else { 0 }
-                    | if creates { FLAG_NEW } else { 0 };
-                out.extend_from_slice(&[PUT_STRING_FLAGGED, table, flags]);
-                if let Some(deadline) = deadline {
-                    varint::put(out, deadline);
-                }
+            Effect::PutString { table, key, value, deadline, raw, creates, item } => {
+                let flags = if raw { FLAG_RAW } else { 0 } | if creates { FLAG_NEW } else { 0 };
+                encode_string_head(table, flags, deadline, item, out);
                 put_bytes(out, key);
                 put_bytes(out, value);
             }
@@ -331,7 +337,15 @@ impl<'a> Effect<'a> {
             PUT_STRING | PUT_STRING_NEW => {
                 let (key, value) = (take_bytes(input)?, take_bytes(input)?);
                 let creates = opcode == PUT_STRING_NEW;
-                Effect::PutString { table, key, value, deadline: None, raw: false, creates }
+                Effect::PutString {
+                    table,
+                    key,
+                    value,
+                    deadline: None,
+                    raw: false,
+                    creates,
+                    item: None,
+                }
             }
             MERGED => Effect::Note(Note::decode_merged(input)?),
             _ => Effect::decode_rare(opcode, table, input)?,
@@ -345,13 +359,14 @@ impl<'a> Effect<'a> {
         input: &mut &'a [u8],
     ) -> Result<Effect<'a>, DecodeError> {
         Ok(match opcode {
-            PUT_STRING_FLAGGED => {
+            PUT_STRING_FLAGGED | PUT_ITEM => {
                 let flags = take_byte(input)?;
                 let deadline =
                     if flags & FLAG_DEADLINE != 0 { Some(varint::take(input)?) } else { None };
+                let item = (opcode == PUT_ITEM).then(|| take_item(input)).transpose()?;
                 let (key, value) = (take_bytes(input)?, take_bytes(input)?);
                 let (raw, creates) = (flags & FLAG_RAW != 0, flags & FLAG_NEW != 0);
-                Effect::PutString { table, key, value, deadline, raw, creates }
+                Effect::PutString { table, key, value, deadline, raw, creates, item }
             }
             PUT_COLLECTION => {
                 let (kind, flags) = (take_kind(input)?, take_byte(input)?);
@@ -402,6 +417,28 @@ impl<'a> Effect<'a> {
             other => Effect::Note(Note::decode(other, table, input)?),
         })
     }
+}
+
+#[inline]
+fn encode_string_head(
+    table: Table,
+    flags: u8,
+    deadline: Option<u64>,
+    item: Option<Item>,
+    out: &mut Vec<u8>,
+) {
+    let opcode = if item.is_some() { PUT_ITEM } else { PUT_STRING_FLAGGED };
+    out.extend_from_slice(&[opcode, table, flags | deadline.map_or(0, |_| FLAG_DEADLINE)]);
+    if let Some(deadline) = deadline {
+        varint::put(out, deadline);
+    }
+    if let Some(item) = item {
+        put_bytes(out, &item.to_bytes()[..item.encoded_len()]);
+    }
+}
+
+fn take_item(input: &mut &[u8]) -> Result<Item, DecodeError> {
+    Item::of_bytes(take_bytes(input)?).ok_or(DecodeError::Truncated)
 }
 
 fn encode_raise(
@@ -501,7 +538,15 @@ mod tests {
         for deadline in [None, Some(0), Some(u64::MAX)] {
             for (raw, creates) in [(false, false), (false, true), (true, false), (true, true)] {
                 let value = &[7; 300];
-                round_trip(Effect::PutString { table, key, value, deadline, raw, creates });
+                round_trip(Effect::PutString {
+                    table,
+                    key,
+                    value,
+                    deadline,
+                    raw,
+                    creates,
+                    item: None,
+                });
             }
             round_trip(Effect::SetDeadline { table, key, deadline });
         }
@@ -529,7 +574,7 @@ mod tests {
         let (key, table) = (&b"k"[..], 1);
         let value = b"v";
         for (deadline, raw) in [(None, false), (Some(300), true)] {
-            Effect::PutString { table, key, value, deadline, raw, creates: false }
+            Effect::PutString { table, key, value, deadline, raw, creates: false, item: None }
                 .encode(&mut bytes);
         }
         Effect::Delete { table, key, cause: Cause::Evicted }.encode(&mut bytes);
@@ -548,8 +593,16 @@ mod tests {
             Effect::Edit { table, key, edits, creates }.encode(&mut bytes);
         }
         for deadline in [None, Some(1)] {
-            Effect::PutString { table, key, value, deadline, raw: false, creates: true }
-                .encode(&mut bytes);
+            Effect::PutString {
+                table,
+                key,
+                value,
+                deadline,
+                raw: false,
+                creates: true,
+                item: None,
+            }
+            .encode(&mut bytes);
         }
         let golden: &[u8] = &[
             1, 1, 1, b'k', 1, b'v', //
@@ -569,6 +622,22 @@ mod tests {
             11, 1, 5, 1, 1, b'k', 1, b'v',
         ];
         assert_eq!(bytes, golden);
+    }
+
+    #[test]
+    fn memcached_attributes_keep_their_bytes() {
+        for attributes in [&[9, 0, 0, 0, 0, 0, 0, 0][..], &[9, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 3]]
+        {
+            let golden =
+                [&[56, 1, 1, 5, attributes.len() as u8], attributes, b"\x01k\x01v"].concat();
+            let (effect, mut bytes) =
+                (Effect::decode(&mut &golden[..]).expect("valid"), Vec::new());
+            let Effect::PutString { item: Some(item), .. } = effect else { panic!("{effect:?}") };
+            assert_eq!((item.cas(b"v", 0), item.flags == 7), (9, attributes.len() > 8));
+            round_trip(effect);
+            effect.encode(&mut bytes);
+            assert_eq!(bytes, golden);
+        }
     }
 
     #[test]

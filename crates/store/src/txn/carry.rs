@@ -2,6 +2,7 @@
 
 use crate::collection::Content;
 use crate::entry::{Entry, Marks, Payload, SharedBytes, Value};
+use crate::item::Item;
 use crate::key::Key;
 use crate::record::Effect;
 use crate::record::codec::Table;
@@ -14,6 +15,7 @@ use super::{Deadline, Kept, NewString, RecordTooLong, Txn};
 pub struct Carried {
     value: CarriedValue,
     deadline: Option<u64>,
+    item: Option<Item>,
 }
 
 #[derive(Clone, Debug)]
@@ -50,7 +52,7 @@ impl Carried {
             }
             _ => CarriedValue::Collection { kept: Kept::of_entry(entry)?, marks },
         };
-        Some(Carried { value, deadline: entry.deadline() })
+        Some(Carried { value, deadline: entry.deadline(), item: entry.item() })
     }
 
     /// Appends the effect that makes a key hold it.
@@ -66,7 +68,8 @@ impl Carried {
                 return Effect::PutCollection { table, key, content, deadline, marks }.encode(out);
             }
         };
-        Effect::PutString { table, key, value, deadline, raw, creates }.encode(out);
+        Effect::PutString { table, key, value, deadline, raw, creates, item: self.item }
+            .encode(out);
     }
 }
 
@@ -115,6 +118,6 @@ impl Txn<'_> {
                 return;
             }
         };
-        self.put(key, new, deadline);
+        self.put_with_item(key, new, carried.item, deadline);
     }
 }

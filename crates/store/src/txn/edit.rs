@@ -330,7 +330,7 @@ impl<'t, 'a> Editor<'t, 'a> {
                 Payload::Large(&shared)
             }
         };
-        let value = NewValue { kind: self.kind, marks, payload, soonest };
+        let value = NewValue { kind: self.kind, marks, payload, soonest, item: None };
         self.txn.store(&key, self.found, value, deadline, stamp);
     }
 
@@ -350,7 +350,13 @@ impl<'t, 'a> Editor<'t, 'a> {
             unreachable!("a value that is not our own is large")
         };
         let (shared, soonest) = (Arc::clone(large), large.soonest());
-        let value = NewValue { kind: self.kind, marks, payload: Payload::Large(&shared), soonest };
+        let value = NewValue {
+            kind: self.kind,
+            marks,
+            payload: Payload::Large(&shared),
+            soonest,
+            item: None,
+        };
         self.txn.store(&self.key, Some((found, entry)), value, entry.deadline(), stamp);
     }
 

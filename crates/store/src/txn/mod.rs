@@ -17,6 +17,7 @@ mod collections;
 mod edit;
 mod editors;
 mod flush;
+mod item;
 mod merged;
 mod mutate;
 mod read;
@@ -32,6 +33,7 @@ use trefoil_clock::{Hlc, Lsn, Shards};
 
 use crate::arrivals::Arrival;
 use crate::hyperloglog::EstimateCache;
+use crate::item::CasIssuer;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::record::{LogBuffer, Stamp};
@@ -45,6 +47,7 @@ pub use collections::Kept;
 pub(crate) use edit::EXPIRED_PER_STEP;
 pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
 pub(crate) use flush::drop_entries;
+pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, merge_catalog_state};
 pub(crate) use merged::keep;
 pub use merged::{
@@ -82,6 +85,9 @@ pub struct Writer {
     pub log: LogBuffer,
     /// Where something has come that somebody may wait for, since this was last taken.
     pub arrivals: Vec<Arrival>,
+    /// Part of the CAS value of every memcached item that it writes.
+    pub cas_issuer: CasIssuer,
+    scheduled_flush: item::CachedFlush,
     /// Where the edits of a collection are put together.
     edits: Vec<u8>,
     /// The same for the clock of a record that is merged.
@@ -105,6 +111,8 @@ impl Writer {
             record_len_max: room::RECORD_LEN_MAX,
             log: LogBuffer::default(),
             arrivals: Vec::new(),
+            cas_issuer: CasIssuer::default(),
+            scheduled_flush: item::CachedFlush::default(),
             edits: Vec::new(),
             clock: Vec::new(),
             estimates: EstimateCache::default(),

@@ -6,6 +6,7 @@ use crate::arrivals;
 use crate::collection::{Content, Rubble};
 use crate::entry::{self, Entry, Kind, Marks, Payload, SHARED_LEN_MIN, Value};
 use crate::index::Found;
+use crate::item::Item;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
 use crate::record::{Cause, Effect, Note, Stamp};
@@ -65,13 +66,14 @@ pub(super) struct NewValue<'v> {
     pub(super) payload: Payload<'v>,
     /// See [`Entry::soonest`].
     pub(super) soonest: Option<u64>,
+    pub(super) item: Option<Item>,
 }
 
 impl<'v> From<NewString<'v>> for NewValue<'v> {
     #[inline(always)]
     fn from(new: NewString<'v>) -> NewValue<'v> {
         let marks = Marks::when(new.raw, Marks::RAW);
-        NewValue { kind: Kind::String, marks, payload: new.value.into(), soonest: None }
+        NewValue { kind: Kind::String, marks, payload: new.value.into(), soonest: None, item: None }
     }
 }
 
@@ -151,15 +153,28 @@ impl<'a> Txn<'a> {
     /// Makes the key hold this string. Whether it held something before.
     #[inline]
     pub fn put(&mut self, key: &Key<'_>, new: NewString<'_>, deadline: Deadline) -> bool {
-        self.put_adding(key, new, deadline, &[])
+        self.put_with_item(key, new, None, deadline)
     }
 
-    /// The same where the value is what came of adding this.
+    /// Like [`Txn::put`], but restores memcached attributes, including their CAS value.
+    #[inline]
+    pub fn put_with_item(
+        &mut self,
+        key: &Key<'_>,
+        new: NewString<'_>,
+        item: Option<Item>,
+        deadline: Deadline,
+    ) -> bool {
+        self.put_adding(key, new, |_| item, deadline, &[])
+    }
+
+    /// The same where the value is what came of adding this. `item` gets the previous entry.
     #[inline]
     pub(super) fn put_adding(
         &mut self,
         key: &Key<'_>,
         new: NewString<'_>,
+        item: impl FnOnce(Option<Entry>) -> Option<Item>,
         deadline: Deadline,
         added: &[Addition],
     ) -> bool {
@@ -170,12 +185,15 @@ impl<'a> Txn<'a> {
                 && found.is_some_and(|(_, old)| self.stays_plain_string(old, new.value.bytes()));
             let deadline = deadline.resolve(found);
             let bytes = new.value.bytes();
+            // A sketch merges by register, which leaves no place for attributes.
+            let item = item(found.map(|(_, old)| old)).filter(|_| !self.merges_as_sketch(bytes));
             let stamp = self.begin(key.bytes().len() + bytes.len() + 24);
             let (table, raw, creates) = (self.table, new.raw, found.is_none());
             let (key_bytes, value) = (key.bytes(), bytes);
-            let effect = Effect::PutString { table, key: key_bytes, value, deadline, raw, creates };
+            let effect =
+                Effect::PutString { table, key: key_bytes, value, deadline, raw, creates, item };
             self.encode_as(&effect, Reach { is_narrow, added });
-            self.store(key, found, new.into(), deadline, stamp);
+            self.store(key, found, NewValue { item, ..new.into() }, deadline, stamp);
             found.is_some()
         })
     }
@@ -216,7 +234,7 @@ impl<'a> Txn<'a> {
                 None => Payload::Large(large),
             };
             let soonest = content.soonest();
-            let value = NewValue { kind: large.kind(), marks, payload, soonest };
+            let value = NewValue { kind: large.kind(), marks, payload, soonest, item: None };
             self.store(key, found, value, deadline, stamp);
         });
     }
@@ -257,7 +275,8 @@ impl<'a> Txn<'a> {
         let Some((_, entry)) = self.find(key) else { return };
         let mut value = entry.value().bytes().to_vec();
         change(&mut value);
-        self.put(key, NewString { value: Value::Inline(&value), raw: true }, Deadline::Keep);
+        let new = NewString { value: Value::Inline(&value), raw: true };
+        self.put_adding(key, new, edited_item, Deadline::Keep, &[]);
     }
 
     /// Deletes a key. Whether it was there.
@@ -346,7 +365,7 @@ impl<'a> Txn<'a> {
             Some((_, entry)) if self.keyspace.access_mode().is_lfu() => self.used(entry),
             _ => self.keyspace.access_mode().fresh(self.writer.now_ms),
         };
-        let NewValue { kind, marks, payload, soonest } = value;
+        let NewValue { kind, marks, payload, soonest, item } = value;
         let promoted;
         let payload = match payload {
             Payload::Inline(bytes) if bytes.len() >= SHARED_LEN_MIN => {
@@ -365,6 +384,7 @@ impl<'a> Txn<'a> {
             kind,
             key: key.bytes(),
             payload,
+            item,
         };
         match found {
             Some((found, entry)) => self.overwrite(key, found, entry, &content),
@@ -447,7 +467,13 @@ impl<'a> Txn<'a> {
             shared => shared,
         };
         let soonest = entry.soonest();
-        let value = NewValue { kind: entry.kind(), marks: entry.marks(), payload, soonest };
+        let value = NewValue {
+            kind: entry.kind(),
+            marks: entry.marks(),
+            payload,
+            soonest,
+            item: entry.item(),
+        };
         self.store(key, Some((found, entry)), value, deadline, stamp);
     }
 
@@ -468,14 +494,22 @@ impl<'a> Txn<'a> {
             entry.set_version(stamp.lsn.0);
             entry.set_access(self.used(entry));
             entry.mark(Marks::RAW);
+            entry.mark_edited();
             self.tally.bytes.add(entry.memory() as i64 - before);
             return;
         }
         let mut value = entry.value().bytes().to_vec();
         change(&mut value);
         let new = NewString { value: Value::Inline(&value), raw: true };
-        self.store(key, Some((found, entry)), new.into(), deadline, stamp);
+        let new = NewValue { item: edited_item(Some(entry)), ..new.into() };
+        self.store(key, Some((found, entry)), new, deadline, stamp);
     }
+}
+
+/// The memcached attributes that a string keeps when a Redis command changes its value.
+#[inline]
+pub(super) fn edited_item(old: Option<Entry>) -> Option<Item> {
+    old?.item().map(Item::edited)
 }
 
 /// Frees an entry; a large collection is left to be cleared away a little at a time.

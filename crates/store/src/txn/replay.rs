@@ -79,9 +79,9 @@ impl<'a> Txn<'a> {
         }
         self.keyspace.observer().on_effect(effect);
         mutation(|| match (*effect, found) {
-            (Effect::PutString { value, deadline, raw, .. }, found) => {
+            (Effect::PutString { value, deadline, raw, item, .. }, found) => {
                 let new = NewString { value: Value::Inline(value), raw };
-                self.store(key, found, new.into(), deadline, stamp);
+                self.store(key, found, NewValue { item, ..new.into() }, deadline, stamp);
             }
             (Effect::PutCollection { content, deadline, marks, .. }, found) => {
                 self.store_collection(key, found, content, deadline, marks, stamp);
@@ -138,7 +138,7 @@ impl<'a> Txn<'a> {
             shared = SharedLarge::new(large);
             Payload::Large(&shared)
         };
-        let value = NewValue { kind, marks, payload, soonest: content.soonest() };
+        let value = NewValue { kind, marks, payload, soonest: content.soonest(), item: None };
         self.store(key, found, value, deadline, stamp);
     }
 
@@ -165,9 +165,9 @@ impl<'a> Txn<'a> {
                 }
             }
             _ if known.is_some_and(|known| known >= version) => {}
-            Effect::PutString { value, deadline, raw, .. } => {
+            Effect::PutString { value, deadline, raw, item, .. } => {
                 let new = NewString { value: Value::Inline(value), raw };
-                self.store(&key, found, new.into(), deadline, stamp);
+                self.store(&key, found, NewValue { item, ..new.into() }, deadline, stamp);
             }
             Effect::PutCollection { content, deadline, marks, .. } => {
                 self.store_collection(&key, found, content, deadline, marks, stamp);
@@ -185,7 +185,8 @@ impl<'a> Txn<'a> {
                 // The entry has no room for the deadline of a field, or a later one.
                 let (kind, marks) = (entry.kind(), entry.marks());
                 let payload = Payload::Large(&SharedLarge::clone(large));
-                let value = NewValue { kind, marks, payload, soonest: content.soonest() };
+                let value =
+                    NewValue { kind, marks, payload, soonest: content.soonest(), item: None };
                 let stamp = Stamp { lsn: Lsn(entry.version()), hlc: Hlc(0) };
                 self.store(key, Some((found, entry)), value, entry.deadline(), stamp);
                 if let Some(found) = self.find(key) {
@@ -204,7 +205,13 @@ impl<'a> Txn<'a> {
                 large.extend(hasher, content);
                 let payload = Payload::Large(&SharedLarge::new(large));
                 let soonest = [entry.soonest(), content.soonest()].into_iter().flatten().min();
-                let value = NewValue { kind: entry.kind(), marks: entry.marks(), payload, soonest };
+                let value = NewValue {
+                    kind: entry.kind(),
+                    marks: entry.marks(),
+                    payload,
+                    soonest,
+                    item: None,
+                };
                 let stamp = Stamp { lsn: Lsn(entry.version()), hlc: Hlc(0) };
                 self.store(key, Some((found, entry)), value, entry.deadline(), stamp);
             }

@@ -125,6 +125,7 @@ impl Txn<'_> {
         raise_dense(bytes, updates);
         entry.set_version(stamp.lsn.0);
         entry.mark(Marks::RAW);
+        entry.mark_edited();
         self.touch(entry);
     }
 
@@ -149,9 +150,14 @@ impl Txn<'_> {
     /// Whether a write of `new` over `old` replaces one plain string with another, as replicas see it.
     #[inline]
     pub(super) fn stays_plain_string(&self, old: Entry, new: &[u8]) -> bool {
-        let is_sketch =
-            |bytes| self.keyspace.is_merged() && Sketch::parse_canonical(bytes).is_some();
-        old.is_string() && !is_sketch(old.value().bytes()) && !is_sketch(new)
+        old.is_string()
+            && !self.merges_as_sketch(old.value().bytes())
+            && !self.merges_as_sketch(new)
+    }
+
+    #[inline]
+    pub(super) fn merges_as_sketch(&self, value: &[u8]) -> bool {
+        self.keyspace.is_merged() && Sketch::parse_canonical(value).is_some()
     }
 }
 

@@ -269,6 +269,7 @@ mod tests {
             deadline: Some(START_MS),
             raw: false,
             creates: false,
+            item: None,
         };
         let (mut node, _dir, _archive) = node_with_archive(
             4,

@@ -42,7 +42,15 @@ pub(crate) fn node_with_archive(
 /// SET of a key of table 0.
 pub(crate) fn put<'a>(key: &'a str, value: &'a str) -> Effect<'a> {
     let (key, value) = (key.as_bytes(), value.as_bytes());
-    Effect::PutString { table: 0, key, value, deadline: None, raw: false, creates: false }
+    Effect::PutString {
+        table: 0,
+        key,
+        value,
+        deadline: None,
+        raw: false,
+        creates: false,
+        item: None,
+    }
 }
 
 /// Runs a command until it is answered.

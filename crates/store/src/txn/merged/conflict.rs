@@ -84,7 +84,7 @@ impl Txn<'_> {
                 continue;
             };
             let clashes = |write: &&Write| {
-                (write.dot == new || latest.dot == new) && write.value != latest.value
+                (write.dot == new || latest.dot == new) && write.conflicts_with(latest, place)
             };
             for write in earlier.iter().filter(clashes) {
                 crdt.conflicts().add(Conflict {

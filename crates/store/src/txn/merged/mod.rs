@@ -32,12 +32,14 @@ use crate::crdt::{
     StripeMeta, Write, clock_of_bytes, clock_to_bytes, put_clock, sums_to_bytes,
 };
 use crate::entry::Entry;
+use crate::item;
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
 use crate::record::codec::{Scope, Table};
 use crate::record::{Cause, DecodeError, Effect, Note};
 
 use super::edit::Editor;
+use super::mutate::edited_item;
 use super::{Deadline, Mode, Outcome, StripeId, Txn, Writer};
 pub use ahead::prefetch_told;
 pub use conflict::set_handler;
@@ -193,15 +195,16 @@ impl Txn<'_> {
     /// is returned, which may have other digits behind the point.
     pub fn increase(&mut self, key: &Key<'_>, by: Option<Amount>, sum: &[u8]) -> Option<String> {
         let before = self.keyspace.crdt().and_then(|_| self.find(key));
-        let held = before.map(|(_, entry)| entry.value().bytes().into());
-        let exact = self.keyspace.crdt().and_then(|_| exact_sum(held.as_deref(), by));
+        let text = before.map(|(_, entry)| entry.value().bytes());
+        let exact = self.keyspace.crdt().and_then(|_| exact_sum(text, by));
         let Some((by, sum)) = exact else {
-            self.put(key, sum.into(), Deadline::Keep);
+            self.put_adding(key, sum.into(), edited_item, Deadline::Keep, &[]);
             return None;
         };
         let text = sum.to_text();
+        let held = before.map(|(_, entry)| item::wrap(entry.value().bytes(), entry.item()));
         let added = [Addition { place: Place::string(), by, held }];
-        self.put_adding(key, text.as_bytes().into(), Deadline::Keep, &added);
+        self.put_adding(key, text.as_bytes().into(), edited_item, Deadline::Keep, &added);
         Some(text)
     }
 }

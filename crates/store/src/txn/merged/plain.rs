@@ -17,7 +17,9 @@ pub(super) fn take_over(
 ) -> Result<Option<Outcome>, DecodeError> {
     let mut behind = effects;
     let effect = Effect::decode(&mut behind)?;
-    let Effect::PutString { table, key, value, deadline, .. } = effect else { return Ok(None) };
+    let Effect::PutString { table, key, value, deadline, item, .. } = effect else {
+        return Ok(None);
+    };
     let key = keyspace.key(key);
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::single_in_table(keyspace, writer, table, &key);
@@ -26,7 +28,7 @@ pub(super) fn take_over(
         return Ok(None);
     }
     txn.begin_merged(crdt, foreign);
-    txn.put(&key, value.into(), deadline.map_or(Deadline::None, Deadline::At));
+    txn.put_with_item(&key, value.into(), item, deadline.map_or(Deadline::None, Deadline::At));
     keys.defer(dot, &effect, false);
     drop(keys);
     Ok(Some(txn.commit()))

@@ -7,6 +7,7 @@ use crate::crdt::{Amount, CellValue, Changes, Class, DotMap, Place, StoredValue}
 use crate::entry::{Entry, Kind};
 use crate::hyperloglog::Sketch;
 use crate::index::Found;
+use crate::item::{self, Item};
 use crate::key::{Key, KeyHasher};
 use crate::txn::collections::{list_of, sorted_of, table_of};
 use crate::txn::edit::Editor;
@@ -29,10 +30,10 @@ impl Txn<'_> {
             Some(Kind::String) => {
                 let text = places.find_map(|place| {
                     let held = self.decided(key, place, dots);
-                    shown(reading(dots, place, held.as_deref())?)
+                    shown_string(reading(dots, place, held.as_deref())?)
                 });
-                if let Some(text) = text {
-                    self.put(key, (&*text).into(), deadline);
+                if let Some((text, item)) = text {
+                    self.put_with_item(key, (&*text).into(), item, deadline);
                 }
             }
             Some(kind) => {
@@ -104,6 +105,13 @@ fn shown(CellValue { value, added }: CellValue<'_>) -> Option<Vec<u8>> {
     }
 }
 
+/// The visible string, with the memcached attributes of the write that won.
+fn shown_string(cell: CellValue<'_>) -> Option<(Vec<u8>, Option<Item>)> {
+    let (value, item) = cell.value.map(item::unwrap).unzip();
+    let item = item.flatten().map(|item| if cell.added.is_some() { item.edited() } else { item });
+    Some((shown(CellValue { value, ..cell })?, item))
+}
+
 fn shown_score(reading: CellValue<'_>) -> Score {
     let exact = exact_score(reading).and_then(|sum| Score::new(sum.to_float()));
     exact.unwrap_or_else(|| reading.value.map(score_of_bytes).unwrap_or_default())
@@ -143,7 +151,7 @@ impl StoredValue for Stored<'_> {
         };
         match kind {
             _ if *kind != entry.kind() => None,
-            Kind::String => Some(entry.value().bytes().into()),
+            Kind::String => Some(item::wrap(entry.value().bytes(), entry.item())),
             Kind::Stream => stream_of(entry)?.encoded_value(name),
             Kind::List => {
                 let list = list_of(entry)?.placed(true);

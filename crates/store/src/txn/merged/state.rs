@@ -208,11 +208,11 @@ impl Txn<'_> {
     /// Settled strings that come to an empty stripe meet nothing, and nothing has to be remembered of them.
     fn take_strings(&mut self, state: &State<'_>) {
         for (_, effect) in &state.strings {
-            if let (Mode::Merging, &Effect::PutString { key, value, deadline, .. }) =
+            if let (Mode::Merging, &Effect::PutString { key, value, deadline, item, .. }) =
                 (&self.mode, effect)
             {
                 let deadline = deadline.map_or(Deadline::None, Deadline::At);
-                self.put(&self.keyspace.key(key), value.into(), deadline);
+                self.put_with_item(&self.keyspace.key(key), value.into(), item, deadline);
             }
         }
     }
