@@ -1,4 +1,6 @@
-//! Sizes, spans and times as people read them.
+//! Formats sizes, durations and dates for operators.
+
+use jiff::Timestamp;
 
 /// Bytes, in powers of 1,000 as disks are sold and networks are measured.
 pub(super) fn bytes(count: u64) -> String {
@@ -31,38 +33,8 @@ pub(super) fn span(ms: u64) -> String {
 
 /// A time, Unix milliseconds, in UTC.
 pub(super) fn utc(at_ms: u64) -> String {
-    let (days, seconds) = (at_ms / 86_400_000, at_ms / 1_000 % 86_400);
-    let (year, month, day) = civil(days);
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
-}
-
-/// The date so many days after the first of 1970.
-fn civil(mut days: u64) -> (u64, u64, u64) {
-    let mut year = 1970;
-    loop {
-        let length = if is_leap(year) { 366 } else { 365 };
-        // Ten thousand years are enough for a clock that runs wild.
-        if days < length || year >= 9_999 {
-            break;
-        }
-        days -= length;
-        year += 1;
-    }
-    let february = if is_leap(year) { 29 } else { 28 };
-    let mut month = 1;
-    for length in [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        if days < length {
-            break;
-        }
-        days -= length;
-        month += 1;
-    }
-    (year, month, days.min(30) + 1)
-}
-
-fn is_leap(year: u64) -> bool {
-    year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
+    let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    at.unwrap_or(Timestamp::MAX).strftime("%F %T UTC").to_string()
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use trefoil_store::txn::Txn;
 
 use crate::call::Call;
@@ -10,25 +12,17 @@ use crate::error::CommandError;
 /// As many as a client may ask for with repetitions, as in Redis: half of what fits a `long`.
 const COUNT_MAX: i64 = i64::MAX / 2;
 
-/// A generator of its own, drawn before a view borrows the transaction. Splitmix64, for sampling.
-pub(crate) struct Dice(u64);
+/// Samples indexes. It has its own generator because a collection view borrows the transaction.
+pub(crate) struct Dice(SplitMix64);
 
 impl Dice {
     pub(crate) fn new(txn: &mut Txn<'_>) -> Dice {
-        Dice(u64::from(txn.random()) << 32 | u64::from(txn.random()))
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
+        Dice(SplitMix64::seed_from_u64(u64::from(txn.random()) << 32 | u64::from(txn.random())))
     }
 
     /// Below `len`, each about as often as the others.
     pub(crate) fn index(&mut self, len: u64) -> u64 {
-        ((u128::from(self.next()) * u128::from(len)) >> 64) as u64
+        ((u128::from(self.0.next_u64()) * u128::from(len)) >> 64) as u64
     }
 
     /// Different indexes below `len`, at most as many as there are, ascending.
@@ -138,7 +132,7 @@ mod tests {
 
     #[test]
     fn every_element_comes_as_often_as_the_others() {
-        let mut dice = Dice(1);
+        let mut dice = Dice(SplitMix64::seed_from_u64(1));
         let mut seen = [0u32; 10];
         for _ in 0..10_000 {
             let drawn = dice.different(10, 3);

@@ -2,15 +2,14 @@
 
 mod fixture;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use trefoil_script::conflict::{Conflict, Sibling, resolve};
 
 /// Sequences of up to 15 random pieces.
 fn sequences(pieces: &[Vec<u8>], count: usize) -> impl Iterator<Item = Vec<u8>> {
-    let mut state = 1_u64;
-    let mut below = move |bound: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 33) as usize % bound
-    };
+    let mut rng = SplitMix64::seed_from_u64(1);
+    let mut below = move |bound: usize| rng.next_u32() as usize % bound;
     (0..count)
         .map(move |_| (0..below(16)).flat_map(|_| pieces[below(pieces.len())].clone()).collect())
 }

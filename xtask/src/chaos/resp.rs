@@ -1,10 +1,12 @@
-//! A client of our own, over RESP2: one request, one reply, and honest about what it doesn't know.
+//! A blocking RESP2 connection built on the `redis` crate's codec.
 //!
-//! It retries nothing: whoever records a history must know of every request that left.
+//! It sends no handshake and never retries, because a history must record every request sent.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Write};
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
+
+use redis::{Cmd, Parser, Value};
 
 /// A node that is near takes connections at once, or it is stopped, cut off or dead.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
@@ -47,7 +49,8 @@ impl Reply {
 
 /// A connection. After an error it is of no use any more.
 pub(crate) struct Connection {
-    stream: BufReader<TcpStream>,
+    stream: TcpStream,
+    parser: Parser,
 }
 
 impl Connection {
@@ -58,11 +61,15 @@ impl Connection {
 
     /// The same for a node anywhere.
     pub(crate) fn open_at(address: SocketAddr, patience: Duration) -> io::Result<Connection> {
-        let stream = TcpStream::connect_timeout(&address, CONNECT_PATIENCE)?;
+        Connection::new(TcpStream::connect_timeout(&address, CONNECT_PATIENCE)?, patience)
+    }
+
+    /// Wraps a connected socket.
+    pub(crate) fn new(stream: TcpStream, patience: Duration) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(patience))?;
         stream.set_write_timeout(Some(patience))?;
-        Ok(Connection { stream: BufReader::new(stream) })
+        Ok(Connection { stream, parser: Parser::new() })
     }
 
     /// Sends one command and waits for its reply; an error reply is a reply.
@@ -73,44 +80,29 @@ impl Connection {
 
     /// Sends one command.
     pub(crate) fn send(&mut self, words: &[&str]) -> io::Result<()> {
-        let mut request = format!("*{}\r\n", words.len());
-        for word in words {
-            request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
-        }
-        self.stream.get_mut().write_all(request.as_bytes())
+        self.stream.write_all(&Cmd::new().arg(words).get_packed_command())
     }
 
     /// Waits for one reply.
     pub(crate) fn receive(&mut self) -> io::Result<Reply> {
-        read_reply(&mut self.stream)
+        to_reply(self.parser.parse_value(&self.stream).map_err(io::Error::other)?)
     }
 }
 
-fn read_reply(stream: &mut impl BufRead) -> io::Result<Reply> {
-    let mut line = String::new();
-    if stream.read_line(&mut line)? == 0 {
-        return Err(ErrorKind::UnexpectedEof.into());
-    }
-    let broken = || io::Error::new(ErrorKind::InvalidData, format!("not RESP: {line:?}"));
-    let rest = line.get(1..).ok_or_else(broken)?.trim_end();
-    let number = || rest.parse::<i64>().map_err(|_| broken());
-    match line.as_bytes()[0] {
-        b'+' => Ok(Reply::Status(rest.to_owned())),
-        b'-' => Ok(Reply::Error(rest.to_owned())),
-        b':' => Ok(Reply::Number(number()?)),
-        b'$' => {
-            let Ok(length) = usize::try_from(number()?) else { return Ok(Reply::Text(None)) };
-            let mut body = vec![0; length + 2];
-            stream.read_exact(&mut body)?;
-            body.truncate(length);
-            Ok(Reply::Text(Some(String::from_utf8_lossy(&body).into_owned())))
-        }
-        b'*' => {
-            let Ok(count) = usize::try_from(number()?) else { return Ok(Reply::Text(None)) };
-            (0..count).map(|_| read_reply(stream)).collect::<io::Result<_>>().map(Reply::Many)
-        }
-        _ => Err(broken()),
-    }
+fn to_reply(value: Value) -> io::Result<Reply> {
+    Ok(match value {
+        Value::Okay => Reply::Status("OK".into()),
+        Value::SimpleString(text) => Reply::Status(text),
+        Value::ServerError(error) => Reply::Error(match error.details() {
+            Some(details) => format!("{} {details}", error.code()),
+            None => error.code().into(),
+        }),
+        Value::Int(number) => Reply::Number(number),
+        Value::Nil => Reply::Text(None),
+        Value::BulkString(bytes) => Reply::Text(Some(String::from_utf8_lossy(&bytes).into())),
+        Value::Array(all) => Reply::Many(all.into_iter().map(to_reply).collect::<Result<_, _>>()?),
+        other => return Err(io::Error::other(format!("not RESP2: {other:?}"))),
+    })
 }
 
 #[cfg(test)]
@@ -118,7 +110,7 @@ mod tests {
     use super::*;
 
     fn read(bytes: &str) -> io::Result<Reply> {
-        read_reply(&mut bytes.as_bytes())
+        to_reply(redis::parse_redis_value(bytes.as_bytes()).map_err(io::Error::other)?)
     }
 
     #[test]

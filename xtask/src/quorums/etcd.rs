@@ -9,6 +9,8 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::Request;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 
@@ -107,11 +109,10 @@ async fn client(
     reads: bool,
     end: Instant,
 ) -> Result<Vec<Duration>> {
-    let (began, mut took, mut number) = (Instant::now(), Vec::new(), first);
+    let (began, mut took) = (Instant::now(), Vec::new());
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(first);
     while Instant::now() < end {
-        number =
-            number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let (asked, key) = (Instant::now(), (number >> 33) % KEYS);
+        let (asked, key) = (Instant::now(), rng.random_range(0..KEYS));
         match reads {
             true => call(requests.clone(), "KV/Range", &named(key)).await?,
             false => call(requests.clone(), "KV/Put", &put(key)).await?,

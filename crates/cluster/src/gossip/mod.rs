@@ -16,7 +16,6 @@ mod identity;
 mod options;
 mod own;
 mod packet;
-mod random;
 mod record;
 pub mod rehearsal;
 mod roster;
@@ -27,6 +26,8 @@ mod wire;
 use std::net::SocketAddr;
 
 use foca::{Foca, Member, Message, PostcardCodec, State, Timer};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use trefoil_clock::{ClusterId, NodeId};
 
 pub use action::{Action, Counters, Event, MemberRow, MemberState};
@@ -43,7 +44,6 @@ use effects::{Effects, Link};
 use options::Scale;
 use own::Own;
 use packet::{News, Packet};
-use random::SplitMix;
 use roster::Roster;
 use seek::Seeking;
 use sync::Syncing;
@@ -57,7 +57,7 @@ pub struct Gossip {
     options: Options,
     /// None while only a seed's address is known.
     cluster: Option<ClusterId>,
-    foca: Foca<Identity, PostcardCodec, SplitMix, News>,
+    foca: Foca<Identity, PostcardCodec, SplitMix64, News>,
     effects: Effects,
     /// What the configuration of foca is made for.
     scale: Scale,
@@ -65,7 +65,7 @@ pub struct Gossip {
     own: Own,
     seeking: Seeking,
     syncing: Syncing,
-    random: SplitMix,
+    random: SplitMix64,
     /// There is a member to talk to.
     is_connected: bool,
     /// It said farewell and is silent from then on.
@@ -85,8 +85,8 @@ impl Gossip {
         seed: u64,
         now_ms: u64,
     ) -> Result<Gossip, RecordTooBig> {
-        let mut random = SplitMix::new(seed);
-        let for_foca = SplitMix::new(random.next());
+        let mut random = SplitMix64::seed_from_u64(seed);
+        let for_foca = SplitMix64::seed_from_u64(random.next_u64());
         let scale = Scale::of(1);
         let config = options.foca(scale);
         let identity = own.identity;

@@ -9,9 +9,10 @@ pub use measure::{Measured, measure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use trefoil_clock::{ClusterId, NodeId};
 
-use super::random::SplitMix;
 use super::{
     Action, Event, Generation, Gossip, Identity, MemberState, Metadata, NodeRecord, Options,
     RecordVersion,
@@ -75,7 +76,7 @@ struct Flying {
 pub struct Network {
     now_ms: u64,
     weather: Weather,
-    random: SplitMix,
+    random: SplitMix64,
     nodes: Vec<Node>,
     /// By arrival, then by order of sending.
     flying: BTreeMap<(u64, u64), Flying>,
@@ -90,7 +91,7 @@ impl Network {
         Network {
             now_ms: 1_000,
             weather,
-            random: SplitMix::new(seed),
+            random: SplitMix64::seed_from_u64(seed),
             nodes: Vec::new(),
             flying: BTreeMap::new(),
             deadlines: BTreeSet::new(),
@@ -109,7 +110,7 @@ impl Network {
         let record = |node: &Node| node.gossip.as_ref().expect("it lives").own().clone();
         let records: Vec<NodeRecord> = network.nodes.iter().map(record).collect();
         let mut starts: Vec<(u64, usize)> = (0..nodes)
-            .map(|node| (network.random.next() % options.probe_period_ms, node))
+            .map(|node| (network.random.next_u64() % options.probe_period_ms, node))
             .collect();
         starts.sort_unstable();
         let began_ms = network.now_ms;
@@ -127,7 +128,7 @@ impl Network {
         let index = u32::try_from(number).expect("fewer nodes than addresses");
         let address = SocketAddr::from(((0x0a00_0001 + index).to_be_bytes(), 7379));
         // Ids are not in the order of the numbers, as in a real cluster.
-        let id = NodeId(u128::from(self.random.next()) << 64 | u128::from(index));
+        let id = NodeId(u128::from(self.random.next_u64()) << 64 | u128::from(index));
         let identity = Identity { id, generation: Generation(1), address };
         self.nodes.push(Node { identity, gossip: None, deadline: None, side: 0 });
         self.start(number, options);
@@ -137,7 +138,7 @@ impl Network {
     /// Starts a node in its present generation.
     fn start(&mut self, node: usize, options: Options) {
         let record = NodeRecord::new(self.nodes[node].identity, Metadata::default());
-        let gossip = Gossip::new(options, record, self.random.next(), self.now_ms);
+        let gossip = Gossip::new(options, record, self.random.next_u64(), self.now_ms);
         self.nodes[node].gossip = Some(gossip.expect("an empty record is short"));
         self.drive(node, |_, _, _| {});
     }
@@ -192,14 +193,14 @@ impl Network {
         self.tally.bytes += datagram.len() as u64;
         let SocketAddr::V4(address) = to else { return };
         let to = (address.ip().to_bits() - 0x0a00_0001) as usize;
-        let copies = 1 + usize::from(self.random.next() % 1_000 < self.weather.twice_per_mille);
+        let copies = 1 + usize::from(self.random.next_u64() % 1_000 < self.weather.twice_per_mille);
         for _ in 0..copies {
-            if self.random.next() % 1_000 < self.weather.loss_per_mille {
+            if self.random.next_u64() % 1_000 < self.weather.loss_per_mille {
                 continue;
             }
             let spread_ms = self.weather.delay_max_ms - self.weather.delay_min_ms + 1;
-            let delay_ms = self.weather.delay_min_ms + self.random.next() % spread_ms;
-            let key = (self.now_ms + delay_ms, self.random.next());
+            let delay_ms = self.weather.delay_min_ms + self.random.next_u64() % spread_ms;
+            let key = (self.now_ms + delay_ms, self.random.next_u64());
             self.flying.insert(key, Flying { from, to, datagram: datagram.clone() });
         }
     }

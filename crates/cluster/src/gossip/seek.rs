@@ -4,10 +4,11 @@
 
 use std::net::SocketAddr;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::Rng as _;
 use trefoil_clock::ClusterId;
 
 use super::identity::Identity;
-use super::random::SplitMix;
 use super::wire::{self, Body, Content};
 use super::{Action, Event, Gossip};
 
@@ -31,8 +32,8 @@ pub(super) struct Seeking {
 }
 
 impl Seeking {
-    pub(super) fn new(random: &mut SplitMix) -> Seeking {
-        Seeking { seeds: Vec::new(), nonce: random.next(), at_ms: 0 }
+    pub(super) fn new(random: &mut SplitMix64) -> Seeking {
+        Seeking { seeds: Vec::new(), nonce: random.next_u64(), at_ms: 0 }
     }
 
     pub(super) fn soon(&mut self, now_ms: u64) {
@@ -75,7 +76,7 @@ impl Gossip {
         if !self.is_connected {
             let lost: Vec<SocketAddr> = self.members().map(|row| row.identity.address).collect();
             for _ in 0..LOST_TRIED.min(lost.len()) {
-                addresses.push(lost[self.random.below(lost.len())]);
+                addresses.push(lost[self.random.next_u64() as usize % lost.len()]);
             }
         }
         let body = Content::Ours(Body::Seek { nonce: self.seeking.nonce });

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use foca::Member;
+use rand_xoshiro::rand_core::Rng as _;
 use trefoil_clock::NodeId;
 
 use super::identity::Identity;
@@ -67,7 +68,7 @@ impl Gossip {
         if members.is_empty() {
             return;
         }
-        let to = members[self.random.below(members.len())];
+        let to = members[self.random.next_u64() as usize % members.len()];
         let own = vec![self.own.record().clone()];
         self.say(to, Body::Records { records: own, rest: None }, out);
         let (run, held) = self.digest(Run { first: self.syncing.cursor, ..Run::ALL });

@@ -3,6 +3,9 @@
 use std::io::Write as _;
 use std::net::Shutdown;
 
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt as _, SeedableRng as _};
+
 use crate::node::{Node, ask, command, read_to_end};
 
 #[test]
@@ -26,14 +29,11 @@ fn a_malformed_frame_gets_an_error_and_the_connection_is_closed() {
 #[test]
 fn noise_harms_nobody() {
     let node = Node::start(&[]);
-    let mut state = 0x2545_f491_4f6c_dd1d_u64;
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
     for round in 0..200 {
         let mut noise = Vec::new();
         for _ in 0..round * 7 % 500 {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            noise.push(b"*$\r\n0123-+ \"'xPING\0"[(state % 19) as usize]);
+            noise.push(b"*$\r\n0123-+ \"'xPING\0"[rng.random_range(0..19)]);
         }
         let mut client = node.connect();
         // It may be closed before everything is sent.
