@@ -20,6 +20,7 @@ use crate::units::span;
 /// A change of members waits for a majority of the voters.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// The subcommands that list and change a running cluster's members.
 #[derive(Subcommand, Clone, Debug)]
 pub enum MembersCommand {
     /// List the members and voters of a running cluster.

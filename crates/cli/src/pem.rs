@@ -8,7 +8,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// A file, and the parameter that names it, for people.
+/// A file, and the parameter that names it, for operators.
 pub struct NamedFile {
     parameter: &'static str,
     path: PathBuf,
@@ -44,6 +44,7 @@ impl NamedFile {
         Ok(certificates)
     }
 
+    /// Reads the file's private key.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>> {
         PrivateKeyDer::from_pem_file(self.path())
             .with_context(|| self.says("contains no readable private key"))

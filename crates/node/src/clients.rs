@@ -139,6 +139,7 @@ pub struct Labels {
 }
 
 impl Labels {
+    /// The name of the connection's ACL user.
     pub fn user(&self) -> &[u8] {
         self.user.as_deref().unwrap_or(DEFAULT_USER)
     }

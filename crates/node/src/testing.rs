@@ -22,7 +22,9 @@ pub const START_MS: u64 = 1_700_000_000_000;
 
 /// See the module.
 pub struct TestNode {
+    /// The node under test.
     pub node: Arc<Node>,
+    /// Its workers, which the test drives.
     pub workers: Vec<Worker>,
     outbox: Arc<Outbox>,
     now_ms: u64,
@@ -31,6 +33,7 @@ pub struct TestNode {
 
 /// A connection to it.
 pub struct TestClient {
+    /// The connection's state.
     pub session: Session,
     /// What came of the last command.
     pub flow: Flow,
@@ -68,6 +71,7 @@ impl TestNode {
         self.client_on(0)
     }
 
+    /// Connects a client to the given worker.
     pub fn client_on(&mut self, worker: u32) -> TestClient {
         let slot = self.next_slot;
         self.next_slot += 1;
@@ -79,6 +83,7 @@ impl TestNode {
         TestClient { session, flow: Flow::Continue, out: ReplyBuf::new() }
     }
 
+    /// Advances the simulated clock.
     pub fn pass_ms(&mut self, millis: u64) {
         self.now_ms += millis;
     }
@@ -122,6 +127,7 @@ impl TestNode {
 }
 
 impl TestClient {
+    /// Runs a command in a turn that the caller has begun.
     pub fn run_within_turn(&mut self, worker: &mut Worker, words: &[&[u8]]) {
         let mut bytes = Vec::new();
         let mut spans = Vec::new();

@@ -10,6 +10,7 @@ use crate::replication::LinkState;
 pub struct FollowerView {
     /// Which state of [`crate::replication::Replication`] the rest is of.
     version: u64,
+    /// The epoch history of the local log.
     pub epochs: EpochTable,
     /// The node to forward commands to, if the leader is known.
     pub leader: Option<NodeId>,

@@ -17,9 +17,11 @@ pub struct Cpu {
     pub user: f64,
     /// The same of its children.
     pub system_children: f64,
+    /// User time of child processes.
     pub user_children: f64,
 }
 
+/// Reads this process's CPU time from `/proc`.
 pub fn cpu() -> Cpu {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The name is in parentheses and may hold anything.

@@ -21,13 +21,16 @@ pub enum Source {
     BuiltIn,
     /// This node's `aclfile`, as read at start-up.
     File,
+    /// ACL SETUSER, through the replicated catalog.
     Catalog(ForwardingKey),
 }
 
 /// A named user.
 #[derive(Clone)]
 pub struct Account {
+    /// The username.
     pub name: Arc<[u8]>,
+    /// Its passwords and permissions.
     pub user: User,
     pub(crate) source: Source,
     /// The password is each node's `requirepass`. Only the default user can have this.
@@ -35,6 +38,7 @@ pub struct Account {
 }
 
 impl Account {
+    /// The unrestricted `default` user.
     pub fn built_in() -> Account {
         let (name, user) = (DEFAULT_USER.into(), User::unrestricted());
         Account { name, user, source: Source::BuiltIn, uses_requirepass: true }
@@ -105,6 +109,7 @@ impl Account {
     }
 }
 
+/// Whether `requirepass` is set.
 pub fn has_requirepass(settings: &Settings) -> bool {
     !settings.requirepass.read().unwrap_or_else(PoisonError::into_inner).is_empty()
 }

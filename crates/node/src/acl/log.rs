@@ -18,13 +18,18 @@ const TEXT_BYTES_MAX: usize = 4_096;
 /// The kind of thing that was denied.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
+    /// A failed login.
     Auth,
+    /// A forbidden command.
     Command,
+    /// A forbidden key.
     Key,
+    /// A forbidden channel.
     Channel,
 }
 
 impl Cause {
+    /// The `reason` field of ACL LOG.
     pub fn name(self) -> &'static str {
         ["auth", "command", "key", "channel"][self as usize]
     }
@@ -33,20 +38,28 @@ impl Cause {
 /// One denial.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Event {
+    /// The kind of denial.
     pub cause: Cause,
     /// `toplevel`, `multi` or `lua`.
     pub context: &'static str,
+    /// The command, key or channel that was denied.
     pub object: Vec<u8>,
+    /// The user that was denied.
     pub username: Vec<u8>,
 }
 
 /// A group of equal events.
 #[derive(Clone)]
 pub struct LogEntry {
+    /// The denial that this entry groups.
     pub event: Event,
+    /// The `entry-id` field of ACL LOG.
     pub id: u64,
+    /// The number of occurrences.
     pub count: u64,
+    /// The first occurrence, in Unix milliseconds.
     pub created_ms: u64,
+    /// The latest occurrence, in Unix milliseconds.
     pub updated_ms: u64,
     /// The CLIENT LIST line of the last client that was denied.
     pub client_info: Vec<u8>,
@@ -61,14 +74,17 @@ pub struct DenialLog {
 }
 
 impl DenialLog {
+    /// Locks and returns the entries.
     pub fn entries(&self) -> MutexGuard<'_, VecDeque<LogEntry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The number of denials of one kind, for INFO.
     pub fn count(&self, cause: Cause) -> u64 {
         self.counts[cause as usize].load(Relaxed)
     }
 
+    /// Zeroes the counts but keeps the entries.
     pub fn reset_counts(&self) {
         self.counts.iter().for_each(|count| count.store(0, Relaxed));
     }

@@ -17,6 +17,7 @@ pub struct Acl {
     pub(crate) awaited_lsn: AtomicU64,
     /// When to stop waiting for it, on the lease clock. 0 if nothing is awaited.
     pub(crate) awaited_until_ms: AtomicU64,
+    /// Recent denials, for ACL LOG.
     pub log: DenialLog,
 }
 
@@ -25,6 +26,7 @@ pub struct Acl {
 pub struct Users {
     /// The catalog version that it was built from.
     pub(crate) version: u64,
+    /// All accounts by username.
     pub accounts: BTreeMap<Arc<[u8]>, Arc<Account>>,
     pub(crate) from_file: Vec<Arc<Account>>,
     /// The catalog's entries, to avoid parsing unchanged ones again.
@@ -32,10 +34,12 @@ pub struct Users {
 }
 
 impl Users {
+    /// Looks up an account by username.
     pub fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
         self.accounts.get(name)
     }
 
+    /// The `default` user, which always exists.
     pub fn default_account(&self) -> &Arc<Account> {
         &self.accounts[DEFAULT_USER]
     }

@@ -20,6 +20,7 @@ pub enum NewChannels {
 }
 
 impl NewChannels {
+    /// Reads `acl-pubsub-default`.
     pub fn configured(settings: &Settings) -> NewChannels {
         match settings.acl_pubsub_default.load(Relaxed) {
             0 => NewChannels::None,

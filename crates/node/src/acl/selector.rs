@@ -116,10 +116,12 @@ impl Selector {
         self.channels.as_ref().is_none_or(|all| all.iter().any(|it| it == pattern))
     }
 
+    /// The command permissions, as ACL rules.
     pub fn describe_commands(&self) -> Vec<u8> {
         self.commands.describe()
     }
 
+    /// The key patterns, as ACL rules.
     pub fn describe_keys(&self) -> Vec<u8> {
         let Some(keys) = &self.keys else { return b"~*".to_vec() };
         let rules = keys.iter().map(|(pattern, rights)| {
@@ -133,6 +135,7 @@ impl Selector {
         rules.collect::<Vec<_>>().join(&b' ')
     }
 
+    /// The channel patterns, as ACL rules.
     pub fn describe_channels(&self) -> Vec<u8> {
         let Some(channels) = &self.channels else { return b"&*".to_vec() };
         let rules = channels.iter().map(|pattern| [b"&", &pattern[..]].concat());

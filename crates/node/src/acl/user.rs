@@ -132,6 +132,7 @@ impl User {
         Err(closest)
     }
 
+    /// The `flags` field of ACL GETUSER.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_on { "on" } else { "off" }];
         flags.extend(self.passwords.is_none().then_some("nopass"));

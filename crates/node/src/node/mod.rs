@@ -51,6 +51,7 @@ pub struct Node {
     pub tracking: Arc<Tracking>,
     /// Commands that take long.
     pub long_calls: LongCalls,
+    /// The script cache and the running scripts.
     pub scripting: Scripting,
     /// Clients that wait for a list or a sorted set.
     pub waiters: Waiters,

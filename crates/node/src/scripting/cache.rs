@@ -17,7 +17,9 @@ const EVICTABLE_MAX: usize = 500;
 /// How long a script stays cached.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Retention {
+    /// It may be evicted to make room.
     Evictable,
+    /// It stays until SCRIPT FLUSH.
     UntilFlush,
 }
 
@@ -42,6 +44,7 @@ impl CachedScript {
     }
 }
 
+/// This node's scripts by SHA-1 digest.
 #[derive(Default)]
 pub struct ScriptCache {
     state: Mutex<State>,
@@ -57,10 +60,12 @@ struct State {
 }
 
 impl ScriptCache {
+    /// Looks up a script by digest.
     pub fn get(&self, sha: &Sha) -> Option<Arc<CachedScript>> {
         lock(&self.state).scripts.get(sha).cloned()
     }
 
+    /// The number of cached scripts.
     pub fn count(&self) -> usize {
         lock(&self.state).scripts.len()
     }
@@ -102,6 +107,7 @@ impl ScriptCache {
         lock(&self.state).evictable.retain(|other| other != sha);
     }
 
+    /// Removes all scripts.
     pub fn flush(&self) {
         let mut state = lock(&self.state);
         for cached in std::mem::take(&mut *state).scripts.values() {

@@ -18,7 +18,9 @@ pub use slow::{Flavor, SlowScript, SlowScripts};
 
 /// The scripting state that all workers share.
 pub struct Scripting {
+    /// The scripts that EVALSHA can run.
     pub cache: ScriptCache,
+    /// Scripts that have run past the busy threshold.
     pub slow: SlowScripts,
     /// Runs that needed the exclusive gate.
     pub exclusive_runs: CachePadded<AtomicU64>,
@@ -36,6 +38,7 @@ impl Scripting {
         }
     }
 
+    /// The total size of the workers' Lua heaps.
     pub fn heap_bytes(&self) -> u64 {
         self.heap_bytes.iter().map(|bytes| bytes.load(Relaxed)).sum()
     }

@@ -20,7 +20,9 @@ const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write com
 /// Whether code was started by EVAL or by FCALL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Flavor {
+    /// Started by EVAL or EVALSHA.
     Script,
+    /// Started by FCALL.
     Function,
 }
 
@@ -44,10 +46,14 @@ impl Flavor {
     }
 }
 
+/// A script that has run past the busy threshold.
 #[derive(Clone)]
 pub struct SlowScript {
+    /// Whether it is a script or a function.
     pub flavor: Flavor,
+    /// The command that started it.
     pub command: Vec<Vec<u8>>,
+    /// When it started.
     pub started: Instant,
     pub(crate) has_written: bool,
     pub(crate) is_killed: bool,
@@ -91,6 +97,7 @@ impl SlowScripts {
         lock(&self.0).get(&worker).is_some_and(|script| script.is_killed)
     }
 
+    /// The script that has been running longest.
     pub fn oldest(&self) -> Option<SlowScript> {
         lock(&self.0).values().min_by_key(|script| script.started).cloned()
     }

@@ -70,6 +70,7 @@ impl Login {
         Login { account: Some(Arc::clone(account)), ..Login::default() }
     }
 
+    /// The name of the current user.
     pub fn name(&self) -> &[u8] {
         self.account.as_ref().map_or(DEFAULT_USER, |account| &account.name)
     }

@@ -38,7 +38,9 @@ pub enum Mode {
 /// The options of CLIENT TRACKING ON.
 #[derive(Default)]
 pub struct Options {
+    /// Selects the keys that are tracked.
     pub mode: Mode,
+    /// Suppresses invalidations for the client's own writes.
     pub noloop: bool,
     /// The id of the client that receives the messages.
     pub redirect: Option<u64>,
@@ -48,6 +50,7 @@ pub struct Options {
 
 /// Present on a session while tracking is on.
 pub struct ClientTracking {
+    /// The options given to CLIENT TRACKING.
     pub options: Options,
     /// CLIENT CACHING applies to the next command or transaction.
     pub caching: bool,

@@ -16,6 +16,7 @@ use crate::table::Entry;
 
 /// See the module.
 pub struct Waiter {
+    /// The blocked connection.
     pub address: Address,
     pub(crate) db: u8,
     pub(crate) protocol: Protocol,

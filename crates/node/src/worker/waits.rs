@@ -19,6 +19,7 @@ use crate::table::Entry;
 use crate::waiters::{Answer, Request, State, Waiter};
 use crate::worker::Flow;
 
+/// The reply to a command ended by CLIENT UNBLOCK with ERROR.
 pub const UNBLOCKED_BY_CLIENT: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 const UNKNOWN: &str = "UNKNOWN the leader changed after the command ran; the element may or may not have been \
      removed";

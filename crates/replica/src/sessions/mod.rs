@@ -53,6 +53,7 @@ pub struct Sessions {
 /// The minimum read position for connections that predate a reload of the data.
 #[derive(Clone, Copy, Default)]
 pub struct Floor {
+    /// The applied position before the reload.
     pub seen: Position,
     /// Connections with a smaller number existed.
     pub before_client: u64,
@@ -93,11 +94,13 @@ impl Sessions {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
+    /// A counter that changes whenever [`Self::floor`] does.
     #[inline]
     pub fn floors(&self) -> u64 {
         self.floors.load(Ordering::Acquire)
     }
 
+    /// The current minimum read position.
     pub fn floor(&self) -> Floor {
         *self.floor.lock().unwrap_or_else(PoisonError::into_inner)
     }

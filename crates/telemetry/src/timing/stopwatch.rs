@@ -17,6 +17,7 @@ pub struct Stopwatch {
 pub struct Lap(u64);
 
 impl Stopwatch {
+    /// Creates a running stopwatch.
     pub fn new() -> Stopwatch {
         let clock = Clock::new();
         Stopwatch { lap: Lap(clock.raw()), clock }

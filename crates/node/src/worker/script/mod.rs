@@ -99,11 +99,13 @@ impl Worker {
         runtime
     }
 
+    /// Puts the Lua runtime back and publishes its heap size.
     pub fn return_runtime(&mut self, runtime: Box<Runtime>) {
         self.node.scripting.set_heap_bytes(self.index, runtime.engine.memory());
         self.scripts.runtime = Some(runtime);
     }
 
+    /// Runs `body` with this worker's Lua runtime.
     pub fn with_runtime<T>(&mut self, body: impl FnOnce(&mut Worker, &mut Runtime) -> T) -> T {
         let mut runtime = self.take_runtime();
         let result = body(self, &mut runtime);

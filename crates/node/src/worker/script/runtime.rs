@@ -33,13 +33,16 @@ pub(crate) struct CompiledScript {
     pub(crate) target: Target,
 }
 
+/// A function library in one worker's Lua VM.
 pub struct LoadedLibrary {
+    /// Its source code.
     pub source: Arc<[u8]>,
     /// Empty if the library failed to load on this worker.
     pub functions: Vec<LibraryFunction>,
     plan: Plan,
 }
 
+/// A worker's Lua VM and the code loaded into it.
 pub struct Runtime {
     pub(crate) engine: Engine,
     scripts: HashMap<Sha, CompiledScript>,
