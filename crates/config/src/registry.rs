@@ -1,6 +1,7 @@
 //! Every parameter, declared once: CONFIG, the configuration file, the command line and the
 //! documentation read this.
 
+mod backup;
 mod foreign;
 mod freshness;
 mod logging;
@@ -93,6 +94,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Encodings", ENCODINGS),
     ("Slow log and latency", TIMING),
     ("Scripting", SCRIPTING),
+    ("Backups", backup::BACKUP),
     ("Server log", LOGGING),
     ("Process", process::PROCESS),
     ("Other", OTHERS),

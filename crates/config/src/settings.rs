@@ -2,6 +2,7 @@
 //!
 //! The parameter registry defines their names, syntax and ranges.
 
+mod backup;
 mod freshness;
 mod logging;
 mod process;
@@ -17,6 +18,7 @@ use trefoil_replication::single_leader::AckPolicy;
 
 use crate::{SavePoint, Value};
 
+pub use backup::BackupSettings;
 pub use freshness::{FollowerWrites, FreshnessSettings};
 pub use logging::LoggingSettings;
 pub use process::{Directive, ProcessSettings};
@@ -113,6 +115,8 @@ pub struct Settings {
     pub lua_memory_limit: AtomicU64,
     /// Level, destination and format of the server log.
     pub logging: LoggingSettings,
+    /// Log archiving and scheduled base backups.
+    pub backup: BackupSettings,
     /// The server process.
     pub process: ProcessSettings,
     /// The number of databases that clients can use.
@@ -254,6 +258,7 @@ impl Default for Settings {
             busy_reply_threshold_ms: AtomicU64::new(5_000),
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
+            backup: BackupSettings::default(),
             process: ProcessSettings::default(),
             databases: AtomicU64::new(16),
             save_points: RwLock::default(),

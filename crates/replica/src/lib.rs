@@ -8,10 +8,12 @@
 
 pub mod applier;
 pub mod apply_queue;
+pub mod backup_state;
 pub mod control_plane;
 pub mod data_dir;
 pub mod diverged;
 pub mod exclusive;
+pub mod export;
 pub mod follower_view;
 pub mod host;
 #[cfg(all(test, shuttle))]

@@ -6,6 +6,7 @@
 //! Invariants: a counter falls only by a restart or by CONFIG RESETSTAT; a name that was released is
 //! not given another meaning.
 
+mod backup;
 mod data;
 mod links;
 mod metric;
@@ -32,6 +33,7 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("The process", process::METRICS),
     ("Clients and commands", server::METRICS),
     ("Data, log and snapshots", data::METRICS),
+    ("Backups (reported by a leader with `backup-to`)", backup::METRICS),
     ("Replication", replication::METRICS),
     ("Followers (reported by the leader)", links::OF_FOLLOWERS),
     ("Leader link (reported by followers)", links::OF_LEADER),

@@ -17,6 +17,7 @@ use trefoil_store::Keyspace;
 use trefoil_telemetry::timing::Timing;
 
 use crate::apply_queue::ApplyQueue;
+use crate::backup_state::BackupState;
 use crate::control_plane::ControlPlane;
 use crate::exclusive::{ExclusiveGate, Wake};
 use crate::host::Host;
@@ -52,6 +53,8 @@ pub struct Replica {
     pub settings: Settings,
     /// Who wants a snapshot and how the last one went.
     pub snapshots: SnapshotStatus,
+    /// Open exports and the status of the log archive.
+    pub backup: BackupState,
     /// What took long.
     pub timing: Timing,
     /// Reasons why commands of every session are looked at twice (a pause, for instance); 0: none.
@@ -108,6 +111,7 @@ impl Replica {
             exclusive: ExclusiveGate::new(workers + 4),
             settings,
             snapshots: SnapshotStatus::default(),
+            backup: BackupState::default(),
             timing: Timing::default(),
             special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),
             outbox: Outbox::default(),

@@ -460,6 +460,7 @@ impl<D: Disk> LogDriver<D> {
     fn retain(&mut self) -> Result<(), LogFailure> {
         self.covered = self.queue.take_retain().unwrap_or(self.covered);
         let needed_after = self.queue.needed_after().unwrap_or(self.covered).min(self.covered);
+        let needed_after = self.queue.backup_hold.apply(needed_after, || self.writer.segments());
         if needed_after <= self.retained_after {
             return Ok(());
         }

@@ -1,5 +1,6 @@
 //! The write path of the write-ahead log: queueing, ordering, group commit and syncing.
 
+mod backup_hold;
 mod driver;
 mod group_commit;
 mod merge;
@@ -8,6 +9,7 @@ mod received;
 mod syncer;
 mod task;
 
+pub use backup_hold::BackupHold;
 pub use driver::{Clock, LogDriver, LogFailure, Progress, Turn};
 pub use queue::{Extent, LogHealth, LogQueue, Stop};
 pub use received::{Received, ReceivedRun};

@@ -19,7 +19,7 @@ use trefoil_store::record::LogBatch;
 use crate::sync::{
     AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering,
 };
-use crate::wal::{Received, Task, Ticket};
+use crate::wal::{BackupHold, Received, Task, Ticket};
 
 /// The log thread's polling interval.
 pub(super) const POLL: Duration = Duration::from_millis(1);
@@ -59,6 +59,8 @@ pub struct LogQueue {
     extent: Mutex<Option<Extent>>,
     /// Followers need the records behind this one; `u64::MAX`: none does.
     needed_after: AtomicU64,
+    /// The log that backups still have to read.
+    pub backup_hold: BackupHold,
     /// Bytes of records written since an arbitrary beginning.
     bytes_logged: AtomicU64,
     /// The longest sync since it was last asked for, nanoseconds.
@@ -138,6 +140,7 @@ impl LogQueue {
             durable: AtomicU64::new(end.0),
             extent: Mutex::new(None),
             needed_after: AtomicU64::new(u64::MAX),
+            backup_hold: BackupHold::default(),
             bytes_logged: AtomicU64::new(0),
             longest_sync: AtomicU64::new(0),
         }

@@ -1,6 +1,7 @@
 //! INFO. Sections and fields use Redis's names where the meaning is the same. Other fields start
 //! with `trefoil_` or describe the log.
 
+mod backup;
 mod cluster;
 mod commands;
 mod memory;

@@ -156,6 +156,7 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("log_durable_lsn", log.durable().0);
     lines.field("log_bytes_written", log.bytes_logged());
     lines.field("log_bytes_queued", log.bytes());
+    super::backup::write(seen.node, seen.now_ms, lines);
 }
 
 fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {

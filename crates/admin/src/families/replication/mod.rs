@@ -1,5 +1,6 @@
 //! REPLICATION: inspects guarantees, lag, members and diverged archives.
 
+mod backup;
 mod copy;
 mod diff;
 mod diverged;
@@ -29,6 +30,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     },
     run: container,
     subcommands: &[
+        backup::BACKUP,
         diverged::DIVERGED,
         members::FORGET,
         HELP,
@@ -75,6 +77,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    current values, reapply writes to unchanged keys, or delete them.",
             "DIVERGED FETCH <id> <offset> | STORE <file> <offset> <bytes> | STORE <file> <length> END",
             "    Copies an archive to the leader, where it can be applied: `trefoil diverged apply`.",
+            "BACKUP SOURCE | BEGIN <lsn> | NEXT",
+            "    Stream a consistent copy of the data: `trefoil backup create`.",
             "RECEIPTS",
             "    Past log truncations and the acknowledgement policy at the time.",
             "VERIFY",

@@ -1,0 +1,82 @@
+//! REPLICATION BACKUP: the protocol with which `trefoil backup create` reads a node's data.
+
+use std::sync::Arc;
+
+use trefoil_clock::Lsn;
+use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::Replica;
+use trefoil_replica::export::{self, Piece};
+
+use super::ABOUT;
+use crate::families::fields::Fields;
+
+pub(super) const BACKUP: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "backup",
+        flags: ABOUT.flags.with(Flags::ADMIN).with(Flags::NOSCRIPT).with(Flags::NO_MULTI),
+        arity: -3,
+        summary: "Streams a consistent copy of this node's data to `trefoil backup create`.",
+        complexity: "O(N) in the size of the data, over all calls",
+        ..ABOUT
+    },
+    backup,
+);
+
+fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    let (client, now_ms) = (call.session.address.id, call.worker.writer.now_ms);
+    let failed = |error: std::io::Error| CommandError::Detailed(format!("ERR {error}"));
+    let fields = match (&call.args.get(2).to_ascii_uppercase()[..], call.args.len()) {
+        (b"SOURCE", 3) => source(&node),
+        (b"BEGIN", 4) => {
+            let at_least = parse_u64(call.args.get(3)).ok_or(CommandError::NotInteger)?;
+            export::begin(&node, client, Lsn(at_least), now_ms).map_err(failed)?;
+            source(&node)
+        }
+        (b"NEXT", 3) => piece(export::next(&node, client, now_ms).map_err(failed)?),
+        _ => return Err(CommandError::Syntax),
+    };
+    fields.write(&mut call.reply());
+    Ok(Flow::Continue)
+}
+
+fn source(replica: &Replica) -> Fields {
+    let (member, members) = export::member_names(replica);
+    let others = replica.regions.iter().flat_map(|regions| regions.forwarding_targets());
+    let mut fields = Fields::default();
+    fields.text("stream", export::stream_id(replica));
+    fields.text("member", member);
+    fields.list("members", members);
+    fields.optional("shards", replica.keyspace.holdings().map(|it| it.serves.bits()));
+    fields.flag("leader", replica.replication.is_leading());
+    fields.flag("ready", trefoil_replica::readiness::readiness(replica).is_ok());
+    fields.optional("committed", export::committed(replica).map(|lsn| lsn.0));
+    fields.number("last", replica.keyspace.sequencer().last_lsn().0);
+    fields.list("others", others.map(|other| format!("{}:{}", other.host, other.port)).collect());
+    fields
+}
+
+fn piece(piece: Piece) -> Fields {
+    let mut fields = Fields::default();
+    match piece {
+        Piece::Wait => fields.text("kind", "wait"),
+        Piece::Log(bytes) => {
+            fields.text("kind", "log");
+            fields.text("bytes", bytes);
+        }
+        Piece::Snapshot { bytes, total } => {
+            fields.text("kind", "snapshot");
+            fields.number("total", total);
+            fields.text("bytes", bytes);
+        }
+        Piece::End { position, hlc, keys } => {
+            fields.text("kind", "end");
+            fields.number("epoch", position.epoch.0);
+            fields.number("lsn", position.lsn.0);
+            fields.number("hlc", hlc.0);
+            fields.number("keys", keys);
+        }
+    }
+    fields
+}

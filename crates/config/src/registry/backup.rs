@@ -1,0 +1,45 @@
+//! Parameters for log archiving and scheduled base backups.
+
+use super::{Parameter, Place, Shape, parameter};
+
+const DURATION_MAX: i64 = i32::MAX as i64;
+
+pub(super) const BACKUP: &[Parameter] = &[
+    parameter(
+        "backup-to",
+        Shape::Text,
+        Place::Text(|s| &s.backup.location),
+        "",
+        "Folder, or `s3://`, `gs://` or `az://` URL, for the log archive and scheduled base \
+         backups. Use the same value on every node. Empty disables both.",
+    )
+    .at_start(),
+    parameter(
+        "backup-interval",
+        Shape::Integer(1, DURATION_MAX),
+        Place::Number(|s| &s.backup.interval_s),
+        "86400",
+        "Seconds between scheduled base backups.",
+    ),
+    parameter(
+        "backup-retention",
+        Shape::Integer(0, DURATION_MAX),
+        Place::Number(|s| &s.backup.retention_s),
+        "604800",
+        "Seconds for which restore points are kept; 0 keeps them forever.",
+    ),
+    parameter(
+        "backup-log-interval",
+        Shape::Integer(50, DURATION_MAX),
+        Place::Number(|s| &s.backup.log_interval_ms),
+        "10000",
+        "Milliseconds between uploads of new log records. Losing all nodes loses about this much.",
+    ),
+    parameter(
+        "backup-late-after",
+        Shape::Integer(100, DURATION_MAX),
+        Place::Number(|s| &s.backup.late_after_ms),
+        "60000",
+        "Raise an alert when an upload of log records is overdue by this many milliseconds.",
+    ),
+];

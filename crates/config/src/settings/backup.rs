@@ -1,0 +1,37 @@
+//! Settings of log archiving and scheduled base backups.
+
+use std::sync::RwLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The values of the `backup-*` parameters.
+pub struct BackupSettings {
+    /// A folder or a URL; empty disables archiving.
+    pub location: RwLock<Vec<u8>>,
+    /// The time between base backups.
+    pub interval_s: AtomicU64,
+    /// How far back restore points are kept; 0 means forever.
+    pub retention_s: AtomicU64,
+    /// The time between uploads of new log records.
+    pub log_interval_ms: AtomicU64,
+    /// How long an upload may be overdue before the archive counts as late.
+    pub late_after_ms: AtomicU64,
+}
+
+impl BackupSettings {
+    /// How long a committed write may wait for its upload before the archive counts as late.
+    pub fn lag_limit_ms(&self) -> u64 {
+        self.log_interval_ms.load(Relaxed) + self.late_after_ms.load(Relaxed)
+    }
+}
+
+impl Default for BackupSettings {
+    fn default() -> BackupSettings {
+        BackupSettings {
+            location: RwLock::default(),
+            interval_s: AtomicU64::new(86_400),
+            retention_s: AtomicU64::new(604_800),
+            log_interval_ms: AtomicU64::new(10_000),
+            late_after_ms: AtomicU64::new(60_000),
+        }
+    }
+}
