@@ -5,7 +5,6 @@
 //! old start, of another cluster, or nonsense, and is judged by its receiver.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -13,12 +12,12 @@ use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 
 use crate::control::{Done, Region, Request, RequestError, RequestId};
 use crate::raft;
-use crate::state::{Member, ResignReason};
+use crate::state::{Member, PeerAddress, ResignReason};
 
 /// The first byte of a datagram; another one is of another release.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 /// The longest datagram, bytes.
-pub(crate) const DATAGRAM_BYTES_MAX: usize = 60_000;
+pub(crate) const DATAGRAM_BYTES_MAX: usize = 32 << 20;
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,6 +26,8 @@ pub(crate) struct Datagram {
     pub(crate) cluster: ClusterId,
     /// The sender.
     pub(crate) from: NodeId,
+    /// The intended receiver, if the sender knows it. Another node may have taken over its address.
+    pub(crate) to: Option<NodeId>,
     /// Up to where its disk has, or had since it started, the control log.
     pub(crate) held: raft::Index,
     /// What it says.
@@ -57,7 +58,7 @@ pub(crate) enum Message {
     /// The raft leader to a node: you are a member.
     Joined,
     /// A member to a node that asked for the raft leader: it is there.
-    Redirect(SocketAddr),
+    Redirect(PeerAddress),
     /// The raft leader to a node: not as you are.
     JoinRefused(JoinRefused),
     /// A member to the raft leader: somebody wants this.
@@ -79,7 +80,7 @@ pub(crate) enum Message {
     /// A lone node to a member of another cluster that sends to its address.
     Alone {
         /// The peer address that the lone node announces.
-        address: SocketAddr,
+        address: PeerAddress,
         /// When its data directory was created, in Unix milliseconds.
         created_ms: u64,
     },

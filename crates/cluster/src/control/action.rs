@@ -1,7 +1,6 @@
 //! What a control wants done: every side effect is listed here.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use trefoil_clock::{ClusterId, Epoch, NodeId};
@@ -9,7 +8,7 @@ use trefoil_replication::single_leader::Acks;
 
 use super::{ControlView, Done, Event, RequestError, RequestId};
 use crate::raft;
-use crate::state::Directive;
+use crate::state::{Directive, PeerAddress};
 
 /// Names a write; they ascend over the life of a process, also over a reset.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -29,8 +28,10 @@ pub enum ControlWrite {
 pub enum Action {
     /// Seal it and send it. It may be lost.
     Send {
-        /// Where.
-        to: SocketAddr,
+        /// The receiver's last known address.
+        to: PeerAddress,
+        /// The receiver, if known. A connection to this node takes precedence over the address.
+        node: Option<NodeId>,
         /// What.
         datagram: Vec<u8>,
     },

@@ -5,13 +5,12 @@
 //! just started nobody speaks, and what was proposed has to do: without it nobody could ask for votes.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 use trefoil_clock::NodeId;
 
 use super::Control;
 use crate::raft::{Payload, Start};
-use crate::state::Command;
+use crate::state::{Command, PeerAddress};
 
 /// Nodes that are no members and were heard lately.
 const STRANGERS_MAX: usize = 64;
@@ -20,11 +19,11 @@ const STRANGERS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Book {
     /// Where members of this cluster speak from.
-    heard: BTreeMap<NodeId, SocketAddr>,
+    heard: BTreeMap<NodeId, PeerAddress>,
     /// Where nodes speak from that ask to be taken in.
-    asking: BTreeMap<NodeId, SocketAddr>,
+    asking: BTreeMap<NodeId, PeerAddress>,
     /// What members said that was in the log at the start, agreed upon or not.
-    written: BTreeMap<NodeId, SocketAddr>,
+    written: BTreeMap<NodeId, PeerAddress>,
 }
 
 impl Book {
@@ -41,30 +40,30 @@ impl Book {
         Book { written, ..Book::default() }
     }
 
-    pub(super) fn note_heard(&mut self, node: NodeId, from: SocketAddr) {
+    pub(super) fn note_heard(&mut self, node: NodeId, from: &PeerAddress) {
         if self.heard.len() < STRANGERS_MAX || self.heard.contains_key(&node) {
-            self.heard.insert(node, from);
+            self.heard.insert(node, from.clone());
         }
     }
 
-    pub(super) fn note_asking(&mut self, node: NodeId, from: SocketAddr) {
+    pub(super) fn note_asking(&mut self, node: NodeId, from: &PeerAddress) {
         if self.asking.len() >= STRANGERS_MAX && !self.asking.contains_key(&node) {
             self.asking.pop_first();
         }
-        self.asking.insert(node, from);
+        self.asking.insert(node, from.clone());
     }
 
     /// Where a node waits to be told whether it is taken in.
-    pub(super) fn asking(&self, node: NodeId) -> Option<SocketAddr> {
-        self.asking.get(&node).copied()
+    pub(super) fn asking(&self, node: NodeId) -> Option<PeerAddress> {
+        self.asking.get(&node).cloned()
     }
 }
 
 impl Control {
-    pub(super) fn address(&self, node: NodeId) -> Option<SocketAddr> {
-        let said = self.state.members.get(&node).map(|member| member.addresses.peers);
-        let heard = self.book.heard.get(&node).copied();
-        let written = self.book.written.get(&node).copied();
+    pub(super) fn address(&self, node: NodeId) -> Option<PeerAddress> {
+        let said = self.state.members.get(&node).map(|member| member.addresses.peers.clone());
+        let heard = self.book.heard.get(&node).cloned();
+        let written = self.book.written.get(&node).cloned();
         if self.is_start_agreed() { said.or(heard) } else { heard.or(written).or(said) }
     }
 }

@@ -94,7 +94,7 @@ impl Control {
     fn tell(&mut self, to: trefoil_clock::NodeId, message: Message, out: &mut Vec<Action>) {
         let is_of_joining = matches!(message, Message::Joined | Message::JoinRefused(_));
         match self.book.asking(to).filter(|_| is_of_joining) {
-            Some(address) => self.send_to(address, message, out),
+            Some(address) => self.reply(to, &address, message, out),
             None => self.send(to, message, out),
         }
     }

@@ -1,14 +1,13 @@
 //! What happened, for people: to be logged, counted, published.
 
 use std::fmt;
-use std::net::SocketAddr;
 
 use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
 
 use crate::controller::Lack;
 use crate::message::JoinRefused;
 use crate::raft::Index;
-use crate::state::RevokeReason;
+use crate::state::{PeerAddress, RevokeReason};
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -88,7 +87,7 @@ pub enum Event {
         /// The cluster that it joins.
         cluster: ClusterId,
         /// The member that reached it.
-        member: SocketAddr,
+        member: PeerAddress,
     },
 }
 

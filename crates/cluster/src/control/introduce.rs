@@ -2,14 +2,12 @@
 //!
 //! Said again and again until it is agreed upon. Who does not lead consensus says who does.
 
-use std::net::SocketAddr;
-
 use trefoil_clock::{ClusterId, NodeId};
 
 use super::{Action, Control, Event};
 use crate::message::{Admission, Join, JoinRefused, Message};
 use crate::raft::Index;
-use crate::state::MemberKind;
+use crate::state::{MemberKind, PeerAddress};
 
 /// How soon it is said to somebody who was named.
 const REDIRECT_MS: u64 = 20;
@@ -20,9 +18,9 @@ const REFUSED_TIMES: u64 = 10;
 #[derive(Debug)]
 pub(super) struct Introduction {
     /// Whom to ask to be taken in; none: this node belongs to a cluster.
-    seeds: Option<Vec<SocketAddr>>,
+    seeds: Option<Vec<PeerAddress>>,
     /// Somebody said that the raft leader is there.
-    named: Option<SocketAddr>,
+    named: Option<PeerAddress>,
     next_ms: u64,
     /// Why it was refused last, so that people are told once.
     refused: Option<JoinRefused>,
@@ -33,7 +31,7 @@ impl Introduction {
         Introduction { seeds: None, named: None, next_ms: now_ms, refused: None }
     }
 
-    pub(super) fn join(&mut self, now_ms: u64, seeds: Vec<SocketAddr>) {
+    pub(super) fn join(&mut self, now_ms: u64, seeds: Vec<PeerAddress>) {
         *self = Introduction { seeds: Some(seeds), ..Introduction::new(now_ms) };
     }
 
@@ -43,6 +41,12 @@ impl Introduction {
 }
 
 impl Control {
+    /// Whether this node belongs to no cluster and is asking to be admitted to one.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        self.introduction.is_joining()
+    }
+
     /// Whether this start of this node, where it is reached now, is agreed upon.
     #[must_use]
     pub fn is_start_agreed(&self) -> bool {
@@ -65,9 +69,9 @@ impl Control {
         let message = || Message::Join(Join { member: self.own.clone(), admission });
         let message = message();
         if let Some(address) = self.introduction.named.take() {
-            self.send_to(address, message, out);
+            self.send_to(&address, message, out);
         } else if let Some(seeds) = &self.introduction.seeds {
-            for &address in seeds {
+            for address in seeds {
                 self.send_to(address, message.clone(), out);
             }
         } else if let Some(leader) = self.raft.leader() {
@@ -90,7 +94,7 @@ impl Control {
         &mut self,
         now_ms: u64,
         from: NodeId,
-        address: Option<SocketAddr>,
+        address: Option<&PeerAddress>,
         join: Join,
         out: &mut Vec<Action>,
     ) {
@@ -98,7 +102,7 @@ impl Control {
         let both_hold_data = [self.own.kind, join.member.kind] == [MemberKind::Data; 2];
         let fits = [Admission::Known, self.new_admission()].contains(&join.admission);
         if let Some(to) = address.filter(|_| both_hold_data && !fits) {
-            return self.send_to(to, Message::JoinRefused(JoinRefused::OtherRegion), out);
+            return self.reply(from, to, Message::JoinRefused(JoinRefused::OtherRegion), out);
         }
         if self.controller.is_some() {
             if let Some(address) = address {
@@ -113,14 +117,14 @@ impl Control {
         if let Some(to) = address
             && let Some(there) = leader.and_then(|leader| self.address(leader))
         {
-            self.send_to(to, Message::Redirect(there), out);
+            self.reply(from, to, Message::Redirect(there), out);
         }
     }
 
     /// A member's disk was replaced by what it had been before. Only who knows all that is agreed upon says so.
     pub(super) fn refuse_old_copy(
         &mut self,
-        address: SocketAddr,
+        address: &PeerAddress,
         had: Option<Index>,
         out: &mut Vec<Action>,
     ) {
@@ -130,7 +134,7 @@ impl Control {
     }
 
     /// The raft leader is there.
-    pub(super) fn on_redirect(&mut self, now_ms: u64, there: SocketAddr) {
+    pub(super) fn on_redirect(&mut self, now_ms: u64, there: PeerAddress) {
         if self.introduction_ms().is_some() {
             self.introduction.named = Some(there);
             self.introduction.next_ms = now_ms.saturating_add(REDIRECT_MS);

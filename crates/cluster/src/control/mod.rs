@@ -46,7 +46,6 @@ mod view;
 mod vote;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::net::SocketAddr;
 
 use trefoil_clock::{Epoch, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Acks;
@@ -55,7 +54,7 @@ use crate::controller::{Controller, Damping, Decision};
 use crate::lease::{Holder, Voter};
 use crate::message::Message;
 use crate::raft::{self, Index, Raft};
-use crate::state::{ControlState, Member, ResignReason, Shard};
+use crate::state::{ControlState, Member, PeerAddress, ResignReason, Shard};
 
 pub use crate::message::JoinRefused;
 pub use action::{Action, ControlWrite, Ticket};
@@ -126,7 +125,7 @@ impl Control {
     pub fn on_datagram(
         &mut self,
         now_ms: u64,
-        from: SocketAddr,
+        from: &PeerAddress,
         bytes: &[u8],
         out: &mut Vec<Action>,
     ) {

@@ -1,22 +1,23 @@
 //! What comes from others: judged, and handed to whom it is for.
 
-use std::net::SocketAddr;
-
 use trefoil_clock::NodeId;
 
 use super::{Action, Control, Event};
 use crate::message::{Datagram, Message};
+use crate::state::PeerAddress;
 
 impl Control {
     pub(super) fn receive(
         &mut self,
         now_ms: u64,
-        address: SocketAddr,
+        address: &PeerAddress,
         bytes: &[u8],
         out: &mut Vec<Action>,
     ) {
         // What is not understood is of another release, or no datagram of this program.
-        let Ok(Datagram { cluster, from, held, message }) = Datagram::decode(bytes) else { return };
+        let Ok(Datagram { cluster, from, to, held, message }) = Datagram::decode(bytes) else {
+            return;
+        };
         if from == self.own.node {
             return;
         }
@@ -25,14 +26,17 @@ impl Control {
             Message::Join(_) if lost.is_some() => self.refuse_old_copy(address, lost, out),
             // Of these the sender is, or may be, of another cluster.
             Message::Join(join) => self.on_join(now_ms, from, Some(address), join, out),
+            Message::Joined | Message::JoinRefused(_)
+                if to.is_some_and(|to| to != self.own.node) => {}
             Message::Joined => self.on_joined(cluster, out),
             Message::Redirect(there) => self.on_redirect(now_ms, there),
             Message::JoinRefused(why) => self.on_join_refused(now_ms, why, out),
             Message::Alone { address: announced, created_ms } => {
-                self.on_alone(from, [address, announced], created_ms, out);
+                self.on_alone(from, [address, &announced], created_ms, out);
             }
             Message::Rejoin(node) => self.on_rejoin(now_ms, node, cluster, address, out),
             _ if cluster != self.state.cluster => self.on_foreign_member(address, out),
+            _ if to.is_some_and(|to| to != self.own.node) => {}
             message => {
                 let is_ours = !self.introduction.is_joining();
                 // Its votes, and its word on what it has, may contradict what it said before.
@@ -98,13 +102,29 @@ impl Control {
         if to == self.own.node {
             self.inbox.push_back(message);
         } else if let Some(address) = self.address(to) {
-            self.send_to(address, message, out);
+            out.push(self.envelope(Some(to), address, message));
         }
     }
 
-    pub(super) fn send_to(&self, to: SocketAddr, message: Message, out: &mut Vec<Action>) {
+    /// Sends to whichever node is at an address.
+    pub(super) fn send_to(&self, to: &PeerAddress, message: Message, out: &mut Vec<Action>) {
+        out.push(self.envelope(None, to.clone(), message));
+    }
+
+    /// Replies to a node that need not be a member.
+    pub(super) fn reply(
+        &self,
+        node: NodeId,
+        to: &PeerAddress,
+        message: Message,
+        out: &mut Vec<Action>,
+    ) {
+        out.push(self.envelope(Some(node), to.clone(), message));
+    }
+
+    fn envelope(&self, node: Option<NodeId>, to: PeerAddress, message: Message) -> Action {
         let (cluster, from) = (self.state.cluster, self.own.node);
-        let datagram = Datagram { cluster, from, held: self.held, message }.encode();
-        out.push(Action::Send { to, datagram });
+        let datagram = Datagram { cluster, from, to: node, held: self.held, message }.encode();
+        Action::Send { to, node, datagram }
     }
 }

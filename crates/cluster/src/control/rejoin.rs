@@ -5,12 +5,11 @@
 //! directory is older than the lost member's last start: that is an unrelated node on a reused
 //! address, and its data is left alone.
 
-use std::net::SocketAddr;
-
 use trefoil_clock::{ClusterId, NodeId};
 
 use super::{Action, Control, Event};
 use crate::message::Message;
+use crate::state::PeerAddress;
 
 impl Control {
     /// Whether this node is a cluster of one that is not joining another.
@@ -19,9 +18,9 @@ impl Control {
     }
 
     /// A member of another cluster has sent a message that is only sent to members.
-    pub(super) fn on_foreign_member(&self, from: SocketAddr, out: &mut Vec<Action>) {
+    pub(super) fn on_foreign_member(&self, from: &PeerAddress, out: &mut Vec<Action>) {
         if self.is_alone() {
-            let (address, created_ms) = (self.own.addresses.peers, self.options.created_ms);
+            let (address, created_ms) = (self.own.addresses.peers.clone(), self.options.created_ms);
             self.send_to(from, Message::Alone { address, created_ms }, out);
         }
     }
@@ -31,18 +30,18 @@ impl Control {
     pub(super) fn on_alone(
         &self,
         node: NodeId,
-        addresses: [SocketAddr; 2],
+        addresses: [&PeerAddress; 2],
         created_ms: u64,
         out: &mut Vec<Action>,
     ) {
         // A generation is at least the Unix time in milliseconds of that start.
         let is_unrelated = self.state.members.values().any(|member| {
             member.node != node
-                && addresses.contains(&member.addresses.peers)
+                && addresses.contains(&&member.addresses.peers)
                 && member.generation > created_ms
         });
         if !is_unrelated && created_ms > 0 {
-            self.send_to(addresses[0], Message::Rejoin(node), out);
+            self.reply(node, addresses[0], Message::Rejoin(node), out);
         }
     }
 
@@ -52,12 +51,12 @@ impl Control {
         now_ms: u64,
         node: NodeId,
         cluster: ClusterId,
-        member: SocketAddr,
+        member: &PeerAddress,
         out: &mut Vec<Action>,
     ) {
         if node == self.own.node && self.is_alone() {
-            out.push(Action::Event(Event::Rejoining { cluster, member }));
-            self.join(now_ms, vec![member], out);
+            out.push(Action::Event(Event::Rejoining { cluster, member: member.clone() }));
+            self.join(now_ms, vec![member.clone()], out);
         }
     }
 }

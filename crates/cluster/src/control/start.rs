@@ -1,7 +1,6 @@
 //! How a control begins: from what was written down, by founding a cluster of one, or by giving that up.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 
 use trefoil_clock::ClusterId;
 
@@ -19,7 +18,7 @@ use super::{Action, Control, ControlOptions, ControlStart, ControlWrite, LocalRe
 use crate::controller::Damping;
 use crate::lease::{Holder, Voter};
 use crate::raft::{Index, Options, Payload, Raft, Start, StartError};
-use crate::state::{Command, ControlState, Member};
+use crate::state::{Command, ControlState, Member, PeerAddress};
 
 impl Control {
     /// The member records in a stored control log, oldest first: one for each start that it retains.
@@ -48,15 +47,41 @@ impl Control {
         now_ms: u64,
         out: &mut Vec<Action>,
     ) -> Result<Control, StartError> {
+        Control::with_tickets(options, &start, Tickets::default(), now_ms, out)
+    }
+
+    /// Stops joining and founds a cluster of one, because bootstrap has chosen this node. Does
+    /// nothing if a cluster has admitted it.
+    ///
+    /// # Errors
+    /// A name in `start` is too long.
+    pub fn found(
+        &mut self,
+        now_ms: u64,
+        start: &ControlStart,
+        out: &mut Vec<Action>,
+    ) -> Result<(), StartError> {
+        if self.is_joining() {
+            *self = Control::with_tickets(self.options, start, self.tickets, now_ms, out)?;
+        }
+        Ok(())
+    }
+
+    fn with_tickets(
+        options: ControlOptions,
+        start: &ControlStart,
+        mut tickets: Tickets,
+        now_ms: u64,
+        out: &mut Vec<Action>,
+    ) -> Result<Control, StartError> {
         let own = start.own.clone();
-        let mut tickets = Tickets::default();
         // A node that was to be taken in and got nothing yet has at most a term.
         let found =
             start.raft.as_ref().filter(|it| it.snapshot.is_some() || !it.entries.is_empty());
         let (written, state) = match found {
             Some(written) => (written.clone(), state_of(written, start.cluster)?),
             None => {
-                let state = founded(&start)?;
+                let state = founded(start)?;
                 let written = Start::founding(own.node, snapshot::encode(&state));
                 let write = ControlWrite::Raft(written.write());
                 out.push(Action::Persist { ticket: tickets.begin_anew(), write });
@@ -108,7 +133,7 @@ impl Control {
 
     /// Gives up the cluster of one and asks these to be taken in. Nothing happens to a member of a
     /// cluster of several.
-    pub fn join(&mut self, now_ms: u64, seeds: Vec<SocketAddr>, out: &mut Vec<Action>) {
+    pub fn join(&mut self, now_ms: u64, seeds: Vec<PeerAddress>, out: &mut Vec<Action>) {
         let is_own = |node| node == self.own.node;
         let is_alone = self.raft.config().members().all(is_own) && !self.state.is_managed();
         if self.mute || self.introduction.is_joining() || !is_alone {

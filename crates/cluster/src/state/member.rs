@@ -1,9 +1,9 @@
 //! A member: a node that belongs to the cluster, whether it is reachable or not.
 
-use std::net::SocketAddr;
-
 use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
+
+use super::Addresses;
 
 /// What a node does for the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -12,17 +12,6 @@ pub enum MemberKind {
     Data,
     /// It votes only: for sites with two data nodes (pitfall 31).
     Witness,
-}
-
-/// Where a node is reached.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Addresses {
-    /// Other nodes: links over TCP, agreement and gossip over UDP on the same number.
-    pub peers: SocketAddr,
-    /// The host that clients are told.
-    pub client_host: String,
-    /// The port that clients are told; 0: it serves none.
-    pub client_port: u16,
 }
 
 /// Where a node stands.

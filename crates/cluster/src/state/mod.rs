@@ -9,6 +9,7 @@
 //! * between a revocation and the next grant nobody leads;
 //! * only members are known to have held anything.
 
+mod address;
 mod apply;
 mod command;
 mod directive;
@@ -23,10 +24,11 @@ use trefoil_clock::{ClusterId, NodeId, ShardId};
 
 use crate::raft::Index;
 
+pub use address::{Addresses, InvalidAddress, PeerAddress};
 pub use apply::Refusal;
 pub use command::{Command, ResignReason, RevokeReason};
 pub use directive::Directive;
-pub use member::{Addresses, Member, MemberKind, Place, next_generation};
+pub use member::{Member, MemberKind, Place, next_generation};
 pub use policy::{Failover, KeyspacePolicy, Origin};
 pub use shard::{Granted, Reign, Shard};
 

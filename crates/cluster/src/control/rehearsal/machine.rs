@@ -1,7 +1,6 @@
 //! A node: its process, its disk, its clock.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 
 use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
 use trefoil_replication::single_leader::{AckPolicy, Acks};
@@ -13,7 +12,7 @@ use crate::control::{
 };
 use crate::controller::ControllerOptions;
 use crate::raft::Start;
-use crate::state::{Addresses, KeyspacePolicy, Member, MemberKind, Place};
+use crate::state::{Addresses, KeyspacePolicy, Member, MemberKind, PeerAddress, Place};
 
 pub(super) const SHARD: ShardId = ShardId(0);
 const FIRST_PORT: u16 = 7_000;
@@ -43,11 +42,11 @@ pub(super) struct Machine {
     pub(super) heard_ms: std::collections::BTreeMap<NodeId, u64>,
 }
 
-pub(super) fn address(node: NodeId) -> SocketAddr {
+pub(super) fn address(node: NodeId) -> PeerAddress {
     ([127, 0, 0, 1], FIRST_PORT + u16::try_from(node.0).expect("few nodes")).into()
 }
 
-pub(super) fn node_at(address: SocketAddr) -> NodeId {
+pub(super) fn node_at(address: &PeerAddress) -> NodeId {
     NodeId(u128::from(address.port() - FIRST_PORT))
 }
 
@@ -114,6 +113,7 @@ impl Machine {
                 peers: address(self.node),
                 client_host: "127.0.0.1".into(),
                 client_port: 1,
+                client_tls_port: 0,
             },
             place: Place::default(),
         };

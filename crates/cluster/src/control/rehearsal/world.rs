@@ -277,7 +277,9 @@ impl World {
         while let Some(action) = out.pop_front() {
             self.transcribe(node, &action);
             match action {
-                Action::Send { to, datagram } => self.send_control(node, node_at(to), datagram),
+                Action::Send { to, datagram, .. } => {
+                    self.send_control(node, node_at(&to), datagram)
+                }
                 Action::Persist { ticket, write } => {
                     self.look_at_write(node, &write)?;
                     let delay_ms = self.temper.sync_ms(&mut self.dice);
@@ -452,7 +454,7 @@ impl World {
         let cluster = control.state.cluster;
         for voter in control.raft.config().voters.clone() {
             let (held, message) = (Index(u64::MAX), Message::Heard(heard));
-            let datagram = Datagram { cluster, from: voter, held, message }.encode();
+            let datagram = Datagram { cluster, from: voter, to: None, held, message }.encode();
             self.send(from, to, Packet::Control(datagram));
         }
     }
@@ -488,7 +490,7 @@ impl World {
         }
         match packet {
             Packet::Control(bytes) => self.with(to, |control, clock_ms, out| {
-                control.on_datagram(clock_ms, address(from), &bytes, out);
+                control.on_datagram(clock_ms, &address(from), &bytes, out);
             }),
             Packet::Log { epoch, log } => {
                 if let Some(end) = machine.replica.take(from, epoch, &log) {

@@ -25,6 +25,7 @@ fn member(node: NodeId) -> Member {
             peers: ([127, 0, 0, 1], 7_000).into(),
             client_host: "127.0.0.1".into(),
             client_port: 6_000,
+            client_tls_port: 0,
         },
         place: Place::default(),
     }

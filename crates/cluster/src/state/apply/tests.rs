@@ -22,6 +22,7 @@ fn member(node: u128) -> Member {
             peers: ([127, 0, 0, 1], 7_000 + node as u16).into(),
             client_host: "127.0.0.1".into(),
             client_port: 6_000 + node as u16,
+            client_tls_port: 0,
         },
         place: Place::default(),
     }
