@@ -3,6 +3,7 @@
 mod allocator;
 mod background;
 mod baton;
+mod certificates;
 mod clock;
 mod cluster;
 mod configuration;
@@ -25,6 +26,7 @@ mod serve;
 mod snapshots;
 mod startup;
 mod threads;
+mod transport;
 mod witness;
 
 use std::process::ExitCode;

@@ -33,10 +33,11 @@ use crate::event_loop::Mailboxes;
 use crate::front::{self, Acceptor, Listener};
 use crate::http::Http;
 use crate::options::ServerOptions;
-use crate::peers::{self, PeerDoor};
+use crate::peers;
 use crate::pid_file::PidFile;
 use crate::startup;
 use crate::threads::{Parts, Threads, Wiring, join, or_exit, spawn};
+use crate::transport::{Connector, PeerListener, announce};
 use data_dir::DataDir;
 
 /// How long a leader that stops waits for another one to lead, and how often it looks.
@@ -50,9 +51,12 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     startup::make_room_for_clients(&settings);
     let listeners = front::bind(&settings)?;
     let http = Http::start(&settings)?;
-    let peers = peers::start::door(&settings)?;
-    let doors = Doors { clients: listeners, http, peers };
+    let peers = PeerListener::bind(&settings)?;
     let DataDir { disk, identity, manifest } = DataDir::open(&settings)?;
+    let peers = peers.start(&settings, identity)?;
+    let clients: Vec<_> = listeners.iter().map(|listener| listener.address).collect();
+    let addresses = announce::addresses(&settings, &peers, &clients)?;
+    let doors = Doors { clients: listeners, http, peers };
     let dir = disk.dir().to_owned();
     let _pid_file = PidFile::write(&dir)?;
     let threads = match settings.threads.load(Ordering::Relaxed) as usize {
@@ -69,7 +73,7 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
         tallies: threads + 1,
         log: WriterOptions { allocate, ..WriterOptions::default() },
     };
-    let control = ControlPlace::open(&settings, &disk, identity, doors.peers.address()?)?;
+    let control = ControlPlace::open(&settings, &disk, &doors.peers, addresses)?;
     let managed = control.is_managed();
     let place = peers::start::role(&settings, &disk, managed)?;
     let begun = Instant::now();
@@ -103,7 +107,7 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
 struct Doors {
     clients: Vec<Listener>,
     http: Http,
-    peers: PeerDoor,
+    peers: Connector,
 }
 
 /// What a run begins with.
@@ -138,12 +142,9 @@ fn run(
     policy::apply(&node).context("cannot write the manifest")?;
     tell(&node, &loaded.report);
     log.add_bytes_logged(loaded.report.log.bytes);
-    let client_port = match node.settings.replication.announce_port.load(Ordering::Relaxed) {
-        0 => doors.clients.first().map_or(0, |listener| listener.address.port()),
-        port => port as u16,
-    };
+    let client_port = control.own.addresses.client_port;
     let mailboxes = Arc::clone(&wiring.mailboxes);
-    let peer_door = doors.peers;
+    let connector = doors.peers;
     if let (Some(regions), Some(door)) = (&node.regions, doors.clients.first()) {
         // Its own part of a command that concerns several nodes a client gets the same way.
         let ip = match door.address.ip() {
@@ -153,7 +154,7 @@ fn run(
         let (node, port) = (node.replication.identity().node, door.address.port());
         regions.set_home(regions.map().own(), Home { node, host: ip.to_string(), port });
     }
-    let parts = Parts { loaded, place, options, disk, client_port, peer_door, control };
+    let parts = Parts { loaded, place, options, disk, client_port, connector, control };
     let threads = Threads::start(&node, wiring, parts)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let (acceptor, stop_accepting) = open(&node, doors.clients, &doors.http, &mailboxes)?;

@@ -26,9 +26,10 @@ use crate::background::make_room_for_others;
 use crate::baton::{Baton, SharedDriver};
 use crate::control::{ControlMailbox, ControlPlace, ControlThread};
 use crate::event_loop::{EventLoop, Mailbox, Mailboxes};
-use crate::peers::{PeerDoor, PeersMailbox, PeersParts, PeersThread};
+use crate::peers::{PeersMailbox, PeersParts, PeersThread};
 use crate::regions::Ears;
 use crate::snapshots::Snapshots;
+use crate::transport::Connector;
 
 /// With so much in the log's queue writes may be waiting for it, bytes.
 const CROWDED_BYTES: usize = 16 << 20;
@@ -74,7 +75,7 @@ pub(crate) struct Parts {
     pub(crate) disk: FsDisk,
     /// Where clients reach this node.
     pub(crate) client_port: u16,
-    pub(crate) peer_door: PeerDoor,
+    pub(crate) connector: Connector,
     pub(crate) control: ControlPlace,
 }
 
@@ -100,9 +101,7 @@ impl Threads {
         let Wiring { mailboxes, polls, peers: (peers_poll, peers_mailbox), control } = wiring;
         let Parts { loaded: Loaded { writer, report }, place, options, disk, .. } = parts;
         let control_mailbox = Arc::clone(&control.1);
-        let peers_address = parts.peer_door.address()?;
-        let (control, control_log) =
-            ControlThread::new(node, parts.control, peers_address, parts.client_port, control)?;
+        let control = ControlThread::start(node, parts.control, control)?;
         let (driver, sync) = log_driver(node, writer, &report, &mailboxes)?;
         let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
         let baton = Baton { queue: Arc::clone(&node.log), driver, links: thread.shared() };
@@ -125,7 +124,7 @@ impl Threads {
             let mut applier = new_applier(node, &mailboxes);
             spawn("applier".into(), move || or_exit(applier.run().map_err(std::io::Error::other)))?
         };
-        let tls = parts.peer_door.tls();
+        let tls = parts.connector.tls();
         let peers = {
             let peers = PeersParts {
                 node: Arc::clone(node),
@@ -136,10 +135,9 @@ impl Threads {
                 ready_after: report.ready_after,
                 client_port: parts.client_port,
             };
-            let links = thread.open(peers, parts.peer_door)?;
+            let links = thread.open(peers, parts.connector)?;
             spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
-        let control = [spawn("control".into(), move || or_exit(control.run()))?, control_log];
         let ears = Ears::start(node, &baton, tls, parts.client_port)?;
         let mut workers = Vec::new();
         for (index, poll) in polls.into_iter().enumerate() {

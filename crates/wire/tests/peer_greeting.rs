@@ -5,14 +5,16 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use trefoil_clock::{ClusterId, NodeId};
 use trefoil_wire::peer::{
-    ClusterSecret, Greeting, GreetingError, Hello, PEER_VERSIONS, Peer, SecretState, VersionRange,
+    ClusterSecret, Greeting, GreetingError, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
+    VersionRange,
 };
 
 const GOLDEN: &str = include_str!("golden/peer-greeting-v1.txt");
+const VERSION_1: VersionRange = VersionRange { min: 1, max: 1 };
 
 fn hello(node: u128) -> Hello {
     Hello {
-        versions: PEER_VERSIONS,
+        versions: VERSION_1,
         node: NodeId(node),
         cluster: ClusterId(0xc0 + node),
         nonce: [node as u8; 32],
@@ -153,7 +155,7 @@ fn the_newest_common_version_is_spoken_or_none() {
     assert_eq!(range(1, 3).highest_common(range(2, 5)), Some(3));
     assert_eq!(range(1, 2).highest_common(range(3, 5)), None);
     assert_eq!(range(4, 9).highest_common(range(1, 3)), None);
-    let (own, other) = (range(2, 3), PEER_VERSIONS);
+    let (own, other) = (range(2, 3), VERSION_1);
     let dialer = Hello { versions: own, ..hello(1) };
     let meeting = Meeting::new(dialer, None, Greeting::accept(hello(2), None)).run(usize::MAX);
     let (dialer, listener) = meeting.outcomes();
@@ -225,6 +227,36 @@ fn a_hello_of_a_later_version_may_be_longer() {
     said[10..14].copy_from_slice(&(digest.finalize() as u32).to_le_bytes());
     let greeted = Greeting::accept(hello(2), None).read(&said, &mut Vec::new());
     assert_eq!(greeted.map(|greeted| greeted.peer), Ok(Some(peer(1))));
+}
+
+#[test]
+fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
+    let current = |node| Hello { versions: PEER_VERSIONS, ..hello(node) };
+    let dial = |kind| {
+        let mut said = Vec::new();
+        (Greeting::dial_for(kind, current(1), secret(5), &mut said), said)
+    };
+    for (received, byte) in [(LinkKind::Control, 1), (LinkKind::Forward, 3)] {
+        let (mut dialer, said) = (dial(LinkKind::Control).0, dial(received).1);
+        assert_eq!((&said[15..19], &said[86..]), (&[2, 0, 2, 0][..], &[byte][..]));
+        assert_eq!(Greeting::requested_kind(&said), Ok(Some(received)));
+        assert!((0..said.len()).all(|end| Greeting::requested_kind(&said[..end]) == Ok(None)));
+        let (mut reply, mut proof) = (Vec::new(), Vec::new());
+        let mut listener = Greeting::accept(current(2), secret(5));
+        listener.read(&said, &mut reply).expect("a hello");
+        dialer.read(&reply, &mut proof).expect("a hello");
+        assert_eq!(listener.read(&proof, &mut reply).is_ok(), received == LinkKind::Control);
+    }
+}
+
+#[test]
+fn a_later_release_falls_back_to_this_version() {
+    let later = Hello { versions: VersionRange { min: 2, max: 9 }, ..hello(1) };
+    let listener = Greeting::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, secret(5));
+    let (dialer, listener) = Meeting::new(later, secret(5), listener).run(usize::MAX).outcomes();
+    for outcome in [dialer, listener] {
+        assert_eq!(outcome.map(|peer| peer.version), Ok(PEER_VERSIONS.max));
+    }
 }
 
 proptest! {

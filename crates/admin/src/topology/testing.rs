@@ -24,6 +24,7 @@ fn member(node: u128, kind: MemberKind) -> Member {
             peers: ([127, 0, 0, 1], 9_000 + node as u16).into(),
             client_host: "127.0.0.1".into(),
             client_port,
+            client_tls_port: 0,
         },
         place: Place { region: "eu".into(), zone: "a".into() },
     }

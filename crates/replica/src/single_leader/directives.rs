@@ -102,7 +102,7 @@ impl<D: Disk> Peers<D> {
 
     fn follow_member(&mut self, cluster: ClusterId, addresses: &Addresses) {
         let address = LeaderAddress {
-            host: addresses.peers.ip().to_string(),
+            host: addresses.peers.host(),
             port: addresses.peers.port(),
             door: PortKind::Peers,
         };

@@ -10,8 +10,8 @@ use trefoil_replica::data_dir::SHARD;
 use trefoil_replica::outbox::Kind;
 use trefoil_replica::replication::{FollowerState, PeerCommand};
 
+use super::ControlThread;
 use super::storage::Job;
-use super::{ControlThread, OF_CONTROL};
 use crate::clock::uptime_ms;
 
 /// Where what happens to the cluster is published, for clients that subscribe.
@@ -28,14 +28,12 @@ impl ControlThread {
     fn do_one(&mut self, action: Action) -> io::Result<()> {
         let node = &self.node;
         match action {
-            Action::Send { to, datagram } => {
-                self.send(OF_CONTROL, &datagram, to);
-            }
+            Action::Send { to, node, datagram } => self.send_control(node, &to, &datagram),
             Action::Persist { ticket, write } => {
                 self.keep(Job::Write(ticket, write))?;
             }
             Action::Admitted { cluster } => {
-                self.joins_until_ms = None;
+                self.discovery.on_joined();
                 tracing::info!("joined cluster {cluster}");
             }
             Action::Directive(directive) => self.direct(directive),
@@ -71,6 +69,7 @@ impl ControlThread {
             }
             Action::Published(view) => {
                 let managed = view.state.is_managed();
+                self.set_members(&view.state);
                 self.take_policy(&view.state);
                 if managed {
                     self.gossiping.meet(uptime_ms(), &view);
@@ -93,17 +92,6 @@ impl ControlThread {
     pub(super) fn keep(&self, job: Job) -> io::Result<()> {
         let gone = |_| io::Error::other("the control log thread has exited");
         self.jobs.send(job).map_err(gone)
-    }
-
-    pub(super) fn send(&mut self, of: u8, datagram: &[u8], to: std::net::SocketAddr) {
-        self.plain.clear();
-        self.plain.push(of);
-        self.plain.extend_from_slice(datagram);
-        let Some(socket) = &self.socket else { return };
-        if self.sealer.seal(&self.plain, &mut self.sealed).is_ok() {
-            // What can't be sent is lost, as any datagram may be.
-            let _ = socket.send_to(&self.sealed, to);
-        }
     }
 
     /// The cluster decides from now on who leads.

@@ -11,9 +11,10 @@ use trefoil_cluster::gossip::{
 };
 use trefoil_cluster::state::{Member, MemberKind};
 
+use super::ControlThread;
 use super::storage::Job;
-use super::{ControlThread, OF_GOSSIP};
 use crate::clock::uptime_ms;
+use crate::transport::{gossip_address, gossip_node};
 
 /// How often the node says how it is, and looks how the others are.
 const TELL_MS: u64 = 1_000;
@@ -100,7 +101,7 @@ impl ControlThread {
     pub(super) fn carry_out_gossip(&mut self) -> io::Result<()> {
         for action in std::mem::take(&mut self.gossiping.out) {
             match action {
-                Action::Send { to, datagram } => self.send(OF_GOSSIP, &datagram, to),
+                Action::Send { to, datagram } => self.send_gossip(gossip_node(to), &datagram),
                 Action::Renewed { generation } => self.keep(Job::Generation(generation.0))?,
                 Action::Event(event) => say(event),
             }
@@ -113,7 +114,7 @@ fn record(member: &Member) -> NodeRecord {
     let identity = Identity {
         id: member.node,
         generation: Generation(member.generation),
-        address: member.addresses.peers,
+        address: gossip_address(member.node),
     };
     let metadata = Metadata {
         region: member.place.region.clone(),
@@ -131,13 +132,10 @@ fn say(event: Event) {
     match event {
         Event::MemberDown(who) => tracing::warn!("node {} is unreachable", who.id),
         Event::MemberLeft(who) => tracing::info!("node {} has shut down", who.id),
-        Event::Impostor(who) => tracing::error!(
-            "another process at {} uses this node's ID; was the data directory copied?",
-            who.address
-        ),
-        Event::MemberUp(who) => tracing::info!("node {} is reachable at {}", who.id, who.address),
+        Event::MemberUp(who) => tracing::info!("node {} is reachable", who.id),
         Event::MemberSuspect(who) => tracing::debug!("node {} missed a gossip probe", who.id),
         Event::MemberUpdated(who) => tracing::trace!("node {} updated its gossip record", who.id),
-        Event::ClusterFound(_) => {}
+        // The transport detects duplicate node ids.
+        Event::Impostor(_) | Event::ClusterFound(_) => {}
     }
 }

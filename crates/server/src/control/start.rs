@@ -1,89 +1,93 @@
-//! What the control thread starts with: the store, the generation, the socket, who this node is.
+//! What the control thread starts with: the store, the generation, the seeds, who this node is.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
-use std::sync::{PoisonError, RwLock};
-
-use anyhow::{Context as _, Result, anyhow, bail};
-use trefoil_clock::{Identity, NodeId};
+use anyhow::{Context as _, Result, bail};
+use trefoil_cluster::bootstrap::Rank;
+use trefoil_cluster::control::ControlStart;
 use trefoil_cluster::raft::Start;
-use trefoil_cluster::state::{Addresses, Member, MemberKind, Place, next_generation};
+use trefoil_cluster::state::{Addresses, Member, MemberKind, PeerAddress, Place, next_generation};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
+use trefoil_node::node::Node;
+use trefoil_replica::data_dir::SHARD;
 use trefoil_replica::data_dir::{load_generation, load_witness, save_generation, save_witness};
+use trefoil_store::record::codec::TABLES;
 
 use super::storage::{First, Storage};
 use crate::clock::wall_ms;
-
-/// Bytes that datagrams may wait in, either way: a snapshot's pieces come in bursts.
-const SOCKET_BYTES: usize = 1 << 20;
+use crate::transport::{Connector, announce, text};
 
 /// See the module.
 pub(crate) struct ControlPlace {
     pub(super) storage: Storage,
     pub(super) start: Start,
-    /// Another one with every start.
-    pub(super) generation: u64,
-    /// None: nobody is let in, this node stays alone.
-    pub(super) socket: Option<UdpSocket>,
+    /// This node, with the generation and addresses of this start.
+    pub(crate) own: Member,
+    pub(super) connector: Connector,
     /// It has been taken into a cluster of others.
-    belongs: bool,
-    /// Whom to ask to be taken in; none if it belongs to a cluster already.
-    pub(super) seeds: Vec<SocketAddr>,
+    pub(super) belongs: bool,
+    /// The `join` addresses. A new node asks there to be admitted, and a member looks there for
+    /// members that have moved.
+    pub(super) seeds: Vec<PeerAddress>,
 }
 
 impl ControlPlace {
-    /// Opens what there is. `peers`: where other nodes connect, if they may.
+    /// Opens the control log and records a new generation.
     pub(crate) fn open(
         settings: &Settings,
         disk: &FsDisk,
-        identity: Identity,
-        peers: Option<SocketAddr>,
+        connector: &Connector,
+        addresses: Addresses,
     ) -> Result<ControlPlace> {
+        let node = connector.node();
         let before = load_generation(disk)?;
         let first = if before == 0 { First::Yes } else { First::No };
         check_kind(settings, disk, first)?;
-        let (storage, start) = Storage::open(disk, identity.node, first)?;
+        let (storage, start) = Storage::open(disk, node, first)?;
         let generation = next_generation(before, wall_ms());
         save_generation(disk, generation).context("cannot save the node's generation number")?;
-        let socket = peers.map(bind).transpose()?;
-        let belongs = start.belongs_to_others(identity.node);
-        let seeds = if belongs { Vec::new() } else { seeds(settings)? };
+        let belongs = start.belongs_to_others(node);
+        let seeds = announce::seeds(settings)?;
         if settings.replication.is_witness() && !belongs && seeds.is_empty() {
             bail!(
                 "a witness needs an existing cluster: name one of its nodes with --join \
                  HOST:PEERPORT"
             );
         }
-        if !seeds.is_empty() && socket.is_none() {
+        if !belongs && !seeds.is_empty() && connector.address().is_none() {
             bail!("--join needs a peer listener: set --peer HOST:PORT");
         }
-        Ok(ControlPlace { storage, start, generation, socket, belongs, seeds })
+        let place = Place {
+            region: text(&settings.replication.region),
+            zone: text(&settings.replication.zone),
+        };
+        let own = Member { node, generation, kind: kind(settings), addresses, place };
+        Ok(ControlPlace { storage, start, own, connector: connector.clone(), belongs, seeds })
     }
 
     /// Whether the cluster says what this node does, from the start on.
     pub(crate) fn is_managed(&self) -> bool {
         self.belongs || !self.seeds.is_empty()
     }
+}
 
-    /// Who this node is to the others.
-    pub(super) fn member(
-        &self,
-        settings: &Settings,
-        node: NodeId,
-        peers: SocketAddr,
-        client_port: u16,
-    ) -> Result<Member> {
-        let peers = announced(settings, peers, self.seeds.first())?;
-        Ok(Member {
-            node,
-            generation: self.generation,
-            kind: kind(settings),
-            addresses: Addresses { peers, client_host: peers.ip().to_string(), client_port },
-            place: Place {
-                region: text(&settings.replication.region),
-                zone: text(&settings.replication.zone),
-            },
-        })
+/// The state with which this node would found a cluster.
+pub(super) fn control_start(node: &Node, own: Member) -> ControlStart {
+    ControlStart {
+        own,
+        raft: None,
+        cluster: node.replication.identity().cluster,
+        shard: SHARD,
+        epoch: node.replication.epoch(),
+        policy: super::policy::own(&node.settings),
+    }
+}
+
+/// This node's claim to be the founder.
+pub(super) fn rank(node: &Node) -> Rank {
+    match kind(&node.settings) {
+        MemberKind::Witness => Rank::Witness,
+        MemberKind::Data if (0..TABLES).all(|db| node.keyspace.is_empty(db)) => Rank::Empty,
+        MemberKind::Data => Rank::HasData,
     }
 }
 
@@ -110,68 +114,6 @@ fn check_kind(settings: &Settings, disk: &FsDisk, first: First) -> Result<()> {
     }
 }
 
-fn bind(peers: SocketAddr) -> Result<UdpSocket> {
-    let socket = UdpSocket::bind(peers).with_context(|| {
-        format!("UDP address {peers} is in use; choose another with --peer HOST:PORT")
-    })?;
-    socket.set_nonblocking(true)?;
-    let options = socket2::SockRef::from(&socket);
-    // With less it loses more, and asks again.
-    let _ = options.set_recv_buffer_size(SOCKET_BYTES);
-    let _ = options.set_send_buffer_size(SOCKET_BYTES);
-    Ok(socket)
-}
-
-/// The address that other nodes are told.
-fn announced(
-    settings: &Settings,
-    bound: SocketAddr,
-    seed: Option<&SocketAddr>,
-) -> Result<SocketAddr> {
-    let given = text(&settings.replication.peer_announce);
-    if !given.is_empty() {
-        return resolve(&given).with_context(|| format!("--peer-announce {given}"));
-    }
-    if !bound.ip().is_unspecified() {
-        return Ok(bound);
-    }
-    let ip = seed.and_then(route_to).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    Ok(SocketAddr::new(ip, bound.port()))
-}
-
-/// The address of this host as seen from there; nothing is sent.
-fn route_to(seed: &SocketAddr) -> Option<IpAddr> {
-    let any: SocketAddr = match seed {
-        SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
-        SocketAddr::V6(_) => ([0_u16; 8], 0).into(),
-    };
-    let socket = UdpSocket::bind(any).ok()?;
-    socket.connect(seed).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
-
-/// Whom --join names.
-fn seeds(settings: &Settings) -> Result<Vec<SocketAddr>> {
-    let join = text(&settings.replication.join);
-    join.split_whitespace()
-        .map(|seed| {
-            resolve(seed).with_context(|| {
-                format!("--join {seed}: expected HOST:PORT with a member's peer port")
-            })
-        })
-        .collect()
-}
-
-fn resolve(text: &str) -> Result<SocketAddr> {
-    let mut addresses = text.to_socket_addrs()?;
-    addresses.next().ok_or_else(|| anyhow!("the host name does not resolve"))
-}
-
-pub(super) fn text(of: &RwLock<Vec<u8>>) -> String {
-    let bytes = of.read().unwrap_or_else(PoisonError::into_inner);
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::Ordering::Relaxed;
@@ -191,15 +133,5 @@ mod tests {
         assert!(error.to_string().contains("trefoil witness"), "{error}");
         check_kind(data, &disks[1], First::Yes).expect("a new one");
         assert!(check_kind(witness, &disks[1], First::No).is_err());
-    }
-
-    #[test]
-    fn who_listens_everywhere_is_told_by_the_address_that_leads_to_its_seed() {
-        let seed = ([127, 0, 0, 1], 9).into();
-        assert_eq!(route_to(&seed), Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
-        let settings = Settings::default();
-        let bound = ([0, 0, 0, 0], 7).into();
-        let told = announced(&settings, bound, Some(&seed)).expect("no address is given");
-        assert_eq!(told, ([127, 0, 0, 1], 7).into());
     }
 }

@@ -16,6 +16,7 @@ use socket2::{SockRef, TcpKeepalive};
 use trefoil_config::settings::Settings;
 use trefoil_node::node::Node;
 
+use crate::certificates::Reloadable;
 use crate::event_loop::{Mailboxes, Message, Transport};
 
 const STOP: Token = Token(usize::MAX);
@@ -41,7 +42,7 @@ pub(crate) struct Acceptor {
 
 struct Door {
     listener: TcpListener,
-    tls: Option<Arc<ServerConfig>>,
+    tls: Option<Reloadable<ServerConfig>>,
     /// Connections wait to be accepted.
     waits: bool,
     /// The last time there was nothing to accept them with.
@@ -51,7 +52,7 @@ struct Door {
 impl Acceptor {
     /// An acceptor for listening sockets (with TLS: its configuration), and what stops it.
     pub(crate) fn new(
-        listeners: Vec<(TcpListener, Option<Arc<ServerConfig>>)>,
+        listeners: Vec<(TcpListener, Option<Reloadable<ServerConfig>>)>,
         node: Arc<Node>,
         mailboxes: Arc<Mailboxes>,
     ) -> io::Result<(Acceptor, mio::Waker)> {
@@ -120,7 +121,7 @@ impl Acceptor {
 fn admit(
     node: &Node,
     mailboxes: &Mailboxes,
-    tls: &Option<Arc<ServerConfig>>,
+    tls: &Option<Reloadable<ServerConfig>>,
     mut stream: TcpStream,
     peer: SocketAddr,
 ) {
@@ -136,7 +137,7 @@ fn admit(
     let transport = match tls {
         None => Ok(Transport::Plain(stream)),
         Some(config) => {
-            ServerConnection::new(Arc::clone(config)).map(|session| Transport::tls(stream, session))
+            ServerConnection::new(config.current()).map(|session| Transport::tls(stream, session))
         }
     };
     let tuned = transport.map_err(io::Error::other).and_then(|mut transport| {
@@ -150,7 +151,7 @@ fn admit(
 }
 
 /// A new connection's buffer takes a line; if not, the peer does without.
-fn refuse(stream: &mut TcpStream, line: &[u8], tls: &Option<Arc<ServerConfig>>) {
+fn refuse(stream: &mut TcpStream, line: &[u8], tls: &Option<Reloadable<ServerConfig>>) {
     if tls.is_none() {
         let _ = stream.write(line);
     }

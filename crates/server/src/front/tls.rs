@@ -4,41 +4,50 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, RwLock};
 
 use anyhow::{Context, Result};
+use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
 use trefoil_cli::pem::NamedFile;
 use trefoil_config::settings::Settings;
+
+use crate::certificates::Reloadable;
 
 /// `tls-auth-clients`, as its words are numbered.
 const AUTH_NO: u8 = 0;
 const AUTH_OPTIONAL: u8 = 2;
 
 /// What every TLS connection shares.
-pub(crate) fn server_config(settings: &Settings) -> Result<Arc<ServerConfig>> {
+pub(crate) fn server_config(settings: &Settings) -> Result<Reloadable<ServerConfig>> {
+    let cert = file("tls-cert-file", &settings.tls_cert_file)?;
+    let key = file("tls-key-file", &settings.tls_key_file)?;
+    let ca = NamedFile::given("tls-ca-cert-file", &settings.tls_ca_cert_file);
+    let auth = settings.tls_auth_clients.load(Relaxed);
+    Reloadable::new("client", move || load(&cert, &key, ca.as_ref(), auth))
+}
+
+fn load(
+    cert: &NamedFile,
+    key: &NamedFile,
+    ca: Option<&NamedFile>,
+    auth: u8,
+) -> Result<ServerConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let chain = file("tls-cert-file", &settings.tls_cert_file)?.certificates()?;
-    let key = file("tls-key-file", &settings.tls_key_file)?.key()?;
+    let (chain, key) = (cert.certificates()?, key.key()?);
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?;
-    let auth = settings.tls_auth_clients.load(Relaxed);
     let builder = if auth == AUTH_NO {
         builder.with_no_client_auth()
     } else {
-        let roots = Arc::new(authorities(settings)?);
+        let roots = Arc::new(authorities(ca)?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
         let verifier =
             if auth == AUTH_OPTIONAL { verifier.allow_unauthenticated() } else { verifier };
         builder.with_client_cert_verifier(verifier.build()?)
     };
-    let config = builder
-        .with_single_cert(chain, key)
-        .context("tls-key-file does not match tls-cert-file")?;
-    Ok(Arc::new(config))
+    builder.with_single_cert(chain, key).context("tls-key-file does not match tls-cert-file")
 }
 
-fn authorities(settings: &Settings) -> Result<RootCertStore> {
-    let given =
-        file("tls-ca-cert-file", &settings.tls_ca_cert_file).and_then(|file| file.authorities());
+fn authorities(ca: Option<&NamedFile>) -> Result<rustls::RootCertStore> {
+    let given = ca.context("tls-port needs tls-ca-cert-file").and_then(NamedFile::authorities);
     given.context("cannot verify client certificates; set tls-ca-cert-file, or tls-auth-clients no")
 }
 

@@ -45,7 +45,8 @@ struct Logger {
     node: OnceLock<Weak<Node>>,
 }
 
-/// Installs the process-wide logger and the SIGHUP handler that reopens its file.
+/// Installs the process-wide logger and the SIGHUP handler, which reopens the log file and
+/// reloads certificates.
 pub(crate) fn start(settings: &LoggingSettings) -> Result<()> {
     let mut hangups = Signals::new([SIGHUP])?;
     let path = settings.file.read().unwrap_or_else(PoisonError::into_inner);
@@ -98,8 +99,12 @@ pub(crate) fn report_fatal(error: &Error) {
 
 impl Logger {
     fn on_hangup(&self) {
+        let has_certificates = crate::certificates::reload_all();
         if !self.sink.is_file() {
-            return tracing::info!("ignoring SIGHUP: there is no logfile to reopen");
+            if !has_certificates {
+                tracing::info!("ignoring SIGHUP: there is no logfile or certificate to reload");
+            }
+            return;
         }
         match self.sink.reopen() {
             Ok(()) => tracing::info!("reopened the logfile after SIGHUP"),

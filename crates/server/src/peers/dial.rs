@@ -16,7 +16,7 @@ use trefoil_wire::resp::client::encode_command;
 
 use super::PeersMailbox;
 use super::mailbox::Dialled;
-use super::socket::TLS_ALERT;
+use crate::transport::TLS_ALERT;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// For all that is asked and answered at the door for clients.

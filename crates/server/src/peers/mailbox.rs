@@ -8,6 +8,11 @@ use std::sync::{Mutex, PoisonError};
 use mio::Waker;
 use trefoil_replica::data_dir::LeaderAddress;
 
+use crate::transport::Arrival;
+
+/// Accepted connections beyond this many are closed until the thread has taken the others.
+const ARRIVALS_MAX: usize = 128;
+
 thread_local! {
     /// Some: this thread holds its rings back; whether there were any.
     static HELD_BACK: Cell<Option<bool>> = const { Cell::new(None) };
@@ -32,6 +37,7 @@ pub(super) struct Dialled {
 pub(crate) struct PeersMailbox {
     waker: Waker,
     dialled: Mutex<Vec<Dialled>>,
+    arrivals: Mutex<Vec<Arrival>>,
     /// It was woken and has not looked yet.
     rung: AtomicBool,
     /// Progress of the log and of the applier matters to somebody.
@@ -44,6 +50,7 @@ impl PeersMailbox {
         PeersMailbox {
             waker,
             dialled: Mutex::default(),
+            arrivals: Mutex::default(),
             rung: AtomicBool::new(false),
             interested: AtomicBool::new(true),
             stop: AtomicBool::new(false),
@@ -82,6 +89,18 @@ impl PeersMailbox {
     pub(super) fn listen(&self) -> bool {
         self.rung.store(false, Ordering::SeqCst);
         self.stop.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn put_arrival(&self, arrival: Arrival) {
+        let mut arrivals = self.arrivals.lock().unwrap_or_else(PoisonError::into_inner);
+        if arrivals.len() < ARRIVALS_MAX {
+            arrivals.push(arrival);
+        }
+        self.wake();
+    }
+
+    pub(super) fn take_arrivals(&self) -> Vec<Arrival> {
+        std::mem::take(&mut *self.arrivals.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(super) fn put(&self, dialled: Dialled) {

@@ -7,16 +7,13 @@
 //! end is; one link reads and writes a bounded number of bytes before the others have their turn.
 
 mod dial;
-mod door;
 mod farewell;
 mod mailbox;
 mod socket;
 pub(crate) mod start;
 mod thread;
-mod tls;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,17 +31,15 @@ use trefoil_replication::single_leader::LinkId;
 use crate::clock::wall_ms;
 use crate::event_loop::Transport;
 use crate::node_link;
+pub(crate) use crate::transport::PeerTls;
+use crate::transport::{Arrival, Connector};
 use dial::Dialler;
 pub(crate) use dial::{connect, is_late};
-use door::Door;
-pub(crate) use door::PeerDoor;
 use farewell::Farewells;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
 pub(crate) use thread::{PeersThread, SharedLinks};
-pub(crate) use tls::PeerTls;
 
-const LISTENER: Token = Token(0);
 const MAILBOX: Token = Token(1);
 /// Links have their number, and this.
 const LINKS_FROM: usize = 2;
@@ -53,8 +48,6 @@ const LINKS_FROM: usize = 2;
 const SOCKETS_MAX: usize = 512;
 /// While a link has more to be read than there is room for.
 const CROWDED_WAIT: Duration = Duration::from_millis(1);
-/// While descriptors or memory are missing to accept with.
-const SCARCE_WAIT: Duration = Duration::from_millis(100);
 /// What the core said last over a link is sent within this time, or not at all.
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -74,19 +67,15 @@ pub(crate) struct PeersParts {
 }
 
 impl PeersParts {
-    fn links(
-        self,
-        registry: Registry,
-        door: PeerDoor,
-        mailbox: Arc<PeersMailbox>,
-    ) -> io::Result<Links> {
+    fn links(self, registry: Registry, connector: Connector, mailbox: Arc<PeersMailbox>) -> Links {
         let PeersParts { node, disk, place, clean, stopped_cleanly, ready_after, client_port } =
             self;
         let secret = start::secret(&node.settings);
-        if let Some(listener) = &door.listener {
-            node.replication.peer_port.store(listener.local_addr()?.port(), Relaxed);
+        if let Some(address) = connector.address() {
+            node.replication.peer_port.store(address.port(), Relaxed);
         }
-        let door = Door::open(door, secret.is_some(), (&registry, LISTENER))?;
+        let arrivals = Arc::clone(&mailbox);
+        connector.on_replication(move |arrival| arrivals.put_arrival(arrival));
         let options = PeersOptions {
             secret,
             random: Box::new(rand::random),
@@ -99,10 +88,10 @@ impl PeersParts {
         };
         let (began, epoch_ms) = (Instant::now(), wall_ms());
         let dialler = Dialler::new(Arc::clone(&node), Arc::clone(&mailbox));
-        Ok(Links {
+        Links {
             peers: Peers::new(Arc::clone(&node.replica), disk, options, place, epoch_ms),
             registry,
-            door,
+            connector,
             mailbox,
             dialler,
             attempt: 0,
@@ -110,7 +99,7 @@ impl PeersParts {
             farewells: Farewells::default(),
             epoch_ms,
             began,
-        })
+        }
     }
 }
 
@@ -124,7 +113,7 @@ fn boot_name() -> Option<String> {
 pub(crate) struct Links {
     peers: Peers<FsDisk>,
     registry: Registry,
-    door: Door,
+    connector: Connector,
     mailbox: Arc<PeersMailbox>,
     dialler: Dialler,
     /// How often was dialled. What came of an earlier attempt than the last is of no interest.
@@ -178,7 +167,6 @@ impl Links {
         let closing = closing.chain(self.farewells.deadline()).min();
         [
             crowded.then_some(CROWDED_WAIT),
-            self.door.is_scarce().then_some(SCARCE_WAIT),
             closing.map(|by| by.saturating_duration_since(Instant::now())),
             self.peers.deadline().map(|by| Duration::from_millis(by.saturating_sub(now_ms))),
         ]
@@ -190,7 +178,6 @@ impl Links {
     fn take_events(&mut self, events: &Events) {
         for event in events {
             match event.token() {
-                LISTENER => self.door.on_event(),
                 MAILBOX => {}
                 Token(number) => {
                     let link = LinkId((number - LINKS_FROM) as u64);
@@ -203,18 +190,21 @@ impl Links {
     }
 
     fn accept(&mut self) {
-        while let Some((stream, from)) = self.door.accept() {
+        for Arrival { transport, unread, from } in self.mailbox.take_arrivals() {
             let has_room = self.sockets.len() < SOCKETS_MAX;
             let link = has_room.then(|| self.peers.on_accepted(Some(from.ip()))).flatten();
             let Some(link) = link else {
-                self.door.on_full(from);
+                tracing::warn!("peer {from} rejected: too many links");
                 continue;
             };
-            self.door.on_admitted();
-            let added = self
-                .door
-                .accepted(stream)
-                .and_then(|transport| self.add(link, transport, Some(from)));
+            let Some(space) = self.peers.space(link).and_then(|it| it.get_mut(..unread.len()))
+            else {
+                self.peers.on_closed(link);
+                continue;
+            };
+            space.copy_from_slice(&unread);
+            self.peers.filled(link, unread.len());
+            let added = self.add(link, transport, Some(from));
             if let Err(error) = added {
                 tracing::warn!("cannot set up the connection from peer {from}: {error}");
                 self.peers.on_closed(link);
@@ -237,8 +227,8 @@ impl Links {
             };
             let Some(link) = self.peers.on_dialled(&leader) else { continue };
             let added = self
-                .door
-                .dialled(stream, &leader.host)
+                .connector
+                .wrap_dialed(stream, &leader.host)
                 .and_then(|transport| self.add(link, transport, None));
             if let Err(error) = added {
                 self.peers.on_dial_failed(error);

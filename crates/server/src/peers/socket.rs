@@ -10,12 +10,10 @@ use trefoil_replica::single_leader::{Outbound, Peers};
 use trefoil_replication::single_leader::LinkId;
 
 use crate::event_loop::Transport;
+use crate::transport::TLS_ALERT;
 
 /// Bytes read from one link before the others have their turn.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// How TLS begins, by the side that connects and by the one that is told nonsense.
-const TLS_HELLO: &[u8] = &[0x16, 3];
-pub(super) const TLS_ALERT: &[u8] = &[0x15, 3];
 
 /// See the module.
 pub(super) struct Socket {
@@ -51,7 +49,7 @@ impl Socket {
             readable: true,
             writable: true,
             ends: false,
-            heard: false,
+            heard: from.is_some(),
             end: None,
             closes_by: None,
         }
@@ -107,8 +105,7 @@ impl Socket {
 
     /// Whether the first bytes over a plain link are those of TLS.
     fn is_tls(&self, bytes: &[u8]) -> bool {
-        let begins = if self.from.is_some() { TLS_HELLO } else { TLS_ALERT };
-        matches!(self.transport, Transport::Plain(_)) && bytes.starts_with(begins)
+        matches!(self.transport, Transport::Plain(_)) && bytes.starts_with(TLS_ALERT)
     }
 
     fn not_plain(&self) -> End {

@@ -9,7 +9,8 @@ use std::time::Duration;
 use mio::{Events, Poll};
 
 use super::mailbox::without_ringing;
-use super::{Links, MAILBOX, PeerDoor, PeersMailbox, PeersParts};
+use super::{Links, MAILBOX, PeersMailbox, PeersParts};
+use crate::transport::Connector;
 
 const EVENTS_MAX: usize = 64;
 
@@ -50,9 +51,9 @@ impl PeersThread {
     }
 
     /// Links that this thread is to serve; the node has its role from now on.
-    pub(crate) fn open(&self, parts: PeersParts, door: PeerDoor) -> io::Result<Box<Links>> {
+    pub(crate) fn open(&self, parts: PeersParts, connector: Connector) -> io::Result<Box<Links>> {
         let (registry, mailbox) = (self.poll.registry().try_clone()?, &self.shared.mailbox);
-        parts.links(registry, door, Arc::clone(mailbox)).map(Box::new)
+        Ok(Box::new(parts.links(registry, connector, Arc::clone(mailbox))))
     }
 
     /// Runs until it is told to stop.

@@ -10,7 +10,7 @@
 //! * After an error nothing is read any more.
 
 use super::handshake::{
-    ClusterSecret, GreetingError, Hello, MAGIC, Peer, Role, SecretState, Word, put_hello,
+    ClusterSecret, GreetingError, Hello, LinkKind, MAGIC, Peer, Role, SecretState, Word, put_hello,
 };
 
 /// How far a call of [`Greeting::read`] got.
@@ -25,6 +25,7 @@ pub struct Greeted {
 /// One end's view.
 pub struct Greeting {
     role: Role,
+    kind: LinkKind,
     own: Hello,
     secret: Option<ClusterSecret>,
     state: State,
@@ -46,7 +47,18 @@ impl Greeting {
     /// The end that connected; its hello goes to `out`. The hello's [`Hello::secret`] is set here.
     #[must_use]
     pub fn dial(own: Hello, secret: Option<ClusterSecret>, out: &mut Vec<u8>) -> Greeting {
-        let greeting = Greeting::new(Role::Dialer, own, secret);
+        Greeting::dial_for(LinkKind::Replication, own, secret, out)
+    }
+
+    /// Like [`Greeting::dial`], for a link of any kind.
+    #[must_use]
+    pub fn dial_for(
+        kind: LinkKind,
+        own: Hello,
+        secret: Option<ClusterSecret>,
+        out: &mut Vec<u8>,
+    ) -> Greeting {
+        let greeting = Greeting { kind, ..Greeting::new(Role::Dialer, own, secret) };
         greeting.say_hello(out);
         greeting
     }
@@ -57,10 +69,26 @@ impl Greeting {
         Greeting::new(Role::Listener, own, secret)
     }
 
+    /// The kind of link that a dialer's first bytes ask for, or `None` if more bytes are needed.
+    ///
+    /// # Errors
+    /// The bytes do not begin with a hello.
+    pub fn requested_kind(input: &[u8]) -> Result<Option<LinkKind>, GreetingError> {
+        let (magic, rest) = input.split_at(MAGIC.len().min(input.len()));
+        if !MAGIC.starts_with(magic) {
+            return Err(GreetingError::NotAPeer);
+        }
+        match Word::decode(rest)? {
+            None => Ok(None),
+            Some((Word::Hello(_, kind), _)) => Ok(Some(kind)),
+            Some(_) => Err(GreetingError::Malformed),
+        }
+    }
+
     fn new(role: Role, own: Hello, secret: Option<ClusterSecret>) -> Greeting {
         let state = if secret.is_some() { SecretState::Set } else { SecretState::Unset };
         let own = Hello { secret: state, ..own };
-        Greeting { role, own, secret, state: State::AwaitsHello }
+        Greeting { role, kind: LinkKind::Replication, own, secret, state: State::AwaitsHello }
     }
 
     /// Reads what came and was not used up. What has to be said goes to `out`, also before an error: send
@@ -108,7 +136,12 @@ impl Greeting {
         let Some((word, bytes)) = Word::decode(&input[shared..])? else { return Ok(None) };
         let peer = match (word, &self.state) {
             (Word::Refused(text), _) => return Err(GreetingError::Refused { text }),
-            (Word::Hello(other), State::AwaitsHello) => self.on_hello(other, out)?,
+            (Word::Hello(other, kind), State::AwaitsHello) => {
+                if self.role == Role::Listener {
+                    self.kind = kind;
+                }
+                self.on_hello(other, out)?
+            }
             (Word::Proof(mac), State::AwaitsProof { peer, other }) => {
                 let (peer, other) = (*peer, *other);
                 Some(self.on_proof(mac, peer, &other, out)?)
@@ -179,7 +212,7 @@ impl Greeting {
 
     fn say_hello(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&MAGIC);
-        Word::Hello(self.own).encode(out);
+        Word::Hello(self.own, self.kind).encode(out);
     }
 
     fn prove(&self, other: &Hello, out: &mut Vec<u8>) {
@@ -196,8 +229,8 @@ impl Greeting {
             Role::Listener => (other, &self.own),
         };
         let mut covered = vec![maker as u8];
-        put_hello(&mut covered, dialer);
-        put_hello(&mut covered, listener);
+        put_hello(&mut covered, dialer, self.kind);
+        put_hello(&mut covered, listener, self.kind);
         Some(secret(&covered))
     }
 }

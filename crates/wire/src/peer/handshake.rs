@@ -19,7 +19,10 @@ use super::input::Input;
 pub(super) const MAGIC: [u8; 8] = *b"TREFOILP";
 
 /// The versions of the protocol that this code speaks.
-pub const PEER_VERSIONS: VersionRange = VersionRange { min: 1, max: 1 };
+pub const PEER_VERSIONS: VersionRange = VersionRange { min: 2, max: 2 };
+
+/// The first version whose hello ends with a [`LinkKind`]. Version 1 is release 0.1.0.
+const LINK_KIND_SINCE: u16 = 2;
 
 /// Bytes behind the checksum of one of these messages, at most.
 pub(super) const HANDSHAKE_MAX: usize = 1024;
@@ -57,6 +60,27 @@ impl fmt::Display for VersionRange {
         } else {
             write!(f, "{} to {}", self.min, self.max)
         }
+    }
+}
+
+/// The purpose of a connection, chosen by the dialer. It selects the protocol after the handshake.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(u8)]
+pub enum LinkKind {
+    /// Log records and snapshots.
+    Replication = 0,
+    /// Raft, leases, gossip and bootstrap within one replication group.
+    Control = 1,
+    /// The member table of a multi-leader or leaderless cluster.
+    Membership = 2,
+    /// Forwarded client commands.
+    Forward = 3,
+}
+
+impl LinkKind {
+    fn from_byte(byte: u8) -> Option<LinkKind> {
+        use LinkKind::{Control, Forward, Membership, Replication};
+        [Replication, Control, Membership, Forward].into_iter().find(|&kind| kind as u8 == byte)
     }
 }
 
@@ -121,7 +145,7 @@ pub enum GreetingError {
     #[error("the peer's handshake is malformed")]
     Malformed,
     /// Too far apart in age.
-    #[error("no common protocol version: this node speaks {own}, the other one {other}")]
+    #[error("no common protocol version: this node speaks {own}, the other one {other}{}", upgrade_advice(*.other))]
     NoCommonVersion {
         /// What we speak.
         own: VersionRange,
@@ -160,6 +184,13 @@ pub enum GreetingError {
     },
 }
 
+fn upgrade_advice(other: VersionRange) -> &'static str {
+    match other.max {
+        1 => " (release 0.1.0); stop all nodes, upgrade them and start them together",
+        _ => "",
+    }
+}
+
 impl GreetingError {
     /// Whether the other side can make something of being told.
     pub(super) fn is_told(&self) -> bool {
@@ -171,7 +202,7 @@ impl GreetingError {
 /// One message of the greeting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Word {
-    Hello(Hello),
+    Hello(Hello, LinkKind),
     Proof([u8; 32]),
     Refused(String),
 }
@@ -186,9 +217,9 @@ impl Word {
         let start = out.len();
         out.extend_from_slice(&[0; PREFIX_BYTES]);
         match self {
-            Word::Hello(hello) => {
+            Word::Hello(hello, kind) => {
                 out.push(HELLO);
-                put_hello(out, hello);
+                put_hello(out, hello, *kind);
             }
             Word::Proof(mac) => {
                 out.push(PROOF);
@@ -223,7 +254,14 @@ impl Word {
     fn read(bytes: &[u8]) -> Option<Word> {
         let mut input = Input::new(bytes);
         match input.u8()? {
-            HELLO => read_hello(&mut input).map(Word::Hello),
+            HELLO => {
+                let hello = read_hello(&mut input)?;
+                let kind = match hello.versions.max >= LINK_KIND_SINCE {
+                    true => LinkKind::from_byte(input.u8()?)?,
+                    false => LinkKind::Replication,
+                };
+                Some(Word::Hello(hello, kind))
+            }
             PROOF => {
                 let mac = input.array()?;
                 input.is_empty().then_some(Word::Proof(mac))
@@ -239,8 +277,8 @@ impl Word {
     }
 }
 
-/// The fields of version 1, in order.
-pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
+/// The fields of a hello, in order.
+pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello, kind: LinkKind) {
     out.extend_from_slice(&hello.versions.min.to_le_bytes());
     out.extend_from_slice(&hello.versions.max.to_le_bytes());
     out.extend_from_slice(&hello.node.0.to_le_bytes());
@@ -248,6 +286,9 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     out.extend_from_slice(&hello.nonce);
     out.extend_from_slice(&hello.client_port.to_le_bytes());
     out.push(hello.secret as u8);
+    if hello.versions.max >= LINK_KIND_SINCE {
+        out.push(kind as u8);
+    }
 }
 
 /// What a later version appends is passed over.

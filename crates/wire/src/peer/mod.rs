@@ -23,7 +23,8 @@ pub use error::FrameError;
 pub use frame::{APPEND_HEAD_BYTES, RUNS_BYTES_MAX, encode, encode_head};
 pub use greeting::{Greeted, Greeting};
 pub use handshake::{
-    ClusterSecret, GreetingError, Hello, PEER_VERSIONS, Peer, Role, SecretState, VersionRange,
+    ClusterSecret, GreetingError, Hello, LinkKind, PEER_VERSIONS, Peer, Role, SecretState,
+    VersionRange,
 };
 pub use kind::{FRAME_MAX, Kind};
 pub use message::{

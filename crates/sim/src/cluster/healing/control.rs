@@ -54,6 +54,7 @@ impl World {
                     peers: address(slot),
                     client_host: "127.0.0.1".to_owned(),
                     client_port: 6_379,
+                    client_tls_port: 0,
                 },
                 place: self.place(slot),
             },
@@ -135,7 +136,7 @@ impl World {
 
     fn carry_out_control(&mut self, slot: usize, action: Action) {
         match action {
-            Action::Send { to, datagram } => self.send_datagram(slot, to, datagram),
+            Action::Send { to, datagram, .. } => self.send_datagram(slot, &to, datagram),
             Action::Persist { ticket, write } => {
                 self.witness_write(slot, &write);
                 self.put_paper(slot, ticket, write);

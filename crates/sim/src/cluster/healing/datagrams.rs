@@ -1,6 +1,6 @@
 //! Datagrams between controls: lost, doubled, overtaken.
 
-use std::net::SocketAddr;
+use trefoil_cluster::state::PeerAddress;
 
 use super::super::agenda::MS;
 use super::super::world::{Event, World};
@@ -8,17 +8,17 @@ use super::super::world::{Event, World};
 const PORT: u16 = 7_000;
 
 /// Where a node is reached, whoever it is.
-pub(super) fn address(slot: usize) -> SocketAddr {
+pub(super) fn address(slot: usize) -> PeerAddress {
     ([127, 0, 0, 1], PORT + slot as u16).into()
 }
 
-pub(super) fn slot_at(address: SocketAddr, nodes: usize) -> Option<usize> {
+pub(super) fn slot_at(address: &PeerAddress, nodes: usize) -> Option<usize> {
     let slot = usize::from(address.port().checked_sub(PORT)?);
     (slot < nodes).then_some(slot)
 }
 
 impl World {
-    pub(super) fn send_datagram(&mut self, from: usize, to: SocketAddr, bytes: Vec<u8>) {
+    pub(super) fn send_datagram(&mut self, from: usize, to: &PeerAddress, bytes: Vec<u8>) {
         let Some(to) = slot_at(to, self.nodes.len()) else { return };
         let Some(healing) = &self.healing else { return };
         let losses = if self.healed { 0 } else { healing.plan.losses };
@@ -54,7 +54,7 @@ impl World {
             return;
         }
         self.with_control(to, |control, now, out| {
-            control.on_datagram(now, address(from), &bytes, out);
+            control.on_datagram(now, &address(from), &bytes, out);
         });
     }
 

@@ -143,7 +143,7 @@ impl World {
     }
 
     fn follow_member(&mut self, slot: usize, cluster: ClusterId, addresses: &Addresses) {
-        let Some(whom) = slot_at(addresses.peers, self.nodes.len()) else { return };
+        let Some(whom) = slot_at(&addresses.peers, self.nodes.len()) else { return };
         let Some(part) = self.part(slot) else { return };
         let was_fenced = part.fenced.take().is_some();
         if let Role::Following(following) = &self.process(slot).role

@@ -1,26 +1,26 @@
-//! Sealed datagrams: what the control plane says to other nodes, so that only they can have said it.
+//! Protects each control message, so that a cluster with a secret but no TLS still has an encrypted
+//! control plane.
 //!
-//! With the cluster's secret: ChaCha20-Poly1305 (RFC 8439) under a key that HKDF-SHA256 (RFC 5869) makes of it.
-//! Without one: a checksum, which notices garbage and no attacker, so it is for the loopback interface only;
-//! whoever opens the socket sees to that. It isn't a session: a datagram that is sent again opens again, the cores
-//! bear repetition.
+//! With a secret: ChaCha20-Poly1305 (RFC 8439) under a key derived with HKDF-SHA256 (RFC 5869).
+//! Without one: only a checksum, since the link is then on loopback or under TLS. Replays are not
+//! detected; the state machines tolerate duplicates.
 //!
 //! `version u8 | nonce (12 bytes) | ciphertext | tag (16 bytes)`, or `version u8 | plain | crc u32`.
 //! The version is covered by the tag or the checksum.
 //!
 //! Invariants:
 //! * A nonce is random, 96 bits, and used once: two of 2^32 datagrams share one with a chance below 2^-32.
-//! * No datagram is longer than [`DATAGRAM_BYTES_MAX`].
+//! * No datagram is longer than [`SEALED_BYTES_MAX`].
 
 use crc_fast::{CrcAlgorithm, Digest};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-/// The longest datagram, bytes: below what UDP over IPv4 and IPv6 can carry.
-pub(crate) const DATAGRAM_BYTES_MAX: usize = 60_000;
+/// The longest sealed message. It leaves room for a snapshot of the control state.
+pub(crate) const SEALED_BYTES_MAX: usize = 32 << 20;
 
 /// The longest message that fits a datagram, sealed or checked, bytes.
-pub(crate) const PLAIN_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - SEAL_BYTES;
+pub(crate) const PLAIN_BYTES_MAX: usize = SEALED_BYTES_MAX - SEAL_BYTES;
 
 const SEALED: u8 = 1;
 const CHECKED: u8 = 2;
@@ -69,7 +69,7 @@ impl Sealer {
     }
 
     /// Replaces `out` by a datagram with this message. On an error `out` is empty.
-    pub(crate) fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), TooLong> {
+    pub(crate) fn seal(&self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), TooLong> {
         out.clear();
         if plain.len() > PLAIN_BYTES_MAX {
             return Err(TooLong { bytes: plain.len() });
@@ -96,7 +96,7 @@ impl Sealer {
     /// The message in a datagram, decrypted in its place. On an error the datagram's bytes mean nothing any more.
     pub(crate) fn open<'a>(&self, datagram: &'a mut [u8]) -> Result<&'a [u8], NotSealed> {
         let bytes = datagram.len();
-        if bytes > DATAGRAM_BYTES_MAX {
+        if bytes > SEALED_BYTES_MAX {
             return Err(NotSealed::Length(bytes));
         }
         let version = *datagram.first().ok_or(NotSealed::Length(bytes))?;
@@ -170,9 +170,9 @@ mod tests {
     #[test]
     fn a_message_comes_back_from_another_sealer_with_the_same_secret() {
         for secret in MODES {
-            for plain in [&b""[..], b"x", &[7; 1400], &[0; PLAIN_BYTES_MAX]] {
+            for plain in [&b""[..], b"x", &[7; 1400], &vec![0; PLAIN_BYTES_MAX]] {
                 let datagram = sealed(secret, plain);
-                assert!(datagram.len() <= DATAGRAM_BYTES_MAX);
+                assert!(datagram.len() <= SEALED_BYTES_MAX);
                 assert_eq!(opened(secret, &datagram).as_deref(), Ok(plain));
             }
         }
@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_nonce_is_not_used_twice() {
-        let mut sealer = Sealer::new(SECRET);
+        let sealer = Sealer::new(SECRET);
         let mut out = Vec::new();
         let mut nonces = std::collections::BTreeSet::new();
         for _ in 0..1000 {
@@ -292,8 +292,8 @@ mod tests {
             let refused = Sealer::new(secret).seal(&plain, &mut out);
             assert_eq!(refused, Err(TooLong { bytes: PLAIN_BYTES_MAX + 1 }));
             assert!(out.is_empty());
-            let long = vec![SEALED; DATAGRAM_BYTES_MAX + 1];
-            assert_eq!(opened(secret, &long), Err(NotSealed::Length(DATAGRAM_BYTES_MAX + 1)));
+            let long = vec![SEALED; SEALED_BYTES_MAX + 1];
+            assert_eq!(opened(secret, &long), Err(NotSealed::Length(SEALED_BYTES_MAX + 1)));
         }
     }
 }

@@ -8,19 +8,25 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use mio::net::TcpStream;
 use rustls::client::Resumption;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 use trefoil_cli::pem::NamedFile;
 use trefoil_config::settings::Settings;
+use webpki::EndEntityCert;
 
+use crate::certificates::Reloadable;
 use crate::event_loop::Transport;
-use crate::regions::TlsStream;
+
+type TlsStream = rustls::StreamOwned<ClientConnection, std::net::TcpStream>;
 
 /// What all links of a node share.
 #[derive(Clone)]
-pub(crate) struct PeerTls {
+pub(crate) struct PeerTls(Reloadable<Configs>);
+
+struct Configs {
+    certificate: CertificateDer<'static>,
     accepting: Arc<ServerConfig>,
     dialling: Arc<ClientConfig>,
 }
@@ -39,7 +45,12 @@ impl PeerTls {
             (_, None, _) => bail!("TLS between nodes needs peer-tls-key-file as well"),
             (.., None) => bail!("TLS between nodes needs peer-tls-ca-cert-file as well"),
         };
+        Ok(Some(PeerTls(Reloadable::new("peer", move || PeerTls::load(&cert, &key, &ca))?)))
+    }
+
+    fn load(cert: &NamedFile, key: &NamedFile, ca: &NamedFile) -> Result<Configs> {
         let (chain, key, roots) = (cert.certificates()?, key.key()?, Arc::new(ca.authorities()?));
+        let certificate = chain[0].clone();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
@@ -58,12 +69,28 @@ impl PeerTls {
             .with_client_auth_cert(chain, key)
             .context(apart)?;
         dialling.resumption = Resumption::disabled();
-        Ok(Some(PeerTls { accepting: Arc::new(accepting), dialling: Arc::new(dialling) }))
+        Ok(Configs { certificate, accepting: Arc::new(accepting), dialling: Arc::new(dialling) })
+    }
+
+    /// Whether nodes that dial `host` would accept this node's certificate for that name.
+    pub(super) fn is_valid_for(&self, host: &str) -> bool {
+        let configs = self.0.current();
+        match (EndEntityCert::try_from(&configs.certificate), ServerName::try_from(host)) {
+            (Ok(own), Ok(name)) => own.verify_is_valid_for_subject_name(&name).is_ok(),
+            _ => false,
+        }
+    }
+
+    /// The DNS names in this node's certificate.
+    pub(super) fn dns_names(&self) -> Vec<String> {
+        let configs = self.0.current();
+        let Ok(own) = EndEntityCert::try_from(&configs.certificate) else { return Vec::new() };
+        own.valid_dns_names().map(str::to_ascii_lowercase).collect()
     }
 
     /// For a node that has connected.
     pub(super) fn accept(&self, stream: TcpStream) -> Result<Transport, String> {
-        let session = ServerConnection::new(Arc::clone(&self.accepting));
+        let session = ServerConnection::new(Arc::clone(&self.0.current().accepting));
         session.map(|session| Transport::tls(stream, session)).map_err(|error| error.to_string())
     }
 
@@ -89,6 +116,7 @@ impl PeerTls {
     fn session(&self, host: &str) -> Result<ClientConnection, String> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| format!("'{host}' is not a valid TLS server name"))?;
-        ClientConnection::new(Arc::clone(&self.dialling), name).map_err(|error| error.to_string())
+        ClientConnection::new(Arc::clone(&self.0.current().dialling), name)
+            .map_err(|error| error.to_string())
     }
 }

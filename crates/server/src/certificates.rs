@@ -1,0 +1,48 @@
+//! TLS configurations that SIGHUP reloads from their files. Open connections are not affected.
+
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use anyhow::Result;
+
+static RELOADERS: Mutex<Vec<Box<dyn Fn() + Send>>> = Mutex::new(Vec::new());
+
+/// The most recently loaded valid configuration. Clones share it.
+pub(crate) struct Reloadable<T>(Arc<RwLock<Arc<T>>>);
+
+impl<T> Clone for Reloadable<T> {
+    fn clone(&self) -> Self {
+        Reloadable(Arc::clone(&self.0))
+    }
+}
+
+impl<T: Send + Sync + 'static> Reloadable<T> {
+    /// Calls `load` now and at every [`reload_all`]. `purpose` names the certificates in the log.
+    pub(crate) fn new(
+        purpose: &'static str,
+        load: impl Fn() -> Result<T> + Send + 'static,
+    ) -> Result<Self> {
+        let current = Arc::new(RwLock::new(Arc::new(load()?)));
+        let shared = Arc::clone(&current);
+        let reload = move || match load() {
+            Ok(loaded) => {
+                *shared.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+                tracing::info!("reloaded the {purpose} certificates");
+            }
+            Err(error) => tracing::error!("{error:#}; keeping the previous {purpose} certificates"),
+        };
+        RELOADERS.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(reload));
+        Ok(Reloadable(current))
+    }
+
+    /// The configuration for a new connection.
+    pub(crate) fn current(&self) -> Arc<T> {
+        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Reloads every TLS configuration of this process, and returns whether there is one.
+pub(crate) fn reload_all() -> bool {
+    let reloaders = RELOADERS.lock().unwrap_or_else(PoisonError::into_inner);
+    reloaders.iter().for_each(|reload| reload());
+    !reloaders.is_empty()
+}

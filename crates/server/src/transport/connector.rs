@@ -1,0 +1,190 @@
+//! This node's credentials for peer connections, and the handlers of incoming ones.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use mio::net::TcpStream;
+use mio::{Events, Interest, Poll, Token};
+use trefoil_clock::{Identity, NodeId};
+use trefoil_config::settings::Settings;
+use trefoil_wire::peer::{ClusterSecret, Greeting, Hello, LinkKind, PEER_VERSIONS, SecretState};
+
+use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
+use super::seal::Sealer;
+use super::{Arrival, PeerStream, PeerTls};
+use crate::event_loop::Transport;
+use crate::node_link;
+
+/// Long enough for one retransmitted SYN. A new attempt is faster than the kernel's backoff.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Runs on the acceptor thread, so it must only queue the connection and wake its owner.
+type Handler<T> = Arc<dyn Fn(T) + Send + Sync>;
+
+/// Dials and accepts authenticated peer connections. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Connector(Arc<Shared>);
+
+struct Shared {
+    identity: Identity,
+    address: Option<SocketAddr>,
+    secret: Option<ClusterSecret>,
+    sealer: Sealer,
+    tls: Option<PeerTls>,
+    handlers: Mutex<BTreeMap<LinkKind, Handler<PeerStream>>>,
+    replication: OnceLock<Handler<Arrival>>,
+}
+
+impl Connector {
+    pub(super) fn new(
+        settings: &Settings,
+        identity: Identity,
+        address: Option<SocketAddr>,
+        tls: Option<PeerTls>,
+    ) -> Connector {
+        let secret = secret(settings);
+        let key = settings.replication.peer_secret.read().unwrap_or_else(PoisonError::into_inner);
+        Connector(Arc::new(Shared {
+            identity,
+            address,
+            sealer: Sealer::new(secret.is_some().then_some(&key[..])),
+            secret,
+            tls,
+            handlers: Mutex::default(),
+            replication: OnceLock::new(),
+        }))
+    }
+
+    /// This node's id.
+    pub(crate) fn node(&self) -> NodeId {
+        self.0.identity.node
+    }
+
+    /// The address that the peer listener is bound to, if there is one.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.0.address
+    }
+
+    /// The peer TLS configuration, if links are encrypted.
+    pub(crate) fn tls(&self) -> Option<PeerTls> {
+        self.0.tls.clone()
+    }
+
+    /// Whether peers must prove who they are. Otherwise only loopback peers are accepted.
+    pub(super) fn authenticates(&self) -> bool {
+        self.0.secret.is_some() || self.0.tls.is_some()
+    }
+
+    pub(super) fn sealer(&self) -> &Sealer {
+        &self.0.sealer
+    }
+
+    /// Sets the handler for authenticated connections of one kind. It must not block.
+    pub(crate) fn on_accept(
+        &self,
+        kind: LinkKind,
+        handler: impl Fn(PeerStream) + Send + Sync + 'static,
+    ) {
+        let mut handlers = self.0.handlers.lock().unwrap_or_else(PoisonError::into_inner);
+        handlers.insert(kind, Arc::new(handler));
+    }
+
+    /// Sets the handler for replication connections, once. It must not block.
+    pub(crate) fn on_replication(&self, handler: impl Fn(Arrival) + Send + Sync + 'static) {
+        self.0.replication.get_or_init(|| Arc::new(handler));
+    }
+
+    pub(super) fn handler(&self, kind: LinkKind) -> Option<Handler<PeerStream>> {
+        self.0.handlers.lock().unwrap_or_else(PoisonError::into_inner).get(&kind).cloned()
+    }
+
+    pub(super) fn replication_handler(&self) -> Option<&Handler<Arrival>> {
+        self.0.replication.get()
+    }
+
+    /// Connects to `address`, one of the addresses of `host`, and authenticates both sides. Under
+    /// TLS the peer's certificate must be valid for `host`. Blocks for up to 6.5 seconds.
+    pub(crate) fn dial(
+        &self,
+        host: &str,
+        address: SocketAddr,
+        kind: LinkKind,
+    ) -> Result<PeerStream, LinkError> {
+        if !self.authenticates() && !super::announce::is_local(address.ip()) {
+            let text = "connections between hosts need peer-secret or peer-tls-cert-file";
+            return Err(LinkError::Refused(text.into()));
+        }
+        let stream = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+        stream.set_nonblocking(true)?;
+        node_link::tune(&stream);
+        let mut stream = TcpStream::from_std(stream);
+        let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
+        poll.registry().register(&mut stream, Token(0), Interest::READABLE | Interest::WRITABLE)?;
+        let transport = self.wrap_dialed(stream, host).map_err(LinkError::Refused)?;
+        let mut hello = Vec::new();
+        let greeting = Greeting::dial_for(kind, self.hello(), self.0.secret.clone(), &mut hello);
+        let mut handshake = Handshake::new(transport, greeting, hello);
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        loop {
+            if let Some(peer) = handshake.advance()? {
+                poll.registry().deregister(handshake.transport.stream_mut())?;
+                return Ok(handshake.into_stream(peer));
+            }
+            let Some(left) = deadline.checked_duration_since(Instant::now()) else {
+                return Err(LinkError::Unreachable("the handshake timed out".into()));
+            };
+            match poll.poll(&mut events, Some(left)) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                other => other?,
+            }
+        }
+    }
+
+    /// Adds TLS, if it is configured, to a socket that is connected to `host`.
+    pub(crate) fn wrap_dialed(&self, stream: TcpStream, host: &str) -> Result<Transport, String> {
+        match &self.0.tls {
+            None => Ok(Transport::Plain(stream)),
+            Some(tls) => tls.dial(stream, host),
+        }
+    }
+
+    /// Begins the listener's side of the handshake.
+    pub(super) fn accept(&self, stream: TcpStream) -> Result<Handshake, String> {
+        node_link::tune(&stream);
+        let transport = match &self.0.tls {
+            None => Transport::Plain(stream),
+            Some(tls) => tls.accept(stream)?,
+        };
+        let greeting = Greeting::accept(self.hello(), self.0.secret.clone());
+        Ok(Handshake::new(transport, greeting, Vec::new()))
+    }
+
+    /// The cluster id is the one at startup. Protocols that depend on it carry it in each message.
+    fn hello(&self) -> Hello {
+        Hello {
+            versions: PEER_VERSIONS,
+            node: self.0.identity.node,
+            cluster: self.0.identity.cluster,
+            nonce: rand::random(),
+            client_port: 0,
+            secret: SecretState::Unset,
+        }
+    }
+}
+
+/// HMAC-SHA256 keyed with `peer-secret`, if that is set.
+pub(crate) fn secret(settings: &Settings) -> Option<ClusterSecret> {
+    let secret = settings.replication.peer_secret.read().unwrap_or_else(PoisonError::into_inner);
+    if secret.is_empty() {
+        return None;
+    }
+    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret);
+    Some(Arc::new(move |message: &[u8]| {
+        let mut mac = [0; 32];
+        mac.copy_from_slice(ring::hmac::sign(&key, message).as_ref());
+        mac
+    }))
+}

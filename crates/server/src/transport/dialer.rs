@@ -1,0 +1,231 @@
+//! Keeps resolving and dialing the addresses that a network wants to reach.
+//!
+//! Each lookup and each connection attempt has its own short-lived thread, so a slow name server
+//! or a dead host delays nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+use mio::Token;
+use trefoil_clock::NodeId;
+use trefoil_cluster::state::PeerAddress;
+
+use super::handshake::LinkError;
+use super::links::Links;
+use super::{Connector, LinkKind, PeerStream, Wake};
+
+/// An address is dialed for this long after it was last wanted.
+const WANTED_MS: u64 = 3_000;
+/// Its state is kept for this long, which also keeps repeated errors out of the log.
+const REMEMBERED_MS: u64 = 120_000;
+const RESOLVE_INTERVAL_MS: u64 = 1_000;
+const RETRY_UNREACHABLE_MS: u64 = 100;
+const RETRY_REFUSED_MS: u64 = 1_000;
+/// The due time of work that a thread is doing now.
+const IN_PROGRESS: u64 = u64::MAX;
+/// Addresses used per name.
+const ENDPOINTS_MAX: usize = 64;
+const OUTCOMES_MAX: usize = 256;
+
+pub(super) struct Dialer {
+    targets: BTreeMap<PeerAddress, Target>,
+    jobs: Jobs,
+    outcomes: Receiver<Outcome>,
+}
+
+#[derive(Default)]
+struct Target {
+    wanted_at_ms: u64,
+    resolve_at_ms: u64,
+    /// The last successful lookup. It stays in use while the name does not resolve.
+    endpoints: BTreeMap<SocketAddr, Endpoint>,
+    is_unresolved: bool,
+}
+
+#[derive(Default)]
+struct Endpoint {
+    link: Option<Token>,
+    dial_at_ms: u64,
+    last_error: Option<LinkError>,
+}
+
+enum Outcome {
+    Resolved(PeerAddress, io::Result<Vec<SocketAddr>>),
+    Dialed(PeerAddress, SocketAddr, Result<PeerStream, LinkError>),
+    Accepted(PeerStream),
+}
+
+#[derive(Clone)]
+struct Jobs {
+    connector: Connector,
+    kind: LinkKind,
+    outcomes: SyncSender<Outcome>,
+    wake: Wake,
+}
+
+impl Dialer {
+    /// Also takes the incoming connections of this kind.
+    pub(super) fn new(connector: &Connector, kind: LinkKind, wake: Wake) -> Dialer {
+        let (sender, outcomes) = sync_channel(OUTCOMES_MAX);
+        let jobs = Jobs { connector: connector.clone(), kind, outcomes: sender, wake };
+        let Jobs { outcomes: sender, wake, .. } = jobs.clone();
+        connector.on_accept(kind, move |stream| {
+            if sender.try_send(Outcome::Accepted(stream)).is_ok() {
+                wake();
+            }
+        });
+        Dialer { targets: BTreeMap::new(), jobs, outcomes }
+    }
+
+    /// Asks for connections to everything that an address resolves to.
+    pub(super) fn want(&mut self, now_ms: u64, address: &PeerAddress) {
+        let target = self.targets.entry(address.clone()).or_default();
+        target.wanted_at_ms = now_ms;
+        self.jobs.start_due(now_ms, address, target);
+    }
+
+    /// The links that were dialed for an address.
+    pub(super) fn links(&self, address: &PeerAddress) -> impl Iterator<Item = Token> {
+        let target = self.targets.get(address);
+        target.into_iter().flat_map(|it| it.endpoints.values()).filter_map(|it| it.link)
+    }
+
+    /// The nodes behind an address, if all its IPv4 or all its IPv6 endpoints have answered.
+    /// One family suffices because the nodes of a dual-stack name may listen on only one.
+    pub(super) fn nodes_at(
+        &self,
+        address: &PeerAddress,
+        links: &Links,
+    ) -> Option<BTreeSet<NodeId>> {
+        let endpoints = &self.targets.get(address)?.endpoints;
+        let node = |endpoint: &Endpoint| match endpoint.last_error {
+            Some(LinkError::SameNode) => Some(self.jobs.connector.node()),
+            _ => links.node_of(endpoint.link?),
+        };
+        let is_complete = |like: &SocketAddr| {
+            endpoints.iter().all(|(at, it)| at.is_ipv4() != like.is_ipv4() || node(it).is_some())
+        };
+        endpoints.keys().any(is_complete).then(|| endpoints.values().filter_map(node).collect())
+    }
+
+    /// Adds new connections to `links`, and starts the lookups and attempts that are due.
+    pub(super) fn turn(&mut self, now_ms: u64, links: &mut Links) {
+        while let Ok(outcome) = self.outcomes.try_recv() {
+            match outcome {
+                Outcome::Accepted(stream) => {
+                    links.add(now_ms, stream, None);
+                }
+                Outcome::Resolved(address, result) => self.on_resolved(now_ms, &address, result),
+                Outcome::Dialed(address, at, result) => {
+                    let result = result.map(|stream| links.add(now_ms, stream, Some(&address)));
+                    self.on_dialed(now_ms, &address, at, result);
+                }
+            }
+        }
+        self.targets.retain(|_, target| now_ms < target.wanted_at_ms + REMEMBERED_MS);
+        for (address, target) in &mut self.targets {
+            for endpoint in target.endpoints.values_mut() {
+                endpoint.link.take_if(|token| !links.contains(*token));
+            }
+            if now_ms < target.wanted_at_ms + WANTED_MS {
+                self.jobs.start_due(now_ms, address, target);
+            }
+        }
+    }
+
+    fn on_resolved(
+        &mut self,
+        now_ms: u64,
+        address: &PeerAddress,
+        result: io::Result<Vec<SocketAddr>>,
+    ) {
+        let Some(target) = self.targets.get_mut(address) else { return };
+        target.resolve_at_ms = now_ms + RESOLVE_INTERVAL_MS;
+        let was_unresolved = std::mem::replace(&mut target.is_unresolved, result.is_err());
+        match result {
+            Ok(found) => {
+                target.endpoints.retain(|at, _| found.contains(at));
+                for at in found {
+                    target.endpoints.entry(at).or_default();
+                }
+            }
+            Err(_) if was_unresolved => {}
+            Err(error) => tracing::warn!("cannot resolve {address}, retrying: {error}"),
+        }
+    }
+
+    fn on_dialed(
+        &mut self,
+        now_ms: u64,
+        address: &PeerAddress,
+        at: SocketAddr,
+        result: Result<Option<Token>, LinkError>,
+    ) {
+        let target = self.targets.get_mut(address);
+        let Some(endpoint) = target.and_then(|it| it.endpoints.get_mut(&at)) else { return };
+        let retry_ms = match result {
+            Ok(_) | Err(LinkError::Unreachable(_)) => RETRY_UNREACHABLE_MS,
+            Err(LinkError::Refused(_) | LinkError::SameNode) => RETRY_REFUSED_MS,
+        };
+        endpoint.dial_at_ms = now_ms + retry_ms;
+        match &result {
+            Ok(link) => endpoint.link = *link,
+            Err(LinkError::SameNode) => {}
+            Err(error) if endpoint.last_error.as_ref() == Some(error) => {}
+            Err(error) if *address == at.into() => {
+                tracing::warn!("cannot connect to peer {at}, retrying: {error}");
+            }
+            Err(error) => {
+                tracing::warn!("cannot connect to peer {address} ({at}), retrying: {error}")
+            }
+        }
+        endpoint.last_error = result.err();
+    }
+}
+
+impl Jobs {
+    fn start_due(&self, now_ms: u64, address: &PeerAddress, target: &mut Target) {
+        if let PeerAddress::Ip(at) = address {
+            target.endpoints.entry(*at).or_default();
+        } else if target.resolve_at_ms <= now_ms {
+            let address = address.clone();
+            target.resolve_at_ms = self.spawn(now_ms, move |_| {
+                let result = resolve(&address);
+                Outcome::Resolved(address, result)
+            });
+        }
+        for (&at, endpoint) in &mut target.endpoints {
+            if endpoint.link.is_none() && endpoint.dial_at_ms <= now_ms {
+                let address = address.clone();
+                endpoint.dial_at_ms = self.spawn(now_ms, move |jobs| {
+                    let result = jobs.connector.dial(&address.host(), at, jobs.kind);
+                    Outcome::Dialed(address, at, result)
+                });
+            }
+        }
+    }
+
+    /// Runs a job on a new thread, and returns the time at which it is next due.
+    fn spawn(&self, now_ms: u64, job: impl FnOnce(&Jobs) -> Outcome + Send + 'static) -> u64 {
+        let jobs = self.clone();
+        let thread = std::thread::Builder::new().name("dial".into()).spawn(move || {
+            if jobs.outcomes.send(job(&jobs)).is_ok() {
+                (jobs.wake)();
+            }
+        });
+        if thread.is_ok() { IN_PROGRESS } else { now_ms + RETRY_REFUSED_MS }
+    }
+}
+
+/// Looks an address up, blocking. The result is sorted, so that all nodes use the same subset.
+pub(super) fn resolve(address: &PeerAddress) -> io::Result<Vec<SocketAddr>> {
+    match address {
+        PeerAddress::Ip(address) => Ok(vec![*address]),
+        PeerAddress::Name(name, port) => {
+            let found: BTreeSet<_> = (name.as_str(), *port).to_socket_addrs()?.collect();
+            Ok(found.into_iter().take(ENDPOINTS_MAX).collect())
+        }
+    }
+}

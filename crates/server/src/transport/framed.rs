@@ -1,0 +1,120 @@
+//! Length-prefixed, sealed messages on one authenticated connection.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use mio::{Interest, Registry, Token};
+use socket2::SockRef;
+
+use super::PeerStream;
+use super::handshake::write_some;
+use super::seal::{SEALED_BYTES_MAX, Sealer};
+use crate::event_loop::Transport;
+
+/// Further messages are dropped while this much is waiting to be sent.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+/// Bytes read from one connection before timers and other connections get their turn.
+const TURN_BYTES_MAX: usize = 1 << 20;
+/// Capacity that an empty buffer keeps.
+const KEPT_BYTES: usize = 16 << 10;
+/// Unacknowledged data ends the connection after this time. After a partition, reconnecting is
+/// faster than waiting for TCP's retransmission backoff, and it re-resolves the peer's name.
+const ACK_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Framed {
+    transport: Transport,
+    unread: Vec<u8>,
+    unsent: VecDeque<u8>,
+    /// The socket may have more input. Polling is edge-triggered.
+    pub(super) is_readable: bool,
+}
+
+impl Framed {
+    pub(super) fn new(stream: PeerStream, registry: &Registry, token: Token) -> io::Result<Framed> {
+        let PeerStream { mut transport, unread, .. } = stream;
+        let socket = transport.stream_mut();
+        // Without the option, a dead connection only takes longer to notice.
+        let _ = SockRef::from(&*socket).set_tcp_user_timeout(Some(ACK_TIMEOUT));
+        registry.register(socket, token, Interest::READABLE | Interest::WRITABLE)?;
+        Ok(Framed { transport, unread, unsent: VecDeque::new(), is_readable: true })
+    }
+
+    /// Sends or queues a message, or drops it if the peer is not keeping up.
+    pub(super) fn send(&mut self, sealer: &Sealer, channel: u8, body: &[u8]) {
+        if self.unsent.len() > BACKLOG_BYTES_MAX {
+            return;
+        }
+        let mut sealed = Vec::new();
+        if let Err(error) = sealer.seal(&[&[channel], body].concat(), &mut sealed) {
+            return tracing::error!("cannot send a control message of {} bytes", error.bytes);
+        }
+        self.unsent.extend((sealed.len() as u32).to_le_bytes());
+        self.unsent.extend(&sealed);
+        // The next call of `exchange` reports the failure.
+        self.is_readable |= self.flush().is_err();
+    }
+
+    /// Reads and writes what the socket allows. Messages that arrived before an error are still
+    /// added to `messages`, as channel and body.
+    pub(super) fn exchange(
+        &mut self,
+        sealer: &Sealer,
+        messages: &mut Vec<(u8, Vec<u8>)>,
+    ) -> io::Result<()> {
+        if self.is_readable {
+            let filled = self.fill();
+            self.decode(sealer, messages)?;
+            filled?;
+        }
+        self.flush()
+    }
+
+    fn fill(&mut self) -> io::Result<()> {
+        let mut buffer = [0; KEPT_BYTES];
+        let limit = self.unread.len() + TURN_BYTES_MAX;
+        while self.is_readable && self.unread.len() < limit {
+            match self.transport.read(&mut buffer) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(count) => self.unread.extend_from_slice(&buffer[..count]),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn decode(&mut self, sealer: &Sealer, messages: &mut Vec<(u8, Vec<u8>)>) -> io::Result<()> {
+        let invalid = |text: String| io::Error::new(ErrorKind::InvalidData, text);
+        let mut used = 0;
+        while let Some((prefix, rest)) = self.unread[used..].split_first_chunk_mut::<4>() {
+            let length = u32::from_le_bytes(*prefix) as usize;
+            if length > SEALED_BYTES_MAX {
+                return Err(invalid(format!(
+                    "a message of {length} bytes exceeds the limit of {SEALED_BYTES_MAX}"
+                )));
+            }
+            let Some(sealed) = rest.get_mut(..length) else { break };
+            let Ok([channel, body @ ..]) = sealer.open(sealed) else {
+                return Err(invalid("a message failed its integrity check".into()));
+            };
+            messages.push((*channel, body.to_vec()));
+            used += prefix.len() + length;
+        }
+        self.unread.drain(..used);
+        if self.unread.is_empty() {
+            self.unread.shrink_to(KEPT_BYTES);
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let written = write_some(&mut self.transport, self.unsent.make_contiguous())?;
+        self.unsent.drain(..written);
+        if self.unsent.is_empty() {
+            self.unsent.shrink_to(KEPT_BYTES);
+        }
+        Ok(())
+    }
+}

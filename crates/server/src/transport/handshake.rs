@@ -1,0 +1,181 @@
+//! Drives the TLS and peer handshakes on a nonblocking socket.
+
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use trefoil_wire::peer::{Greeting, GreetingError, LinkKind, Peer};
+
+use crate::event_loop::Transport;
+
+/// The time allowed for both handshakes.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first bytes from a TLS client.
+const TLS_HELLO: &[u8] = &[0x16, 3];
+/// The first bytes from a TLS server that received plain text.
+pub(crate) const TLS_ALERT: &[u8] = &[0x15, 3];
+
+/// An authenticated, nonblocking connection that is not registered with any poll.
+pub(crate) struct PeerStream {
+    /// Read it once before waiting for events: TLS may have buffered data.
+    pub(crate) transport: Transport,
+    /// Bytes that arrived after the handshake.
+    pub(crate) unread: Vec<u8>,
+    /// The other node and the negotiated protocol version.
+    pub(crate) peer: Peer,
+}
+
+/// An accepted replication connection. TLS is established, but the peer handshake is left to the
+/// replication driver, which knows the node's current cluster id.
+pub(crate) struct Arrival {
+    pub(crate) transport: Transport,
+    /// All bytes received so far, starting with the hello.
+    pub(crate) unread: Vec<u8>,
+    pub(crate) from: SocketAddr,
+}
+
+/// The reason why no connection was established.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum LinkError {
+    /// A network failure, which a retry may get past.
+    Unreachable(String),
+    /// The nodes' versions or credentials do not match.
+    Refused(String),
+    /// The other end has this node's id.
+    SameNode,
+}
+
+impl fmt::Display for LinkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LinkError::Unreachable(text) | LinkError::Refused(text) => f.write_str(text),
+            LinkError::SameNode => f.write_str("the address leads to this node itself"),
+        }
+    }
+}
+
+impl From<io::Error> for LinkError {
+    fn from(error: io::Error) -> LinkError {
+        match error.kind() {
+            ErrorKind::InvalidData => LinkError::Refused(format!("TLS failed: {error}")),
+            _ => LinkError::Unreachable(error.to_string()),
+        }
+    }
+}
+
+impl From<GreetingError> for LinkError {
+    fn from(error: GreetingError) -> LinkError {
+        match error {
+            GreetingError::SameNode { .. } => LinkError::SameNode,
+            error => LinkError::Refused(error.to_string()),
+        }
+    }
+}
+
+/// A connection that is not yet authenticated. Methods return `None` if the socket would block.
+pub(super) struct Handshake {
+    pub(super) transport: Transport,
+    greeting: Greeting,
+    unread: Vec<u8>,
+    unsent: Vec<u8>,
+    has_received: bool,
+    peer: Option<Peer>,
+}
+
+impl Handshake {
+    /// `unsent` is the dialer's hello, or empty on the listening side.
+    pub(super) fn new(transport: Transport, greeting: Greeting, unsent: Vec<u8>) -> Handshake {
+        Handshake {
+            transport,
+            greeting,
+            unread: Vec::new(),
+            unsent,
+            has_received: false,
+            peer: None,
+        }
+    }
+
+    /// Reads the dialer's hello without consuming or answering it.
+    pub(super) fn requested_kind(&mut self) -> Result<Option<LinkKind>, LinkError> {
+        self.flush()?;
+        loop {
+            let kind = Greeting::requested_kind(&self.unread)?;
+            if kind.is_some() || !self.receive()? {
+                return Ok(kind);
+            }
+        }
+    }
+
+    /// Continues the handshake, and returns the peer once it is complete.
+    pub(super) fn advance(&mut self) -> Result<Option<Peer>, LinkError> {
+        loop {
+            let greeted = self.greeting.read(&self.unread, &mut self.unsent);
+            // A refusal is sent before its error is returned.
+            let flushed = self.flush();
+            let greeted = greeted?;
+            flushed?;
+            self.unread.drain(..greeted.used);
+            self.peer = self.peer.or(greeted.peer);
+            if self.peer.is_some() || !self.receive()? {
+                let is_sent = self.unsent.is_empty() && !self.transport.holds_back();
+                return Ok(self.peer.filter(|_| is_sent));
+            }
+        }
+    }
+
+    pub(super) fn into_stream(self, peer: Peer) -> PeerStream {
+        PeerStream { transport: self.transport, unread: self.unread, peer }
+    }
+
+    pub(super) fn into_arrival(self, from: SocketAddr) -> Arrival {
+        Arrival { transport: self.transport, unread: self.unread, from }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let written = write_some(&mut self.transport, &self.unsent)?;
+        self.unsent.drain(..written);
+        Ok(())
+    }
+
+    /// Reads once. Returns false if the socket would block.
+    fn receive(&mut self) -> Result<bool, LinkError> {
+        let mut buffer = [0; 1024];
+        let bytes = match self.transport.read(&mut buffer) {
+            Ok(0) if self.transport.is_handshaking() => {
+                let text = "it closed the connection during the TLS handshake; is \
+                            peer-tls-cert-file set there?";
+                return Err(LinkError::Unreachable(text.into()));
+            }
+            Ok(0) => return Err(LinkError::Unreachable("it closed the connection".into())),
+            Ok(count) => &buffer[..count],
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+            Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(true),
+            Err(error) => return Err(error.into()),
+        };
+        let is_first = !std::mem::replace(&mut self.has_received, true);
+        if is_first && (bytes.starts_with(TLS_HELLO) || bytes.starts_with(TLS_ALERT)) {
+            let text = "it uses TLS, but peer-tls-cert-file is not set on this node";
+            return Err(LinkError::Refused(text.into()));
+        }
+        self.unread.extend_from_slice(bytes);
+        Ok(true)
+    }
+}
+
+/// Writes until the socket would block, and returns the number of bytes written.
+pub(super) fn write_some(transport: &mut Transport, bytes: &[u8]) -> io::Result<usize> {
+    // Frees room in the TLS buffer, which otherwise refuses bytes although the socket is writable.
+    transport.push()?;
+    let mut written = 0;
+    while written < bytes.len() {
+        match transport.write(&bytes[written..]) {
+            Ok(0) => return Err(ErrorKind::WriteZero.into()),
+            Ok(count) => written += count,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(written)
+}

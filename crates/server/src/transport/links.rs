@@ -1,0 +1,286 @@
+//! The established connections of a network, and the process at the other end of each.
+//!
+//! Invariant: messages are exchanged with at most one process per node id. A second process, such
+//! as one started from a copied data directory, is rejected if the first still answers a ping.
+//! The first is rejected once the cluster has committed a later start of that node.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use mio::{Registry, Token};
+use serde::{Deserialize, Serialize};
+use trefoil_clock::NodeId;
+use trefoil_cluster::state::{MEMBERS_MAX, PeerAddress};
+
+use super::framed::Framed;
+use super::{Connector, PeerStream};
+
+/// The channel of [`LinkMessage`]. Users of the network choose any other number.
+const LINK_CHANNEL: u8 = 0;
+/// Lower tokens are left to the owner of the poll.
+const FIRST_TOKEN: usize = 16;
+const LINKS_MAX: usize = 3 * MEMBERS_MAX;
+/// A process that does not answer a ping within this time yields to a new one with its node id.
+const PING_TIMEOUT_MS: u64 = 2_000;
+/// A link that has received nothing for this long is closed.
+const IDLE_TIMEOUT_MS: u64 = 60_000;
+/// How long a rejected process has to read the rejection.
+const LINGER_MS: u64 = 2_000;
+
+/// The first message from each side of a link.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Introduction {
+    /// The sender's announced peer address.
+    pub(crate) address: PeerAddress,
+    /// The sender's start counter.
+    pub(crate) generation: u64,
+}
+
+/// Another node's reason to refuse this process.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Rejection {
+    /// A running process at this address has the same node id.
+    Duplicate(PeerAddress),
+    /// The cluster has admitted a later start of this node, at this address.
+    Superseded(PeerAddress),
+}
+
+#[derive(Serialize, Deserialize)]
+enum LinkMessage {
+    /// The number is random, and distinguishes processes that have the same node id.
+    Introduce(Introduction, u64),
+    Ping,
+    Pong,
+    Reject(Rejection),
+}
+
+/// A message from another node.
+pub(crate) struct Received {
+    pub(crate) node: NodeId,
+    /// The member address that this node dialed, or else the address that the sender announces.
+    pub(crate) address: PeerAddress,
+    pub(crate) channel: u8,
+    pub(crate) body: Vec<u8>,
+}
+
+struct Link {
+    framed: Framed,
+    node: NodeId,
+    /// Set if this node dialed an address that the cluster has recorded for a member.
+    member_address: Option<PeerAddress>,
+    process: Option<(Introduction, u64)>,
+    state: State,
+    close_at_ms: u64,
+    pong_at_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    AwaitingIntroduction,
+    /// Another process with this node id was pinged at this time.
+    Contested(u64),
+    Active,
+    Rejected,
+}
+
+pub(super) struct Links {
+    connector: Connector,
+    registry: Registry,
+    own: Introduction,
+    process: u64,
+    /// Tokens are never reused, so they order the links by age.
+    links: BTreeMap<Token, Link>,
+    next_token: usize,
+    /// The committed address and generation of each member.
+    pub(super) members: BTreeMap<NodeId, Introduction>,
+    /// The latest rejection of this process.
+    pub(super) rejection: Option<Rejection>,
+}
+
+impl Links {
+    pub(super) fn new(connector: Connector, registry: Registry, own: Introduction) -> Links {
+        Links {
+            connector,
+            registry,
+            own,
+            process: rand::random(),
+            links: BTreeMap::new(),
+            next_token: FIRST_TOKEN,
+            members: BTreeMap::new(),
+            rejection: None,
+        }
+    }
+
+    /// Adds a connection, or closes it if there is no room.
+    pub(super) fn add(
+        &mut self,
+        now_ms: u64,
+        stream: PeerStream,
+        dialed: Option<&PeerAddress>,
+    ) -> Option<Token> {
+        if self.links.len() >= LINKS_MAX {
+            return None;
+        }
+        let token = Token(self.next_token);
+        self.next_token += 1;
+        let is_recorded = |it: &&PeerAddress| self.members.values().any(|at| at.address == **it);
+        let link = Link {
+            node: stream.peer.node,
+            framed: Framed::new(stream, &self.registry, token).ok()?,
+            member_address: dialed.filter(is_recorded).cloned(),
+            process: None,
+            state: State::AwaitingIntroduction,
+            close_at_ms: now_ms + IDLE_TIMEOUT_MS,
+            pong_at_ms: None,
+        };
+        self.links.insert(token, link);
+        self.send_link_message(token, &LinkMessage::Introduce(self.own.clone(), self.process));
+        Some(token)
+    }
+
+    pub(super) fn contains(&self, token: Token) -> bool {
+        self.links.contains_key(&token)
+    }
+
+    /// The node at the other end, if the link is active.
+    pub(super) fn node_of(&self, token: Token) -> Option<NodeId> {
+        self.links.get(&token).filter(|link| link.state == State::Active).map(|link| link.node)
+    }
+
+    /// The newest active link to a node.
+    pub(super) fn to_node(&self, node: NodeId) -> Option<Token> {
+        self.active().rfind(|(_, link)| link.node == node).map(|(&token, _)| token)
+    }
+
+    /// The newest active link to a process that announces an address.
+    pub(super) fn to_announced(&self, address: &PeerAddress) -> Option<Token> {
+        self.active().rfind(|(_, link)| link.announced() == Some(address)).map(|(&token, _)| token)
+    }
+
+    fn active(&self) -> impl DoubleEndedIterator<Item = (&Token, &Link)> {
+        self.links.iter().filter(|(_, link)| link.state == State::Active)
+    }
+
+    pub(super) fn on_event(&mut self, token: Token) {
+        if let Some(link) = self.links.get_mut(&token) {
+            link.framed.is_readable = true;
+        }
+    }
+
+    pub(super) fn has_unread(&self) -> bool {
+        self.links.values().any(|link| link.framed.is_readable)
+    }
+
+    pub(super) fn send(&mut self, token: Token, channel: u8, body: &[u8]) {
+        if let Some(link) = self.links.get_mut(&token) {
+            link.framed.send(self.connector.sealer(), channel, body);
+        }
+    }
+
+    fn send_link_message(&mut self, token: Token, message: &LinkMessage) {
+        let body = postcard::to_allocvec(message).expect("a link message is plain data");
+        self.send(token, LINK_CHANNEL, &body);
+    }
+
+    /// Moves bytes on all links, and returns the messages from active ones.
+    pub(super) fn exchange(&mut self, now_ms: u64) -> Vec<Received> {
+        let mut received = Vec::new();
+        for token in self.links.keys().copied().collect::<Vec<_>>() {
+            self.judge(now_ms, token);
+            let Some(link) = self.links.get_mut(&token) else { continue };
+            let (node, mut messages) = (link.node, Vec::new());
+            let result = link.framed.exchange(self.connector.sealer(), &mut messages);
+            for (channel, body) in messages {
+                received.extend(self.on_message(now_ms, token, channel, body));
+            }
+            if let Err(error) = result {
+                if error.kind() == ErrorKind::InvalidData {
+                    tracing::warn!("dropped the control link to node {node}: {error}");
+                }
+                self.links.remove(&token);
+            }
+        }
+        self.links.retain(|_, link| now_ms < link.close_at_ms);
+        received
+    }
+
+    fn on_message(
+        &mut self,
+        now_ms: u64,
+        token: Token,
+        channel: u8,
+        body: Vec<u8>,
+    ) -> Option<Received> {
+        let link = self.links.get_mut(&token).filter(|link| link.state != State::Rejected)?;
+        link.close_at_ms = now_ms + IDLE_TIMEOUT_MS;
+        if channel != LINK_CHANNEL {
+            let address = link.member_address.as_ref().or(link.announced())?.clone();
+            let message = Received { node: link.node, address, channel, body };
+            return (link.state == State::Active).then_some(message);
+        }
+        match postcard::from_bytes(&body).ok()? {
+            LinkMessage::Introduce(introduction, process) => {
+                link.process = Some((introduction, process));
+                link.state = State::Contested(now_ms);
+                for rival in self.rivals(token) {
+                    self.send_link_message(rival, &LinkMessage::Ping);
+                }
+                self.judge(now_ms, token);
+            }
+            LinkMessage::Ping => self.send_link_message(token, &LinkMessage::Pong),
+            LinkMessage::Pong => link.pong_at_ms = Some(now_ms),
+            LinkMessage::Reject(rejection) => self.rejection = Some(rejection),
+        }
+        None
+    }
+
+    /// The active links to other processes with the same node id as this link's.
+    fn rivals(&self, token: Token) -> Vec<Token> {
+        let link = &self.links[&token];
+        let process = |link: &Link| link.process.as_ref().map(|(_, process)| *process);
+        let is_rival = |other: &Link| other.node == link.node && process(other) != process(link);
+        self.active().filter(|(_, other)| is_rival(other)).map(|(&token, _)| token).collect()
+    }
+
+    /// Decides whether the process behind a link may act as its node.
+    fn judge(&mut self, now_ms: u64, token: Token) {
+        let Some(Link { node, process: Some((process, _)), state, .. }) = self.links.get(&token)
+        else {
+            return;
+        };
+        let later = self.members.get(node).filter(|it| it.generation > process.generation);
+        if let Some(later) = later.filter(|_| *state != State::Rejected) {
+            return self.reject(now_ms, token, Rejection::Superseded(later.address.clone()));
+        }
+        let State::Contested(since_ms) = *state else { return };
+        let rivals = self.rivals(token);
+        let alive =
+            rivals.iter().map(|it| &self.links[it]).find(|it| it.pong_at_ms >= Some(since_ms));
+        if let Some(address) = alive.and_then(Link::announced) {
+            self.reject(now_ms, token, Rejection::Duplicate(address.clone()));
+        } else if rivals.is_empty() || now_ms >= since_ms + PING_TIMEOUT_MS {
+            self.links.retain(|token, _| !rivals.contains(token));
+            self.links.entry(token).and_modify(|link| link.state = State::Active);
+        }
+    }
+
+    fn reject(&mut self, now_ms: u64, token: Token, rejection: Rejection) {
+        let Some(link) = self.links.get_mut(&token) else { return };
+        (link.state, link.close_at_ms) = (State::Rejected, now_ms + LINGER_MS);
+        let (Rejection::Duplicate(holder) | Rejection::Superseded(holder)) = &rejection;
+        if let Some(address) = link.announced() {
+            tracing::warn!(
+                "rejected the process at {address}: its node id {} belongs to the process at \
+                 {holder}",
+                link.node
+            );
+        }
+        self.send_link_message(token, &LinkMessage::Reject(rejection));
+    }
+}
+
+impl Link {
+    fn announced(&self) -> Option<&PeerAddress> {
+        self.process.as_ref().map(|(introduction, _)| &introduction.address)
+    }
+}

@@ -1,0 +1,78 @@
+//! The peer port. It is bound first, so that a bad address or certificate fails the start early.
+
+use std::io::ErrorKind;
+use std::net::TcpListener;
+
+use anyhow::{Context as _, Result};
+use trefoil_clock::Identity;
+use trefoil_cluster::state::PeerAddress;
+use trefoil_config::settings::Settings;
+
+use super::acceptor::Acceptor;
+use super::announce::{self, is_local, wait_for};
+use super::dialer::resolve;
+use super::{Connector, PeerTls, text};
+use crate::threads::{or_exit, spawn};
+
+/// A bound peer port that does not accept connections yet.
+pub(crate) struct PeerListener {
+    /// None if `peer` is off, or is left at its default and that port is taken.
+    socket: Option<TcpListener>,
+    tls: Option<PeerTls>,
+}
+
+impl PeerListener {
+    /// Loads the peer certificates and binds the address in `peer`.
+    pub(crate) fn bind(settings: &Settings) -> Result<PeerListener> {
+        announce::check(settings)?;
+        Ok(PeerListener { tls: PeerTls::configured(settings)?, socket: bind(settings)? })
+    }
+
+    /// Starts the acceptor thread, which runs until the process ends.
+    pub(crate) fn start(self, settings: &Settings, identity: Identity) -> Result<Connector> {
+        let address = self.socket.as_ref().map(TcpListener::local_addr).transpose()?;
+        let connector = Connector::new(settings, identity, address, self.tls);
+        let is_exposed = address.is_some_and(|it| !it.ip().to_canonical().is_loopback());
+        if is_exposed && !connector.authenticates() {
+            tracing::warn!(
+                "only nodes on this host may connect as peers: set peer-secret or \
+                 peer-tls-cert-file to accept remote nodes"
+            );
+        }
+        if let Some(socket) = self.socket {
+            let acceptor = Acceptor::new(socket, connector.clone())?;
+            spawn("peer-acceptor".into(), move || or_exit(acceptor.run()))?;
+        }
+        Ok(connector)
+    }
+}
+
+fn bind(settings: &Settings) -> Result<Option<TcpListener>> {
+    let text = text(&settings.replication.peer);
+    if text.is_empty() || text.eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    let addresses = match text.parse().with_context(|| format!("--peer {text}: invalid address"))? {
+        PeerAddress::Ip(address) => vec![address],
+        name @ PeerAddress::Name(..) => wait_for(&format!("--peer {name}"), || {
+            resolve(&name).ok().filter(|found| found.iter().any(|it| is_local(it.ip())))
+        }),
+    };
+    match TcpListener::bind(addresses.as_slice()) {
+        Ok(listener) => {
+            listener.set_nonblocking(true)?;
+            Ok(Some(listener))
+        }
+        Err(error) if error.kind() == ErrorKind::AddrInUse && !settings.is_given("peer") => {
+            tracing::warn!(
+                "{text} is in use, so other nodes cannot replicate from this one; choose \
+                 another address with --peer"
+            );
+            Ok(None)
+        }
+        Err(error) => {
+            let advice = "choose another address with --peer HOST:PORT, or --peer off";
+            Err(error).with_context(|| format!("cannot listen for peers on {text}; {advice}"))
+        }
+    }
+}

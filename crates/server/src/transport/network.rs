@@ -1,0 +1,232 @@
+//! Best-effort messages between nodes, over connections that are opened on demand.
+//!
+//! Messages are routed by node id, on a link that either side has dialed. An address is only a
+//! hint where to dial: while a node has no link, the seeds are dialed too, which is how members
+//! find each other after they have all moved. Messages may be lost or reordered, so senders retry.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use mio::{Events, Registry, Token};
+use trefoil_clock::NodeId;
+use trefoil_cluster::state::PeerAddress;
+
+use super::dialer::Dialer;
+use super::links::Links;
+use super::{Connector, Introduction, LinkKind, Received, Rejection, Wake};
+use crate::clock::uptime_ms;
+
+/// Limits on messages that wait for a connection: their number, size and age.
+const QUEUED_MAX: usize = 128;
+const QUEUED_BYTES_MAX: usize = 16 << 10;
+const QUEUED_MS: u64 = 200;
+
+/// One thread's connections of one kind. It uses the poll's tokens from 16 up.
+pub(crate) struct Network {
+    links: Links,
+    dialer: Dialer,
+    seeds: Vec<PeerAddress>,
+    queued: VecDeque<Queued>,
+    wake: Wake,
+}
+
+struct Queued {
+    channel: u8,
+    node: Option<NodeId>,
+    address: PeerAddress,
+    body: Vec<u8>,
+    expires_ms: u64,
+}
+
+impl Network {
+    /// Starts accepting connections of `kind`. `wake` must interrupt the poll of `registry`.
+    pub(crate) fn new(
+        connector: Connector,
+        kind: LinkKind,
+        own: Introduction,
+        registry: Registry,
+        wake: Wake,
+    ) -> Network {
+        Network {
+            dialer: Dialer::new(&connector, kind, Wake::clone(&wake)),
+            links: Links::new(connector, registry, own),
+            seeds: Vec::new(),
+            queued: VecDeque::new(),
+            wake,
+        }
+    }
+
+    /// Sets the addresses at which nodes without a link are looked for.
+    pub(crate) fn set_seeds(&mut self, seeds: Vec<PeerAddress>) {
+        self.seeds = seeds;
+    }
+
+    pub(super) fn seeds(&self) -> &[PeerAddress] {
+        &self.seeds
+    }
+
+    /// Sets the committed start of each member. Processes of earlier starts are rejected.
+    pub(crate) fn set_members(&mut self, members: impl Iterator<Item = (NodeId, Introduction)>) {
+        self.links.members = members.collect();
+    }
+
+    /// Returns the reason if another node has refused this process since the last call.
+    pub(crate) fn take_rejection(&mut self) -> Option<Rejection> {
+        self.links.rejection.take()
+    }
+
+    /// Notes which sockets are ready. Tokens of other sources are ignored.
+    pub(crate) fn on_events(&mut self, events: &Events) {
+        for event in events {
+            self.links.on_event(event.token());
+        }
+    }
+
+    /// Does all pending I/O without blocking. Call it after each poll, and on a short timer.
+    pub(crate) fn turn(&mut self) -> Vec<Received> {
+        let now_ms = uptime_ms();
+        self.dialer.turn(now_ms, &mut self.links);
+        let received = self.links.exchange(now_ms);
+        let mut queued = std::mem::take(&mut self.queued);
+        queued.retain(|it| {
+            now_ms < it.expires_ms && !self.deliver(it.channel, it.node, &it.address, &it.body)
+        });
+        self.queued = queued;
+        if self.links.has_unread() {
+            (self.wake)();
+        }
+        received
+    }
+
+    /// Whether there is an active link to a node.
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        self.links.to_node(node).is_some()
+    }
+
+    /// Sends a message on a nonzero channel to `node`, or else to every node at `address`.
+    pub(crate) fn send(
+        &mut self,
+        channel: u8,
+        node: Option<NodeId>,
+        address: &PeerAddress,
+        body: &[u8],
+    ) {
+        let now_ms = uptime_ms();
+        let is_sent = self.deliver(channel, node, address, body);
+        if node.is_none() || !is_sent {
+            self.dialer.want(now_ms, address);
+        }
+        if is_sent {
+            return;
+        }
+        for seed in &self.seeds {
+            self.dialer.want(now_ms, seed);
+        }
+        if self.queued.len() < QUEUED_MAX && body.len() <= QUEUED_BYTES_MAX {
+            let (address, body) = (address.clone(), body.to_vec());
+            self.queued.push_back(Queued {
+                channel,
+                node,
+                address,
+                body,
+                expires_ms: now_ms + QUEUED_MS,
+            });
+        }
+    }
+
+    /// Sends a message over existing links only, and returns whether there was one.
+    pub(crate) fn deliver(
+        &mut self,
+        channel: u8,
+        node: Option<NodeId>,
+        address: &PeerAddress,
+        body: &[u8],
+    ) -> bool {
+        let tokens = match node {
+            Some(node) => self.links.to_node(node).into_iter().collect(),
+            None => self.links_at(address),
+        };
+        for &token in &tokens {
+            self.links.send(token, channel, body);
+        }
+        !tokens.is_empty()
+    }
+
+    fn links_at(&self, address: &PeerAddress) -> Vec<Token> {
+        let is_active = |token: &Token| self.links.node_of(*token).is_some();
+        let mut tokens: Vec<Token> = self.dialer.links(address).filter(is_active).collect();
+        if tokens.is_empty() {
+            tokens.extend(self.links.to_announced(address));
+        }
+        tokens
+    }
+
+    /// The nodes at the seed addresses, possibly including this one, or a seed that is unreachable.
+    pub(crate) fn survey(&self) -> Result<BTreeSet<NodeId>, String> {
+        let mut nodes = BTreeSet::new();
+        for seed in &self.seeds {
+            nodes.extend(self.dialer.nodes_at(seed, &self.links).ok_or_else(|| seed.to_string())?);
+        }
+        Ok(nodes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::{Duration, Instant};
+
+    use mio::Poll;
+    use trefoil_clock::{ClusterId, Identity};
+    use trefoil_config::settings::Settings;
+
+    use super::super::PeerListener;
+    use super::*;
+
+    struct Host {
+        poll: Poll,
+        network: Network,
+        address: PeerAddress,
+    }
+
+    impl Host {
+        fn start(node: u128) -> Host {
+            let settings = Settings::default();
+            *settings.replication.peer.write().expect("unpoisoned") = b"127.0.0.1:0".to_vec();
+            let identity = Identity { node: NodeId(node), cluster: ClusterId(1) };
+            let listener = PeerListener::bind(&settings).expect("a free port");
+            let connector = listener.start(&settings, identity).expect("a thread");
+            let address = PeerAddress::from(connector.address().expect("it listens"));
+            let poll = Poll::new().expect("a poll");
+            let registry = poll.registry().try_clone().expect("a descriptor");
+            let own = Introduction { address: address.clone(), generation: 1 };
+            let network =
+                Network::new(connector, LinkKind::Control, own, registry, Arc::new(|| ()));
+            Host { poll, network, address }
+        }
+
+        fn turn(&mut self) -> Vec<Received> {
+            let mut events = Events::with_capacity(8);
+            self.poll.poll(&mut events, Some(Duration::from_millis(1))).expect("it polls");
+            self.network.on_events(&events);
+            self.network.turn()
+        }
+    }
+
+    #[test]
+    fn a_large_message_reaches_its_node_and_not_the_owner_of_its_old_address() {
+        let [mut sender, mut moved, mut successor] = [1, 2, 3].map(Host::start);
+        sender.network.set_seeds(vec![moved.address.clone()]);
+        let body = b"seventeen bytes..".repeat(1 << 20);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let message = loop {
+            assert!(Instant::now() < deadline, "the message did not arrive");
+            sender.network.send(7, Some(NodeId(2)), &successor.address, &body);
+            assert!(sender.turn().is_empty() && successor.turn().is_empty());
+            if let Some(message) = moved.turn().pop() {
+                break message;
+            }
+        };
+        assert_eq!((message.node, message.channel), (NodeId(1), 7));
+        assert!(message.address == sender.address && message.body == body);
+    }
+}
