@@ -1,20 +1,19 @@
-//! A connection to a node, over the protocol of its clients: one question, one answer, in RESP3.
+//! A blocking RESP3 connection to a node.
 //!
-//! Invariant: no question waits longer than it was given; a connection that failed is not asked again.
+//! The `redis` crate encodes and parses. This module bounds each reply's time and size.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use redis::{Cmd, Parser};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use trefoil_wire::resp::client::{Value, decode, encode_command};
+use trefoil_wire::resp::client::Value;
 
 /// How long it may take to be let in, and to be answered by a node that has nothing to wait for.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// Bytes that are read at a time.
-const PIECE_BYTES: usize = 16 << 10;
 /// The longest answer, bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
@@ -45,11 +44,10 @@ pub(super) struct Door {
     pub(super) tls: Option<Arc<ClientConfig>>,
 }
 
-/// See the module.
+/// An authenticated connection. It must not be reused after [`AskError::Unreachable`].
 pub(super) struct Connection {
     stream: Stream,
-    /// What came behind the last answer.
-    bytes: Vec<u8>,
+    parser: Parser,
 }
 
 enum Stream {
@@ -97,7 +95,7 @@ impl Door {
                 Stream::Tls(Box::new(StreamOwned::new(session, stream)))
             }
         };
-        let mut connection = Connection { stream, bytes: Vec::new() };
+        let mut connection = Connection { stream, parser: Parser::new() };
         match &self.login {
             None => connection.ask(&["HELLO", "3"])?,
             Some((user, password)) => {
@@ -143,49 +141,78 @@ impl Connection {
         words: &[&[u8]],
     ) -> Result<Value, AskError> {
         let deadline = Instant::now() + patience;
-        let mut request = Vec::new();
-        encode_command(&mut request, words);
+        let request = Cmd::new().arg(words).get_packed_command();
         self.stream.socket().set_read_timeout(Some(patience))?;
         self.stream.write_all(&request)?;
-        loop {
-            match self.next_reply()? {
-                Some(Value::Push(_)) => {}
-                Some(Value::Error(text)) => {
-                    return Err(AskError::Refused(String::from_utf8_lossy(&text).into_owned()));
-                }
-                Some(value) => return Ok(value),
-                None => self.read_more(deadline)?,
-            }
+        match self.receive(deadline)? {
+            Value::Error(text) => Err(AskError::Refused(String::from_utf8_lossy(&text).into())),
+            value => Ok(value),
         }
     }
 
-    fn next_reply(&mut self) -> Result<Option<Value>, AskError> {
-        let decoded = decode(&self.bytes)
-            .map_err(|error| AskError::Unreachable(format!("invalid RESP reply: {error}")))?;
-        Ok(decoded.map(|(value, bytes)| {
-            self.bytes.drain(..bytes);
-            value
-        }))
+    /// Reads the next reply, which may be an error reply. Pushes are skipped.
+    fn receive(&mut self, deadline: Instant) -> Result<Value, AskError> {
+        let mut reader = ReplyReader { stream: &mut self.stream, deadline, bytes_read: 0 };
+        let reason = loop {
+            match self.parser.parse_value(&mut reader) {
+                Ok(redis::Value::Push { .. }) => {}
+                Ok(value) => return Ok(convert(value)),
+                Err(error) if error.is_timeout() => break "timed out".into(),
+                Err(error) if error.is_io_error() => break error.to_string(),
+                Err(error) => break format!("invalid RESP reply: {:?}", error.to_string()),
+            }
+        };
+        Err(AskError::Unreachable(reason))
     }
+}
 
-    fn read_more(&mut self, deadline: Instant) -> Result<(), AskError> {
-        let left = deadline.saturating_duration_since(Instant::now());
+/// Enforces the deadline and the size limit of one reply.
+struct ReplyReader<'s> {
+    stream: &'s mut Stream,
+    deadline: Instant,
+    bytes_read: usize,
+}
+
+impl Read for ReplyReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err(io::Error::from(io::ErrorKind::TimedOut).into());
+            return Err(io::ErrorKind::TimedOut.into());
         }
         self.stream.socket().set_read_timeout(Some(left))?;
-        let mut piece = [0; PIECE_BYTES];
-        let count = match self.stream.read(&mut piece) {
-            Ok(0) => return Err(AskError::Unreachable("it closed the connection".into())),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
-            Err(error) => return Err(error.into()),
-        };
-        if self.bytes.len() + count > ANSWER_BYTES_MAX {
-            return Err(AskError::Unreachable("the reply is too long".into()));
+        match self.stream.read(buffer).inspect(|count| self.bytes_read += count) {
+            Ok(0) => Err(io::Error::other("it closed the connection")),
+            _ if self.bytes_read > ANSWER_BYTES_MAX => {
+                Err(io::Error::other("the reply is too long"))
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => self.read(buffer),
+            result => result,
         }
-        self.bytes.extend_from_slice(&piece[..count]);
-        Ok(())
+    }
+}
+
+/// Converts the types that operator commands return. Any other becomes an error.
+fn convert(value: redis::Value) -> Value {
+    use redis::Value as Parsed;
+    let all = |values: Vec<Parsed>| values.into_iter().map(convert).collect();
+    let pair = |(name, value)| (convert(name), convert(value));
+    match value {
+        Parsed::Nil => Value::Null,
+        Parsed::Okay => Value::Simple("OK".into()),
+        Parsed::SimpleString(text) => Value::Simple(text.into()),
+        Parsed::BulkString(bytes) => Value::Bulk(bytes),
+        Parsed::VerbatimString { text, .. } => Value::Verbatim(*b"txt", text.into()),
+        Parsed::Int(number) => Value::Integer(number),
+        Parsed::Double(number) => Value::Double(number),
+        Parsed::Boolean(flag) => Value::Boolean(flag),
+        Parsed::Array(values) => Value::Array(all(values)),
+        Parsed::Set(values) => Value::Set(all(values)),
+        Parsed::Map(pairs) => Value::Map(pairs.into_iter().map(pair).collect()),
+        Parsed::ServerError(error) => Value::Error(match error.details() {
+            Some(details) => format!("{} {details}", error.code()).into(),
+            None => error.code().into(),
+        }),
+        other => Value::Error(format!("ERR unexpected reply {other:?}").into()),
     }
 }
 
