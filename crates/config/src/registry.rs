@@ -5,6 +5,7 @@ mod backup;
 mod foreign;
 mod freshness;
 mod logging;
+mod migration;
 mod process;
 mod replication;
 mod scripting;
@@ -73,7 +74,7 @@ pub fn find(name: &[u8]) -> Option<&'static Parameter> {
 /// Whether the value of the parameter with this name is a secret.
 #[must_use]
 pub fn is_secret(name: &[u8]) -> bool {
-    const SECRETS: [&str; 3] = ["requirepass", "masterauth", "peer-secret"];
+    const SECRETS: [&str; 4] = ["requirepass", "masterauth", "source-auth", "peer-secret"];
     find(name).is_some_and(|parameter| SECRETS.contains(&parameter.name))
 }
 
@@ -95,6 +96,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Slow log and latency", TIMING),
     ("Scripting", SCRIPTING),
     ("Backups", backup::BACKUP),
+    ("Migration from Redis", migration::MIGRATION),
     ("Server log", LOGGING),
     ("Process", process::PROCESS),
     ("Other", OTHERS),

@@ -5,6 +5,7 @@
 mod backup;
 mod freshness;
 mod logging;
+mod migration;
 mod process;
 mod replication;
 mod timing;
@@ -21,6 +22,7 @@ use crate::{SavePoint, Value};
 pub use backup::BackupSettings;
 pub use freshness::{FollowerWrites, FreshnessSettings};
 pub use logging::LoggingSettings;
+pub use migration::MigrationSettings;
 pub use process::{Directive, ProcessSettings};
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
@@ -115,6 +117,8 @@ pub struct Settings {
     pub lua_memory_limit: AtomicU64,
     /// Level, destination and format of the server log.
     pub logging: LoggingSettings,
+    /// Migration from Redis or Valkey.
+    pub migration: MigrationSettings,
     /// Log archiving and scheduled base backups.
     pub backup: BackupSettings,
     /// The server process.
@@ -258,6 +262,7 @@ impl Default for Settings {
             busy_reply_threshold_ms: AtomicU64::new(5_000),
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
+            migration: MigrationSettings::default(),
             backup: BackupSettings::default(),
             process: ProcessSettings::default(),
             databases: AtomicU64::new(16),

@@ -24,6 +24,7 @@ pub mod outbox;
 pub mod policy;
 pub mod readiness;
 pub mod recovery;
+pub mod redis_links;
 pub mod regions;
 mod replica;
 pub mod replication;

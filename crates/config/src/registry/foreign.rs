@@ -22,7 +22,6 @@ const fn only(name: &'static str, value: &'static str, reason: &'static str) -> 
     parameter(name, Shape::Text, Place::Fixed(reason), value, "Only the default value is accepted.")
 }
 
-const FILES: &str = "The log and snapshots have fixed file names.";
 const FORMATS: &str = "The log and snapshots use Trefoil's own formats.";
 const REWRITES: &str = "Snapshots replace AOF rewrites; see `snapshot`.";
 const INDEX: &str = "The index always grows incrementally.";
@@ -36,15 +35,11 @@ const BY_RUSTLS: &str = "TLS versions and ciphers are the rustls defaults";
 const NO_KEY_PASS: &str = "encrypted private keys are not supported";
 
 pub(super) const FOREIGN: &[Parameter] = &[
-    remembered("dbfilename", "dump.rdb", FILES),
-    remembered("appendfilename", "appendonly.aof", FILES),
-    remembered("appenddirname", "appendonlydir", FILES),
     switch("rdbcompression", "yes", FORMATS),
     switch("rdbchecksum", "yes", FORMATS),
     switch("rdb-del-sync-files", "no", FORMATS),
     switch("rdb-save-incremental-fsync", "yes", FORMATS),
     switch("aof-use-rdb-preamble", "yes", FORMATS),
-    switch("aof-load-truncated", "yes", FORMATS),
     switch("aof-timestamp-enabled", "no", FORMATS),
     switch("aof-rewrite-incremental-fsync", "yes", REWRITES),
     switch("no-appendfsync-on-rewrite", "no", REWRITES),
@@ -92,7 +87,6 @@ pub(super) const FOREIGN: &[Parameter] = &[
     only("bio-cpulist", "", PLACES).also(&["bio_cpulist"]),
     only("aof-rewrite-cpulist", "", PLACES).also(&["aof_rewrite_cpulist"]),
     only("bgsave-cpulist", "", PLACES).also(&["bgsave_cpulist"]),
-    only("tls-replication", "no", "use the peer-tls-* parameters for TLS between nodes"),
     only("tls-cluster", "no", "use the peer-tls-* parameters for TLS between nodes"),
     only("tls-protocols", "", BY_RUSTLS),
     only("tls-ciphers", "", BY_RUSTLS),

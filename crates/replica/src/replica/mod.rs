@@ -6,6 +6,7 @@ mod commit;
 mod control_plane;
 mod pause;
 mod reconfigure;
+mod redis_source;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -23,6 +24,7 @@ use crate::exclusive::{ExclusiveGate, Wake};
 use crate::host::Host;
 use crate::manifest::ManifestFile;
 use crate::outbox::{Kind, Outbox, Posted};
+use crate::redis_links::RedisLinks;
 use crate::regions::Regions;
 use crate::replication::Replication;
 use crate::sessions::Sessions;
@@ -53,6 +55,8 @@ pub struct Replica {
     pub settings: Settings,
     /// Who wants a snapshot and how the last one went.
     pub snapshots: SnapshotStatus,
+    /// Replication from and to Redis servers.
+    pub redis: RedisLinks,
     /// Open exports and the status of the log archive.
     pub backup: BackupState,
     /// What took long.
@@ -107,10 +111,11 @@ impl Replica {
             replication: Replication::new(identity, epochs),
             control_plane: ControlPlane::default(),
             sessions: Sessions::default(),
-            // Besides the workers: the applier, the peer thread, the merger and snapshots.
-            exclusive: ExclusiveGate::new(workers + 4),
+            // Besides the workers: the applier, the peer thread, the merger, Redis links and snapshots.
+            exclusive: ExclusiveGate::new(workers + 5),
             settings,
             snapshots: SnapshotStatus::default(),
+            redis: RedisLinks::default(),
             backup: BackupState::default(),
             timing: Timing::default(),
             special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),

@@ -4,6 +4,7 @@ mod backup_hold;
 mod driver;
 mod group_commit;
 mod merge;
+mod pin;
 mod queue;
 mod received;
 mod syncer;
@@ -11,6 +12,7 @@ mod task;
 
 pub use backup_hold::BackupHold;
 pub use driver::{Clock, LogDriver, LogFailure, Progress, Turn};
+pub use pin::LogPin;
 pub use queue::{Extent, LogHealth, LogQueue, Stop};
 pub use received::{Received, ReceivedRun};
 pub use syncer::{SyncThread, Syncer};

@@ -19,6 +19,7 @@ use trefoil_store::record::LogBatch;
 use crate::sync::{
     AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering,
 };
+use crate::wal::pin::{LogPin, Pins};
 use crate::wal::{BackupHold, Received, Task, Ticket};
 
 /// The log thread's polling interval.
@@ -59,6 +60,7 @@ pub struct LogQueue {
     extent: Mutex<Option<Extent>>,
     /// Followers need the records behind this one; `u64::MAX`: none does.
     needed_after: AtomicU64,
+    pins: Pins,
     /// The log that backups still have to read.
     pub backup_hold: BackupHold,
     /// Bytes of records written since an arbitrary beginning.
@@ -140,6 +142,7 @@ impl LogQueue {
             durable: AtomicU64::new(end.0),
             extent: Mutex::new(None),
             needed_after: AtomicU64::new(u64::MAX),
+            pins: Pins::default(),
             backup_hold: BackupHold::default(),
             bytes_logged: AtomicU64::new(0),
             longest_sync: AtomicU64::new(0),
@@ -188,10 +191,18 @@ impl LogQueue {
         self.needed_after.store(lsn.map_or(u64::MAX, |lsn| lsn.0), Ordering::Relaxed);
     }
 
-    /// See [`LogQueue::set_needed_after`].
+    /// Retains the records after `lsn` for as long as the pin lives.
+    #[must_use]
+    pub fn pin(&self, lsn: Lsn) -> LogPin {
+        self.pins.add(lsn)
+    }
+
+    /// The record after which a follower or a pin still needs the log.
     #[must_use]
     pub fn needed_after(&self) -> Option<Lsn> {
-        Some(self.needed_after.load(Ordering::Relaxed)).filter(|&lsn| lsn < u64::MAX).map(Lsn)
+        let followers =
+            Some(self.needed_after.load(Ordering::Relaxed)).filter(|&lsn| lsn < u64::MAX).map(Lsn);
+        followers.into_iter().chain(self.pins.lowest()).min()
     }
 
     /// Whether the log takes records.

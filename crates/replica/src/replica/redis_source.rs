@@ -1,0 +1,118 @@
+//! Whether the cluster follows a Redis server. The catalog says so on every node.
+
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::{Arc, PoisonError};
+
+use trefoil_store::catalog::{Change, Namespace};
+
+use super::Replica;
+use crate::redis_links::{LOADING, POSITION, Position, SOURCE, Source, lock};
+
+impl Replica {
+    /// In [`Replica::special`]: only the Redis source changes keys.
+    const FOLLOWS_REDIS: u64 = 1 << 12;
+    /// In [`Replica::special`]: the data is part of the source's RDB.
+    const LOADS_REDIS: u64 = 1 << 13;
+
+    /// Whether client writes, expiry and eviction are off because the cluster follows a Redis server.
+    #[inline]
+    #[must_use]
+    pub fn follows_redis(&self) -> bool {
+        self.special.load(Relaxed) & Replica::FOLLOWS_REDIS != 0
+    }
+
+    /// Whether a full sync from the source has replaced only part of the data.
+    #[must_use]
+    pub fn is_loading_from_redis(&self) -> bool {
+        self.special.load(Relaxed) & Replica::LOADS_REDIS != 0
+    }
+
+    /// Brings both flags up to date. A worker calls it whenever it has entered the gate.
+    #[inline]
+    pub fn notice_redis_source(&self) {
+        if self.keyspace.catalog().version(Namespace::RedisSource)
+            != self.redis.noticed_version.load(Acquire)
+        {
+            self.update_redis_flags();
+        }
+    }
+
+    #[cold]
+    fn update_redis_flags(&self) {
+        let adopting = lock(&self.redis.adopting);
+        let version = self.keyspace.catalog().version(Namespace::RedisSource);
+        let follows = adopting.is_some() || self.redis_entry(SOURCE).is_some();
+        let loads = follows && self.redis_entry(POSITION).as_deref() == Some(LOADING.as_bytes());
+        for (flag, is_set) in [(Replica::FOLLOWS_REDIS, follows), (Replica::LOADS_REDIS, loads)] {
+            if is_set {
+                self.special.fetch_or(flag, SeqCst);
+            } else {
+                self.special.fetch_and(!flag, SeqCst);
+            }
+        }
+        self.redis.noticed_version.store(version, Release);
+    }
+
+    /// Refuses writes while a follower becomes a leader in order to store `source`.
+    pub fn set_adopting_redis(&self, source: Option<&Source>) {
+        *lock(&self.redis.adopting) = source.cloned();
+        self.update_redis_flags();
+    }
+
+    /// The seat of the Redis links at the exclusive gate.
+    #[must_use]
+    pub fn redis_seat(&self) -> usize {
+        self.workers + 3
+    }
+
+    /// The server that the cluster follows.
+    #[must_use]
+    pub fn redis_source(&self) -> Option<Source> {
+        Source::decode(&self.redis_entry(SOURCE)?)
+    }
+
+    /// The source, if this node has to run the link to it.
+    #[must_use]
+    pub fn own_redis_source(&self) -> Option<Source> {
+        self.redis_source()
+            .filter(|source| self.replication.is_leading() && source.region == self.link_owner())
+    }
+
+    /// Describes a source whose link this node, or its successor as leader, would run.
+    #[must_use]
+    pub fn new_redis_source(&self, host: &str, port: u16, since_ms: u64) -> Source {
+        Source { host: host.into(), port, since_ms, region: self.link_owner() }
+    }
+
+    /// The position from which a partial resync can continue.
+    #[must_use]
+    pub fn redis_position(&self) -> Option<Position> {
+        Position::decode(&self.redis_entry(POSITION)?)
+    }
+
+    /// Whether the data has come from a source, instead of from clients.
+    #[must_use]
+    pub fn has_redis_data(&self) -> bool {
+        self.redis_entry(POSITION).is_some()
+    }
+
+    /// The catalog changes that set or clear the source. The position survives a switch between two
+    /// sources, which may share a history.
+    #[must_use]
+    pub fn redis_source_changes(&self, source: Option<&Source>) -> Vec<Change> {
+        let mut changes = vec![Change { name: SOURCE.into(), value: source.map(Source::encode) }];
+        if source.is_none() || self.redis_source().is_none() {
+            changes.push(Change { name: POSITION.into(), value: None });
+        }
+        changes
+    }
+
+    fn redis_entry(&self, name: &[u8]) -> Option<Arc<[u8]>> {
+        self.keyspace.catalog().get(Namespace::RedisSource, name)
+    }
+
+    fn link_owner(&self) -> String {
+        let name = self.settings.replication.region.read().unwrap_or_else(PoisonError::into_inner);
+        if self.regions.is_some() { String::from_utf8_lossy(&name).into() } else { String::new() }
+    }
+}
