@@ -5,6 +5,7 @@ mod backup;
 mod foreign;
 mod freshness;
 mod logging;
+mod memcache;
 mod migration;
 mod process;
 mod replication;
@@ -20,6 +21,7 @@ use crate::shape::{Shape, YES_NO};
 use foreign::FOREIGN;
 use freshness::FRESHNESS;
 use logging::LOGGING;
+use memcache::MEMCACHE;
 use replication::REPLICATION;
 use scripting::SCRIPTING;
 use timing::TIMING;
@@ -97,6 +99,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Scripting", SCRIPTING),
     ("Backups", backup::BACKUP),
     ("Migration from Redis", migration::MIGRATION),
+    ("Memcached and cache mode", MEMCACHE),
     ("Server log", LOGGING),
     ("Process", process::PROCESS),
     ("Other", OTHERS),

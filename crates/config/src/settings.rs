@@ -5,6 +5,7 @@
 mod backup;
 mod freshness;
 mod logging;
+mod memcache;
 mod migration;
 mod process;
 mod replication;
@@ -22,6 +23,7 @@ use crate::{SavePoint, Value};
 pub use backup::BackupSettings;
 pub use freshness::{FollowerWrites, FreshnessSettings};
 pub use logging::LoggingSettings;
+pub use memcache::MemcacheSettings;
 pub use migration::MigrationSettings;
 pub use process::{Directive, ProcessSettings};
 pub use replication::{
@@ -117,6 +119,8 @@ pub struct Settings {
     pub lua_memory_limit: AtomicU64,
     /// Level, destination and format of the server log.
     pub logging: LoggingSettings,
+    /// The memcached listener and cache mode.
+    pub memcache: MemcacheSettings,
     /// Migration from Redis or Valkey.
     pub migration: MigrationSettings,
     /// Log archiving and scheduled base backups.
@@ -262,6 +266,7 @@ impl Default for Settings {
             busy_reply_threshold_ms: AtomicU64::new(5_000),
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
+            memcache: MemcacheSettings::default(),
             migration: MigrationSettings::default(),
             backup: BackupSettings::default(),
             process: ProcessSettings::default(),
