@@ -29,6 +29,8 @@ mod stream;
 pub(crate) mod tests;
 mod walks;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use trefoil_clock::{Hlc, Lsn, Shards};
 
 use crate::arrivals::Arrival;
@@ -93,7 +95,7 @@ pub struct Writer {
     /// The same for the clock of a record that is merged.
     clock: Vec<u8>,
     estimates: EstimateCache,
-    random: u32,
+    random: SplitMix64,
 }
 
 impl Writer {
@@ -116,7 +118,7 @@ impl Writer {
             edits: Vec::new(),
             clock: Vec::new(),
             estimates: EstimateCache::default(),
-            random: seed | 1,
+            random: SplitMix64::seed_from_u64(seed.into()),
         }
     }
 
@@ -140,13 +142,10 @@ impl Writer {
         self.following_ms.unwrap_or(self.now_ms)
     }
 
-    /// A number from a xorshift generator: for sampling, not for secrets.
+    /// A random number for sampling, not for secrets.
     #[inline]
     pub fn random(&mut self) -> u32 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 17;
-        self.random ^= self.random << 5;
-        self.random
+        self.random.next_u32()
     }
 }
 
