@@ -1,9 +1,6 @@
-//! Who serves clients, and where: what clients of Redis Cluster and of Sentinel are told, by any node.
+//! The topology reported to Redis Cluster and Sentinel clients. It excludes witnesses.
 //!
-//! Of a node that belongs to a cluster it is what is agreed upon; of another one it is itself, and the
-//! links that REPLICAOF made. Nothing here decides anything.
-//!
-//! Invariant: a witness is not in it, since it serves no clients.
+//! A cluster member derives it from the cluster state, and any other node from its REPLICAOF links.
 
 #[cfg(test)]
 mod announce_tests;
@@ -43,7 +40,7 @@ pub(crate) struct Seat {
     pub(crate) offset: Lsn,
 }
 
-/// See the module.
+/// The nodes that serve clients, with their addresses and roles.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Topology {
     /// This node.

@@ -1,6 +1,6 @@
 //! Which release this is, and which one of Redis clients may take it for.
 
-/// What HELLO calls the server. Clients and tools know `redis`.
+/// The server name in HELLO. Clients and tools expect `redis`.
 pub const SERVER: &str = "redis";
 
 /// The release of Redis whose commands and replies ours follow; clients choose what they use by it.

@@ -19,7 +19,7 @@ use crate::sync::{Mutex, MutexGuard, RwLock};
 
 const SHARDS: usize = 64;
 
-/// See the module.
+/// The node's registry of pub/sub subscriptions.
 pub struct Hub {
     plain: Channels,
     shard: Channels,

@@ -20,7 +20,7 @@ use trefoil_wire::{Args, Span};
 /// When tests begin, Unix milliseconds.
 pub const START_MS: u64 = 1_700_000_000_000;
 
-/// See the module.
+/// A node for unit tests, without sockets.
 pub struct TestNode {
     /// The node under test.
     pub node: Arc<Node>,

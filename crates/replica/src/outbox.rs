@@ -31,7 +31,7 @@ impl Posted {
     }
 }
 
-/// See the module.
+/// Published messages waiting to be sent to other nodes.
 #[derive(Default)]
 pub struct Outbox {
     /// Somebody takes them.

@@ -150,8 +150,7 @@ impl SnapshotStatus {
         self.in_progress.store(state.wanted, Relaxed);
     }
 
-    /// What recovery found: a snapshot that covers the log up to here, or none (0). LASTSAVE counts
-    /// from the start.
+    /// Records the recovered snapshot's start LSN, or 0. LASTSAVE is set to `now_ms`.
     pub fn on_start(&self, now_ms: u64, covered: Lsn) {
         self.covered.store(covered.0, Relaxed);
         self.last_success_s.store(now_ms / 1_000, Relaxed);
@@ -226,7 +225,7 @@ impl SnapshotStatus {
         Lsn(self.covered.load(Relaxed))
     }
 
-    /// What [`crate::wal::LogQueue::bytes_logged`] was when the last valid one began.
+    /// The value of [`crate::wal::LogQueue::bytes_logged`] at the last valid snapshot's start.
     #[must_use]
     pub fn covered_log_bytes(&self) -> u64 {
         self.covered_log_bytes.load(Relaxed)

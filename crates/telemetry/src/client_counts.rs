@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crossbeam_utils::CachePadded;
 
-/// See the module.
+/// Connection statistics for INFO and metrics.
 pub struct ClientCounts {
     open: Box<[CachePadded<AtomicU64>]>,
     accepted: AtomicU64,

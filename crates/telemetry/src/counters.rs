@@ -53,7 +53,7 @@ impl Calls {
     }
 }
 
-/// What the event loop of one worker counts, once per turn.
+/// One worker's event loop statistics, updated once per turn.
 #[derive(Default)]
 pub struct Traffic {
     /// Turns.
@@ -193,7 +193,7 @@ impl Counters {
         }
     }
 
-    /// What was counted per second over the last samples.
+    /// Rates per second over the recent samples.
     #[must_use]
     pub fn rates(&self) -> Totals {
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);

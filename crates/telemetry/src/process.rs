@@ -1,4 +1,4 @@
-//! What the operating system knows of the process. Where there is no /proc, fields are zero.
+//! Process statistics from `/proc`. They are zero where it does not exist.
 
 use std::fs;
 

@@ -97,7 +97,7 @@ pub(super) fn is_early(error: &RequestError) -> bool {
     matches!(error, RequestError::NotFit(Lack::NoCandidate | Lack::Settling | Lack::Asked(_)))
 }
 
-/// What was agreed upon is not in force yet: the command is to be run again until then, at most.
+/// Retries the command until the committed change takes effect or `until_ms` passes.
 pub(super) fn keep_waiting(call: &mut NodeCall<'_>, until_ms: Option<u64>) {
     let until_ms = until_ms.unwrap_or(call.worker.writer.now_ms);
     let waiters = &call.worker.node.counters.waiting;

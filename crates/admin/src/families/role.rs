@@ -172,7 +172,7 @@ pub(super) fn ip(ip: Option<IpAddr>) -> String {
     ip.map_or(String::new(), |ip| ip.to_string())
 }
 
-/// What INFO calls the state of a follower that has a link.
+/// A connected follower's state, as named in INFO.
 pub(super) fn state_for_info(state: FollowerState) -> &'static str {
     match state {
         FollowerState::Snapshot { bytes: 0, .. } => "wait_bgsave",

@@ -11,7 +11,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::replication::{FollowerRow, LeaderLink};
 use trefoil_telemetry::counters::Totals;
 
-/// What metrics are read from: sampled once for all of them.
+/// The state sampled once per scrape.
 pub(super) struct Seen<'a> {
     pub(super) node: &'a Node,
     pub(super) now_ms: u64,

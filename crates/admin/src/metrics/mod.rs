@@ -1,10 +1,7 @@
-//! What a node tells to Prometheus: every number of INFO, and how replication stands.
+//! Prometheus metrics. One declaration per metric drives both scrapes and docs/METRICS.md.
 //!
-//! Each metric is declared once, with the function that reads it; the text for a scrape and
-//! docs/METRICS.md come from the same tables. Reading takes no lock that a command waits for long.
-//!
-//! Invariants: a counter falls only by a restart or by CONFIG RESETSTAT; a name that was released is
-//! not given another meaning.
+//! A scrape holds no lock for long. Counters fall only on restart or CONFIG RESETSTAT, and a
+//! released name never changes its meaning.
 
 mod backup;
 mod data;

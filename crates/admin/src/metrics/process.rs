@@ -1,4 +1,4 @@
-//! What is known of the process, with the names that all exporters use, and whether it serves.
+//! The standard process metrics, and readiness.
 
 use std::fs;
 

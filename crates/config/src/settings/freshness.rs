@@ -16,9 +16,9 @@ pub struct FreshnessSettings {
     pub session_wait_ms: AtomicU64,
     /// How long SESSION RESUME waits for what a session has seen in another region.
     pub region_wait_ms: AtomicU64,
-    /// Whose clock a connection without a name shares: an index into [`FreshnessSettings::SCOPES`].
+    /// How unnamed connections share sessions: an index into [`Self::SCOPES`].
     pub session_scope: AtomicU8,
-    /// What a follower does with writes: a [`FollowerWrites`].
+    /// How a follower handles writes: a [`FollowerWrites`].
     pub follower_writes: AtomicU8,
     /// How long an answer of the leader is waited for, milliseconds; 0: for ever.
     pub forward_timeout_ms: AtomicU64,

@@ -24,7 +24,7 @@ pub enum Source {
     ShardChannel(Arc<[u8]>),
 }
 
-/// See the module.
+/// A published message on its way to subscribers.
 pub struct Delivery {
     /// Who gets it.
     pub to: Arc<Vec<Address>>,

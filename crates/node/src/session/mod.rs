@@ -79,7 +79,7 @@ impl Restrictions {
     }
 }
 
-/// See the module.
+/// The state of one client connection.
 pub struct Session {
     /// Where the connection is; its id is never reused while the process lives.
     pub address: Address,

@@ -15,7 +15,7 @@ use crate::mail::delivery::{Delivery, Source};
 use crate::pubsub::Hub;
 use crate::session::{Restrictions, Session};
 
-/// See the module.
+/// The channels and patterns that a connection subscribes to.
 #[derive(Default)]
 pub struct Subscriptions {
     channels: HashSet<Arc<[u8]>>,

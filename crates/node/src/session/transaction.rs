@@ -20,7 +20,7 @@ use crate::table::{Entry, Locking, OwnedArgs, Run};
 /// Databases that SELECT knows.
 const DATABASES: i64 = 16;
 
-/// See the module.
+/// A connection's MULTI and WATCH state.
 #[derive(Default)]
 pub struct Transaction {
     watched: Vec<Watched>,

@@ -24,7 +24,7 @@ pub use waiter::{Answer, Request, State, Waiter};
 
 const SHARDS: usize = 64;
 
-/// See the module.
+/// The clients that are blocked on keys.
 pub struct Waiters {
     hasher: DefaultHashBuilder,
     shards: Box<[CachePadded<Mutex<Queues>>]>,

@@ -14,7 +14,7 @@ use crate::sync::Ordering::SeqCst;
 use crate::sync::{AtomicU8, Mutex};
 use crate::table::Entry;
 
-/// See the module.
+/// A client that is blocked in a command such as BLPOP.
 pub struct Waiter {
     /// The blocked connection.
     pub address: Address,

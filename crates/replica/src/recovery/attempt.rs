@@ -15,7 +15,7 @@ use trefoil_store::txn::Writer as StoreWriter;
 use super::{Rejected, StartError, StartOptions, pieces};
 use crate::data_dir::{SHARD, stream};
 
-/// What is known of the snapshot that was loaded; the default: there is none.
+/// The loaded snapshot's metadata. The default means that there was none.
 #[derive(Default)]
 pub(super) struct LoadedSnapshot {
     pub(super) name: Option<String>,

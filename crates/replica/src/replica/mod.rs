@@ -43,7 +43,7 @@ pub struct Replica {
     pub log: Arc<LogQueue>,
     /// Its place among other nodes.
     pub replication: Replication,
-    /// What the cluster decides, and what it is asked.
+    /// State shared with the control thread.
     pub control_plane: ControlPlane,
     /// A leader's records on their way to the data.
     pub applier: ApplyQueue,
@@ -53,7 +53,7 @@ pub struct Replica {
     pub exclusive: ExclusiveGate,
     /// The configuration in force.
     pub settings: Settings,
-    /// Who wants a snapshot and how the last one went.
+    /// Snapshot requests and results.
     pub snapshots: SnapshotStatus,
     /// Replication from and to Redis servers.
     pub redis: RedisLinks,
@@ -160,8 +160,8 @@ impl Replica {
         }
     }
 
-    /// What [`trefoil_store::txn::Writer::following_ms`] is to be: asked for inside the exclusive gate,
-    /// where the role stays what it is.
+    /// The value for [`trefoil_store::txn::Writer::following_ms`]. Call it inside the exclusive
+    /// gate, where the role can't change.
     #[inline]
     #[must_use]
     pub fn following_ms(&self) -> Option<u64> {

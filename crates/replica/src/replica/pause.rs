@@ -85,7 +85,7 @@ impl Replica {
         pause.as_ref().map_or(0, |pausing| pausing.waiting.len())
     }
 
-    /// What waits now, if there is a pause. During one, nothing expires and nothing is evicted.
+    /// The commands that are paused, if any. A pause also stops expiry and eviction.
     #[inline]
     #[must_use]
     pub fn held(&self, now_ms: u64) -> Option<Held> {

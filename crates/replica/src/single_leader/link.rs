@@ -88,10 +88,10 @@ impl Outbound {
         &self.bytes[self.sent..]
     }
 
-    /// So many bytes were sent.
+    /// Consumes sent bytes.
     ///
     /// # Panics
-    /// If there were fewer.
+    /// If fewer are buffered.
     pub fn advance(&mut self, bytes: usize) {
         assert!(bytes <= self.bytes.len() - self.sent, "no more is sent than there is");
         self.sent += bytes;

@@ -142,6 +142,6 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// What is pulled is written by itself; the core counts what it was given.
+    /// Does nothing: the recovery state machine already counts the records that it fetched.
     pub(super) fn update_recovery_progress(&mut self) {}
 }

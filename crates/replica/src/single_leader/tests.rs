@@ -1,4 +1,4 @@
-//! What sessions are said to have seen when a node's data is exchanged.
+//! Session positions across a reload of the data.
 
 use std::sync::Arc;
 

@@ -49,7 +49,7 @@ impl Event {
         }
     }
 
-    /// What LATENCY DOCTOR says to somebody who has met it.
+    /// The advice that LATENCY DOCTOR gives for it.
     #[must_use]
     pub fn advice(self) -> &'static str {
         match self {

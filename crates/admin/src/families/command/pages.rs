@@ -1,5 +1,5 @@
-//! docs/COMMANDS.md and the table of COMPATIBILITY.md: written from the table of commands, and compared
-//! with it. `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node pages` writes them anew.
+//! Checks docs/COMMANDS.md and the table in COMPATIBILITY.md against the command table.
+//! `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-admin pages` regenerates them.
 
 use trefoil_commands::{Arg, ArgKind, Group};
 use trefoil_node::table::{Entry, TABLE};

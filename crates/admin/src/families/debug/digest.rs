@@ -29,7 +29,7 @@ impl fmt::Display for Digest {
 }
 
 impl Digest {
-    /// Of everything. Keys that change meanwhile may be seen before or after it.
+    /// Digests all data. Concurrent changes may or may not be included.
     pub(super) fn of_all(worker: &mut Worker) -> Digest {
         let mut all = Digest::default();
         for db in 0..DATABASES {

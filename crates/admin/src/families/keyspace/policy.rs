@@ -62,7 +62,7 @@ pub(super) fn needs_consensus(node: &Node, pairs: &[(&[u8], &[u8])]) -> bool {
         .any(|(name, _)| is_own(name) || node.control_plane.is_managed() && is_cluster_wide(name))
 }
 
-/// What is in force, or what a node begins with.
+/// The cluster's policy, or the initial one if there is none yet.
 pub(super) fn agreed(node: &Node) -> KeyspacePolicy {
     let view = node.control_plane.view();
     let agreed = view.as_ref().and_then(|view| view.state.keyspaces.get(DEFAULT_KEYSPACE)).copied();

@@ -4,7 +4,7 @@ use trefoil_commands::{Flags, Group};
 
 use crate::table::{Entry, Run};
 
-/// See the module.
+/// The class of a command that decides how each role handles it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::worker) enum Kind {
     Write,

@@ -1,4 +1,4 @@
-//! What the log thread owes to those who wait for it.
+//! The log thread's notifications to waiting threads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
