@@ -9,5 +9,6 @@ pub mod controller;
 pub mod gossip;
 mod lease;
 mod message;
-pub mod raft;
 pub mod state;
+
+pub use trefoil_consensus as raft;

@@ -86,6 +86,11 @@ pub(crate) enum Message {
     },
     /// The reply to `Alone`: this node replaces a member and has to join.
     Rejoin(NodeId),
+    /// The Raft leader to a learner: no vote has to be handed over to it.
+    StaysLearner {
+        /// The start of the learner's process that this is meant for.
+        generation: u64,
+    },
 }
 
 /// See [`Message::Renew`].
@@ -100,7 +105,7 @@ pub(crate) struct Renew {
     /// The leader's clock when it was sent; said back as it is.
     pub(crate) sent_ms: u64,
     /// The voters as the leader knows them: whoever knows others does not answer.
-    pub(crate) voters: BTreeSet<NodeId>,
+    pub(crate) voters: raft::Quorum,
     /// Where the leader's log ends.
     pub(crate) end: Position,
 }

@@ -32,6 +32,7 @@ use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
 
 pub use self::contents::{Disorder, Recovered};
 pub use self::error::{ControlFault, ControlLogError};
+pub use self::header::CONTROL_LOG_VERSION;
 pub use self::record::{ControlRecord, decode_records, encode_records};
 
 /// The name of the file.
@@ -179,6 +180,23 @@ impl<D: Disk> ControlLog<D> {
         self.next_seq += 1;
         self.mark_synced();
         Ok(())
+    }
+
+    /// Atomically replaces the file by one of the current format version that holds only `records`.
+    ///
+    /// # Errors
+    /// The store is closed. Opening it again finds either the old file or the new one.
+    pub fn replace(
+        mut self,
+        records: Vec<ControlRecord>,
+    ) -> Result<ControlLog<D>, ControlLogError> {
+        if self.stopped {
+            return Err(ControlLogError::Stopped);
+        }
+        self.contents = Contents::new();
+        records.into_iter().try_for_each(|record| self.contents.apply(record))?;
+        self.rewrite()?;
+        Ok(self)
     }
 
     /// The file's bytes in use.

@@ -55,6 +55,7 @@ pub(crate) fn view_of_three() -> ControlView {
         voters: BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]),
         learners: BTreeSet::new(),
         silent_ms: BTreeMap::from([(NodeId(3), 40)]),
+        awaits_vote: false,
         stage: Some(Stage::Damped { until_ms: 900 }),
         damped_until_ms: Some(900),
         lease_until_ms: 0,

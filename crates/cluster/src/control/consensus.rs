@@ -50,7 +50,6 @@ impl Control {
                 raft::Action::Commit(entries) => self.on_commit(now_ms, &entries, out),
                 raft::Action::Install(snapshot) => self.on_install(&snapshot, out),
                 raft::Action::Role(role) => self.on_role(now_ms, role, out),
-                raft::Action::Ignored { .. } => {}
             }
         }
     }
@@ -73,7 +72,7 @@ impl Control {
 
     /// Entries that are applied long since are replaced by what they came to.
     pub(super) fn compact(&mut self) {
-        let kept = self.raft.snapshot().map_or(0, |snapshot| snapshot.index.0);
+        let kept = self.raft.snapshot_index().0;
         if self.applied.0.saturating_sub(kept) >= self.options.compact_entries {
             let data = snapshot::encode(&self.state);
             // One that is refused now is made after the next entries.

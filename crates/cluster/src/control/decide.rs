@@ -3,7 +3,6 @@
 use super::{Action, Control};
 use crate::controller::{Controller, Decision, Purpose, Sight};
 use crate::message::Message;
-use crate::raft::ProgressRow;
 use crate::state::Command;
 
 impl Control {
@@ -31,25 +30,25 @@ impl Control {
     ) {
         let Some(mut controller) = self.controller.take() else { return };
         let mut decisions = std::mem::take(&mut self.decisions);
-        let progress = self.raft.progress();
-        act(&mut controller, &self.sight(now_ms, &progress), &mut decisions);
+        act(&mut controller, &self.sight(now_ms), &mut decisions);
         self.decisions = decisions;
         self.controller = Some(controller);
     }
 
-    fn sight<'a>(&'a self, now_ms: u64, progress: &'a [ProgressRow]) -> Sight<'a> {
+    fn sight(&self, now_ms: u64) -> Sight<'_> {
         // A founder whose epoch or start is not agreed upon yet would be told the wrong one.
         let is_settled = !self.leading.is_advancing() && self.is_start_agreed();
         Sight {
             now_ms,
             state: &self.state,
             config: self.raft.config(),
+            quorum: self.raft.quorum(),
             may_reconfigure: self.raft.is_ready()
                 && self.raft.is_config_committed()
                 && self.raft.transferring_to().is_none(),
             committed: self.raft.committed(),
             durable: self.raft.durable(),
-            progress,
+            progress: self.raft.progress(),
             damped_until_ms: self.damped_until_ms(now_ms),
             may_admit: self.state.is_managed() || is_settled,
         }

@@ -95,10 +95,10 @@ impl Control {
             known.is_some_and(|known| known.generation == self.own.generation)
         };
         let leads = granted.filter(|&epoch| is_known() && self.may_lead(now_ms, epoch));
-        self.holder.lead(now_ms, leads, &self.raft.config().voters);
+        self.holder.lead(now_ms, leads, self.raft.quorum());
         self.give_up_if_unled(now_ms, granted);
         if let Some(renew) = self.holder.due(now_ms, self.local.end) {
-            for node in renew.voters.clone() {
+            for node in renew.voters.nodes() {
                 self.send(node, Message::Renew(renew.clone()), out);
             }
         }

@@ -101,6 +101,8 @@ pub struct Control {
     local: LocalReport,
     voter: Voter,
     voting: Voting,
+    /// Whether this process has been a voter, or has learned that its vote is not needed.
+    is_vote_decided: bool,
     holder: Holder,
     leading: Leading,
     wish: Option<Wish>,
@@ -239,7 +241,6 @@ impl Control {
     /// Panics where an invariant of this or of a part is broken. For tests.
     #[cfg(test)]
     fn validate(&self) {
-        self.raft.validate();
         self.state.validate();
         assert_eq!(self.applied, self.raft.committed(), "what is agreed upon is applied at once");
         if let Some(shard) = self.own_shard()

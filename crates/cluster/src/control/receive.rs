@@ -65,6 +65,9 @@ impl Control {
             }
             Message::Renew(renew) => self.on_renew(now_ms, from, &renew, out),
             Message::Renewed(renewed) => self.on_renewed(now_ms, from, &renewed),
+            Message::StaysLearner { generation } => {
+                self.is_vote_decided |= generation == self.own.generation;
+            }
             Message::Handover(order) => self.on_handover(now_ms, from, order, out),
             Message::Answer { id, result } => self.on_answer(now_ms, id, result, out),
             Message::Join(join) => self.on_join(now_ms, from, None, join, out),
@@ -88,7 +91,7 @@ impl Control {
         }
         self.with_controller(now_ms, |controller, sight, decisions| match message {
             Message::Heard(heard) => controller.on_heard(now_ms, from, heard),
-            Message::Report(report) => controller.on_report(now_ms, from, report),
+            Message::Report(report) => controller.on_report(from, report, sight, decisions),
             Message::Resign(resign) => controller.on_resign(from, resign, sight),
             Message::Kept(kept) => controller.on_kept(from, kept, sight),
             Message::Ask { id, epoch, request } if id.node == from => {

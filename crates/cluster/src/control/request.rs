@@ -9,7 +9,7 @@ use trefoil_clock::{Epoch, NodeId};
 use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Lack, Plan};
-use crate::raft::ConfigRefused;
+use crate::raft::Refused;
 use crate::state::{KeyspacePolicy, Refusal};
 
 /// Names a request over the whole cluster, so that asking again does not do it again.
@@ -154,8 +154,8 @@ pub enum RequestError {
     Aborted,
 }
 
-impl From<ConfigRefused> for RequestError {
-    fn from(refused: ConfigRefused) -> RequestError {
+impl From<Refused> for RequestError {
+    fn from(refused: Refused) -> RequestError {
         RequestError::Members(refused.to_string())
     }
 }

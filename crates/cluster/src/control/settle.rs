@@ -31,6 +31,7 @@ struct Seen {
     term: Term,
     config: Config,
     stage: Option<Stage>,
+    awaits_vote: bool,
 }
 
 impl Control {
@@ -140,12 +141,18 @@ impl Control {
 
     fn publish(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         let config = self.raft.config();
+        self.is_vote_decided = self.is_vote_decided
+            || self.raft.is_config_committed()
+                && config.is_voter(self.own.node)
+                && self.is_start_agreed();
+        let awaits_vote = self.state.is_managed() && !self.is_vote_decided;
         let is_same = self.told.view.as_ref().is_some_and(|seen| {
             seen.index == self.applied
                 && seen.leader == self.raft.leader()
                 && seen.term == self.raft.term()
                 && seen.config == *config
                 && seen.stage == self.stage()
+                && seen.awaits_vote == awaits_vote
         });
         if is_same && (!self.state.is_managed() || now_ms < self.told.view_ms) {
             return;
@@ -156,6 +163,7 @@ impl Control {
             term: self.raft.term(),
             config: config.clone(),
             stage: self.stage(),
+            awaits_vote,
         };
         let view = self.view(now_ms, &seen);
         self.told.view = Some(seen);
@@ -164,11 +172,16 @@ impl Control {
     }
 
     fn view(&self, now_ms: u64, seen: &Seen) -> ControlView {
+        let is_member = |node: &NodeId| self.state.members.contains_key(node);
         let silent = self
             .raft
             .progress()
-            .into_iter()
+            .iter()
+            .filter(|row| is_member(&row.node))
             .filter_map(|row| Some((row.node, now_ms.saturating_sub(row.heard_ms?))));
+        // During joint consensus the cluster still depends on the previous voters.
+        let Config { voters, outgoing, .. } = &seen.config;
+        let voters = if outgoing.is_empty() { voters } else { outgoing };
         ControlView {
             own: self.own.node,
             shard: self.shard,
@@ -176,8 +189,13 @@ impl Control {
             raft_leader: seen.leader,
             term: seen.term,
             index: seen.index,
-            voters: seen.config.voters.clone(),
-            learners: seen.config.learners.clone(),
+            learners: seen
+                .config
+                .members()
+                .filter(|node| is_member(node) && !voters.contains(node))
+                .collect(),
+            voters: voters.clone(),
+            awaits_vote: seen.awaits_vote,
             silent_ms: silent.collect(),
             stage: seen.stage,
             damped_until_ms: self.damped_until_ms(now_ms),

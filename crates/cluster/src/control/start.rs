@@ -110,6 +110,7 @@ impl Control {
             local: LocalReport::default(),
             voter: Voter::default(),
             voting: Voting::default(),
+            is_vote_decided: false,
             holder: Holder::new(node, shard, generation, options.renew_ms, options.lease_ms),
             leading: Leading::default(),
             wish: None,
@@ -155,6 +156,7 @@ impl Control {
         self.state = ControlState::new(cluster);
         self.applied = Index::ZERO;
         self.informed = false;
+        self.is_vote_decided = false;
         self.revocations = Revocations::new(self.shard, &Start::default());
         self.holdings = Holdings::default();
         self.voter = Voter::default();

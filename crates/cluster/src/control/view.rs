@@ -27,6 +27,8 @@ pub struct ControlView {
     pub voters: BTreeSet<NodeId>,
     /// Who only listens.
     pub learners: BTreeSet<NodeId>,
+    /// Whether this node has just started and may still have to take over another node's vote.
+    pub awaits_vote: bool,
     /// On the raft leader: for how long each other member was not heard, milliseconds.
     pub silent_ms: BTreeMap<NodeId, u64>,
     /// On the raft leader: what it is doing about the shard.

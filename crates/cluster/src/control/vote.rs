@@ -61,7 +61,7 @@ impl Control {
             return;
         }
         let revoked = self.revocations.newest(shard);
-        let (own, voters) = (self.own.node, &self.raft.config().voters);
+        let (own, voters) = (self.own.node, self.raft.quorum());
         let known = Known { own, voters, epoch, revoked };
         if let Some(renewed) = self.voter.on_renew(now_ms, renew, known) {
             self.voting.said_silent = false;
@@ -71,7 +71,7 @@ impl Control {
 
     /// Tells the raft leader how long the shard's leader was not heard.
     pub(super) fn tell_heard(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        self.voter.watch(now_ms, self.epoch(), &self.raft.config().voters);
+        self.voter.watch(now_ms, self.epoch(), self.raft.quorum());
         if self.voting_ms().is_none_or(|at_ms| at_ms > now_ms) {
             return;
         }

@@ -4,7 +4,7 @@ use trefoil_clock::NodeId;
 
 use crate::control::{Done, Event, RequestError, RequestId};
 use crate::message::Message;
-use crate::raft::{Config, Index, ProgressRow};
+use crate::raft::{Config, Index, ProgressRow, Quorum};
 use crate::state::{Command, ControlState};
 
 /// What a controller goes by besides what it was told.
@@ -14,6 +14,7 @@ pub(crate) struct Sight<'a> {
     /// All that is agreed upon.
     pub(crate) state: &'a ControlState,
     pub(crate) config: &'a Config,
+    pub(crate) quorum: &'a Quorum,
     /// Whether the configuration is agreed upon, and another one may be proposed.
     pub(crate) may_reconfigure: bool,
     /// Up to here everything is agreed upon.

@@ -24,6 +24,7 @@ mod planning;
 mod requests;
 mod stage;
 mod upkeep;
+mod voters;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::{Epoch, NodeId, ShardId};
 
 use crate::control::{Event, RequestError};
-use crate::message::{Heard, Report, Resign};
+use crate::message::{Heard, Message, Report, Resign};
 use crate::raft::Index;
 use crate::state::{Command, Granted, Refusal};
 
@@ -132,12 +133,25 @@ impl Controller {
     }
 
     /// A member says where it stands. Of its reports the newest counts, in whatever order they come.
-    pub(crate) fn on_report(&mut self, now_ms: u64, from: NodeId, report: Report) {
+    pub(crate) fn on_report(
+        &mut self,
+        from: NodeId,
+        report: Report,
+        sight: &Sight<'_>,
+        out: &mut Vec<Decision>,
+    ) {
         let order = |report: &Report| (report.generation, report.seq);
         let is_old =
             self.reports.get(&from).is_some_and(|known| order(&known.what) >= order(&report));
         if report.shard == self.shard && !is_old {
-            self.reports.insert(from, Told { what: report, at_ms: now_ms });
+            let generation = report.generation;
+            if self.stays_learner(sight, from, generation) {
+                out.push(Decision::Tell {
+                    to: from,
+                    message: Message::StaysLearner { generation },
+                });
+            }
+            self.reports.insert(from, Told { what: report, at_ms: sight.now_ms });
         }
     }
 

@@ -27,9 +27,9 @@ pub struct ControllerOptions {
     pub maintain_ms: u64,
     /// It is agreed upon this often who has what of the control log. An older copy of a disk is recognized.
     pub held_ms: u64,
-    /// Whoever was heard within this time is alive.
+    /// A node counts as unreachable after this long, and a learner in its zone takes over its vote.
     pub alive_ms: u64,
-    /// A voter that was not heard for so long is replaced if there is somebody.
+    /// After this long any learner may take over an unreachable node's vote.
     pub dead_ms: u64,
     /// An even number of voters is kept for so long for want of another one.
     pub even_ms: u64,

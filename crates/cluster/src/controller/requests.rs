@@ -172,6 +172,9 @@ impl Controller {
         if sight.state.barred.contains(&node) {
             return Next::Propose(Command::Unbar(node));
         }
+        if !sight.may_reconfigure {
+            return Next::Forget;
+        }
         if sight.config.is_voter(node) {
             return Next::Answer(Ok(Done::Unchanged));
         }

@@ -65,14 +65,14 @@ impl Controller {
     /// Whether a majority of the voters has not heard the leader for too long.
     pub(super) fn is_silent(&self, sight: &Sight<'_>, shard: &Shard) -> bool {
         let failover_ms = self.options.failover_ms;
-        let misses = |voter: &&trefoil_clock::NodeId| {
-            self.heard.get(voter).is_some_and(|told| {
+        let misses = |voter| {
+            self.heard.get(&voter).is_some_and(|told| {
                 let is_fresh = sight.now_ms.saturating_sub(told.at_ms) <= failover_ms;
                 let is_long = told.what.silent_ms >= failover_ms;
                 is_fresh && is_long && told.what.epoch == shard.epoch
             })
         };
-        sight.config.voters.iter().filter(misses).count() >= sight.config.quorum()
+        sight.quorum.is_met(misses)
     }
 }
 

@@ -3,11 +3,12 @@
 //! Invariants: `until_ms` only rises in one epoch, except from "for ever" when somebody else may vote;
 //! it counts from when questions were sent; what was given back is not taken again in this process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use trefoil_clock::{Epoch, NodeId, Position, ShardId};
 
 use crate::message::{Renew, Renewed};
+use crate::raft::Quorum;
 
 /// See the module.
 #[derive(Debug)]
@@ -27,7 +28,7 @@ pub(crate) struct Holder {
 #[derive(Debug)]
 struct Held {
     epoch: Epoch,
-    voters: BTreeSet<NodeId>,
+    voters: Quorum,
     /// Questions from this one on were sent to these voters.
     first_id: u64,
     /// For each voter that answered: when the newest of those questions was sent.
@@ -58,12 +59,12 @@ impl Holder {
     }
 
     /// This node leads in `epoch` (none: in no epoch), and these vote.
-    pub(crate) fn lead(&mut self, now_ms: u64, epoch: Option<Epoch>, voters: &BTreeSet<NodeId>) {
+    pub(crate) fn lead(&mut self, now_ms: u64, epoch: Option<Epoch>, voters: &Quorum) {
         let Some(epoch) = epoch.filter(|&epoch| !self.has_given_back(epoch)) else {
             self.held = None;
             return;
         };
-        let alone = voters.len() == 1 && voters.contains(&self.own);
+        let alone = voters.is_met(|node| node == self.own);
         let first_id = self.last_id + 1;
         let held = match &mut self.held {
             Some(held) if held.epoch == epoch => held,
@@ -122,15 +123,12 @@ impl Holder {
             && renewed.epoch == held.epoch
             && renewed.generation == self.generation
             && (held.first_id..=self.last_id).contains(&renewed.id);
-        if !is_ours || renewed.sent_ms > now_ms || !held.voters.contains(&from) {
+        if !is_ours || renewed.sent_ms > now_ms || !held.voters.contains(from) {
             return;
         }
         let newest = held.answered.entry(from).or_default();
         *newest = renewed.sent_ms.max(*newest);
-        let mut sent: Vec<u64> = held.answered.values().copied().collect();
-        sent.sort_unstable_by(|a, b| b.cmp(a));
-        let majority = held.voters.len() / 2 + 1;
-        if let Some(sent_ms) = sent.get(majority - 1) {
+        if let Some(sent_ms) = held.voters.reached(|node| held.answered.get(&node).copied()) {
             held.until_ms = held.until_ms.max(sent_ms.saturating_add(self.lease_ms));
         }
     }

@@ -9,7 +9,8 @@
 //!
 //! Majorities of which voters? A question names them, and only a voter whose newest configuration has
 //! the same ones answers. A later configuration is committed by a majority that meets every majority of
-//! the one before it, in a voter that does not answer any more.
+//! the one before it, in a voter that does not answer any more. During joint consensus a renewal needs a
+//! majority of both sets of voters, as a commit does.
 //!
 //! Nothing here is written down: a leader that starts again has no lease until it has asked.
 

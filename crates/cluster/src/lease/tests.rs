@@ -6,13 +6,14 @@ use trefoil_clock::{Epoch, Lsn, NodeId, Position, ShardId};
 
 use super::{Holder, Known, Voter};
 use crate::message::{Renew, Renewed};
+use crate::raft::{Config, Quorum};
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 const C: NodeId = NodeId(3);
 
-fn set(nodes: &[NodeId]) -> BTreeSet<NodeId> {
-    nodes.iter().copied().collect()
+fn set(nodes: &[NodeId]) -> Quorum {
+    Config::new(nodes.iter().copied().collect(), BTreeSet::new()).quorum()
 }
 
 fn holder() -> Holder {
@@ -116,4 +117,23 @@ fn a_voter_with_a_revocation_in_its_log_says_nothing() {
     // It may lag behind: what it does not know yet can't have been revoked in its log.
     let behind = Known { epoch: Epoch(3), ..knows };
     assert!(voter.on_renew(900, &renew, behind).is_some());
+}
+
+#[test]
+fn a_lease_during_joint_consensus_needs_both_majorities() {
+    let heir = NodeId(4);
+    let config = Config::new([A, B, heir].into(), BTreeSet::new());
+    let voters = Config { outgoing: [A, B, C].into(), ..config }.quorum();
+    for order in [[A, heir, C], [A, C, heir]] {
+        let mut holder = holder();
+        holder.lead(1_000, Some(Epoch(4)), &voters);
+        let renew = holder.due(1_000, Position::default()).expect("a renewal is due");
+        let leases = order.map(|own| {
+            let known = Known { own, voters: &voters, epoch: Epoch(4), revoked: None };
+            let renewed = Voter::default().on_renew(1_000, &renew, known).expect("it votes");
+            holder.on_renewed(1_001, own, &renewed);
+            holder.until_ms()
+        });
+        assert_eq!(leases, [0, 0, 1_350]);
+    }
 }

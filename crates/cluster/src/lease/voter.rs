@@ -1,10 +1,9 @@
 //! A voter's end: it answers a leader, or does not, and remembers when it did.
 
-use std::collections::BTreeSet;
-
 use trefoil_clock::{Epoch, NodeId, Position};
 
 use crate::message::{Renew, Renewed};
+use crate::raft::Quorum;
 
 /// What this voter knows of the shard.
 #[derive(Clone, Copy, Debug)]
@@ -12,7 +11,7 @@ pub(crate) struct Known<'a> {
     /// This node.
     pub(crate) own: NodeId,
     /// Who votes, by the newest configuration in its log.
-    pub(crate) voters: &'a BTreeSet<NodeId>,
+    pub(crate) voters: &'a Quorum,
     /// The newest epoch that was granted.
     pub(crate) epoch: Epoch,
     /// The newest epoch of which a revocation is in its log, committed or not.
@@ -25,7 +24,7 @@ pub(crate) struct Voter {
     /// The epoch that is watched.
     epoch: Epoch,
     /// Who votes.
-    voters: BTreeSet<NodeId>,
+    voters: Quorum,
     /// When its leader was answered last; at first, when the epoch and the voters became known.
     answered_ms: u64,
     /// The furthest end of the log that it told.
@@ -35,7 +34,7 @@ pub(crate) struct Voter {
 impl Voter {
     /// This epoch was granted, and these vote. An older epoch than the one that is watched changes
     /// nothing; who has just begun to vote has not been waiting for anybody.
-    pub(crate) fn watch(&mut self, now_ms: u64, epoch: Epoch, voters: &BTreeSet<NodeId>) {
+    pub(crate) fn watch(&mut self, now_ms: u64, epoch: Epoch, voters: &Quorum) {
         if self.epoch < epoch || self.voters != *voters {
             self.epoch = epoch.max(self.epoch);
             self.voters.clone_from(voters);
@@ -51,7 +50,7 @@ impl Voter {
         known: Known<'_>,
     ) -> Option<Renewed> {
         let Renew { shard, epoch, generation, id, sent_ms, .. } = *renew;
-        if !known.voters.contains(&known.own) || *known.voters != renew.voters {
+        if !known.voters.contains(known.own) || *known.voters != renew.voters {
             return None;
         }
         if known.revoked.is_some_and(|revoked| revoked >= epoch) || known.epoch > epoch {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use thiserror::Error;
 
+use super::header::CONTROL_LOG_VERSION;
 use super::record::{ControlRecord, put_entry, put_hard, put_snapshot};
 
 /// Bytes of a record without its content, at most.
@@ -19,6 +20,8 @@ const INDEX_MAX: u64 = u64::MAX - 1;
 /// What the store held when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
+    /// The file's format version, which determines how the bytes below are encoded.
+    pub version: u32,
     /// The hard state.
     pub hard: Option<Vec<u8>>,
     /// The snapshot and the index of the last entry that it stands for.
@@ -135,6 +138,7 @@ impl Bounds {
 /// Everything that counts.
 #[derive(Clone, Debug)]
 pub(super) struct Contents {
+    pub(super) version: u32,
     bounds: Bounds,
     hard: Option<Vec<u8>>,
     /// There is one if the bounds say so.
@@ -151,7 +155,13 @@ impl Contents {
     /// Nothing, but the first entry will have this index.
     pub(super) fn starting_at(first: u64) -> Contents {
         let bounds = Bounds::starting_at(first);
-        Contents { bounds, hard: None, snapshot: None, entries: VecDeque::new() }
+        Contents {
+            version: CONTROL_LOG_VERSION,
+            bounds,
+            hard: None,
+            snapshot: None,
+            entries: VecDeque::new(),
+        }
     }
 
     pub(super) fn first_index(&self) -> u64 {
@@ -171,7 +181,7 @@ impl Contents {
             ControlRecord::Truncate { .. } => {}
             ControlRecord::Entry { bytes, .. } => self.entries.push_back(bytes),
             ControlRecord::Snapshot { bytes, .. } => self.snapshot = Some(bytes),
-            ControlRecord::Reset => *self = Contents::new(),
+            ControlRecord::Reset => *self = Contents { version: self.version, ..Contents::new() },
         }
         if after.is_empty() {
             self.entries.clear();
@@ -204,6 +214,7 @@ impl Contents {
 
     pub(super) fn recovered(&self, torn_bytes: u64) -> Recovered {
         Recovered {
+            version: self.version,
             hard: self.hard.clone(),
             snapshot: self.bounds.snapshot.zip(self.snapshot.clone()),
             entries: (self.bounds.first..).zip(self.entries.iter().cloned()).collect(),

@@ -10,12 +10,14 @@ use crate::frame::crc32c;
 pub(super) const FILE_HEADER_BYTES: usize = 48;
 
 const MAGIC: [u8; 8] = *b"TREFOILC";
-const VERSION: u32 = 1;
+/// The format of new files. Versions 1 and 2 differ only in the encoding of the opaque bytes.
+pub const CONTROL_LOG_VERSION: u32 = 2;
 const COVERED: usize = FILE_HEADER_BYTES - 4;
 
 /// The file's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct FileHeader {
+    pub(super) version: u32,
     pub(super) node: NodeId,
     /// The first batch's number, at least 1. Numbers go on when the file is rewritten.
     pub(super) first_seq: u64,
@@ -27,7 +29,7 @@ impl FileHeader {
     pub(super) fn encode(&self) -> [u8; FILE_HEADER_BYTES] {
         let mut bytes = [0; FILE_HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        bytes[8..12].copy_from_slice(&self.version.to_le_bytes());
         bytes[12..28].copy_from_slice(&self.node.0.to_le_bytes());
         bytes[28..36].copy_from_slice(&self.first_seq.to_le_bytes());
         bytes[36..44].copy_from_slice(&self.first_index.to_le_bytes());
@@ -50,6 +52,7 @@ impl FileHeader {
         }
         let version = cursor.u32()?;
         let header = FileHeader {
+            version,
             node: NodeId(cursor.u128()?),
             first_seq: cursor.u64()?,
             first_index: cursor.u64()?,
@@ -58,7 +61,7 @@ impl FileHeader {
         if cursor.u32()? != crc {
             return None;
         }
-        Some(if version == VERSION {
+        Some(if (1..=CONTROL_LOG_VERSION).contains(&version) {
             Ok(header)
         } else {
             Err(ControlLogError::Version { version })

@@ -45,6 +45,7 @@ pub(super) fn scan(bytes: &[u8], node: NodeId) -> Result<Scanned, ControlLogErro
     }
     let mix = Mix::new(node, header.first_seq);
     let mut contents = Contents::starting_at(header.first_index);
+    contents.version = header.version;
     let (mut seq, mut at) = (header.first_seq, FILE_HEADER_BYTES);
     let mut last = at..at;
     let mut marked = false;

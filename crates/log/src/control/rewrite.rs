@@ -48,7 +48,12 @@ pub(super) fn write_part<D: Disk>(
     let mix = Mix::new(node, first_seq);
     let mut body = Vec::new();
     contents.encode(&mut body);
-    let header = FileHeader { node, first_seq, first_index: contents.first_index() };
+    let header = FileHeader {
+        version: contents.version,
+        node,
+        first_seq,
+        first_index: contents.first_index(),
+    };
     let mut bytes = header.encode().to_vec();
     bytes.extend_from_slice(&batch::encode(mix, Kind::Batch, first_seq, &body)?);
     let end = bytes.len() as u64;

@@ -11,10 +11,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::{Control, ControlWrite, Ticket};
-use trefoil_cluster::raft::{Entry, HardState, Snapshot, Start, Write};
+use trefoil_cluster::raft::{Start, v1};
 use trefoil_log::FsDisk;
 use trefoil_log::control::{
-    CONTROL_LOG, ControlLog, ControlLogError, ControlLogOptions, ControlRecord, Recovered,
+    CONTROL_LOG, CONTROL_LOG_VERSION, ControlLog, ControlLogError, ControlLogOptions,
+    ControlRecord, Recovered,
 };
 use trefoil_replica::data_dir::save_generation;
 
@@ -50,11 +51,25 @@ impl Storage {
                  with its data"
             );
         }
-        let start = decode(recovered).with_context(|| {
+        let start = decode(&recovered).with_context(|| {
             format!("{CONTROL_LOG} contains entries that this release cannot read")
         })?;
         start.check().map_err(|error| anyhow!("cannot use {CONTROL_LOG}: {error}"))?;
-        Ok((Storage { disk: disk.clone(), log }, start))
+        let mut storage = Storage { disk: disk.clone(), log };
+        if recovered.version < CONTROL_LOG_VERSION {
+            storage = storage.replace(&start)?;
+            tracing::info!("upgraded {CONTROL_LOG} to format {CONTROL_LOG_VERSION}");
+        }
+        Ok((storage, start))
+    }
+
+    /// Atomically replaces the stored state.
+    pub(crate) fn replace(self, start: &Start) -> Result<Storage> {
+        let log = self.log.replace(records(&ControlWrite::Raft(start.write())));
+        Ok(Storage {
+            log: log.with_context(|| format!("cannot rewrite {CONTROL_LOG}"))?,
+            disk: self.disk,
+        })
     }
 
     /// Where jobs are put, and the thread that does them.
@@ -66,7 +81,7 @@ impl Storage {
 
 /// The values of `region` that a node has run with, as far as its control log is readable.
 pub(crate) fn recorded_regions(disk: &FsDisk, node: NodeId) -> Vec<String> {
-    let log = ControlLog::inspect(disk, node).ok().and_then(|recovered| decode(recovered).ok());
+    let log = ControlLog::inspect(disk, node).ok().and_then(|recovered| decode(&recovered).ok());
     let members = Control::recorded_members(&log.unwrap_or_default()).into_iter();
     members.filter(|member| member.node == node).map(|member| member.place.region).collect()
 }
@@ -171,22 +186,27 @@ fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
 }
 
 /// The sum of what was written.
-fn decode(recovered: Recovered) -> Result<Start, postcard::Error> {
-    let mut start = Start::default();
-    let hard: Option<HardState> =
-        recovered.hard.map(|bytes| postcard::from_bytes(&bytes)).transpose()?;
-    let snapshot: Option<Snapshot> =
-        recovered.snapshot.map(|(_, bytes)| postcard::from_bytes(&bytes)).transpose()?;
-    let entries: Result<Vec<Entry>, _> =
-        recovered.entries.iter().map(|(_, bytes)| postcard::from_bytes(bytes)).collect();
-    start.apply(Write { hard, snapshot, truncate_from: None, entries: entries? });
-    Ok(start)
+fn decode(recovered: &Recovered) -> Result<Start, postcard::Error> {
+    let is_v1 = recovered.version == 1;
+    let hard = recovered.hard.as_deref().map(postcard::from_bytes).transpose()?;
+    let snapshot = recovered
+        .snapshot
+        .as_ref()
+        .map(|(_, bytes)| if is_v1 { v1::snapshot(bytes) } else { postcard::from_bytes(bytes) });
+    let entries = recovered
+        .entries
+        .iter()
+        .map(|(_, bytes)| if is_v1 { v1::entry(bytes) } else { postcard::from_bytes(bytes) });
+    let entries = entries.collect::<Result<_, _>>()?;
+    Ok(Start { hard: hard.unwrap_or_default(), snapshot: snapshot.transpose()?, entries })
 }
 
 #[cfg(test)]
 mod tests {
     use trefoil_clock::NodeId;
-    use trefoil_cluster::raft::{Config, Index, Payload, Term};
+    use trefoil_cluster::raft::{
+        Config, Entry, Index, LogPosition, Payload, Snapshot, Term, Write,
+    };
 
     use super::*;
 
@@ -206,6 +226,7 @@ mod tests {
             index: Index(3),
             term: Term(1),
             config: Config::of_one(node),
+            config_at: LogPosition { term: Term(1), index: Index(1) },
             data: b"later".to_vec(),
         };
         let writes = [

@@ -3,15 +3,14 @@
 //! lease, and who leads has all that was acknowledged.
 //!
 //! A seed is a run. `TREFOIL_CONTROL_SEEDS=10000` tries more of them, `TREFOIL_CONTROL_SEED=7` that one
-//! only. Each judge is shown a defect that it has to find;
-//! those of votes and terms `tests/raft_model` has.
+//! only. Each judge is shown a defect that it has to find.
 
 mod defect;
-mod dice;
 mod judge;
 mod machine;
 mod nemesis;
 mod replica;
+mod rng;
 mod scripts;
 mod world;
 

@@ -2,7 +2,7 @@
 
 use trefoil_clock::NodeId;
 
-use super::dice::Dice;
+use super::rng::SeededRng;
 use super::world::World;
 use crate::control::{Force, Request};
 use crate::controller::ControllerOptions;
@@ -46,16 +46,16 @@ const BLOWS: [Blow; 11] = [
 ];
 
 impl Temper {
-    pub(super) fn new(dice: &mut Dice) -> Temper {
+    pub(super) fn new(rng: &mut SeededRng) -> Temper {
         Temper {
-            gap_max_ms: dice.pick(&[400, 1_000, 2_500]).expect("some"),
-            loss_percent: dice.pick(&[0, 1, 5, 15]).expect("some"),
-            doubled_percent: dice.pick(&[0, 2, 20]).expect("some"),
-            late_percent: dice.pick(&[0, 2, 20]).expect("some"),
-            slow_sync_percent: dice.pick(&[0, 5, 30]).expect("some"),
+            gap_max_ms: rng.pick(&[400, 1_000, 2_500]).expect("some"),
+            loss_percent: rng.pick(&[0, 1, 5, 15]).expect("some"),
+            doubled_percent: rng.pick(&[0, 2, 20]).expect("some"),
+            late_percent: rng.pick(&[0, 2, 20]).expect("some"),
+            slow_sync_percent: rng.pick(&[0, 5, 30]).expect("some"),
             controller: ControllerOptions {
-                failover_ms: dice.pick(&[100, 300, 300]).expect("some"),
-                settle_ms: dice.pick(&[0, 100]).expect("some"),
+                failover_ms: rng.pick(&[100, 300, 300]).expect("some"),
+                settle_ms: rng.pick(&[0, 100]).expect("some"),
                 // How failovers are held up is tried elsewhere.
                 flaps_free: 0,
                 ..ControllerOptions::default()
@@ -79,34 +79,30 @@ impl Temper {
         (self.loss_percent, self.doubled_percent, self.late_percent) = (0, 0, 0);
     }
 
-    pub(super) fn delay_ms(&self, dice: &mut Dice) -> u64 {
-        if dice.percent(self.late_percent) { dice.between(20, 330) } else { dice.between(0, 6) }
+    pub(super) fn delay_ms(&self, rng: &mut SeededRng) -> u64 {
+        if rng.percent(self.late_percent) { rng.between(20, 330) } else { rng.between(0, 6) }
     }
 
-    pub(super) fn sync_ms(&self, dice: &mut Dice) -> u64 {
-        if dice.percent(self.slow_sync_percent) {
-            dice.between(20, 150)
-        } else {
-            dice.between(0, 4)
-        }
+    pub(super) fn sync_ms(&self, rng: &mut SeededRng) -> u64 {
+        if rng.percent(self.slow_sync_percent) { rng.between(20, 150) } else { rng.between(0, 4) }
     }
 }
 
 impl World {
     /// Something goes wrong.
     pub(super) fn strike(&mut self) -> Result<(), String> {
-        let blow = self.dice.pick(&BLOWS).expect("some");
+        let blow = self.rng.pick(&BLOWS).expect("some");
         let all = self.nodes();
-        let node = self.dice.pick(&all).expect("some");
+        let node = self.rng.pick(&all).expect("some");
         match blow {
             Blow::Crash => {
                 let machine = self.machines.get_mut(&node).expect("it exists");
                 if machine.control.is_some() {
                     let waiting = u64::try_from(machine.unsynced()).expect("few");
-                    let survive = usize::try_from(self.dice.between(0, waiting)).expect("few");
+                    let survive = usize::try_from(self.rng.between(0, waiting)).expect("few");
                     machine.crash(survive);
                     self.tally.crashes += 1;
-                    if self.dice.percent(50) {
+                    if self.rng.percent(50) {
                         self.start(node)?;
                     }
                 }
@@ -116,17 +112,17 @@ impl World {
                     self.start(node)?;
                 }
             }
-            Blow::Cut => self.cut(|dice, _| dice.percent(50)),
+            Blow::Cut => self.cut(|rng, _| rng.percent(50)),
             Blow::CutLeader => {
                 let leads = |node: &NodeId| self.machines[node].replica.reign.is_some();
                 let leaders: Vec<NodeId> = all.iter().copied().filter(leads).collect();
                 // Cut off from all, or with somebody.
-                let company = self.dice.percent(40);
-                self.cut(|dice, node| leaders.contains(&node) || company && dice.percent(30));
+                let company = self.rng.percent(40);
+                self.cut(|rng, node| leaders.contains(&node) || company && rng.percent(30));
             }
             Blow::Heal => self.cuts.clear(),
             Blow::Pause => {
-                let until_ms = self.now_ms + self.dice.between(20, 900);
+                let until_ms = self.now_ms + self.rng.between(20, 900);
                 let machine = self.machines.get_mut(&node).expect("it exists");
                 machine.paused_until_ms = until_ms;
             }
@@ -147,11 +143,11 @@ impl World {
         Ok(())
     }
 
-    fn cut(&mut self, is_left: impl Fn(&mut Dice, NodeId) -> bool) {
-        let one_way = self.dice.percent(25);
+    fn cut(&mut self, is_left: impl Fn(&mut SeededRng, NodeId) -> bool) {
+        let one_way = self.rng.percent(25);
         let nodes = self.nodes();
         let (left, right): (Vec<NodeId>, Vec<NodeId>) =
-            nodes.into_iter().partition(|&node| is_left(&mut self.dice, node));
+            nodes.into_iter().partition(|&node| is_left(&mut self.rng, node));
         for &a in &left {
             for &b in &right {
                 self.cuts.insert((a, b));

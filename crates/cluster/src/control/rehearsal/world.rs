@@ -7,11 +7,11 @@ use trefoil_clock::{Epoch, NodeId};
 use trefoil_replication::single_leader::Acks;
 
 use super::defect::Defect;
-use super::dice::Dice;
 use super::judge::{AT_REST, Judge};
 use super::machine::{Machine, SHARD, address, node_at};
 use super::nemesis::Temper;
 use super::replica::{Record, Rule};
+use super::rng::SeededRng;
 use crate::control::{Action, Control, ControlWrite, Event};
 use crate::message::{Datagram, Heard, Message};
 use crate::raft::{Index, Payload};
@@ -74,7 +74,7 @@ enum Packet {
 /// See the module.
 pub(super) struct World {
     pub(super) now_ms: u64,
-    pub(super) dice: Dice,
+    pub(super) rng: SeededRng,
     pub(super) machines: BTreeMap<NodeId, Machine>,
     pub(super) cuts: BTreeSet<(NodeId, NodeId)>,
     pub(super) temper: Temper,
@@ -91,18 +91,18 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64, defect: Defect) -> World {
-        let mut dice = Dice::new(seed);
-        let temper = Temper::new(&mut dice);
-        let count = u128::from(dice.between(3, 5));
-        let acks = dice.pick(&[Acks::SemiSync(1), Acks::Sync]).expect("some");
+        let mut rng = SeededRng::new(seed);
+        let temper = Temper::new(&mut rng);
+        let count = u128::from(rng.between(3, 5));
+        let acks = rng.pick(&[Acks::SemiSync(1), Acks::Sync]).expect("some");
         let machines = (1..=count).map(NodeId).map(|node| {
-            let pace = dice.pick(&[970, 1_000, 1_030]).expect("some");
-            (node, Machine::new(node, dice.between(1, 1 << 40), pace))
+            let pace = rng.pick(&[970, 1_000, 1_030]).expect("some");
+            (node, Machine::new(node, rng.between(1, 1 << 40), pace))
         });
         World {
             now_ms: 1_000,
             machines: machines.collect(),
-            dice,
+            rng,
             cuts: BTreeSet::new(),
             temper,
             tally: Tally::default(),
@@ -137,7 +137,7 @@ impl World {
         self.play_until(6_000)?;
         let storm_end_ms = self.now_ms + STORM_MS;
         while self.now_ms < storm_end_ms {
-            let gap_ms = self.dice.between(1, self.temper.gap_max_ms);
+            let gap_ms = self.rng.between(1, self.temper.gap_max_ms);
             self.play_until(self.now_ms + gap_ms)?;
             self.strike()?;
         }
@@ -200,7 +200,7 @@ impl World {
     }
 
     pub(super) fn start(&mut self, node: NodeId) -> Result<(), String> {
-        let (at, acks, defect) = ((self.now_ms, self.dice.number()), self.acks, self.defect);
+        let (at, acks, defect) = ((self.now_ms, self.rng.number()), self.acks, self.defect);
         let machine = self.machines.get_mut(&node).expect("it exists");
         let out = machine.start(at, acks, self.temper.controller, defect);
         self.carry_out(node, out)
@@ -282,7 +282,7 @@ impl World {
                 }
                 Action::Persist { ticket, write } => {
                     self.look_at_write(node, &write)?;
-                    let delay_ms = self.temper.sync_ms(&mut self.dice);
+                    let delay_ms = self.temper.sync_ms(&mut self.rng);
                     let machine = self.machines.get_mut(&node).expect("it exists");
                     machine.write(ticket, write);
                     machine.sync.get_or_insert((self.now_ms + delay_ms, ticket));
@@ -349,7 +349,7 @@ impl World {
 
     /// What came while the sync ran is covered by the next one.
     fn keep_syncing(&mut self, node: NodeId) {
-        let delay_ms = self.temper.sync_ms(&mut self.dice);
+        let delay_ms = self.temper.sync_ms(&mut self.rng);
         let now_ms = self.now_ms;
         let machine = self.machines.get_mut(&node).expect("it exists");
         if machine.sync.is_none()
@@ -463,13 +463,13 @@ impl World {
         if !self.machines.contains_key(&to) {
             return;
         }
-        let copies = if self.dice.percent(self.temper.doubled_percent) { 2 } else { 1 };
+        let copies = if self.rng.percent(self.temper.doubled_percent) { 2 } else { 1 };
         for _ in 0..copies {
-            let lost = self.dice.percent(self.temper.loss_percent);
+            let lost = self.rng.percent(self.temper.loss_percent);
             if lost || self.cuts.contains(&(from, to)) {
                 continue;
             }
-            let delay_ms = self.temper.delay_ms(&mut self.dice);
+            let delay_ms = self.temper.delay_ms(&mut self.rng);
             self.departures += 1;
             let at = (self.now_ms + delay_ms, self.departures);
             self.flights.insert(at, (from, to, packet.clone()));
@@ -523,8 +523,8 @@ impl World {
 
     /// A leader writes, flushes, sends its log, looks after its followers.
     fn tick(&mut self, node: NodeId) -> Result<(), String> {
-        let writes = self.dice.percent(40);
-        let flushes = self.dice.percent(70);
+        let writes = self.rng.percent(40);
+        let flushes = self.rng.percent(70);
         self.values += 1;
         let (value, now_ms, defect) = (self.values, self.now_ms, self.defect);
         let machine = self.machines.get_mut(&node).expect("it exists");

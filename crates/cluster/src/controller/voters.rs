@@ -1,0 +1,131 @@
+//! Chooses the voters among the members.
+//!
+//! An even number of voters tolerates no more failures than the odd number below it, so voters are
+//! added in pairs, and an even number is reduced after a while. An unreachable voter hands its vote
+//! to a learner in one joint-consensus change, so the number of voters never drops in between.
+
+use trefoil_clock::NodeId;
+
+use super::{Controller, Sight};
+use crate::raft::{Config, Index, ProgressRow};
+use crate::state::MemberKind;
+
+/// Entries by which a node may lag and still become a voter or the Raft leader.
+const LAG_MAX: u64 = 64;
+
+impl Controller {
+    /// The learners that are fit to vote.
+    pub(super) fn candidates<'a>(
+        &'a self,
+        sight: &'a Sight<'_>,
+    ) -> impl Iterator<Item = NodeId> + 'a {
+        let is_fit = |row: &&ProgressRow| {
+            !row.is_voter
+                && sight.state.members.contains_key(&row.node)
+                && !sight.state.barred.contains(&row.node)
+                && !self.upkeep.leaving.contains_key(&row.node)
+                && !self.upkeep.left.contains_key(&row.node)
+                && self.is_close(sight, row)
+        };
+        sight.progress.iter().filter(is_fit).map(|row| row.node)
+    }
+
+    pub(super) fn is_close(&self, sight: &Sight<'_>, row: &ProgressRow) -> bool {
+        self.is_alive(sight, row)
+            && row.matched > Index::ZERO
+            && row.matched.0.saturating_add(LAG_MAX) >= sight.committed.0
+    }
+
+    fn is_alive(&self, sight: &Sight<'_>, row: &ProgressRow) -> bool {
+        row.heard_ms.is_some_and(|at_ms| sight.now_ms.saturating_sub(at_ms) < self.options.alive_ms)
+    }
+
+    fn silent_ms(&self, sight: &Sight<'_>, node: NodeId) -> u64 {
+        let row = sight.progress.iter().find(|row| row.node == node);
+        row.map_or(0, |row| sight.now_ms.saturating_sub(row.heard_ms.unwrap_or(self.since_ms)))
+    }
+
+    /// Whether the reachable voters would still be a majority without `node`.
+    pub(super) fn can_do_without(&self, sight: &Sight<'_>, node: NodeId) -> bool {
+        let is_alive = |voter| {
+            voter == self.own
+                || sight.progress.iter().any(|row| row.node == voter && self.is_alive(sight, row))
+        };
+        without(sight.config, node).quorum().is_met(is_alive)
+    }
+
+    /// Promotes learners if there are too few voters.
+    pub(super) fn more_voters(&self, sight: &Sight<'_>) -> Option<Config> {
+        let voters = sight.config.voters.len();
+        let step = if voters.is_multiple_of(2) { 1 } else { 2 };
+        if voters + step > usize::from(sight.state.voters) {
+            return None;
+        }
+        let mut candidates: Vec<NodeId> = self.candidates(sight).collect();
+        // Voting is a witness's only purpose.
+        candidates.sort_by_key(|&node| (!is_witness(sight, node), node));
+        Some(candidates.get(..step)?.iter().copied().fold(sight.config.clone(), with))
+    }
+
+    /// Hands an unreachable voter's vote to a learner. A learner of another kind or in another zone
+    /// has to wait longer, so that a restart does not undo the operator's placement of the voters.
+    pub(super) fn replace_voter(&self, sight: &Sight<'_>) -> Option<Config> {
+        let placement = |node| sight.state.members.get(&node).map(|it| (it.kind, &it.place));
+        sight.config.voters.iter().find_map(|&voter| {
+            let differs = |node| placement(node) != placement(voter);
+            let heir = self.candidates(sight).min_by_key(|&node| (differs(node), node))?;
+            let wait_ms = if differs(heir) { self.options.dead_ms } else { self.options.alive_ms };
+            (self.silent_ms(sight, voter) >= wait_ms)
+                .then(|| with(without(sight.config, voter), heir))
+        })
+    }
+
+    /// Demotes a voter that is barred or surplus.
+    pub(super) fn fewer_voters(&self, sight: &Sight<'_>) -> Option<Config> {
+        let is_spare = |node: &NodeId| *node != self.own && self.can_do_without(sight, *node);
+        let spares = || sight.config.voters.iter().copied().filter(is_spare);
+        if let Some(node) = spares().find(|node| sight.state.barred.contains(node)) {
+            return Some(without(sight.config, node));
+        }
+        let even_ms = self.upkeep.even_since_ms.map(|ms| sight.now_ms.saturating_sub(ms));
+        if sight.config.voters.len() <= usize::from(sight.state.voters)
+            && even_ms < Some(self.options.even_ms)
+        {
+            return None;
+        }
+        let leads = |node| sight.state.shards.values().any(|shard| shard.leader == node);
+        let is_silent = |node| self.silent_ms(sight, node) >= self.options.alive_ms;
+        let node = spares().max_by_key(|&node| (is_silent(node), !leads(node), node))?;
+        Some(without(sight.config, node))
+    }
+
+    /// Whether the learner `node` is not needed as a voter. That is only certain once every voter has
+    /// responded after the learner's previous report, since it may replace one that has just died.
+    pub(super) fn stays_learner(&self, sight: &Sight<'_>, node: NodeId, generation: u64) -> bool {
+        let previous = self.reports.get(&node).filter(|told| told.what.generation == generation);
+        let has_responded =
+            |row: &ProgressRow| previous.is_some_and(|told| row.heard_ms > Some(told.at_ms));
+        sight.state.barred.contains(&node)
+            || sight.may_reconfigure
+                && self.candidates(sight).any(|candidate| candidate == node)
+                && self.more_voters(sight).is_none()
+                && sight.progress.iter().filter(|row| row.is_voter).all(has_responded)
+    }
+}
+
+pub(super) fn is_witness(sight: &Sight<'_>, node: NodeId) -> bool {
+    sight.state.members.get(&node).is_some_and(|member| member.kind == MemberKind::Witness)
+}
+
+fn with(mut config: Config, node: NodeId) -> Config {
+    config.learners.remove(&node);
+    config.voters.insert(node);
+    config
+}
+
+pub(super) fn without(config: &Config, node: NodeId) -> Config {
+    let mut config = config.clone();
+    config.voters.remove(&node);
+    config.learners.insert(node);
+    config
+}
