@@ -24,6 +24,8 @@ pub(crate) const DATAGRAM_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct Datagram {
     /// The sender's cluster. Of a node that wants to join: the one that it gives up.
     pub(crate) cluster: ClusterId,
+    /// That cluster's incarnation, once the sender knows it.
+    pub(crate) incarnation: Option<u64>,
     /// The sender.
     pub(crate) from: NodeId,
     /// The intended receiver, if the sender knows it. Another node may have taken over its address.
@@ -38,7 +40,12 @@ pub(crate) struct Datagram {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
     /// Between the cores of consensus.
-    Raft(raft::Message),
+    Raft {
+        message: raft::Message,
+        /// The recipient is known to have had the log up to here. With less it is an old copy, and
+        /// drops the message, because catching up would hide that.
+        known_held: raft::Index,
+    },
     /// A leader to the voters: may I go on?
     Renew(Renew),
     /// A voter to a leader: yes.
@@ -91,6 +98,8 @@ pub(crate) enum Message {
         /// The start of the learner's process that this is meant for.
         generation: u64,
     },
+    /// The reply to any message from an earlier incarnation of the cluster.
+    Fenced,
 }
 
 /// See [`Message::Renew`].

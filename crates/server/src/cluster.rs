@@ -11,6 +11,7 @@ mod child;
 mod display;
 mod layout;
 mod readiness;
+mod recover;
 mod stored;
 mod supervisor;
 
@@ -18,7 +19,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use clap::Args;
+use clap::{Args, Subcommand};
 use trefoil_cli::MembersCommand;
 
 use layout::Layout;
@@ -31,7 +32,7 @@ const NODES_MAX: u16 = 100;
 #[command(after_help = EXAMPLES, after_long_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct ClusterOptions {
     #[command(subcommand)]
-    command: Option<MembersCommand>,
+    command: Option<ClusterCommand>,
     /// Number of nodes to start. The first is the initial leader. [default: 3, or one per region]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
@@ -60,6 +61,18 @@ pub(crate) struct ClusterOptions {
     parameters: Vec<String>,
 }
 
+#[derive(Subcommand, Clone, Debug)]
+enum ClusterCommand {
+    #[command(flatten)]
+    Members(MembersCommand),
+    /// Revive a cluster from one surviving node. This can lose acknowledged writes.
+    ///
+    /// Use it when a majority of the voters, or every electable node, is permanently lost. It works
+    /// on the data directory of a stopped node, which becomes the only member. All other members
+    /// are fenced and can only rejoin with empty data directories.
+    Recover(recover::RecoverOptions),
+}
+
 const EXAMPLES: &str = "\
 Node i listens on 127.0.0.1: BASE+i for clients, BASE+1000+i for HTTP and BASE+2000+i for peers.
 It logs to DIR/node-i/output.log and writes its process ID to DIR/node-i/trefoil.pid.
@@ -78,8 +91,10 @@ the data. Delete DIR to start from scratch.";
 
 /// Runs the cluster until it is told to stop, or does something with another one's members.
 pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
-    if let Some(command) = &options.command {
-        return trefoil_cli::members(command);
+    match &options.command {
+        Some(ClusterCommand::Members(command)) => return trefoil_cli::members(command),
+        Some(ClusterCommand::Recover(options)) => return recover::run(options),
+        None => {}
     }
     let mut options = options.clone();
     stored::complete(&mut options);

@@ -7,6 +7,8 @@ use super::model::{Alert, Health, Keyspace, Member, Status};
 /// A member that the control plane has not heard for so long is away, milliseconds.
 const SILENT_MS: u64 = 1_000;
 
+const RECOVER: &str = "If they are permanently lost, see trefoil cluster recover --help";
+
 /// All that is to be said, the worst first.
 pub(super) fn alerts(status: &Status) -> Vec<Alert> {
     let mut found = Found::default();
@@ -116,11 +118,20 @@ fn control_plane(status: &Status, found: &mut Found) {
         let text = format!(
             "the control plane has no leader; {answering} of {voters} voters are reachable"
         );
-        let advice = format!("{} voters are needed: start the missing ones", voters / 2 + 1);
+        let advice =
+            format!("{} voters are needed: start the missing ones. {RECOVER}", voters / 2 + 1);
         found.add(Health::Down, text, advice);
     } else if answering * 2 <= voters && voters > 0 {
         let text = format!("only {answering} of {voters} voters are reachable from here");
         found.add(Health::Degraded, text, "cluster changes need a majority of the voters");
+    }
+    let mut electable = status.members.iter().filter(|it| it.electable).peekable();
+    if control.leader.is_some()
+        && electable.peek().is_some()
+        && electable.all(|it| it.trouble.is_some() || it.silent_ms >= Some(SILENT_MS))
+    {
+        let text = "all electable nodes are unreachable".to_owned();
+        found.add(Health::Down, text, format!("start one of them. {RECOVER}"));
     }
     if let Some(ms) = control.damped_ms {
         let text =

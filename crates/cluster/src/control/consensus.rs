@@ -40,7 +40,10 @@ impl Control {
                 return;
             }
             match action {
-                raft::Action::Send { to, message } => self.send(to, Message::Raft(message), out),
+                raft::Action::Send { to, message } => {
+                    let known_held = self.holdings.known(to);
+                    self.send(to, Message::Raft { message, known_held }, out);
+                }
                 raft::Action::Persist { ticket, write } => {
                     self.revocations.on_write(&write, self.applied);
                     self.holdings.note(&write.entries);

@@ -74,6 +74,19 @@ pub enum Event {
     VoterAdded(NodeId),
     /// A node votes no more.
     VoterRemoved(NodeId),
+    /// An electable node has taken over an unreachable node's vote. The data leader should drop the
+    /// old node from the electable set, unless it is connected again.
+    Replaced {
+        /// The former voter.
+        node: NodeId,
+        /// Its successor.
+        by: NodeId,
+    },
+    /// The cluster was recovered without this node, which must never serve again.
+    Fenced {
+        /// A member of the recovered cluster.
+        by: PeerAddress,
+    },
     /// A member has less of the control log than it had: its votes and reports count for nothing here.
     OldCopy(NodeId),
     /// This node leads the control plane.
@@ -125,6 +138,10 @@ impl fmt::Display for Event {
             Event::MemberLeft(node) => write!(f, "node {node} left"),
             Event::VoterAdded(node) => write!(f, "node {node} is now a voter"),
             Event::VoterRemoved(node) => write!(f, "node {node} is no longer a voter"),
+            Event::Replaced { node, by } => write!(f, "node {by} has replaced node {node}"),
+            Event::Fenced { by } => {
+                write!(f, "the cluster at {by} was recovered without this node")
+            }
             Event::OldCopy(node) => write!(
                 f,
                 "ignoring node {node}: its data directory is an old copy; remove the node and \

@@ -60,6 +60,11 @@ impl Holdings {
         *held = (*held).max(upto);
     }
 
+    /// The last entry that a node is known to have synced.
+    pub(super) fn known(&self, node: NodeId) -> Index {
+        self.known.get(&node).copied().unwrap_or_default()
+    }
+
     /// What a node had, if it has less now.
     pub(super) fn lost_by(&self, node: NodeId, held: Index) -> Option<Index> {
         self.known.get(&node).copied().filter(|&known| held < known)

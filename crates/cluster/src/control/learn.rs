@@ -60,7 +60,7 @@ impl Control {
                 Payload::Blank | Payload::Config(_) => Ok(()),
                 Payload::Command(bytes) => match Command::decode(bytes) {
                     Ok(command) => self.apply(now_ms, &command, out),
-                    Err(_) => return self.become_mute(entry.index, out),
+                    Err(_) => return self.become_mute(Event::Unreadable(entry.index), out),
                 },
             };
             self.applied = entry.index;
@@ -75,7 +75,7 @@ impl Control {
 
     pub(super) fn on_install(&mut self, snapshot: &Snapshot, out: &mut Vec<Action>) {
         let Some(state) = snapshot::decode(&snapshot.data) else {
-            return self.become_mute(snapshot.index, out);
+            return self.become_mute(Event::Unreadable(snapshot.index), out);
         };
         self.state = state;
         self.holdings.learn(&self.state);
@@ -120,19 +120,34 @@ impl Control {
             a.difference(b).copied().collect()
         };
         if !before.is_empty() && self.state.is_managed() {
+            self.told
+                .successors
+                .extend(differs(&before, now).into_iter().zip(differs(now, &before)));
             let added = differs(now, &before).into_iter().map(Event::VoterAdded);
             let removed = differs(&before, now).into_iter().map(Event::VoterRemoved);
             out.extend(added.chain(removed).map(Action::Event));
         }
     }
 
-    /// Another release agreed upon something that this one can't read. What it means nobody here knows,
-    /// so nothing is said any more: not to voters, not to a leader, not to this node's clients.
-    fn become_mute(&mut self, at: Index, out: &mut Vec<Action>) {
+    /// Reports former voters whose successors have become electable. Left in the electable set, such
+    /// a node would count as one of the failures that an election tolerates.
+    pub(super) fn report_replaced(&mut self, out: &mut Vec<Action>) {
+        let shard = self.state.shards.get(&self.shard);
+        let Some(shard) = shard.filter(|shard| shard.granted == Granted::Yes) else { return };
+        let successors = &mut self.told.successors;
+        successors.retain(|&node, _| {
+            shard.electable.contains(&node) && !self.raft.config().is_voter(node)
+        });
+        let replaced = successors.extract_if(.., |_, by| shard.electable.contains(by));
+        out.extend(replaced.map(|(node, by)| Action::Event(Event::Replaced { node, by })));
+    }
+
+    /// Gives up the lease and stops taking part in the cluster.
+    pub(super) fn become_mute(&mut self, cause: Event, out: &mut Vec<Action>) {
         self.mute = true;
         self.controller = None;
         out.push(Action::Lease { until_ms: 0 });
-        out.push(Action::Event(Event::Unreadable(at)));
+        out.push(Action::Event(cause));
     }
 }
 

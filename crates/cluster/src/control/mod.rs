@@ -34,6 +34,7 @@ mod learn;
 mod local;
 mod options;
 mod receive;
+mod recovery;
 #[cfg(test)]
 mod rehearsal;
 mod rejoin;
@@ -61,6 +62,7 @@ pub use action::{Action, ControlWrite, Ticket};
 pub use event::Event;
 pub use local::LocalReport;
 pub use options::{ControlOptions, ControlStart, Region};
+pub use recovery::{Recovery, RecoveryError};
 pub use request::{Done, Force, Request, RequestError, RequestId};
 pub use view::ControlView;
 
@@ -93,7 +95,7 @@ pub struct Control {
     holdings: Holdings,
     /// Something was agreed upon since this control began: what comes now is news.
     informed: bool,
-    /// What is agreed upon can't be read: nothing is said or done any more.
+    /// The node is fenced or cannot read the log, and no longer takes part.
     mute: bool,
     revocations: Revocations,
     introduction: Introduction,

@@ -15,11 +15,19 @@ impl Control {
         out: &mut Vec<Action>,
     ) {
         // What is not understood is of another release, or no datagram of this program.
-        let Ok(Datagram { cluster, from, to, held, message }) = Datagram::decode(bytes) else {
+        let Ok(Datagram { cluster, incarnation, from, to, held, message }) =
+            Datagram::decode(bytes)
+        else {
             return;
         };
         if from == self.own.node {
             return;
+        }
+        if let Some((theirs, ours)) = incarnation.zip(self.incarnation())
+            && cluster == self.state.cluster
+            && theirs != ours
+        {
+            return self.on_other_incarnation(from, address, theirs, out);
         }
         let lost = self.holdings.lost_by(from, held);
         match message {
@@ -60,7 +68,8 @@ impl Control {
         out: &mut Vec<Action>,
     ) {
         match message {
-            Message::Raft(message) => {
+            Message::Raft { known_held, .. } if known_held > self.held => {}
+            Message::Raft { message, .. } => {
                 self.raft.on_message(now_ms, from, message, &mut self.wanted);
             }
             Message::Renew(renew) => self.on_renew(now_ms, from, &renew, out),
@@ -75,6 +84,7 @@ impl Control {
             | Message::Redirect(_)
             | Message::JoinRefused(_)
             | Message::Alone { .. }
+            | Message::Fenced
             | Message::Rejoin(_) => {}
             Message::Heard(_)
             | Message::Report(_)
@@ -127,7 +137,15 @@ impl Control {
 
     fn envelope(&self, node: Option<NodeId>, to: PeerAddress, message: Message) -> Action {
         let (cluster, from) = (self.state.cluster, self.own.node);
-        let datagram = Datagram { cluster, from, to: node, held: self.held, message }.encode();
+        let datagram = Datagram {
+            cluster,
+            incarnation: self.incarnation(),
+            from,
+            to: node,
+            held: self.held,
+            message,
+        }
+        .encode();
         Action::Send { to, node, datagram }
     }
 }

@@ -1,6 +1,6 @@
 //! After each event: everything that follows from it, until nothing does; then what changed is told.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trefoil_clock::NodeId;
@@ -19,6 +19,8 @@ pub(super) struct Told {
     directive: Option<Directive>,
     lease_ms: u64,
     pub(super) voters: BTreeSet<NodeId>,
+    /// Former voters that are still electable, and the nodes that took over their votes.
+    pub(super) successors: BTreeMap<NodeId, NodeId>,
     view: Option<Seen>,
     view_ms: u64,
 }
@@ -58,6 +60,7 @@ impl Control {
         self.direct(out);
         self.tell_lease(out);
         self.tell_voters(out);
+        self.report_replaced(out);
         self.publish(now_ms, out);
     }
 

@@ -2,20 +2,24 @@
 
 use crate::state::ControlState;
 
-/// The first byte; another one is of another release.
-const VERSION: u8 = 1;
+/// The first byte. Version 2 appends the incarnation to the state of version 1.
+const VERSION: u8 = 2;
 
 pub(super) fn encode(state: &ControlState) -> Vec<u8> {
-    postcard::to_extend(state, vec![VERSION]).expect("a state has nothing that cannot be encoded")
+    postcard::to_extend(&(state, state.incarnation), vec![VERSION])
+        .expect("a state has nothing that cannot be encoded")
 }
 
 /// None: of another release, or damaged.
 pub(super) fn decode(bytes: &[u8]) -> Option<ControlState> {
     let (&version, rest) = bytes.split_first()?;
-    match postcard::take_from_bytes(rest) {
-        Ok((state, [])) if version == VERSION => Some(state),
-        _ => None,
-    }
+    let (state, rest) = postcard::take_from_bytes(rest).ok()?;
+    let (incarnation, rest) = match version {
+        1 => (0, rest),
+        VERSION => postcard::take_from_bytes(rest).ok()?,
+        _ => return None,
+    };
+    rest.is_empty().then_some(ControlState { incarnation, ..state })
 }
 
 #[cfg(test)]
@@ -26,7 +30,7 @@ mod tests {
 
     #[test]
     fn a_state_comes_back_and_another_release_is_refused() {
-        let state = ControlState::new(ClusterId(7));
+        let state = ControlState { incarnation: 9, ..ControlState::new(ClusterId(7)) };
         let mut bytes = encode(&state);
         assert_eq!(decode(&bytes), Some(state));
         bytes.push(0);

@@ -61,6 +61,10 @@ pub struct ControlState {
     /// Up to where members are known to have had this log on their disks: whoever comes with less is an old
     /// copy of itself.
     pub held: BTreeMap<NodeId, Index>,
+    /// Zero until the first disaster recovery; each one raises it. Snapshots store it separately,
+    /// so that the other fields keep the encoding of snapshot version 1.
+    #[serde(skip)]
+    pub incarnation: u64,
 }
 
 impl ControlState {
@@ -75,13 +79,14 @@ impl ControlState {
             voters: VOTERS_WANTED,
             barred: BTreeSet::new(),
             held: BTreeMap::new(),
+            incarnation: 0,
         }
     }
 
-    /// Whether epochs are granted by consensus only: somebody has joined the founder.
+    /// Whether epochs are granted by consensus only: the cluster has several members or was recovered.
     #[must_use]
     pub fn is_managed(&self) -> bool {
-        self.members.len() > 1
+        self.members.len() > 1 || self.incarnation > 0
     }
 
     /// Panics where an invariant of the module does not hold.

@@ -84,6 +84,17 @@ impl ControlThread {
                 self.direct(Directive::Fence { epoch: self.node.replication.epoch() });
                 self.tell(&event);
             }
+            Action::Event(event @ Event::Replaced { node: old, .. }) => {
+                if node.replication.is_leading() {
+                    node.replication.orders.put(PeerCommand::Forget(old));
+                    node.post.wake_peers();
+                }
+                self.tell(&event);
+            }
+            Action::Event(event @ Event::Fenced { .. }) => {
+                self.tell(&event);
+                self.keep(Job::Fence)?;
+            }
             Action::Event(event) => self.tell(&event),
         }
         Ok(())

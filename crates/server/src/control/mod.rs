@@ -14,7 +14,7 @@ mod messages;
 mod old_release;
 mod policy;
 pub(crate) mod start;
-mod storage;
+pub(crate) mod storage;
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

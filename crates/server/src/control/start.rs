@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use trefoil_cluster::bootstrap::Rank;
-use trefoil_cluster::control::ControlStart;
+use trefoil_cluster::control::{ControlStart, Recovery};
 use trefoil_cluster::raft::Start;
 use trefoil_cluster::state::{Addresses, Member, MemberKind, PeerAddress, Place, next_generation};
 use trefoil_config::settings::Settings;
@@ -45,7 +45,7 @@ impl ControlPlace {
         let (storage, start) = Storage::open(disk, node, first)?;
         let generation = next_generation(before, wall_ms());
         save_generation(disk, generation).context("cannot save the node's generation number")?;
-        let belongs = start.belongs_to_others(node);
+        let belongs = start.belongs_to_others(node) || Recovery::is_recorded_in(&start);
         let seeds = announce::seeds(settings)?;
         if settings.replication.is_witness() && !belongs && seeds.is_empty() {
             bail!(

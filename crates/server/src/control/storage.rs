@@ -12,11 +12,11 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::{Control, ControlWrite, Ticket};
 use trefoil_cluster::raft::{Start, v1};
-use trefoil_log::FsDisk;
 use trefoil_log::control::{
     CONTROL_LOG, CONTROL_LOG_VERSION, ControlLog, ControlLogError, ControlLogOptions,
     ControlRecord, Recovered,
 };
+use trefoil_log::{Disk as _, FsDisk, read_small_file, replace_small_file};
 use trefoil_replica::data_dir::save_generation;
 
 use super::mailbox::ControlMailbox;
@@ -24,12 +24,19 @@ use super::mailbox::ControlMailbox;
 /// While the disk is full, it is tried again after this time.
 const FULL_WAIT: Duration = Duration::from_millis(250);
 
+/// Marks the directory of a node that a recovery has excluded.
+const FENCED_FILE: &str = "node.fenced";
+const FENCED: &str = "this node is fenced: `trefoil cluster recover` was run on another member. Its \
+                      data is unchanged. To rejoin, start it with an empty data directory and --join";
+
 /// A write that waits.
 pub(super) enum Job {
     /// Of what consensus remembers; its end is told.
     Write(Ticket, ControlWrite),
     /// Of the number of this node's life.
     Generation(u64),
+    /// Marks the directory as fenced and ends the process.
+    Fence,
 }
 
 /// See the module.
@@ -41,8 +48,11 @@ pub(crate) struct Storage {
 impl Storage {
     /// Opens the store, and says what it remembers; nothing if the node starts for the first time.
     pub(crate) fn open(disk: &FsDisk, node: NodeId, first: First) -> Result<(Storage, Start)> {
+        if read_small_file(disk, FENCED_FILE)?.is_some() {
+            bail!(FENCED);
+        }
         let opened = ControlLog::open(disk, node, ControlLogOptions::default());
-        let (log, recovered) = opened.with_context(|| format!("cannot use {CONTROL_LOG}"))?;
+        let (mut log, recovered) = opened.with_context(|| format!("cannot use {CONTROL_LOG}"))?;
         if recovered.created && first == First::No {
             bail!(
                 "{CONTROL_LOG} is missing from the data directory, so this node has lost its \
@@ -55,21 +65,11 @@ impl Storage {
             format!("{CONTROL_LOG} contains entries that this release cannot read")
         })?;
         start.check().map_err(|error| anyhow!("cannot use {CONTROL_LOG}: {error}"))?;
-        let mut storage = Storage { disk: disk.clone(), log };
         if recovered.version < CONTROL_LOG_VERSION {
-            storage = storage.replace(&start)?;
+            log = replace(log, &start)?;
             tracing::info!("upgraded {CONTROL_LOG} to format {CONTROL_LOG_VERSION}");
         }
-        Ok((storage, start))
-    }
-
-    /// Atomically replaces the stored state.
-    pub(crate) fn replace(self, start: &Start) -> Result<Storage> {
-        let log = self.log.replace(records(&ControlWrite::Raft(start.write())));
-        Ok(Storage {
-            log: log.with_context(|| format!("cannot rewrite {CONTROL_LOG}"))?,
-            disk: self.disk,
-        })
+        Ok((Storage { disk: disk.clone(), log }, start))
     }
 
     /// Where jobs are put, and the thread that does them.
@@ -79,10 +79,30 @@ impl Storage {
     }
 }
 
+/// Reads the control log without changing it.
+pub(crate) fn read(disk: &FsDisk, node: NodeId) -> Result<Start> {
+    let unreadable = || format!("cannot read {CONTROL_LOG}");
+    decode(&ControlLog::inspect(disk, node).with_context(unreadable)?).with_context(unreadable)
+}
+
+/// Installs the control log of a recovery, and lifts the fence if this node had one.
+pub(crate) fn recover(disk: &FsDisk, node: NodeId, start: &Start) -> Result<()> {
+    replace(ControlLog::open(disk, node, ControlLogOptions::default())?.0, start)?;
+    if read_small_file(disk, FENCED_FILE)?.is_some() {
+        disk.remove(FENCED_FILE)?;
+        disk.sync_dir()?;
+    }
+    Ok(())
+}
+
+fn replace(log: ControlLog<FsDisk>, start: &Start) -> Result<ControlLog<FsDisk>> {
+    log.replace(records(&ControlWrite::Raft(start.write())))
+        .with_context(|| format!("cannot rewrite {CONTROL_LOG}"))
+}
+
 /// The values of `region` that a node has run with, as far as its control log is readable.
 pub(crate) fn recorded_regions(disk: &FsDisk, node: NodeId) -> Vec<String> {
-    let log = ControlLog::inspect(disk, node).ok().and_then(|recovered| decode(&recovered).ok());
-    let members = Control::recorded_members(&log.unwrap_or_default()).into_iter();
+    let members = Control::recorded_members(&read(disk, node).unwrap_or_default()).into_iter();
     members.filter(|member| member.node == node).map(|member| member.place.region).collect()
 }
 
@@ -116,6 +136,7 @@ impl StorageThread {
                         tickets.push(ticket);
                     }
                     Job::Generation(generation) => self.keep_generation(generation),
+                    Job::Fence => self.fence(),
                 }
             }
             if !written.is_empty() {
@@ -125,6 +146,14 @@ impl StorageThread {
                 self.mailbox.on_persisted(ticket);
             }
         }
+    }
+
+    fn fence(&self) -> ! {
+        if let Err(error) = replace_small_file(&self.disk, FENCED_FILE, b"fenced\n") {
+            tracing::error!("cannot write {FENCED_FILE}: {error}");
+        }
+        tracing::error!("stopping because {FENCED}");
+        std::process::exit(1);
     }
 
     /// If it is lost, the others find the number used twice, and it is raised again.

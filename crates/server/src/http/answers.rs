@@ -95,7 +95,12 @@ impl Answers {
         if node.pause_left(now_ms).is_some() {
             return Err("clients are paused".into());
         }
-        self.health()
+        let role = self.health()?;
+        // A rolling replacement must not stop the next voter before this node has its vote.
+        if node.control_plane.view().is_some_and(|view| view.awaits_vote) {
+            return Err("joining: this node may still have to take over a vote".into());
+        }
+        Ok(role)
     }
 }
 

@@ -121,7 +121,11 @@ impl Logger {
 }
 
 impl<S: Subscriber> Layer<S> for &'static Logger {
-    fn register_callsite(&self, _: &'static Metadata<'static>) -> Interest {
+    fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
+        // openraft warns of every missed heartbeat. The control plane reports what matters itself.
+        if metadata.target().starts_with("openraft") {
+            return Interest::never();
+        }
         // CONFIG SET can change the level, so the answer of `enabled` must not be cached.
         Interest::sometimes()
     }

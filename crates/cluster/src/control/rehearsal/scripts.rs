@@ -1,11 +1,11 @@
 //! What three nodes are told and say, step by step, when nothing but the one thing happens.
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{ClusterId, Identity, NodeId};
 use trefoil_replication::single_leader::Acks;
 
 use super::nemesis::Temper;
 use super::world::World;
-use crate::control::{Force, Request};
+use crate::control::{Force, Recovery, Request};
 use crate::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, ResignReason};
 
 const LEADER: NodeId = NodeId(1);
@@ -183,25 +183,25 @@ fn a_leader_that_starts_again_uncleanly_does_not_wait_to_be_missed() {
     world.start(LEADER).expect("nothing is broken");
     let expected = [
         "2: node 1 restarted",
+        "3: node 1 restarted",
         "1: node 1 restarted",
         "1: is to decline 1",
-        "3: node 1 restarted",
         "2: shard 0: node 1 is no longer the leader of epoch 1: it did not shut down cleanly",
         "2: shard 0: the election is waiting: 0 of the electable nodes have \
          reported their log positions, 2 are needed",
         "2: is to end 1",
         "2: shard 0: the election is waiting: 1 of the electable nodes have \
          reported their log positions, 2 are needed",
-        "1: shard 0: node 1 is no longer the leader of epoch 1: it did not shut down cleanly",
-        "1: is to end 1",
         "3: shard 0: node 1 is no longer the leader of epoch 1: it did not shut down cleanly",
         "3: is to end 1",
+        "1: shard 0: node 1 is no longer the leader of epoch 1: it did not shut down cleanly",
+        "1: is to end 1",
         "2: shard 0: node 3 leads in epoch 2, after node 1",
         "2: is to follow node 3 in 2",
-        "3: shard 0: node 3 leads in epoch 2, after node 1",
-        "3: is to lead in 2",
         "1: shard 0: node 3 leads in epoch 2, after node 1",
         "1: is to follow node 3 in 2",
+        "3: shard 0: node 3 leads in epoch 2, after node 1",
+        "3: is to lead in 2",
     ];
     assert_eq!(transcript(world, 250), expected);
 }
@@ -235,4 +235,24 @@ fn an_old_copy_of_a_voter_makes_no_majority() {
     // Two of three run, but what one of them promised since its copy was made nobody knows.
     let told = transcript(world, 20_000);
     assert!(!told.iter().any(|line| line.contains("leads in epoch 2")), "{told:?}");
+}
+
+#[test]
+fn a_recovered_follower_leads_and_fences_the_old_majority() {
+    let mut world = three();
+    world.machines.values_mut().for_each(|machine| machine.crash(0));
+    let identity = Identity { node: NodeId(3), cluster: ClusterId(1) };
+    let survivor = world.machines.get_mut(&identity.node).expect("it exists");
+    let recovery = Recovery::plan(identity, &survivor.copy_of_disk(), 1).expect("a data node");
+    survivor.put_back(recovery.log);
+    for node in world.nodes() {
+        world.start(node).expect("nothing is broken");
+    }
+    let said = transcript(world, 3_000);
+    assert!(said.iter().any(|line| line == "3: is to lead in 1002"), "{said:?}");
+    for old in ["1: ", "2: "] {
+        let lines: Vec<_> = said.iter().filter_map(|line| line.strip_prefix(old)).collect();
+        let fenced = "the cluster at 127.0.0.1:7003 was recovered without this node";
+        assert_eq!(lines, ["holds no lease", fenced]);
+    }
 }

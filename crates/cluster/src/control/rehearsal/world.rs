@@ -454,7 +454,9 @@ impl World {
         let cluster = control.state.cluster;
         for voter in control.raft.config().voters.clone() {
             let (held, message) = (Index(u64::MAX), Message::Heard(heard));
-            let datagram = Datagram { cluster, from: voter, to: None, held, message }.encode();
+            let datagram =
+                Datagram { cluster, incarnation: None, from: voter, to: None, held, message }
+                    .encode();
             self.send(from, to, Packet::Control(datagram));
         }
     }

@@ -257,6 +257,10 @@ impl World {
             Event::HandoverUndone { .. } => self.met.event("handovers undone"),
             Event::VoterAdded(_) => self.met.event("voters added, as seen"),
             Event::VoterRemoved(_) => self.met.event("voters removed, as seen"),
+            Event::Replaced { node, .. } => {
+                self.met.event("votes handed over, as seen");
+                self.put_order(slot, Order::Forget(*node));
+            }
             Event::RaftLeader(_) => self.met.event("terms of raft leaders"),
             Event::MemberLeft(_) => self.met.event("members that left, as seen"),
             Event::ElectionWaits { .. } => self.met.event("elections that wait"),

@@ -33,7 +33,8 @@ impl World {
         self.healing.as_ref().is_some_and(|healing| healing.gone.len() > 1)
     }
 
-    /// Whether this is the last electable node with data. No failover, forced or not, survives its loss.
+    /// Whether this is the last electable node with data. Its loss needs `cluster recover`, which
+    /// gives up the guarantees that these runs check.
     fn is_spared(&self, slot: usize) -> bool {
         let newest = self.healing.as_ref().and_then(|healing| healing.newest.as_ref());
         let shard = newest.and_then(|view| view.state.shards.get(&SHARD));

@@ -104,6 +104,8 @@ fn options(dice: &mut Dice, defect: Defect) -> ControlOptions {
     controller.handover_ms = 200 + dice.below(800);
     controller.handover_slack_ms = 100;
     controller.transfer_ms = 1_000;
+    // Short enough that ordinary faults move votes, so that faults also hit joint configurations.
+    controller.alive_ms = [500, 1_000, 2_000][dice.below(3) as usize];
     controller.dead_ms = 2_000 + dice.below(4_000);
     controller.held_ms = match defect {
         Defect::OldCopyTrusted => u64::MAX,

@@ -1,0 +1,119 @@
+//! Disaster recovery: one surviving member becomes a cluster of its own, and the others are fenced.
+//!
+//! A recovery raises the cluster's incarnation, which every control message carries. Nodes of
+//! different incarnations never exchange Raft or lease messages, and a node that learns of a later
+//! incarnation stops for good.
+
+use thiserror::Error;
+use trefoil_clock::{Epoch, Identity, NodeId};
+use trefoil_replication::single_leader::Acks;
+
+use super::{Action, Control, Event, snapshot};
+use crate::message::Message;
+use crate::raft::{Payload, Start};
+use crate::state::{Command, ControlState, Granted, MemberKind, Origin, PeerAddress};
+
+/// The survivor may have missed failovers. Skipping this many epochs avoids reusing their numbers.
+const EPOCH_GAP: u64 = 1_000;
+
+/// A planned recovery. It takes effect when `log` replaces the stopped node's control log.
+#[derive(Clone, Debug)]
+pub struct Recovery {
+    /// The cluster as the survivor last knew it.
+    pub before: ControlState,
+    /// The cluster with the survivor as its only member.
+    pub after: ControlState,
+    /// The new control log.
+    pub log: Start,
+}
+
+/// Why a cluster cannot be recovered from a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub enum RecoveryError {
+    /// The node is standalone, was removed, or never finished joining.
+    #[error("this node is not a member of a cluster with other nodes")]
+    NotMember,
+    /// The node is a witness, or has not completed its first sync.
+    #[error("this node holds none of the cluster's data; run the command on a data node that does")]
+    NoData,
+    /// The control log cannot be decoded.
+    #[error("the control log was written by a newer release; use that release")]
+    Unreadable,
+}
+
+impl Recovery {
+    /// Plans the recovery of the node with this identity and control log, at Unix time `wall_ms`.
+    ///
+    /// # Errors
+    /// The node cannot serve the cluster's data.
+    pub fn plan(identity: Identity, log: &Start, wall_ms: u64) -> Result<Recovery, RecoveryError> {
+        let before = replay(log)?;
+        let own = before.members.get(&identity.node).filter(|_| before.is_managed());
+        let own = own.ok_or(RecoveryError::NotMember)?;
+        if own.kind != MemberKind::Data || identity.cluster != before.cluster {
+            return Err(RecoveryError::NoData);
+        }
+        let mut after = before.clone();
+        // The time orders recoveries that do not know of each other.
+        after.incarnation = wall_ms.max(before.incarnation + 1);
+        after.members.retain(|&node, _| node == own.node);
+        after.barred.clear();
+        after.held.clear();
+        for policy in after.keyspaces.values_mut().filter(|it| it.origin == Origin::Default) {
+            policy.acks.acks = Acks::Async;
+        }
+        // The node elects itself through the ordinary failover path when it starts.
+        for shard in after.shards.values_mut() {
+            shard.epoch = Epoch(shard.epoch.0 + EPOCH_GAP);
+            shard.granted = Granted::Revoked;
+            shard.leader = own.node;
+            shard.electable = [own.node].into();
+            shard.acks = Acks::Async;
+        }
+        let log = log.force_new_cluster(own.node, snapshot::encode(&after));
+        Ok(Recovery { before, after, log })
+    }
+
+    /// Whether a control log belongs to a cluster that has been recovered.
+    #[must_use]
+    pub fn is_recorded_in(log: &Start) -> bool {
+        let state = log.snapshot.as_ref().and_then(|kept| snapshot::decode(&kept.data));
+        state.is_some_and(|state| state.incarnation > 0)
+    }
+}
+
+/// Applies every stored entry, because any of them may have been committed.
+fn replay(log: &Start) -> Result<ControlState, RecoveryError> {
+    let kept = log.snapshot.as_ref().ok_or(RecoveryError::NotMember)?;
+    let mut state = snapshot::decode(&kept.data).ok_or(RecoveryError::Unreadable)?;
+    for entry in log.entries.iter().filter(|entry| entry.index > kept.index) {
+        if let Payload::Command(bytes) = &entry.payload {
+            let command = Command::decode(bytes).map_err(|_| RecoveryError::Unreadable)?;
+            // A refused command changes nothing, as on a running node.
+            let _ = state.apply(&command);
+        }
+    }
+    Ok(state)
+}
+
+impl Control {
+    /// `None` until a joining node has received the cluster's state.
+    pub(super) fn incarnation(&self) -> Option<u64> {
+        (!self.state.members.is_empty()).then_some(self.state.incarnation)
+    }
+
+    /// Handles a message from this cluster's `incarnation`, which is not this node's.
+    pub(super) fn on_other_incarnation(
+        &mut self,
+        from: NodeId,
+        address: &PeerAddress,
+        incarnation: u64,
+        out: &mut Vec<Action>,
+    ) {
+        if incarnation < self.state.incarnation {
+            self.reply(from, address, Message::Fenced, out);
+        } else {
+            self.become_mute(Event::Fenced { by: address.clone() }, out);
+        }
+    }
+}
