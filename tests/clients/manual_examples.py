@@ -83,6 +83,8 @@ class Network:
         if call.startswith("redis-cli"):
             # --no-raw selects the output format that a terminal gets.
             return call.replace("redis-cli", "redis-cli --no-raw" + ("" if " -p " in call else " -p 6379"), 1)
+        if call.startswith("trefoil backup") and not re.match(r"trefoil backup (create|undo)", call):
+            return call
         if call.startswith(("trefoil server", "trefoil witness")):
             host = bind[1] if (bind := re.search(r"--bind (\S+)", call)) else "127.0.0.1"
             defaults = {"--port": "6379", "--peer": "127.0.0.1:7379", "--http": f"{host}:8379"}
@@ -112,7 +114,7 @@ class Terminal:
             self.check(example, command.replace("$!", str(job.pid)), folder)
             job.wait(TIMEOUT_SECONDS)
             del self.jobs[example.machine]
-        elif re.search(r" M?GET |trefoil status", command):
+        elif re.search(r" M?GET |trefoil status|trefoil backup log", command):
             # Replication is asynchronous, so reads are polled. Writes run exactly once.
             eventually(lambda: self.check(example, command, folder))
         else:

@@ -150,6 +150,20 @@ impl Connection {
         }
     }
 
+    /// Sends several commands at once and returns their replies, error replies included.
+    pub(super) fn pipeline(
+        &mut self,
+        timeout: Duration,
+        commands: &[Vec<&[u8]>],
+    ) -> Result<Vec<Value>, AskError> {
+        let deadline = Instant::now() + timeout;
+        let packed: Vec<_> =
+            commands.iter().map(|words| Cmd::new().arg(words).get_packed_command()).collect();
+        self.stream.socket().set_write_timeout(Some(timeout))?;
+        self.stream.write_all(&packed.concat())?;
+        commands.iter().map(|_| self.receive(deadline)).collect()
+    }
+
     /// Reads the next reply, which may be an error reply. Pushes are skipped.
     fn receive(&mut self, deadline: Instant) -> Result<Value, AskError> {
         let mut reader = ReplyReader { stream: &mut self.stream, deadline, bytes_read: 0 };

@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backup;
 mod connection;
 mod diverged;
 mod failover;
@@ -25,6 +26,7 @@ mod units;
 
 use std::io::{self, ErrorKind, Write as _};
 
+pub use backup::{BackupCommand, run as backup};
 pub use diverged::{DivergedOptions, ReceiptsOptions, run as diverged, run_receipts as receipts};
 pub use failover::{FailoverOptions, run as failover};
 pub use keyspace::{KeyspaceOptions, run as keyspace};

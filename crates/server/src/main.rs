@@ -61,6 +61,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Keyspace(options)) => trefoil_cli::keyspace(&options),
         Some(Command::Diverged(options)) => trefoil_cli::diverged(&options),
         Some(Command::Receipts(options)) => trefoil_cli::receipts(&options),
+        Some(Command::Backup(command)) => trefoil_cli::backup(&command),
         Some(Command::Bench(args)) => trefoil_bench::run(*args).map(done),
         Some(Command::Log(command)) => log_tool::run(command).map(done),
         Some(Command::Generate(command)) => generate::run(&command).map(done),

@@ -50,6 +50,9 @@ pub(crate) enum Command {
     Diverged(trefoil_cli::DivergedOptions),
     /// List past truncations of diverged writes and the acknowledgement policy at the time.
     Receipts(trefoil_cli::ReceiptsOptions),
+    /// Take, inspect and restore backups, or undo a mistaken write.
+    #[command(subcommand)]
+    Backup(trefoil_cli::BackupCommand),
     /// Put load on a RESP server and report throughput and latency.
     Bench(Box<trefoil_bench::BenchArgs>),
     /// Inspect or repair the write-ahead log of a stopped node.

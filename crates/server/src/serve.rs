@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Error, Result, bail};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use trefoil_backup::archiver::{Archiver, configured_location};
 use trefoil_clock::{Hlc, Lsn, VersionVector};
 use trefoil_cluster::control::{Force, Request};
 use trefoil_config::region_map::RegionMap;
@@ -48,6 +49,7 @@ const HAND_OVER_POLL: Duration = Duration::from_millis(5);
 pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let Some(settings) = crate::configuration::settings(options)? else { return Ok(()) };
     crate::logging::start(&settings.logging)?;
+    configured_location(&settings).context("invalid --backup-to")?;
     startup::make_room_for_clients(&settings);
     let listeners = front::bind(&settings)?;
     let http = Http::start(&settings)?;
@@ -156,6 +158,7 @@ fn run(
     }
     let parts = Parts { loaded, place, options, disk, client_port, connector, control };
     let threads = Threads::start(&node, wiring, parts)?;
+    let archiver = Archiver::start(&node.replica)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let (acceptor, stop_accepting) = open(&node, doors.clients, &doors.http, &mailboxes)?;
     wait_for_stop(signals)?;
@@ -163,6 +166,7 @@ fn run(
     doors.http.on_stopping();
     stop_accepting.wake()?;
     join(acceptor)?;
+    drop(archiver);
     threads.stop(&node)?;
     tracing::info!("stopped");
     Ok(())

@@ -45,6 +45,7 @@ impl Snapshots {
         let mut metadata = MetadataWatch::default();
         loop {
             metadata.poll(&self.node.keyspace);
+            trefoil_replica::export::expire(&self.node, wall_ms());
             let take = match status.wait(LOOK_EVERY) {
                 SnapshotWork::Stop => return,
                 SnapshotWork::Take => true,

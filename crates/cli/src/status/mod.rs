@@ -4,6 +4,7 @@
 //! one has heard. The exit code is that of the page's first line.
 
 mod alerts;
+mod backup;
 mod gather;
 mod members;
 mod model;

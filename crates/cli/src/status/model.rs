@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::super::record::Record;
 use super::alerts::alerts;
+use super::backup::Backup;
 use super::gather::Answer;
 use super::members::{members, regions};
 
@@ -55,6 +56,8 @@ pub(super) struct Status {
     pub(super) keyspaces: Vec<Keyspace>,
     /// Said by the leader.
     pub(super) promise: Option<Promise>,
+    /// The leader's log archive, if any member has `backup-to`.
+    pub(super) backup: Option<Backup>,
 }
 
 /// Who decides.
@@ -191,6 +194,7 @@ impl Status {
             regions: regions(leader.as_ref()),
             keyspaces: keyspaces(answers, view, leader.as_ref()),
             promise: leader.as_ref().and_then(|leader| promise(leader.answer?)),
+            backup: leader.as_ref().and_then(|leader| Backup::of(leader.answer?, answers)),
         };
         status.alerts = alerts(&status);
         status.health = status.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);

@@ -17,6 +17,10 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     }
     heading(look, "KEYSPACES", &mut text);
     text.push_str(&keyspaces(status, look));
+    if let Some(backup) = &status.backup {
+        heading(look, "BACKUPS", &mut text);
+        text.push_str(&format!("{}\n", look.paint(Tone::Usual, &backup.summary())));
+    }
     if let Some(promise) = &status.promise {
         heading(look, "CURRENT GUARANTEES", &mut text);
         text.push_str(&said(promise));

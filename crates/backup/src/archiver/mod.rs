@@ -1,0 +1,179 @@
+//! Continuous log archiving and scheduled base backups inside the server.
+//!
+//! Only a leader writes to the location. It keeps no state of its own: after a restart or a failover,
+//! it resumes at the last archived record of its history. A follower only tracks that position, to
+//! keep the log that it would need as the leader.
+
+mod base;
+mod log;
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use trefoil_clock::Lsn;
+use trefoil_config::settings::Settings;
+use trefoil_log::FsDisk;
+use trefoil_replica::{Replica, export};
+
+use crate::error::Result;
+use crate::layout::{self, Segment};
+use crate::location::Location;
+use crate::manifest::Source;
+use crate::point::now_ms;
+
+const TICK: Duration = Duration::from_millis(50);
+/// How long a shutdown waits for the last upload.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Opens the location in `backup-to`, if that is set.
+///
+/// # Errors
+/// The URL or the credential settings are invalid.
+pub fn configured_location(settings: &Settings) -> Result<Option<Location>> {
+    let text = settings.backup.location.read().unwrap_or_else(PoisonError::into_inner);
+    (!text.is_empty()).then(|| Location::open(&String::from_utf8_lossy(&text))).transpose()
+}
+
+/// The handle of the archiver thread.
+pub struct Archiver {
+    stop: Sender<()>,
+    stopped: Receiver<()>,
+}
+
+impl Archiver {
+    /// Starts the thread, if `backup-to` is set.
+    ///
+    /// # Errors
+    /// The location is invalid, or the thread cannot be started.
+    pub fn start(replica: &Arc<Replica>) -> io::Result<Option<Archiver>> {
+        let Some(location) = configured_location(&replica.settings).map_err(io::Error::other)?
+        else {
+            return Ok(None);
+        };
+        let disk = trefoil_replica::diverged::disk(&replica.settings).map_err(io::Error::other)?;
+        let ((stop, stopping), (done, stopped)) = (mpsc::channel(), mpsc::channel());
+        let hold = &replica.log.backup_hold;
+        hold.set_bytes_max(replica.settings.replication.max_retained_log.load(Relaxed));
+        hold.set_archived(Lsn::ZERO);
+        replica.backup.update_archive(|status| status.complete_ms = Some(now_ms()));
+        let context = Arc::new(Context { replica: Arc::clone(replica), disk, location });
+        thread::Builder::new().name("archiver".into()).spawn(move || {
+            Worker { context, leading: None, last_round: None }.run(&stopping);
+            drop::<Sender<()>>(done);
+        })?;
+        Ok(Some(Archiver { stop, stopped }))
+    }
+}
+
+impl Drop for Archiver {
+    /// Archives the remaining records, unless the store is too slow for that.
+    fn drop(&mut self) {
+        let _ = self.stop.send(());
+        if self.stopped.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            tracing::warn!(
+                "the backup location is not responding; archiving resumes after the restart"
+            );
+        }
+    }
+}
+
+/// The parts that the archiver shares with the thread of a base backup.
+struct Context {
+    replica: Arc<Replica>,
+    disk: FsDisk,
+    location: Location,
+}
+
+impl Context {
+    fn source(&self) -> Source {
+        let (member, members) = export::member_names(&self.replica);
+        let shards = self.replica.keyspace.holdings().map(|it| it.serves.bits());
+        Source { stream: export::stream_id(&self.replica), member, members, shards }
+    }
+
+    fn on_archived(&self, segment: &Segment) {
+        self.replica.log.backup_hold.set_archived(segment.end().lsn);
+        self.replica.backup.update_archive(|status| {
+            status.lsn = segment.end().lsn;
+            status.newest_write_ms = Some(segment.last.hlc.millis());
+        });
+    }
+}
+
+struct Worker {
+    context: Arc<Context>,
+    leading: Option<(log::Shipper, base::Schedule)>,
+    /// When the store was last contacted, and in which role generation.
+    last_round: Option<(Instant, u64)>,
+}
+
+impl Worker {
+    fn run(mut self, stopping: &Receiver<()>) {
+        while stopping.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+            self.tick();
+        }
+        // Acknowledged writes may still be in the queue of the log thread.
+        let (replica, begun) = (&self.context.replica, Instant::now());
+        let last = replica.keyspace.sequencer().last_lsn();
+        while replica.log.appended() < last && begun.elapsed() < STOP_TIMEOUT {
+            thread::sleep(TICK);
+        }
+        if let Some(Err(error)) = self.leading.as_mut().map(|(shipper, _)| shipper.ship()) {
+            tracing::warn!("cannot archive the last records before the shutdown: {error}");
+        }
+    }
+
+    fn tick(&mut self) {
+        let replica = Arc::clone(&self.context.replica);
+        let generation = replica.replication.role_generation();
+        self.leading.take_if(|(shipper, _)| !shipper.is_current());
+        let is_idle = self.leading.as_ref().is_some_and(|(shipper, _)| shipper.is_caught_up());
+        if is_idle || !replica.replication.is_leading() {
+            replica.backup.update_archive(|status| status.complete_ms = Some(now_ms()));
+        }
+        if let Some((shipper, schedule)) = &mut self.leading {
+            schedule.poll(shipper.unbroken_since());
+        }
+        let interval = Duration::from_millis(replica.settings.backup.log_interval_ms.load(Relaxed));
+        let is_due =
+            self.last_round.is_none_or(|(at, of)| at.elapsed() >= interval || of != generation);
+        if !is_due || export::committed(&replica).is_none() {
+            return;
+        }
+        self.last_round = Some((Instant::now(), generation));
+        let result = if replica.replication.is_leading() { self.lead() } else { self.follow() };
+        let error = result.err().map(|error| error.to_string());
+        match (&error, replica.backup.archive().log_error) {
+            (Some(error), None) => {
+                tracing::error!("log archiving failed and will be retried: {error}")
+            }
+            (None, Some(_)) => tracing::info!("log archiving has recovered"),
+            _ => {}
+        }
+        replica.backup.update_archive(|status| status.log_error = error);
+    }
+
+    fn lead(&mut self) -> Result<()> {
+        let (shipper, _) = match &mut self.leading {
+            Some(leading) => leading,
+            vacant => {
+                let (shipper, base) = log::Shipper::resume(&self.context)?;
+                vacant.insert((shipper, base::Schedule::new(&self.context, base)))
+            }
+        };
+        shipper.ship()
+    }
+
+    fn follow(&self) -> Result<()> {
+        let context = &self.context;
+        context.replica.backup.update_archive(|status| status.is_restorable = false);
+        let head = layout::head(&export::stream_id(&context.replica));
+        if let Some(segment) = context.location.read_marker(&head, Segment::parse)? {
+            context.on_archived(&segment);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,155 @@
+//! Writes a base backup from the export streams of one or more nodes.
+
+use std::thread::{self, Scope, ScopedJoinHandle};
+use std::time::Duration;
+
+use trefoil_clock::Hlc;
+pub use trefoil_replica::export::Piece;
+
+use crate::Progress;
+use crate::error::Result;
+use crate::inventory::Inventory;
+use crate::layout::{self, FILE_BYTES};
+use crate::location::Location;
+use crate::manifest::{Chunk, Manifest, Part, Source};
+use crate::point::{Point, format_time, now_ms};
+
+/// How often a node is polled while it takes its snapshot.
+const POLL: Duration = Duration::from_millis(20);
+/// Concurrent uploads. Each holds a chunk and its compressed copy in memory.
+const UPLOADS: usize = 2;
+
+/// A base backup in progress. Until [`Backup::finish`] returns, it is listed as incomplete.
+pub struct Backup<'l> {
+    location: &'l Location,
+    existing: Inventory,
+    manifest: Manifest,
+}
+
+impl<'l> Backup<'l> {
+    /// Starts a backup.
+    ///
+    /// # Errors
+    /// The location cannot be read.
+    pub fn begin(location: &'l Location) -> Result<Backup<'l>> {
+        let started_ms = now_ms();
+        let time = format_time(started_ms)[..19].replace(['-', ':'], "");
+        let id = format!("{time}Z-{:08x}", rand::random::<u32>());
+        let manifest = Manifest { id, started_ms, scheduled: false, parts: Vec::new() };
+        Ok(Backup { location, existing: Inventory::read_backups(location)?, manifest })
+    }
+
+    pub(crate) fn scheduled(mut self) -> Backup<'l> {
+        self.manifest.scheduled = true;
+        self
+    }
+
+    /// Uploads one node's export. `next` fetches its pieces.
+    ///
+    /// # Errors
+    /// The node or the location failed, or the location belongs to another cluster.
+    pub fn add_part(
+        &mut self,
+        source: Source,
+        next: &mut dyn FnMut() -> Result<Piece>,
+        progress: Progress<'_>,
+    ) -> Result<()> {
+        self.existing.check_owner(self.location, &source)?;
+        let part = thread::scope(|scope| -> Result<Part> {
+            let mut log = Uploader::new(self, scope, "log");
+            let mut snapshot = Uploader::new(self, scope, "snapshot");
+            let mut done = 0;
+            loop {
+                match next()? {
+                    Piece::Wait => thread::sleep(POLL),
+                    Piece::Log(bytes) => log.push(&bytes)?,
+                    Piece::Snapshot { bytes, total } => {
+                        log.drain()?;
+                        snapshot.push(&bytes)?;
+                        done += bytes.len() as u64;
+                        progress(done, total);
+                    }
+                    Piece::End { position, hlc, keys } => {
+                        snapshot.drain()?;
+                        // An empty log has no timestamp. It was still empty when the backup started.
+                        let created = Hlc::from_millis(self.manifest.started_ms - 1);
+                        let end =
+                            Point { position, hlc: if hlc == Hlc(0) { created } else { hlc } };
+                        return Ok(Part {
+                            source,
+                            end,
+                            keys,
+                            snapshot: snapshot.done,
+                            log: log.done,
+                        });
+                    }
+                }
+            }
+        })?;
+        self.manifest.parts.push(part);
+        Ok(())
+    }
+
+    /// Writes the manifest, which makes the backup complete.
+    ///
+    /// # Errors
+    /// The location cannot be written.
+    pub fn finish(self) -> Result<Manifest> {
+        let json = serde_json::to_vec(&self.manifest).expect("a manifest is valid JSON");
+        self.location.write(&layout::manifest(&self.manifest.id), &json)?;
+        Ok(self.manifest)
+    }
+}
+
+/// Cuts a byte stream into chunks, and compresses and uploads them in the background.
+struct Uploader<'s, 'e> {
+    backup: &'e Backup<'e>,
+    scope: &'s Scope<'s, 'e>,
+    kind: &'static str,
+    buffer: Vec<u8>,
+    running: Vec<ScopedJoinHandle<'s, Result<Chunk>>>,
+    done: Vec<Chunk>,
+}
+
+impl<'s, 'e> Uploader<'s, 'e> {
+    fn new(backup: &'e Backup<'e>, scope: &'s Scope<'s, 'e>, kind: &'static str) -> Self {
+        Uploader { backup, scope, kind, buffer: Vec::new(), running: Vec::new(), done: Vec::new() }
+    }
+
+    fn push(&mut self, bytes: &[u8]) -> Result<()> {
+        if self.buffer.len() + bytes.len() > FILE_BYTES {
+            self.upload()?;
+        }
+        self.buffer.reserve_exact(FILE_BYTES.saturating_sub(self.buffer.len()));
+        self.buffer.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Uploads the rest and waits for all uploads.
+    fn drain(&mut self) -> Result<()> {
+        self.upload()?;
+        self.wait(0)
+    }
+
+    fn upload(&mut self) -> Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        self.wait(UPLOADS - 1)?;
+        let Backup { location, manifest, .. } = self.backup;
+        let number = self.done.len() + self.running.len();
+        let file = format!("{}-{}-{number:06}", manifest.parts.len(), self.kind);
+        let content = std::mem::take(&mut self.buffer);
+        self.running.push(self.scope.spawn(move || {
+            Ok(Chunk { bytes: location.write(&manifest.path(&file), &content)?, file })
+        }));
+        Ok(())
+    }
+
+    fn wait(&mut self, running_max: usize) -> Result<()> {
+        while self.running.len() > running_max {
+            self.done.push(self.running.remove(0).join().expect("an upload does not panic")?);
+        }
+        Ok(())
+    }
+}

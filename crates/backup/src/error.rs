@@ -1,0 +1,56 @@
+//! Why a backup operation failed.
+
+use std::io;
+use std::path::PathBuf;
+
+/// The result of a backup operation.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// Why a backup operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The location is malformed, unreachable or refuses access.
+    #[error("cannot access {location}: {cause}")]
+    Access {
+        /// The location as the operator wrote it.
+        location: String,
+        /// The store's error.
+        cause: io::Error,
+    },
+    /// A file does not exist.
+    #[error("{0} is missing")]
+    Missing(String),
+    /// A file is shorter than its header or manifest says.
+    #[error("{0} is truncated")]
+    Truncated(String),
+    /// A file fails its checksum, or its content is invalid.
+    #[error("{0} is damaged")]
+    Damaged(String),
+    /// A newer release wrote a file.
+    #[error("{0} has backup format version {1}; use the newer release that wrote it")]
+    Version(String, u32),
+    /// The location belongs to another cluster.
+    #[error("{0} holds backups of another cluster; give each cluster its own location")]
+    OtherCluster(String),
+    /// The requested point is not in the location.
+    #[error("{0}. `trefoil backup list` shows what can be restored")]
+    NoSuchPoint(String),
+    /// The restore would overwrite files.
+    #[error("{} is not empty; restore into a new directory", .0.display())]
+    NotEmpty(PathBuf),
+    /// The topology of the new cluster is invalid or does not fit the backup.
+    #[error("{0}")]
+    Topology(String),
+    /// The node could not deliver its data.
+    #[error("{0}")]
+    Source(String),
+    /// The data could not be written to the local disk or loaded from it.
+    #[error("cannot rebuild the data: {0}")]
+    Rebuild(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl Error {
+    pub(crate) fn rebuild(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+        Error::Rebuild(cause.into())
+    }
+}

@@ -1,0 +1,113 @@
+//! The manifest of a base backup, stored as JSON.
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::Shards;
+
+use crate::layout::{BASES, is_component};
+use crate::point::Point;
+
+/// A complete base backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The start time and a random suffix; also the name of the backup's folder.
+    pub id: String,
+    /// When the backup started, in Unix milliseconds.
+    pub started_ms: u64,
+    /// A server took the backup, and may delete it when `backup-retention` has passed.
+    pub scheduled: bool,
+    /// One part, or several if the keys are partitioned.
+    pub parts: Vec<Part>,
+}
+
+/// One node's snapshot, with the log records that make it consistent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Part {
+    /// The stream that the data belongs to.
+    pub source: Source,
+    /// The last record in the part.
+    pub end: Point,
+    /// Keys in the snapshot.
+    pub keys: u64,
+    /// The snapshot file, cut into chunks.
+    pub snapshot: Vec<Chunk>,
+    /// The runs from the snapshot's start to `end`, cut into chunks.
+    pub log: Vec<Chunk>,
+}
+
+/// A stream and its place in the cluster.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Source {
+    /// The replication group's cluster id and member number.
+    pub stream: String,
+    /// The name of the region or leaderless node; empty in single-leader mode.
+    pub member: String,
+    /// The names of all members, by member number.
+    pub members: Vec<String>,
+    /// A bitmap of the shards that the node served, if the keys are partitioned.
+    pub shards: Option<u64>,
+}
+
+/// A file of a base backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Chunk {
+    /// The name within the backup's folder.
+    pub file: String,
+    /// The stored size.
+    pub bytes: u64,
+}
+
+impl Manifest {
+    /// Parses the manifest of the backup `id`. None: it is invalid.
+    #[must_use]
+    pub fn decode(id: &str, content: &[u8]) -> Option<Manifest> {
+        let manifest: Manifest = serde_json::from_slice(content).ok()?;
+        let is_valid = manifest.id == id
+            && !manifest.parts.is_empty()
+            && manifest.parts.iter().all(|part| is_component(&part.source.stream))
+            && manifest.chunks().all(|chunk| is_component(&chunk.file) && chunk.bytes < 1 << 32);
+        is_valid.then_some(manifest)
+    }
+
+    /// The stored size of all chunks.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.chunks().map(|chunk| chunk.bytes).sum()
+    }
+
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = &Chunk> {
+        self.parts.iter().flat_map(|part| part.snapshot.iter().chain(&part.log))
+    }
+
+    pub(crate) fn path(&self, file: &str) -> String {
+        format!("{BASES}/{}/{file}", self.id)
+    }
+}
+
+impl Source {
+    /// Whether the stream is from a multi-leader or leaderless cluster.
+    #[must_use]
+    pub fn is_crdt(&self) -> bool {
+        !self.member.is_empty()
+    }
+
+    /// The shards that the stream has keys of.
+    #[must_use]
+    pub fn served(&self) -> Shards {
+        self.shards.map_or(Shards::DATA, Shards::of_bits).among(Shards::DATA)
+    }
+
+    /// The member's name, or the start of the stream's id.
+    #[must_use]
+    pub fn label(&self) -> String {
+        if self.is_crdt() { self.member.clone() } else { self.stream.chars().take(8).collect() }
+    }
+
+    /// Whether the two streams cannot belong to one cluster. Member lists only grow at their end.
+    pub(crate) fn conflicts_with(&self, other: &Source) -> bool {
+        self.stream != other.stream
+            && (self.member == other.member
+                || self.is_crdt() != other.is_crdt()
+                || self.shards.is_some() != other.shards.is_some()
+                || self.members.iter().zip(&other.members).any(|(a, b)| a != b))
+    }
+}

@@ -1,0 +1,197 @@
+//! Rebuilds the state at a restore point, as a new data directory or in memory.
+
+mod choose;
+mod load;
+mod seed;
+mod unpack;
+
+use std::cmp::Reverse;
+use std::fs;
+use std::path::Path;
+
+use trefoil_clock::{ClusterId, Hlc, Identity, NodeId, Shards};
+use trefoil_log::FsDisk;
+use trefoil_replica::data_dir::save_identity;
+
+use crate::Progress;
+use crate::error::{Error, Result};
+use crate::inventory::Inventory;
+use crate::layout::{self, Segment};
+use crate::location::Location;
+use crate::point::{Point, Target};
+use crate::timeline::{END_OF_TIME, Plan, Timeline};
+pub use seed::Member;
+
+/// The state to restore, and the files that may be used for it.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The point. None: the end of `backup` if that is given, otherwise the latest point.
+    pub target: Option<Target>,
+    /// Start from this base backup, not from the newest suitable one.
+    pub backup: Option<String>,
+    /// Use only the streams with these member names or id prefixes; empty means all.
+    pub sources: Vec<String>,
+}
+
+/// The contribution of one stream to a restored state.
+#[derive(Clone, Debug)]
+pub struct Restored {
+    /// The stream's label.
+    pub source: String,
+    /// The base backup that was used.
+    pub backup: String,
+    /// The position of the last record, as `--position` takes it.
+    pub position: String,
+    /// The timestamp of the last record.
+    pub hlc: Hlc,
+    /// The shards that came from this stream.
+    pub shards: Shards,
+    /// The stream's archive ends before the requested time.
+    pub ends_early: bool,
+    /// The stream lacks writes that another member had accepted by then.
+    pub is_stale: bool,
+}
+
+/// A restore that has been planned from a listing.
+pub struct Restore<'i> {
+    location: &'i Location,
+    inventory: &'i Inventory,
+    /// The streams that can be restored, the most complete one first.
+    candidates: Vec<(Timeline<'i>, Plan<'i>)>,
+    progress: Progress<'i>,
+}
+
+impl<'i> Restore<'i> {
+    /// Plans a restore.
+    ///
+    /// # Errors
+    /// The point is not in the location, or is ambiguous.
+    pub fn plan(
+        location: &'i Location,
+        inventory: &'i Inventory,
+        request: &Request,
+        progress: Progress<'i>,
+    ) -> Result<Restore<'i>> {
+        let mut error = Error::NoSuchPoint(match inventory.broken.last() {
+            Some((_, problem)) => format!("no usable base backup matches: {problem}"),
+            None => format!("{location} has no complete base backup that matches"),
+        });
+        let mut candidates = Vec::new();
+        for timeline in select(inventory, request)? {
+            let plan = match (request.target, &request.backup) {
+                (None, Some(_)) => timeline.walk_back(timeline.bases[0].end(), END_OF_TIME),
+                (target, _) => timeline.plan(target.unwrap_or(Target::Latest)),
+            };
+            match plan.and_then(|plan| check_head(location, &timeline, plan)) {
+                Ok(plan) => candidates.push((timeline, plan)),
+                Err(reason) => error = reason,
+            }
+        }
+        candidates.sort_by_key(|(_, plan)| Reverse(plan.ends_at.unwrap_or(END_OF_TIME)));
+        if candidates.is_empty() {
+            return Err(error);
+        }
+        Ok(Restore { location, inventory, candidates, progress })
+    }
+
+    /// Writes a data directory with a new identity: that of a standalone node, or of `member`.
+    ///
+    /// # Errors
+    /// The directory is not empty, or a file cannot be read. The directory is left without new files.
+    pub fn into_directory(self, dir: &Path, member: Option<&Member>) -> Result<Vec<Restored>> {
+        if member.is_some() && !self.candidates[0].0.source.is_crdt() {
+            return Err(Error::Topology(
+                "a single-leader backup restores as a standalone node. To change the mode, start an \
+                 empty cluster and copy the keys with `trefoil backup undo`"
+                    .into(),
+            ));
+        }
+        // A freshly formatted volume has a lost+found folder.
+        let entries = || fs::read_dir(dir).into_iter().flatten().flatten();
+        let files = || entries().filter(|entry| entry.file_name() != "lost+found");
+        if files().next().is_some() {
+            return Err(Error::NotEmpty(dir.into()));
+        }
+        let disk = FsDisk::open(dir).map_err(Error::rebuild)?;
+        self.fill(&disk, member).inspect_err(|_| {
+            files().for_each(|file| drop(fs::remove_file(file.path())));
+        })
+    }
+
+    fn fill(&self, disk: &FsDisk, member: Option<&Member>) -> Result<Vec<Restored>> {
+        // No server starts with an invalid identity, so a partial restore is never served.
+        let notice = b"The restore was interrupted. Delete this directory and repeat it.\n";
+        trefoil_log::replace_small_file(disk, "node.id", notice).map_err(Error::rebuild)?;
+        let identity = new_identity();
+        let (timeline, plan) = &self.candidates[0];
+        let restored = if timeline.source.is_crdt() {
+            let mut seed = seed::Seed::create(disk, identity, member)?;
+            let restored =
+                self.load_each(disk.dir(), &mut |data, shards| seed.add(data, shards))?;
+            seed.finish()?;
+            restored
+        } else {
+            vec![describe(timeline, plan, self.unpack(plan, disk, identity)?, Shards::DATA)]
+        };
+        save_identity(disk, identity).map_err(Error::rebuild)?;
+        Ok(restored)
+    }
+}
+
+/// The timelines that a request allows.
+fn select<'i>(inventory: &'i Inventory, request: &Request) -> Result<Vec<Timeline<'i>>> {
+    let mut timelines = inventory.timelines();
+    timelines.retain_mut(|Timeline { source, bases, .. }| {
+        bases.retain(|base| request.backup.as_ref().is_none_or(|id| *id == base.backup.id));
+        let is_named = |name: &String| {
+            *name == source.member || (name.len() >= 8 && source.stream.starts_with(name))
+        };
+        !bases.is_empty() && (request.sources.is_empty() || request.sources.iter().any(is_named))
+    });
+    let sources = || timelines.iter().map(|timeline| timeline.source);
+    if sources().any(|a| sources().any(|b| a.conflicts_with(b))) {
+        let streams: Vec<&str> = sources().map(|source| &*source.stream).collect();
+        return Err(Error::NoSuchPoint(format!(
+            "the location holds several clusters; choose among {} with --source",
+            streams.join(", ")
+        )));
+    }
+    if timelines.len() > 1 && matches!(request.target, Some(Target::After(..) | Target::Before(..)))
+    {
+        let text = "each member numbers its own log; use --time or a position that starts with @";
+        return Err(Error::NoSuchPoint(text.into()));
+    }
+    Ok(timelines)
+}
+
+/// Refuses to take a stream's last listed segment for its end if a later one has been lost.
+fn check_head<'i>(
+    location: &Location,
+    timeline: &Timeline<'_>,
+    plan: Plan<'i>,
+) -> Result<Plan<'i>> {
+    let stream = &timeline.source.stream;
+    let Some(end) = plan.ends_at else { return Ok(plan) };
+    // The marker holds no data, so damage to it must not prevent a restore.
+    let head = location.read_marker(&layout::head(stream), Segment::parse).ok().flatten();
+    if let Some(head) = head.filter(|head| head.last.hlc > end) {
+        location.read(&head.path(stream))?;
+    }
+    Ok(plan)
+}
+
+fn describe(timeline: &Timeline<'_>, plan: &Plan<'_>, end: Point, shards: Shards) -> Restored {
+    Restored {
+        source: timeline.source.label(),
+        backup: plan.base.backup.id.clone(),
+        position: timeline.name(end),
+        hlc: end.hlc,
+        shards,
+        is_stale: false,
+        ends_early: plan.ends_at.is_some() && plan.until != END_OF_TIME,
+    }
+}
+
+fn new_identity() -> Identity {
+    Identity { node: NodeId(rand::random()), cluster: ClusterId(rand::random()) }
+}

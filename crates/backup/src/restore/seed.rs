@@ -1,0 +1,240 @@
+//! Writes multi-leader or leaderless data as the first snapshot of a new cluster.
+//!
+//! CRDT metadata names the old cluster's members, so it is dropped and each key keeps its visible
+//! value. For a [`Member`], all values count as one causally stable write of epoch 0, which no node
+//! ever leads. Members that restore the same point therefore agree without copying anything.
+
+use std::ops::ControlFlow;
+
+use trefoil_clock::{
+    Dot, Epoch, EpochEntry, Hlc, Identity, Lsn, Origin, RegionId, Shards, VersionVector,
+};
+use trefoil_config::region_map::RegionMap;
+use trefoil_config::settings::Settings;
+use trefoil_log::{FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
+use trefoil_replica::data_dir::PROGRESS_TABLE;
+use trefoil_replica::data_dir::SHARD;
+use trefoil_replica::regions::handlers;
+use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::collection::Direction;
+use trefoil_store::crdt::clock_to_bytes;
+use trefoil_store::key::{STRIPES, shard_of_stripe};
+use trefoil_store::record::codec::{TABLES, decode_version, encode_version};
+use trefoil_store::record::{Effect, Note};
+use trefoil_store::txn::{Txn, Writer, change_catalog};
+use trefoil_store::{KeyHasher, Keyspace, Kind, Sequencer, walk};
+
+use crate::error::{Error, Result};
+use crate::manifest::Source;
+
+/// The position of the snapshot in the new log, and the version of every key.
+const SEED_LSN: Lsn = Lsn(1);
+
+/// A member of a multi-leader or leaderless cluster.
+pub struct Member(RegionMap);
+
+impl Member {
+    /// Takes the values of the server's `--region`, `--regions` and `--n`.
+    ///
+    /// # Errors
+    /// The server would refuse them.
+    pub fn new(region: &str, regions: &str, n: &str) -> Result<Member> {
+        let settings = Settings::default();
+        let flags = [("region", region), ("regions", regions), ("n", n)];
+        trefoil_config::put(&settings, &flags.map(|(name, it)| (name.as_bytes(), it.as_bytes())))
+            .map_err(|error| Error::Topology(error.to_string()))?;
+        let map = RegionMap::configured(&settings.replication).map_err(Error::Topology)?;
+        map.map(Member).ok_or_else(|| Error::Topology("--regions names no member".into()))
+    }
+
+    /// The member that wrote a stream. Its addresses are never used, and its snapshot has its shards.
+    pub(super) fn of_source(source: &Source) -> Result<Member> {
+        let members = source.members.iter().zip(1..);
+        let regions: Vec<String> =
+            members.map(|(name, at)| format!("{name}=127.0.0.1:{at}")).collect();
+        let n = if source.shards.is_some() { "1" } else { "all" };
+        Member::new(&source.member, &regions.join(","), n)
+    }
+
+    pub(super) fn prepare(&self, keyspace: Keyspace) -> Keyspace {
+        self.0.prepare(keyspace).with_handlers(handlers(&self.0))
+    }
+}
+
+/// The snapshot being written.
+pub(super) struct Seed {
+    file: SnapshotWriter<FsDisk>,
+    /// An empty keyspace of the new node, which knows its origin and its shards.
+    target: Keyspace,
+    /// The encoded users, functions and conflict handler of the first stream.
+    metadata: Option<Vec<u8>>,
+    newest: Hlc,
+    /// Numbers the ranges of pieces. Recovery loads the pieces of one range in order.
+    range: u64,
+}
+
+impl Seed {
+    pub(super) fn create(
+        disk: &FsDisk,
+        identity: Identity,
+        member: Option<&Member>,
+    ) -> Result<Seed> {
+        let header = SnapshotHeader {
+            identity,
+            shard: SHARD,
+            start_lsn: SEED_LSN,
+            start_hlc: Hlc::default(),
+            epochs: vec![EpochEntry {
+                epoch: Epoch(1),
+                leader: identity.node,
+                first_lsn: SEED_LSN,
+            }],
+        };
+        let file = SnapshotWriter::create(disk.clone(), &header).map_err(Error::rebuild)?;
+        let target = member.map_or_else(plain_keyspace, |member| member.prepare(plain_keyspace()));
+        Ok(Seed { file, target, metadata: None, newest: Hlc(1), range: 0 })
+    }
+
+    /// Adds the keys of some shards.
+    pub(super) fn add(&mut self, keyspace: &Keyspace, shards: Shards) -> Result<()> {
+        self.newest = self.newest.max(keyspace.sequencer().last().hlc);
+        self.metadata.get_or_insert_with(|| metadata(keyspace));
+        let shards = self.target.holdings().map_or(shards, |it| it.serves.among(shards));
+        let converted = plain_keyspace();
+        self.copy(keyspace, shards, self.target.standing().is_none().then_some(&converted))?;
+        self.copy(&converted, shards, None)
+    }
+
+    /// Writes keys to the file. With `plain`, lists and streams are converted into that instead.
+    fn copy(&mut self, from: &Keyspace, shards: Shards, plain: Option<&Keyspace>) -> Result<()> {
+        let (mut entries, last) = (Vec::new(), from.sequencer().last_lsn());
+        for table in (0..TABLES).filter(|table| from.has_table(*table)) {
+            for stripe in (0..STRIPES).filter(|stripe| shards.has(shard_of_stripe(*stripe))) {
+                let mut next = Some(0);
+                self.range += 1;
+                while let Some(place) = next {
+                    let piece = walk::piece(from, table, stripe as u16, place, last, &mut entries);
+                    for mut large in piece.large {
+                        while large.encode_part(&mut entries) {
+                            self.drain(from, table, &mut entries, plain)?;
+                        }
+                        self.drain(from, table, &mut entries, plain)?;
+                    }
+                    self.drain(from, table, &mut entries, plain)?;
+                    next = piece.next_place;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes encoded entries as one piece, with new versions and without CRDT metadata.
+    fn drain(
+        &mut self,
+        from: &Keyspace,
+        table: u8,
+        entries: &mut Vec<u8>,
+        plain: Option<&Keyspace>,
+    ) -> Result<()> {
+        let (mut input, mut payload, mut keys) =
+            (&entries[..], Vec::with_capacity(entries.len()), 0);
+        let differs = |kind| matches!(kind, Kind::List | Kind::Stream);
+        while !input.is_empty() {
+            decode_version(&mut input).map_err(Error::rebuild)?;
+            match (Effect::decode(&mut input).map_err(Error::rebuild)?, plain) {
+                (Effect::Note(Note::Remembered { .. }), _) => {}
+                (Effect::Extend { content, .. }, Some(_)) if differs(content.kind()) => {}
+                (Effect::PutCollection { key, content, deadline, .. }, Some(plain))
+                    if differs(content.kind()) =>
+                {
+                    convert(from, plain, table, key, deadline);
+                }
+                (effect, _) => {
+                    keys += u32::from(!matches!(effect, Effect::Extend { .. }));
+                    encode_version(SEED_LSN.0, &mut payload);
+                    effect.encode(&mut payload);
+                }
+            }
+        }
+        entries.clear();
+        self.write(table, keys, &payload)
+    }
+
+    fn write(&mut self, table: u8, records: u32, payload: &[u8]) -> Result<()> {
+        if payload.is_empty() {
+            return Ok(());
+        }
+        let raw_len = u32::try_from(payload.len()).map_err(Error::rebuild)?;
+        let head =
+            PieceHead { table, lo: self.range, hi: self.range, lsn: SEED_LSN, records, raw_len };
+        self.file.piece(&head, payload).map_err(Error::rebuild)
+    }
+
+    pub(super) fn finish(mut self) -> Result<()> {
+        let mut payload = Vec::new();
+        if let Some(progress) = self.target.standing() {
+            let mut clock = VersionVector::default();
+            for shard in progress.holdings.all().iter() {
+                clock.advance(Dot { stamp: self.newest, origin: seed_origin().in_shard(shard) });
+            }
+            let clock = &clock_to_bytes(&clock)[..];
+            let (origin, holdings) = (progress.origin, progress.holdings);
+            Note::Progress { origin, clock, acked: clock, held: clock, stable: clock, holdings }
+                .encode(&mut payload);
+        }
+        payload.extend(self.metadata.take().unwrap_or_default());
+        self.write(PROGRESS_TABLE, 0, &payload)?;
+        self.file
+            .finish(SnapshotEnd { lsn: SEED_LSN, hlc: self.newest })
+            .map_err(Error::rebuild)?;
+        Ok(())
+    }
+}
+
+fn seed_origin() -> Origin {
+    Origin::of_region(RegionId(0), Epoch(0))
+}
+
+fn plain_keyspace() -> Keyspace {
+    Keyspace::new(KeyHasher::new(rand::random()), Sequencer::starting_after(Lsn::ZERO, Hlc(0)), 1)
+}
+
+/// Encodes the users, the functions and the conflict handler. Policies stay with the old cluster.
+fn metadata(keyspace: &Keyspace) -> Vec<u8> {
+    let (copy, mut writer, mut bytes) = (plain_keyspace(), Writer::new(0, 1), Vec::new());
+    for namespace in [Namespace::Users, Namespace::Functions] {
+        let entries = keyspace.catalog().entries(namespace).into_iter();
+        let changes: Vec<Change> =
+            entries.map(|(name, value)| Change { name, value: Some(value.to_vec()) }).collect();
+        change_catalog(&copy, &mut writer, namespace, &changes);
+    }
+    copy.catalog().encode(&mut bytes);
+    if let Some(handler) = keyspace.handler().filter(|handler| !handler.source.is_empty()) {
+        let dot = Dot { stamp: Hlc(1), origin: seed_origin() };
+        Note::Handler { dot, name: &handler.name, source: &handler.source }.encode(&mut bytes);
+    }
+    bytes
+}
+
+/// Copies a list or a stream into a single-leader keyspace, which encodes these types differently.
+fn convert(from: &Keyspace, to: &Keyspace, db: u8, name: &[u8], deadline: Option<u64>) {
+    let (mut reader, mut writer) = (Writer::new(0, 1), Writer::new(0, 1));
+    let (old_key, key) = (from.key(name), to.key(name));
+    let mut source = Txn::single(from, &mut reader, db, &old_key);
+    let mut txn = Txn::single(to, &mut writer, db, &key);
+    let value = source.peek_collection(&old_key).expect("the walk has just met the key");
+    if let Some(stream) = value.stream() {
+        txn.edit_stream(&key).expect("the key is new").restore(stream);
+    } else if let Some(list) = value.list(&source) {
+        let mut copy = txn.edit_list(&key).expect("the key is new");
+        list.walk(Direction::Forward, 0, |element| {
+            copy.push(element);
+            ControlFlow::Continue(())
+        });
+    }
+    if deadline.is_some() {
+        txn.set_deadline(&key, deadline);
+    }
+    txn.commit();
+    source.commit();
+}

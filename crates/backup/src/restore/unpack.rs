@@ -1,0 +1,141 @@
+//! Turns a plan into a snapshot and a write-ahead log, which ordinary recovery can load.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use trefoil_clock::{Epoch, EpochEntry, Identity, Lsn, Position};
+use trefoil_log::{
+    Disk as _, EpochCause, FsDisk, Note, Positions, Run, RunHeader, RunList, SnapshotReader,
+    Writer, WriterOptions, forget_seeds, import_snapshot, recover_up_to, write_all_at,
+};
+use trefoil_replica::data_dir::{SHARD, stream};
+
+use super::Restore;
+use crate::error::{Error, Result};
+use crate::layout;
+use crate::manifest::Chunk;
+use crate::point::Point;
+use crate::timeline::Plan;
+
+const DOWNLOAD: &str = "restore.part";
+
+impl Restore<'_> {
+    /// Writes the files under a new identity, and returns the last record that they hold.
+    pub(super) fn unpack(
+        &self,
+        plan: &Plan<'_>,
+        disk: &FsDisk,
+        identity: Identity,
+    ) -> Result<Point> {
+        let (backup, part) = (plan.base.backup, plan.base.part);
+        let paths = |chunks: &[Chunk]| chunks.iter().map(|it| backup.path(&it.file)).collect();
+        let segments = plan.steps.iter().map(|(segment, _)| segment.path(&part.source.stream));
+        let names: [Vec<String>; 3] = [paths(&part.snapshot), paths(&part.log), segments.collect()];
+        let total = names.iter().map(|names| self.inventory.bytes(names)).sum();
+        let download = Download { restore: self, done: Cell::new(0), total };
+        let [snapshot, base_log, segments] = &names;
+
+        let (file, mut offset) = (disk.create(DOWNLOAD).map_err(Error::rebuild)?, 0);
+        download.each(snapshot, |_, content| {
+            write_all_at(&file, content, offset).map_err(|it| Error::rebuild(it.source))?;
+            offset += content.len() as u64;
+            Ok(())
+        })?;
+        let imported = import_snapshot(disk, DOWNLOAD, identity).map_err(Error::rebuild)?;
+        let mut log = NewLog::create(disk, identity, &imported.name)?;
+
+        // A run may span several chunks.
+        let mut pending = Vec::new();
+        download.each(base_log, |_, content| {
+            pending.extend_from_slice(content);
+            let mut runs = RunList::new(&pending);
+            runs.try_for_each(|run| log.append(&run, part.end.position.lsn))?;
+            pending.drain(..runs.used());
+            Ok(())
+        })?;
+        if log.last() != part.end.position.lsn || log.last() < imported.end_lsn {
+            return Err(Error::Damaged(layout::manifest(&backup.id)));
+        }
+
+        let mut end = part.end;
+        download.each(segments, |index, content| {
+            let (segment, up_to) = plan.steps[index];
+            for run in segment.decode(&part.source.stream, content)?.1 {
+                let records = run.records().flatten();
+                let last = records.take_while(|it| it.lsn <= up_to && it.hlc <= plan.until).last();
+                if let Some(last) = last.filter(|last| last.lsn > log.last()) {
+                    log.append(&run, last.lsn)?;
+                    let position = Position { lsn: last.lsn, ..segment.end() };
+                    end = Point { position, hlc: last.hlc };
+                }
+            }
+            Ok(())
+        })?;
+        log.writer.clean_stop().map_err(Error::rebuild)?;
+        forget_seeds(disk).map_err(Error::rebuild)?;
+        Ok(end)
+    }
+}
+
+/// Reads files and reports the progress.
+struct Download<'r> {
+    restore: &'r Restore<'r>,
+    done: Cell<u64>,
+    total: u64,
+}
+
+impl Download<'_> {
+    fn each(
+        &self,
+        names: &[String],
+        mut visit: impl FnMut(usize, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let Restore { location, inventory, progress, .. } = self.restore;
+        location.read_each(names, &mut |index, content| {
+            visit(index, &content?)?;
+            self.done.update(|done| done + inventory.bytes(&names[index..=index]));
+            progress(self.done.get(), self.total);
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+}
+
+/// The restored node's log. All its records belong to one new epoch that this node leads.
+struct NewLog {
+    writer: Writer<FsDisk>,
+    epoch: Epoch,
+}
+
+impl NewLog {
+    fn create(disk: &FsDisk, identity: Identity, snapshot: &str) -> Result<NewLog> {
+        let reader = SnapshotReader::open(disk, snapshot).map_err(Error::rebuild)?;
+        let header = reader.header();
+        let start = Positions::from_iter([(stream(), header.start_lsn)]);
+        let empty =
+            recover_up_to(disk, identity, &start, &start, |_| Ok(())).map_err(Error::rebuild)?;
+        let mut writer = Writer::open(disk.clone(), identity, empty.end, WriterOptions::default())
+            .map_err(Error::rebuild)?;
+        let epoch = header.epochs.last().map_or(Epoch(1), |entry| entry.epoch.next());
+        let entry = EpochEntry { epoch, leader: identity.node, first_lsn: header.start_lsn.next() };
+        let note = Note::EpochStart { shard: SHARD, entry, cause: EpochCause::Repair };
+        writer.append_note(&note).map_err(Error::rebuild)?;
+        Ok(NewLog { writer, epoch })
+    }
+
+    fn last(&self) -> Lsn {
+        self.writer.appended(stream())
+    }
+
+    /// Appends the records of a run that are new, up to an LSN.
+    fn append(&mut self, run: &Run<'_>, up_to: Lsn) -> Result<()> {
+        let Some(run) = run.between(self.last(), up_to).map_err(Error::rebuild)? else {
+            return Ok(());
+        };
+        if run.header.base_lsn != self.last().next() || run.header.stream() != stream() {
+            return Err(Error::rebuild(format!("record {} is missing", self.last().next())));
+        }
+        let run = Run { header: RunHeader { epoch: self.epoch, ..run.header }, ..run };
+        self.writer.append_runs(&[run]).map_err(Error::rebuild)?;
+        Ok(())
+    }
+}

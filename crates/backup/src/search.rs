@@ -1,0 +1,160 @@
+//! Finds writes in the archived log.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use trefoil_clock::{Hlc, Position};
+use trefoil_commands::glob_match;
+use trefoil_log::RecordView;
+use trefoil_replica::diverged::line;
+use trefoil_store::record::codec::TABLES;
+use trefoil_store::record::{DecodeError, Effect, Note};
+
+use crate::Progress;
+use crate::error::{Error, Result};
+use crate::inventory::Inventory;
+use crate::layout::Segment;
+use crate::location::Location;
+use crate::point::Point;
+use crate::timeline::Timeline;
+
+/// The writes to look for. Flushes and SWAPDB affect every key, so they always match.
+#[derive(Clone, Debug)]
+pub enum Filter {
+    /// All writes.
+    All,
+    /// Nothing but flushes and SWAPDB.
+    Flushes,
+    /// Writes to one key.
+    Key(Vec<u8>),
+    /// Writes to the keys that match a glob pattern.
+    Pattern(Vec<u8>),
+}
+
+/// A search of the log.
+#[derive(Clone, Debug)]
+pub struct Query {
+    /// The writes to look for.
+    pub filter: Filter,
+    /// The first Unix millisecond to search.
+    pub since_ms: u64,
+    /// The last Unix millisecond to search.
+    pub until_ms: u64,
+    /// Only this many of the newest matches are returned.
+    pub limit: usize,
+}
+
+/// A change in the log. The same write in several streams gives equal values.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Change {
+    /// When the node that accepted the write made it.
+    pub hlc: Hlc,
+    /// The record's position, as `--before` takes it.
+    pub position: String,
+    /// How often the record had changed the same key before.
+    repetition: usize,
+    /// A command that has the same effect.
+    pub command: String,
+}
+
+/// Returns the newest matching changes, oldest first.
+///
+/// # Errors
+/// A segment in the range cannot be read.
+pub fn search(
+    location: &Location,
+    inventory: &Inventory,
+    query: &Query,
+    progress: Progress<'_>,
+) -> Result<BTreeSet<Change>> {
+    let mut found = BTreeSet::new();
+    for timeline in inventory.timelines() {
+        let stream = &timeline.source.stream;
+        let overlaps = |segment: &&Segment| {
+            query.since_ms <= segment.last.hlc.millis()
+                && segment.first_hlc.millis() <= query.until_ms
+        };
+        let segments: Vec<&Segment> = timeline.segments.iter().rev().filter(overlaps).collect();
+        let names: Vec<String> = segments.iter().map(|segment| segment.path(stream)).collect();
+        let (mut done, total) = (0, inventory.bytes(&names));
+        location.read_each(&names, &mut |index, content| {
+            let is_older = |oldest: &Change| segments[index].last.hlc < oldest.hlc;
+            if found.len() == query.limit && found.first().is_none_or(is_older) {
+                return Ok(ControlFlow::Break(()));
+            }
+            query.scan(&timeline, segments[index], &content?, &mut found)?;
+            done += inventory.bytes(&names[index..=index]);
+            progress(done, total);
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+    Ok(found)
+}
+
+impl Query {
+    fn scan(
+        &self,
+        timeline: &Timeline<'_>,
+        segment: &Segment,
+        content: &[u8],
+        found: &mut BTreeSet<Change>,
+    ) -> Result<()> {
+        let (_, runs) = segment.decode(&timeline.source.stream, content)?;
+        for record in runs.iter().flat_map(|run| run.records().flatten()) {
+            let (hlc, effects) = self.matches(&record).map_err(Error::rebuild)?;
+            if effects.is_empty() || !(self.since_ms..=self.until_ms).contains(&hlc.millis()) {
+                continue;
+            }
+            let position = Position { lsn: record.lsn, ..segment.end() };
+            let position = timeline.name(Point { position, hlc });
+            let flushes = effects.iter().filter(|it| matches!(it, Effect::Flush { .. })).count();
+            let mut repetitions = std::collections::BTreeMap::new();
+            for effect in &effects {
+                let command = match effect {
+                    Effect::Flush { .. } if flushes >= TABLES.into() => "FLUSHALL".to_owned(),
+                    _ => line(effect),
+                };
+                let count = |key| *repetitions.entry(key).and_modify(|it| *it += 1).or_insert(0);
+                let repetition = effect.key().map_or(0, count);
+                found.insert(Change { hlc, position: position.clone(), repetition, command });
+                if found.len() > self.limit {
+                    found.pop_first();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The record's matching effects. A replicated write is taken as its origin logged it.
+    fn matches<'r>(
+        &self,
+        record: &RecordView<'r>,
+    ) -> std::result::Result<(Hlc, Vec<Effect<'r>>), DecodeError> {
+        let (mut hlc, mut bytes, mut matches) = (record.hlc, record.effects, Vec::new());
+        while !bytes.is_empty() {
+            match Effect::decode(&mut bytes)? {
+                Effect::Note(Note::Merged { dot, effects, .. }) => {
+                    (hlc, bytes) = (dot.stamp, effects)
+                }
+                // Shard moves and state transfers are not writes of clients.
+                Effect::Note(Note::Spans { shards }) if shards.is_empty() => break,
+                Effect::Note(Note::State { .. }) => break,
+                Effect::Note(note) if !matches!(note, Note::Catalog { .. }) => {}
+                effect if self.filter.accepts(&effect) => matches.push(effect),
+                _ => {}
+            }
+        }
+        Ok((hlc, matches))
+    }
+}
+
+impl Filter {
+    fn accepts(&self, effect: &Effect<'_>) -> bool {
+        match (self, effect.key()) {
+            (Filter::All, _) => true,
+            (Filter::Key(wanted), Some((_, key))) => wanted == key,
+            (Filter::Pattern(pattern), Some((_, key))) => glob_match(pattern, key),
+            _ => matches!(effect, Effect::Flush { .. } | Effect::Swap { .. }),
+        }
+    }
+}

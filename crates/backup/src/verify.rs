@@ -1,0 +1,100 @@
+//! Reads every file in a location, and names those that are damaged, truncated or missing.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use crate::Progress;
+use crate::error::{Error, Result};
+use crate::inventory::{Inventory, read_manifest};
+use crate::layout::{self, Segment};
+use crate::location::Location;
+
+/// The result of a verification.
+#[derive(Default, Debug)]
+pub struct Report {
+    /// Chunks and segments that were checked.
+    pub files: u64,
+    /// Their stored size.
+    pub bytes: u64,
+    /// One sentence for each bad file.
+    pub problems: BTreeSet<String>,
+}
+
+/// Verifies all base backups that have a manifest, and all archived segments.
+///
+/// # Errors
+/// The location cannot be read. Bad files are reported, not returned as errors.
+pub fn verify(
+    location: &Location,
+    inventory: &Inventory,
+    progress: Progress<'_>,
+) -> Result<Report> {
+    let total = inventory.files.values().map(|file| file.bytes).sum();
+    let mut verifier = Verifier { location, inventory, progress, total, report: Report::default() };
+    let broken = inventory.broken.iter().map(|(id, _)| id);
+    for id in inventory.backups.iter().map(|backup| &backup.id).chain(broken) {
+        let Some(backup) = verifier.note(read_manifest(location, id))? else { continue };
+        let names: Vec<String> = backup.chunks().map(|chunk| backup.path(&chunk.file)).collect();
+        verifier.check_files(&names, &mut |_, _| Ok(()))?;
+    }
+    for (stream, segments) in &inventory.segments {
+        verifier.check_log(stream, segments)?;
+    }
+    Ok(verifier.report)
+}
+
+struct Verifier<'a> {
+    location: &'a Location,
+    inventory: &'a Inventory,
+    progress: Progress<'a>,
+    total: u64,
+    report: Report,
+}
+
+impl Verifier<'_> {
+    /// Each segment names the previous one and the head names the last, which reveals missing files.
+    fn check_log(&mut self, stream: &str, segments: &[Segment]) -> Result<()> {
+        let head = self.note(self.location.read_marker(&layout::head(stream), Segment::parse))?;
+        let mut expected = Vec::from_iter(head.flatten());
+        let names: Vec<String> = segments.iter().map(|segment| segment.path(stream)).collect();
+        self.check_files(&names, &mut |index, content| {
+            expected.extend(segments[index].decode(stream, content)?.0);
+            Ok(())
+        })?;
+        let pruned = self.location.read_marker(&layout::pruned(stream), |lsn| lsn.parse().ok());
+        let pruned: u64 = self.note(pruned)?.flatten().unwrap_or(0);
+        for segment in expected.iter().filter(|segment| segment.end().lsn.0 > pruned) {
+            // The archiver may have written it after the listing.
+            if !self.inventory.files.contains_key(&segment.path(stream)) {
+                self.note(self.location.read(&segment.path(stream)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_files(
+        &mut self,
+        names: &[String],
+        check: &mut impl FnMut(usize, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        self.location.read_each(names, &mut |index, content| {
+            self.note(content.and_then(|content| check(index, &content)))?;
+            self.report.files += 1;
+            self.report.bytes += self.inventory.bytes(&names[index..=index]);
+            (self.progress)(self.report.bytes, self.total);
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
+    /// Turns a bad file into an entry of the report.
+    fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Ok(value) => Ok(Some(value)),
+            Err(error @ Error::Access { .. }) => Err(error),
+            Err(problem) => {
+                self.report.problems.insert(problem.to_string());
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! `trefoil backup create`: chooses the nodes to read, and streams their data to the location.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use clap::Args;
+use trefoil_backup::create::{Backup, Piece};
+use trefoil_backup::manifest::Source;
+use trefoil_backup::{Error, Location};
+use trefoil_clock::{Epoch, Hlc, Lsn, Position, Shards};
+
+use super::progress::{Progress, say};
+use crate::connection::Connection;
+use crate::record::Record;
+use crate::target::{Target, split_address};
+use crate::units::bytes;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Args, Debug)]
+pub struct CreateOptions {
+    /// A folder on this machine, or an s3://, gs:// or az:// URL.
+    #[arg(long, value_name = "LOCATION")]
+    to: String,
+    /// Read from the leader even if there is a follower.
+    #[arg(long)]
+    leader: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// A node's reply to REPLICATION BACKUP SOURCE.
+struct Node {
+    target: Target,
+    source: Source,
+    is_leader: bool,
+    is_ready: bool,
+    /// None: the node has no valid data.
+    committed: Option<u64>,
+    last: u64,
+    /// The client addresses of nodes with other shards.
+    others: Vec<String>,
+}
+
+pub(super) fn run(options: &CreateOptions) -> Result<()> {
+    let location = Location::open(&options.to)?;
+    let first = Node::query(options.target.clone())?;
+    let mut backup = Backup::begin(&location)?;
+    let others = first.others.iter().filter_map(|address| Node::at(&options.target, address));
+    let mut groups: Vec<Node> = others.collect();
+    groups.push(first);
+    let mut missing = Shards::DATA;
+    while !missing.is_empty() {
+        let gain = |node: &&Node| node.source.served().among(missing).len();
+        let Some(group) = groups.iter().max_by_key(gain).filter(|node| gain(node) > 0) else {
+            bail!("{} shards have no reachable replica; check `trefoil status`", missing.len());
+        };
+        copy_group(options, group, &mut backup)?;
+        missing = missing.without(group.source.served());
+    }
+    let manifest = backup.finish()?;
+    say(&format!("Backup {} is complete: {} in {location}.", manifest.id, bytes(manifest.bytes())));
+    say(match &manifest.parts[..] {
+        [part] if !part.source.is_crdt() => "It holds the committed state at one point of the log.",
+        [_] => "It holds that member's state at one point, without writes still in transit to it.",
+        _ => {
+            "It covers all shards. Each shard is consistent, but the nodes were read at different times."
+        }
+    });
+    Ok(())
+}
+
+/// Copies the data of one leader and its followers from the most suitable of them.
+fn copy_group(options: &CreateOptions, group: &Node, backup: &mut Backup<'_>) -> Result<()> {
+    if group.source.is_crdt() {
+        // A read makes a leaderless node catch up with a read quorum.
+        if group.target.connect()?.ask_within(TIMEOUT, &["DBSIZE"]).is_err() {
+            say("Warning: a quorum read failed, so the backup may lack acknowledged writes.");
+        }
+    }
+    let addresses = crate::status::nodes(&group.target)?;
+    let nodes = addresses.iter().filter_map(|address| Node::at(&group.target, address));
+    let is_usable =
+        |node: &Node| node.committed.is_some() && node.source.stream == group.source.stream;
+    let nodes: Vec<Node> = nodes.filter(is_usable).collect();
+    // A lagging follower waits for every write that was acknowledged before this point.
+    let at_least =
+        nodes.iter().filter(|node| node.is_leader).map(|node| node.last).max().unwrap_or(0);
+    let node = nodes
+        .iter()
+        .max_by_key(|node| (node.is_ready, node.is_leader == options.leader, node.committed))
+        .context("no reachable node has committed data; check `trefoil status`")?;
+    let role = match (node.is_leader, node.source.is_crdt()) {
+        (true, false) => "the leader".into(),
+        (false, false) => "a follower".into(),
+        (true, true) => node.source.label(),
+        (false, true) => format!("a follower of {}", node.source.label()),
+    };
+    say(&format!("Reading from {role} at {}.", node.target.address()));
+    let mut connection = node.target.connect()?;
+    let begin = ["REPLICATION", "BACKUP", "BEGIN", &at_least.to_string()];
+    connection.ask_within(TIMEOUT, &begin).map_err(|error| node.target.explain(error))?;
+    let progress = Progress::new("copying");
+    let mut next =
+        || next_piece(&node.target, &mut connection).map_err(|it| Error::Source(it.to_string()));
+    backup.add_part(node.source.clone(), &mut next, &|done, total| progress.set(done, total))?;
+    let after = Node::query(node.target.clone())?.source;
+    if after.stream != group.source.stream || after.shards != group.source.shards {
+        bail!("shards moved during the backup; repeat it when the membership change is complete");
+    }
+    Ok(())
+}
+
+fn next_piece(target: &Target, connection: &mut Connection) -> Result<Piece> {
+    let reply = connection.ask_within(TIMEOUT, &["REPLICATION", "BACKUP", "NEXT"]);
+    let reply = reply.map_err(|error| target.explain(error))?;
+    decode_piece(Record::new(&reply)).context("the node sent an invalid part of the backup")
+}
+
+fn decode_piece(record: Record<'_>) -> Option<Piece> {
+    let bytes = || Some(record.get("bytes")?.as_bytes()?.to_vec());
+    Some(match record.text("kind").as_str() {
+        "wait" => Piece::Wait,
+        "log" => Piece::Log(bytes()?),
+        "snapshot" => Piece::Snapshot { bytes: bytes()?, total: record.number("total")? },
+        "end" => Piece::End {
+            position: Position {
+                epoch: Epoch(record.number("epoch")?),
+                lsn: Lsn(record.number("lsn")?),
+            },
+            hlc: Hlc(record.number("hlc")?),
+            keys: record.number("keys")?,
+        },
+        _ => return None,
+    })
+}
+
+impl Node {
+    /// Queries another node with the same credentials. None: it is unreachable.
+    fn at(credentials: &Target, address: &str) -> Option<Node> {
+        let (host, port) = split_address(address)?;
+        let mut target = credentials.clone();
+        (target.host, target.port) = (host.into(), port);
+        Node::query(target).ok()
+    }
+
+    fn query(target: Target) -> Result<Node> {
+        let reply = target.connect()?.ask_within(TIMEOUT, &["REPLICATION", "BACKUP", "SOURCE"]);
+        let reply = reply.map_err(|error| target.explain(error))?;
+        let record = Record::new(&reply);
+        Ok(Node {
+            target,
+            source: Source {
+                stream: record.text("stream"),
+                member: record.text("member"),
+                members: record.texts("members"),
+                shards: record.number("shards"),
+            },
+            is_leader: record.flag("leader"),
+            is_ready: record.flag("ready"),
+            committed: record.number("committed"),
+            last: record.number("last").unwrap_or(0),
+            others: record.texts("others"),
+        })
+    }
+}

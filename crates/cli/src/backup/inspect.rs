@@ -1,0 +1,206 @@
+//! `trefoil backup list`, `verify`, `log` and `prune`, which need only the location.
+
+use std::ffi::OsString;
+use std::num::NonZeroUsize;
+
+use anyhow::{Context as _, Result, bail};
+use clap::Args;
+use serde_json::{Value, json};
+use trefoil_backup::Inventory;
+use trefoil_backup::point::{format_time, now_ms, parse_time};
+use trefoil_backup::prune::{Pruning, Scope};
+use trefoil_backup::search::{Filter, Query, search};
+
+use super::options::Archive;
+use super::progress::{Progress, say};
+use crate::paint::{Look, usual};
+use crate::print;
+use crate::units::bytes;
+
+#[derive(Args, Debug)]
+pub struct ListOptions {
+    #[command(flatten)]
+    archive: Archive,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn list(options: &ListOptions) -> Result<()> {
+    let (_, inventory) = options.archive.open()?;
+    let (backups, ranges) = (backups(&inventory), ranges(&inventory));
+    if options.json {
+        print(&format!("{:#}\n", json!({ "backups": backups, "ranges": ranges })))?;
+        return Ok(());
+    }
+    let backups = table(["backup", "state", "kind", "sources", "bytes"], &backups);
+    let ranges = table(["source", "from", "to", "first-position", "last-position"], &ranges);
+    print(&format!("BASE BACKUPS\n{backups}\nRESTORABLE RANGES\n{ranges}"))?;
+    Ok(())
+}
+
+fn backups(inventory: &Inventory) -> Vec<Value> {
+    let complete = inventory.backups.iter().map(|backup| {
+        let sources: Vec<String> = backup.parts.iter().map(|part| part.source.label()).collect();
+        json!({
+            "backup": backup.id,
+            "state": "complete",
+            "kind": if backup.scheduled { "scheduled" } else { "manual" },
+            "sources": sources.join(","),
+            "bytes": backup.bytes(),
+        })
+    });
+    let broken = inventory.broken.iter().map(|(id, _)| json!({ "backup": id, "state": "broken" }));
+    let incomplete =
+        inventory.incomplete.iter().map(|id| json!({ "backup": id, "state": "unfinished" }));
+    complete.chain(broken).chain(incomplete).collect()
+}
+
+fn ranges(inventory: &Inventory) -> Vec<Value> {
+    let mut ranges = Vec::new();
+    for timeline in inventory.timelines() {
+        ranges.extend(timeline.windows().into_iter().map(|window| {
+            json!({
+                "source": timeline.source.label(),
+                "from": format_time(window.from.hlc.millis()),
+                "to": format_time(window.to.hlc.millis()),
+                "first-position": timeline.name(window.from),
+                "last-position": timeline.name(window.to),
+            })
+        }));
+    }
+    ranges
+}
+
+/// Shows fields of JSON objects. Numbers are sizes.
+fn table<const N: usize>(fields: [&str; N], rows: &[Value]) -> String {
+    let cell = |value: &Value| match value.as_u64() {
+        Some(size) => usual(bytes(size)),
+        None => usual(value.as_str().unwrap_or("-")),
+    };
+    let rows: Vec<_> = rows.iter().map(|row| fields.map(|field| cell(&row[field]))).collect();
+    Look::of_stdout().table(fields, &rows)
+}
+
+pub(super) fn verify(archive: &Archive) -> Result<()> {
+    let (location, inventory) = archive.open()?;
+    let progress = Progress::new("verifying");
+    let report = trefoil_backup::verify::verify(&location, &inventory, &|done, total| {
+        progress.set(done, total)
+    })?;
+    progress.finish();
+    report.problems.iter().for_each(|problem| say(problem));
+    for id in &inventory.incomplete {
+        say(&format!(
+            "base/{id}/manifest is missing: that backup is still running or was interrupted"
+        ));
+    }
+    if !report.problems.is_empty() {
+        bail!("bad files in {location}: {}. Take a new base backup", report.problems.len());
+    }
+    if inventory.backups.is_empty() {
+        bail!("{location} has no complete base backup, so nothing can be restored");
+    }
+    say(&format!(
+        "The complete backups and the log are intact ({} files, {}).",
+        report.files,
+        bytes(report.bytes)
+    ));
+    Ok(())
+}
+
+#[derive(Args, Debug)]
+pub struct LogOptions {
+    #[command(flatten)]
+    archive: Archive,
+    /// Show the writes to this key, and flushes.
+    #[arg(long, group = "filter")]
+    key: Option<OsString>,
+    /// Show the writes to keys that match this glob pattern, and flushes.
+    #[arg(long = "match", value_name = "PATTERN", group = "filter")]
+    pattern: Option<OsString>,
+    /// Show only FLUSHALL, FLUSHDB and SWAPDB.
+    #[arg(long, group = "filter")]
+    flushes: bool,
+    /// Start at this time: 2030-01-31T14:05:00Z, or an age such as 10m.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<u64>,
+    /// End at this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<u64>,
+    /// Show at most this many of the newest matches.
+    #[arg(long, value_name = "COUNT", default_value = "100")]
+    limit: NonZeroUsize,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn log(options: &LogOptions) -> Result<()> {
+    let filter = match (&options.key, &options.pattern) {
+        (Some(key), _) => Filter::Key(key.as_encoded_bytes().into()),
+        (_, Some(pattern)) => Filter::Pattern(pattern.as_encoded_bytes().into()),
+        _ if options.flushes => Filter::Flushes,
+        _ => Filter::All,
+    };
+    let (since_ms, until_ms) = (options.since.unwrap_or(0), options.until.unwrap_or(u64::MAX));
+    let query = Query { filter, since_ms, until_ms, limit: options.limit.get() };
+    let (location, inventory) = options.archive.open()?;
+    let progress = Progress::new("searching");
+    let changes = search(&location, &inventory, &query, &|done, total| progress.set(done, total))?;
+    progress.finish();
+    if options.json {
+        let rows = changes.iter().map(|change| {
+            let time = format_time(change.hlc.millis());
+            json!({ "position": change.position, "time": time, "command": change.command })
+        });
+        print(&format!("{:#}\n", Value::from_iter(rows)))?;
+        return Ok(());
+    }
+    if changes.is_empty() {
+        bail!(
+            "no archived write matches. With backup-to set, new writes arrive every backup-log-interval"
+        );
+    }
+    if changes.len() == query.limit {
+        crate::terminal::print_error("there may be earlier matches; raise --limit or use --until");
+    }
+    for change in changes {
+        say(&format!(
+            "{}  {}  {}",
+            change.position,
+            format_time(change.hlc.millis()),
+            change.command
+        ));
+    }
+    Ok(())
+}
+
+#[derive(Args, Debug)]
+pub struct PruneOptions {
+    #[command(flatten)]
+    archive: Archive,
+    /// Keep every restore point since this age (7d) or time (2030-01-31T00:00:00Z).
+    #[arg(long, value_name = "AGE", value_parser = parse_time)]
+    keep: u64,
+    /// Only show what would be deleted.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) fn prune(options: &PruneOptions) -> Result<()> {
+    let (location, inventory) = options.archive.open()?;
+    let pruning = Pruning::plan(&inventory, Scope::Everything, options.keep, now_ms());
+    if !options.dry_run {
+        pruning.execute(&location).context("pruning stopped")?;
+    }
+    let verb = if options.dry_run { "Would delete" } else { "Deleted" };
+    pruning.backups.iter().for_each(|id| say(&format!("{verb} backup {id}.")));
+    say(&format!(
+        "{verb} {} files ({}). Restore points since {} are kept.",
+        pruning.files.len(),
+        bytes(pruning.bytes),
+        format_time(options.keep)
+    ));
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! Options that several backup commands share.
+
+use anyhow::{Result, bail};
+use clap::Args;
+use trefoil_backup::point::{Target, parse_time};
+use trefoil_backup::restore::Request;
+use trefoil_backup::{Inventory, Location};
+
+#[derive(Args, Debug)]
+pub struct Archive {
+    /// A folder, or an s3://, gs:// or az:// URL.
+    #[arg(long, value_name = "LOCATION")]
+    from: String,
+}
+
+impl Archive {
+    pub(super) fn open(&self) -> Result<(Location, Inventory)> {
+        let location = Location::open(&self.from)?;
+        let inventory = Inventory::read(&location)?;
+        if inventory.is_empty() {
+            bail!("there are no backups in {location}");
+        }
+        Ok((location, inventory))
+    }
+}
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Restore point (default: the latest)")]
+pub(super) struct RestorePoint {
+    /// The state at a time: 2030-01-31T14:05:00Z, or an age such as 10m.
+    #[arg(long, value_name = "TIME", value_parser = parse_time, group = "point")]
+    time: Option<u64>,
+    /// The state just before the write at a position from `trefoil backup log`.
+    #[arg(long, value_name = "POSITION", value_parser = Target::before, group = "point")]
+    before: Option<Target>,
+    /// The state just after the write at a position.
+    #[arg(long, value_name = "POSITION", value_parser = Target::after, group = "point")]
+    position: Option<Target>,
+    /// The state in this base backup. With a time or a position: the backup to start from.
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Use only the archive of this region or leaderless node. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    source: Vec<String>,
+}
+
+impl RestorePoint {
+    pub(super) fn request(&self) -> Request {
+        let target = self.time.map(Target::at_ms).or(self.before).or(self.position);
+        Request { target, backup: self.backup.clone(), sources: self.source.clone() }
+    }
+}

@@ -1,0 +1,73 @@
+//! `trefoil backup restore`.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+use trefoil_backup::point::format_time;
+use trefoil_backup::restore::{Member, Restore, Restored};
+
+use super::options::{Archive, RestorePoint};
+use super::progress::{Progress, say};
+
+const NEW_CLUSTER: &str = "New multi-leader or leaderless cluster (default: a standalone node)";
+
+#[derive(Args, Debug)]
+pub struct RestoreOptions {
+    #[command(flatten)]
+    archive: Archive,
+    /// The data directory to create. It must be empty or absent.
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    #[command(flatten)]
+    point: RestorePoint,
+    /// The --region that the restored node will start with.
+    #[arg(long, value_name = "NAME", requires = "regions", help_heading = NEW_CLUSTER)]
+    region: Option<String>,
+    /// Its --regions. Restore the same point for every member.
+    #[arg(long, value_name = "LIST", requires = "region", help_heading = NEW_CLUSTER)]
+    regions: Option<String>,
+    /// Its --n, if the new cluster partitions the keys.
+    #[arg(long, value_name = "N", requires = "region", help_heading = NEW_CLUSTER)]
+    n: Option<String>,
+}
+
+pub(super) fn run(options: &RestoreOptions) -> Result<()> {
+    let n = options.n.as_deref().unwrap_or("all");
+    let topology = options.region.as_ref().zip(options.regions.as_ref());
+    let member = topology.map(|(region, regions)| Member::new(region, regions, n)).transpose()?;
+    let (location, inventory) = options.archive.open()?;
+    let progress = Progress::new("restoring");
+    let on_progress = |done, total| progress.set(done, total);
+    let restore = Restore::plan(&location, &inventory, &options.point.request(), &on_progress)?;
+    let restored = restore.into_directory(&options.data_dir, member.as_ref())?;
+    progress.finish();
+    describe(&restored);
+    let flags = [("region", &options.region), ("regions", &options.regions), ("n", &options.n)];
+    let flags =
+        flags.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", value.as_ref()?)));
+    say(&format!(
+        "Start the new node with: trefoil server --data-dir {}{}",
+        options.data_dir.display(),
+        String::from_iter(flags)
+    ));
+    Ok(())
+}
+
+/// Says which state was rebuilt.
+pub(super) fn describe(restored: &[Restored]) {
+    for Restored { source, backup, position, hlc, shards, ends_early, is_stale } in restored {
+        let part =
+            if restored.len() > 1 { format!(" of {} shards", shards.len()) } else { String::new() };
+        let time = format_time(hlc.millis());
+        say(&format!("Restore point{part}: {position} ({time}), from {source}, backup {backup}."));
+        if *is_stale {
+            say("Warning: no member had every write at that point. --source chooses another one.");
+        }
+        if *ends_early {
+            say(
+                "Warning: that archive ends before the requested time. Any later writes are missing.",
+            );
+        }
+    }
+}
