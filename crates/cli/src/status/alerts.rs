@@ -27,6 +27,9 @@ pub(super) fn alerts(status: &Status) -> Vec<Alert> {
         let text = format!("the replication link to {} is down: {why}", region.name);
         found.add(Health::Degraded, text, "writes will be merged when the link is restored");
     }
+    if let Some((text, advice)) = status.backup.as_ref().and_then(|backup| backup.alert()) {
+        found.add(Health::Degraded, text, advice);
+    }
     versions(status, &mut found);
     found.0.sort_by_key(|alert| std::cmp::Reverse(alert.health));
     found.0
