@@ -92,7 +92,9 @@ const EPOCH_SHIFT: u32 = 8;
 const SHARD_SHIFT: u32 = 26;
 
 /// A region: nodes with one leader, whose clients write without asking other regions. Counts from 0.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
+)]
 pub struct RegionId(pub u32);
 
 /// A leadership generation of a shard. Starts at 1; 0 means "none yet".

@@ -9,7 +9,6 @@ pub mod event_classes;
 mod file;
 mod loader;
 mod place;
-pub mod placement;
 pub mod region_map;
 mod registry;
 pub mod settings;

@@ -3,15 +3,13 @@
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Epoch, Origin, RegionId, ShardId, Shards};
+use trefoil_clock::{Epoch, Origin, RegionId, Shards};
+use trefoil_replication::leaderless::{Membership, Placement, zones};
+use trefoil_replication::multi_leader::MEMBERS_MAX;
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::ShardOwnership;
 
-use crate::placement::Placement;
-use crate::settings::{COPIES, LOCAL, ReplicationSettings};
-
-/// A message has a bit for each region, and there are fewer than [`LOCAL`].
-const REGIONS_MAX: usize = LOCAL as usize - 1;
+use crate::settings::{COPIES, ReplicationSettings};
 
 /// Where a node can be reached by others.
 pub type Address = (String, u16);
@@ -23,13 +21,17 @@ pub struct RegionMap {
     names: Vec<String>,
     /// Nodes of each region; none: it is gone.
     nodes: Vec<Vec<Address>>,
-    own: RegionId,
-    /// Which has which shards. None: all have everything.
-    placement: Option<Placement>,
-    /// What is to lie on each of them.
-    shards: Vec<Shards>,
+    members: Membership,
     /// This one comes to others that have data.
     joins: bool,
+}
+
+impl std::ops::Deref for RegionMap {
+    type Target = Membership;
+
+    fn deref(&self) -> &Membership {
+        &self.members
+    }
 }
 
 impl RegionMap {
@@ -63,36 +65,31 @@ impl RegionMap {
         own: RegionId,
         copies: Option<usize>,
     ) -> RegionMap {
-        let placement = copies.map(|copies| Placement::new(zones(&names), copies));
-        let is_there = |region: RegionId| !nodes[region.0 as usize].is_empty();
-        let shards = (0..nodes.len() as u32).map(|region| match &placement {
-            Some(placement) => Shards::COMMON.with(placement.of(RegionId(region), is_there)),
-            None => Shards::ALL,
-        });
-        RegionMap { shards: shards.collect(), names, nodes, own, placement, joins: false }
+        let retired = nodes.iter().rfold(0, |mask, nodes| mask << 1 | u64::from(nodes.is_empty()));
+        RegionMap {
+            members: Membership::new(&names, retired, own, copies),
+            names,
+            nodes,
+            joins: false,
+        }
     }
 
     /// Regions with these names, the first one its own.
     pub fn named(names: &[&str]) -> RegionMap {
-        RegionMap::divided(names, None)
-    }
-
-    /// The same where so many have each shard.
-    pub fn divided(names: &[&str], copies: Option<usize>) -> RegionMap {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let nodes = vec![vec![("127.0.0.1".to_owned(), 1)]; names.len()];
-        RegionMap::new((names, nodes), RegionId(0), copies)
+        RegionMap::new((names, nodes), RegionId(0), None)
     }
 
     /// An empty keyspace that these regions write, this node for its own.
     #[must_use]
     pub fn prepare(&self, keyspace: Keyspace) -> Keyspace {
-        let origin = Origin::of_region(self.own, Epoch::default());
-        match &self.placement {
+        let origin = Origin::of_region(self.own(), Epoch::default());
+        match self.placement() {
             None => keyspace.written_by_regions(origin),
             Some(placement) => {
                 // What lay here when all began. Anything else is taken over from others: by who is new, and in place of who is gone.
-                let begins = placement.of(self.own, |_| true);
+                let begins = placement.of(self.own(), |_| true);
                 let serves = if self.joins { Shards::NONE } else { begins };
                 keyspace.written_in_shards(
                     origin,
@@ -100,12 +97,6 @@ impl RegionMap {
                 )
             }
         }
-    }
-
-    /// So many regions have each shard. None: all have everything.
-    #[must_use]
-    pub fn copies(&self) -> Option<usize> {
-        self.placement.as_ref().map(Placement::copies)
     }
 
     /// The number of names in the member list, retired ones included.
@@ -128,49 +119,6 @@ impl RegionMap {
         };
         let sizes = |n: usize| members_min.max(n)..=self.names.len();
         (2..=COPIES.len()).filter(|&n| sizes(n).any(|members| matches(n, members))).collect()
-    }
-
-    /// What is to lie on a region.
-    #[must_use]
-    pub fn shards_of(&self, region: RegionId) -> Shards {
-        self.shards.get(region.0 as usize).copied().unwrap_or_default()
-    }
-
-    /// The regions that have a shard, or would if others were not there, in this order.
-    pub fn order_of(&self, shard: ShardId) -> impl Iterator<Item = RegionId> {
-        let order = self.placement.iter();
-        order.flat_map(move |placement| placement.order(shard, |region| !self.is_gone(region)))
-    }
-
-    /// The regions that are to have a shard.
-    pub fn homes_of(&self, shard: ShardId) -> impl Iterator<Item = RegionId> {
-        self.order_of(shard).take(self.copies().unwrap_or(0))
-    }
-
-    /// The region of this node.
-    #[must_use]
-    pub fn own(&self) -> RegionId {
-        self.own
-    }
-
-    /// All others that write.
-    pub fn others(&self) -> impl Iterator<Item = RegionId> + use<'_> {
-        self.all().filter(|region| *region != self.own && !self.is_gone(*region))
-    }
-
-    /// Whether a region lies in this one's zone. All whose names say none are in one together.
-    pub fn is_near(&self, region: RegionId) -> bool {
-        zone(self.name(region)) == zone(self.name(self.own))
-    }
-
-    /// All that ever wrote.
-    pub fn all(&self) -> impl Iterator<Item = RegionId> + use<> {
-        (0..self.names.len() as u32).map(RegionId)
-    }
-
-    /// It writes no more, and nothing waits for it.
-    pub fn is_gone(&self, region: RegionId) -> bool {
-        self.nodes(region).is_empty()
     }
 
     /// What a region is called.
@@ -234,18 +182,6 @@ pub fn check(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     }
 }
 
-/// What a name says of it: what stands before `/`.
-fn zone(name: &str) -> Option<&str> {
-    name.split_once('/').map(|(zone, _)| zone)
-}
-
-/// The zone of each, by its first node. Who is in none has one of its own.
-fn zones(names: &[String]) -> Vec<usize> {
-    let is_same = |one: &str, other: &str| zone(one).is_some() && zone(one) == zone(other);
-    let first = |name: &str| names.iter().position(|other| is_same(name, other));
-    names.iter().enumerate().map(|(at, name)| first(name).unwrap_or(at)).collect()
-}
-
 /// Names and addresses. None: it is empty, or makes no sense.
 fn parse(text: &str) -> Option<(Vec<String>, Vec<Vec<Address>>)> {
     let (mut names, mut nodes): (Vec<String>, Vec<Vec<Address>>) = Default::default();
@@ -267,7 +203,7 @@ fn parse(text: &str) -> Option<(Vec<String>, Vec<Vec<Address>>)> {
             nodes[at].push((host.to_owned(), port.parse().ok()?));
         }
     }
-    (2..=REGIONS_MAX).contains(&names.len()).then_some((names, nodes))
+    (2..=MEMBERS_MAX).contains(&names.len()).then_some((names, nodes))
 }
 
 /// Whether a text may name a host: nothing in it confuses a line of INFO or of the configuration.

@@ -18,7 +18,9 @@ pub mod follower_view;
 pub mod host;
 #[cfg(all(test, shuttle))]
 mod interleavings;
+pub mod leaderless;
 pub mod manifest;
+pub mod multi_leader;
 pub mod notify;
 pub mod outbox;
 pub mod policy;

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Shards;
 use trefoil_config::settings::FollowerWrites;
+use trefoil_replication::leaderless::Unavailable;
 use trefoil_replication::single_leader::Consistency;
 
-use crate::regions::Lack;
 use crate::replica::Replica;
 use crate::replication::{LinkState, Role};
 use crate::wal::LogHealth;
@@ -45,7 +45,7 @@ pub enum NotReady {
     LostData,
     /// Commands on some or all keys get NOQUORUM.
     #[error("{0}")]
-    NoQuorum(Lack),
+    NoQuorum(Unavailable),
 }
 
 /// Returns the role in which the node serves clients.
@@ -99,8 +99,8 @@ fn has_quorum(replica: &Replica) -> Result<(), NotReady> {
     }
     let (quorum, quorums) = (&regions.quorum, replica.quorums());
     let lack = quorum
-        .lacks(quorums, quorum.here().with(Shards::COMMON))
-        .or_else(|| quorum.lacks_elsewhere(quorums));
+        .unavailable(quorums, quorum.served().with(Shards::COMMON))
+        .or_else(|| quorum.unavailable_elsewhere(quorums));
     lack.map_or(Ok(()), |lack| Err(NotReady::NoQuorum(lack)))
 }
 

@@ -2,4 +2,6 @@
 
 #![forbid(unsafe_code)]
 
+pub mod leaderless;
+pub mod multi_leader;
 pub mod single_leader;

@@ -1,8 +1,9 @@
-//! Threads that hear what other regions write, one for each: it dials their nodes until one answers that leads, and brings
-//! what he tells to [`trefoil_replica::regions`]. It only reads, so it simply waits for its socket.
+//! One WAL receiver thread for each other region or leaderless node.
+//!
+//! The thread dials the peer's addresses until it finds the leader, subscribes to its log, and
+//! passes the messages to [`trefoil_replica::multi_leader`]. It uses a blocking socket.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
@@ -13,7 +14,9 @@ use trefoil_clock::{Epoch, Identity, RegionId};
 use trefoil_config::region_map::Address;
 use trefoil_node::node::Node;
 use trefoil_replica::data_dir::SHARD;
-use trefoil_replica::regions::{Heard, Hearing, Home, Regions, Wanted, unpack};
+use trefoil_replica::multi_leader::{Delivery, decompress};
+use trefoil_replica::regions::{Home, Regions};
+use trefoil_replication::multi_leader::{CausalDelivery, Escalation, LinkError, Subscription};
 use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{
     ClusterSecret, Fence, FrameReader, Greeting, Hello, Listen, Message, PEER_VERSIONS, Peer,
@@ -27,33 +30,29 @@ use crate::node_link;
 use crate::peers::{PeerTls, connect, is_late, start};
 use crate::threads::spawn;
 
-/// How long a read may wait: as often it is looked at everything else.
-const PATIENCE: Duration = Duration::from_millis(50);
+/// Also the interval of periodic work on an idle link.
+const READ_TIMEOUT: Duration = Duration::from_millis(50);
 const REDIAL_AFTER: Duration = Duration::from_millis(250);
-const GREET_WITHIN: Duration = Duration::from_secs(5);
-/// What waits for another region's records for so long asks for them here.
-const STUCK_AFTER: Duration = Duration::from_secs(2);
-/// Why he is asked for them.
-const NOT_COME: &str = "its records depend on records from other peers that have not arrived";
-/// So long he tells all that he has, then only his own region's records again.
-const ASK_ALL_FOR: Duration = Duration::from_secs(30);
-/// So often it is said why a region is not heard.
-const SAY_AGAIN_AFTER: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
-/// How often it is looked at everything else while messages come.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a record may wait for its dependencies before the subscription is escalated.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an escalated subscription lasts.
+const RELAY_ALL_FOR: Duration = Duration::from_secs(30);
+const LOG_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_millis(1);
+/// The interval of periodic work on a busy link.
+const TICK: Duration = Duration::from_millis(10);
 
-/// More of what was merged does not wait for the end of its message to be written, bytes.
-const CARRIED_BYTES_MAX: usize = 512 << 10;
+/// Merged records beyond this size go to the log before their message ends.
+const QUEUED_BYTES_MAX: usize = 512 << 10;
 
-/// All of them.
+/// The running receiver threads.
 pub(crate) struct Ears {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Ears {
-    /// Begins to hear all other regions, if there are any.
     pub(crate) fn start(
         node: &Arc<Node>,
         baton: &Baton,
@@ -64,7 +63,7 @@ impl Ears {
         let mut threads = Vec::new();
         let map = node.regions.as_ref().map(Regions::map);
         for (map, region) in map.iter().flat_map(|map| map.others().map(move |it| (map, it))) {
-            let ear = Ear {
+            let receiver = WalReceiver {
                 node: Arc::clone(node),
                 baton: baton.clone(),
                 region,
@@ -72,17 +71,16 @@ impl Ears {
                 secret: start::secret(&node.settings),
                 client_port,
                 stop: Arc::clone(&stop),
-                stuck: 0,
+                escalation: Escalation::default(),
                 metadata: MetadataWatch::default(),
-                told: Vec::new(),
+                logged: Vec::new(),
                 logged_up: false,
             };
-            threads.push(spawn(format!("from-{}", map.name(region)), move || ear.run())?);
+            threads.push(spawn(format!("from-{}", map.name(region)), move || receiver.run())?);
         }
         Ok(Ears { stop, threads })
     }
 
-    /// Hears nothing more.
     pub(crate) fn stop(self) -> Result<()> {
         self.stop.store(true, Relaxed);
         self.threads.into_iter().try_for_each(crate::threads::join)
@@ -92,7 +90,7 @@ impl Ears {
 trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
-struct Ear {
+struct WalReceiver {
     node: Arc<Node>,
     baton: Baton,
     region: RegionId,
@@ -100,16 +98,15 @@ struct Ear {
     secret: Option<ClusterSecret>,
     client_port: u16,
     stop: Arc<AtomicBool>,
-    /// So many links in a row waited for records that did not come from their own region.
-    stuck: u32,
+    escalation: Escalation,
     metadata: MetadataWatch,
-    /// What was said lately of why nothing is heard, and when.
-    told: Vec<(String, Instant)>,
+    /// Recently logged errors.
+    logged: Vec<(LinkError, Instant)>,
     /// Whether the latest log line about this link said that it is up.
     logged_up: bool,
 }
 
-impl Ear {
+impl WalReceiver {
     fn regions(&self) -> &Regions {
         self.node.regions.as_ref().expect("a node of several regions")
     }
@@ -121,139 +118,134 @@ impl Ear {
                 return;
             }
             if self.node.replication.is_leading() {
-                let heard = self.listen(address);
-                self.regions().leave(&self.node, self.region);
+                let received = self.listen(address);
+                self.regions().on_disconnect(&self.node, self.region);
                 self.regions().tick(&self.node, wall_ms());
-                match heard {
-                    // It is to be asked for something else.
+                match received {
                     Ok(()) => continue,
-                    Err(trouble) => self.on_link_down(address, trouble),
+                    Err(error) => self.on_link_down(address, error),
                 }
             } else {
-                self.regions().set_link(
-                    self.region,
-                    Some("this node is not the leader".to_owned()),
-                    wall_ms(),
-                );
+                self.regions().set_link(self.region, Some(LinkError::NotLeader), wall_ms());
             }
-            // Two whose links both end at once would call each other without a pause.
-            thread::sleep(LOOK_EVERY);
-            self.regions().wait_for_call(self.region, REDIAL_AFTER);
+            // Two nodes whose links keep failing would otherwise wake each other in a busy loop.
+            thread::sleep(TICK);
+            self.regions().redial.wait(self.region, REDIAL_AFTER);
         }
     }
 
     /// Records why the link is down. Repeats of the same reason are logged only occasionally.
-    fn on_link_down(&mut self, (host, port): &Address, trouble: String) {
-        self.told.retain(|(_, at)| at.elapsed() < SAY_AGAIN_AFTER);
-        if !self.told.iter().any(|(text, _)| *text == trouble) {
+    fn on_link_down(&mut self, (host, port): &Address, error: LinkError) {
+        self.logged.retain(|(_, at)| at.elapsed() < LOG_AGAIN_AFTER);
+        if !self.logged.iter().any(|(logged, _)| *logged == error) {
             let name = self.regions().map().name(self.region);
-            tracing::warn!("replication link to \"{name}\" ({host}:{port}) is down: {trouble}");
+            tracing::warn!("replication link to \"{name}\" ({host}:{port}) is down: {error}");
             self.logged_up = false;
-            self.told.push((trouble.clone(), Instant::now()));
+            self.logged.push((error.clone(), Instant::now()));
         }
-        self.regions().set_link(self.region, Some(trouble), wall_ms());
+        self.regions().set_link(self.region, Some(error), wall_ms());
     }
 
-    /// Hears a node until it or this one ends that.
-    fn listen(&mut self, (host, port): &Address) -> Result<(), String> {
-        let stream = connect(host, *port)?;
+    /// Runs one connection. `Ok` means that it must be reopened with another subscription.
+    fn listen(&mut self, (host, port): &Address) -> Result<(), LinkError> {
+        let stream = connect(host, *port).map_err(transport)?;
         node_link::tune(&stream);
-        // TLS is agreed in one go.
-        let timeout = |patience| stream.set_read_timeout(Some(patience));
-        timeout(GREET_WITHIN).map_err(|error| error.to_string())?;
-        let link = stream.try_clone().map_err(|error| error.to_string())?;
+        // The TLS handshake can't resume after a read timeout.
+        let timeout = |duration| stream.set_read_timeout(Some(duration));
+        timeout(HANDSHAKE_TIMEOUT).map_err(transport)?;
+        let link = stream.try_clone().map_err(transport)?;
         let mut link: Box<dyn Stream> = match &self.tls {
             None => Box::new(link),
-            Some(tls) => tls.connect(link, host)?,
+            Some(tls) => tls.connect(link, host).map_err(transport)?,
         };
-        timeout(PATIENCE).map_err(|error| error.to_string())?;
+        timeout(READ_TIMEOUT).map_err(transport)?;
         let mut reader = FrameReader::new();
-        let peer = self.greet(&mut *link, &mut reader)?;
+        let peer = self.handshake(&mut *link, &mut reader)?;
         let home = Home { node: peer.node, host: host.clone(), port: peer.client_port };
         self.regions().set_home(self.region, home);
-        let mut asked = self.ask(&mut *link)?;
-        let mut hearing = Hearing::new(self.region, asked);
-        let silent = self.node.settings.replication.repl_timeout_seconds.load(Relaxed).max(1);
-        let (begun, mut heard, mut looked) = (Instant::now(), Instant::now(), Instant::now());
+        let mut current = self.subscribe(&mut *link)?;
+        let mut inbound = CausalDelivery::new(self.region, current);
+        let timeout_seconds =
+            self.node.settings.replication.repl_timeout_seconds.load(Relaxed).max(1);
+        let (begun, mut received, mut ticked) = (Instant::now(), Instant::now(), Instant::now());
         while !self.stop.load(Relaxed) {
-            while let Some((fence, message)) =
-                reader.next_message().map_err(|error| error.to_string())?
-            {
+            while let Some((fence, message)) = reader.next_message().map_err(transport)? {
                 match message {
-                    Message::Tell(tell) => {
-                        if !self.on_tell(&mut hearing, (fence.epoch, &tell), asked)? {
+                    Message::Tell(message) => {
+                        if !self.on_message(&mut inbound, (fence.epoch, &message), current)? {
                             return Ok(());
                         }
                     }
-                    Message::Refuse(refuse) => return Err(refuse.text.to_owned()),
-                    _ => {
-                        return Err(
-                            "it sent a message that is only valid in single-leader mode".to_owned()
-                        );
-                    }
+                    Message::Refuse(refuse) => return Err(LinkError::Refused(refuse.text.into())),
+                    _ => return Err(LinkError::UnexpectedMessage),
                 }
             }
-            if looked.elapsed() < LOOK_EVERY {
+            if ticked.elapsed() < TICK {
                 if receive(&mut *link, &mut reader)? {
-                    heard = Instant::now();
+                    received = Instant::now();
                 }
                 continue;
             }
-            looked = Instant::now();
+            ticked = Instant::now();
             self.tick();
             self.compare(&mut *link)?;
-            if self.stuck > 0 && begun.elapsed() > ASK_ALL_FOR && !self.hears_state() {
-                self.stuck = 0;
+            if self.escalation.relays_all()
+                && begun.elapsed() > RELAY_ALL_FOR
+                && !self.is_transferring()
+            {
+                self.escalation = Escalation::default();
                 return Ok(());
             }
-            if self.regions().is_stuck(&self.node, &mut hearing, wall_ms()) {
-                self.stuck += 1;
-                return Err(NOT_COME.to_owned());
+            if self.regions().is_stalled(&self.node, &mut inbound, wall_ms()) {
+                self.escalation.on_stall();
+                return Err(LinkError::Stalled);
             }
-            let Some(wanted) = self.wanted_of(asked) else {
-                // Another region can't be heard by itself any more; or another reign has begun.
+            let Some(subscription) = self.narrowed(current) else {
                 return Ok(());
             };
-            // Once a region can be heard by itself again nobody else has to tell its records; but who was stuck has asked for all.
-            if wanted != asked && self.stuck == 0 {
-                self.send(&mut *link, &Message::Relay { regions: wanted.relays })?;
-                asked = wanted;
+            // Stop the relaying for members that are reachable again.
+            if subscription != current && !self.escalation.relays_all() {
+                self.send(&mut *link, &Message::Relay { regions: subscription.relays })?;
+                current = subscription;
             }
-            if heard.elapsed() > Duration::from_secs(silent) {
-                return Err("it timed out".to_owned());
+            if received.elapsed() > Duration::from_secs(timeout_seconds) {
+                return Err(LinkError::Timeout);
             }
         }
         Ok(())
     }
 
-    /// Periodic work while the link is up.
     fn tick(&mut self) {
         // Before the tick drops metadata, so that the watch sees its peak.
         self.metadata.poll(&self.node.keyspace);
         self.regions().tick(&self.node, wall_ms());
     }
 
-    /// Takes in a message that was sent in some epoch, and acknowledges it. False: see [`Ear::take`].
-    fn on_tell(
+    /// Merges and acknowledges a message. Returns false if the link must close first.
+    fn on_message(
         &mut self,
-        hearing: &mut Hearing,
-        (epoch, tell): (Epoch, &Tell<'_>),
-        asked: Wanted,
-    ) -> Result<bool, String> {
-        self.regions().on_message(&self.node, self.region, tell, wall_ms());
-        let effects = unpack(tell).ok_or("it sent corrupt data")?;
-        let is_taken = self.take(hearing, &effects, asked)?;
-        if is_taken {
+        inbound: &mut CausalDelivery,
+        (epoch, message): (Epoch, &Tell<'_>),
+        current: Subscription,
+    ) -> Result<bool, LinkError> {
+        self.regions().on_message(&self.node, self.region, message, wall_ms());
+        let effects = decompress(message).ok_or(LinkError::Corrupt)?;
+        let is_delivered = self.deliver(inbound, &effects, current)?;
+        if is_delivered {
             if !std::mem::replace(&mut self.logged_up, true) {
                 let name = self.regions().map().name(self.region);
                 tracing::info!("replication link to \"{name}\" is up");
             }
-            self.baton.carry(|| self.regions().on_told(&self.node, hearing, epoch, tell));
+            self.baton.carry(|| self.regions().on_delivered(&self.node, inbound, epoch, message));
         }
-        Ok(is_taken)
+        Ok(is_delivered)
     }
 
-    fn greet(&self, stream: &mut dyn Stream, reader: &mut FrameReader) -> Result<Peer, String> {
+    fn handshake(
+        &self,
+        stream: &mut dyn Stream,
+        reader: &mut FrameReader,
+    ) -> Result<Peer, LinkError> {
         let Identity { node, cluster } = self.node.replication.identity();
         let own = Hello {
             versions: PEER_VERSIONS,
@@ -265,52 +257,49 @@ impl Ear {
         };
         let (mut out, begun) = (Vec::new(), Instant::now());
         let mut greeting = Greeting::dial(own, self.secret.clone(), &mut out);
-        while begun.elapsed() < GREET_WITHIN {
-            stream.write_all(&out).map_err(|error| error.to_string())?;
+        while begun.elapsed() < HANDSHAKE_TIMEOUT {
+            stream.write_all(&out).map_err(transport)?;
             out.clear();
-            let greeted = greeting.read(reader.unread(), &mut out).map_err(|e| e.to_string())?;
+            let greeted = greeting.read(reader.unread(), &mut out).map_err(transport)?;
             reader.consume(greeted.used);
             if let Some(peer) = greeted.peer {
-                return stream.write_all(&out).map(|()| peer).map_err(|error| error.to_string());
+                return stream.write_all(&out).map(|()| peer).map_err(transport);
             }
             if out.is_empty() {
                 receive(stream, reader)?;
             }
         }
-        Err("it did not respond in time".to_owned())
+        Err(LinkError::HandshakeTimeout)
     }
 
-    /// Who asks, and whose records are to be told. None: this node does not lead.
-    fn wanted(&self) -> Option<Wanted> {
-        let wanted = self.regions().wanted(&self.node, self.region, wall_ms())?;
-        self.node.replication.is_leading().then_some(wanted)
+    /// The subscription needed now; `None` unless this node leads its region.
+    fn subscription(&self) -> Option<Subscription> {
+        let subscription = self.regions().subscription(&self.node, self.region, wall_ms())?;
+        self.node.replication.is_leading().then_some(subscription)
     }
 
-    /// Whether all that there is is being told: it would have to begin anew.
-    fn hears_state(&self) -> bool {
-        self.regions().hears_state(self.region)
+    fn is_transferring(&self) -> bool {
+        self.regions().is_transferring(self.region)
     }
 
-    /// What is wanted by now of what was asked for. None: something else is to be asked for.
-    fn wanted_of(&self, asked: Wanted) -> Option<Wanted> {
-        self.wanted().filter(|wanted| asked.includes(*wanted))
+    /// The subscription needed now, if it is a subset of the `current` one.
+    fn narrowed(&self, current: Subscription) -> Option<Subscription> {
+        self.subscription().filter(|subscription| current.includes(*subscription))
     }
 
-    /// Asks for all that is not here. Returns what [`Ear::wanted`] says.
-    fn ask(&mut self, stream: &mut dyn Stream) -> Result<Wanted, String> {
-        let asked = self.wanted().ok_or("this node is not the leader")?;
-        // If nobody has the records any more, somebody has what came of them.
+    fn subscribe(&mut self, stream: &mut dyn Stream) -> Result<Subscription, LinkError> {
+        let current = self.subscription().ok_or(LinkError::NotLeader)?;
         let regions = self.regions();
-        let wants_state = self.stuck > 1 || regions.is_joining(&self.node);
-        let relays = if self.stuck > 0 { u64::MAX } else { asked.relays };
+        let wants_state = self.escalation.wants_state() || regions.is_joining(&self.node);
+        let relays = if self.escalation.relays_all() { u64::MAX } else { current.relays };
         let names = regions.map().names();
         let listen = Listen {
             region: regions.map().own(),
-            origin: asked.origin,
+            origin: current.origin,
             relays,
-            shards: asked.shards.bits(),
-            serves: asked.serves.bits(),
-            takes: asked.takes.bits(),
+            shards: current.shards.bits(),
+            serves: current.serves.bits(),
+            takes: current.takes.bits(),
             copies: regions.map().copies().unwrap_or(0) as u8,
             wants_state,
             names: names.as_bytes(),
@@ -318,22 +307,22 @@ impl Ear {
         };
         self.send(stream, &Message::Listen(listen))?;
         if wants_state {
-            self.stuck = 0;
+            self.escalation = Escalation::default();
         }
-        Ok(asked)
+        Ok(current)
     }
 
-    /// Goes on with a comparison of what both regions hold.
-    fn compare(&self, stream: &mut dyn Stream) -> Result<(), String> {
-        let question = self.regions().compare(&self.node, self.region, wall_ms());
-        let Some(stripes) = question.map_err(|error| error.to_string())? else { return Ok(()) };
+    /// Advances a running REPLICATION VERIFY.
+    fn compare(&self, stream: &mut dyn Stream) -> Result<(), LinkError> {
+        let request = self.regions().compare(&self.node, self.region, wall_ms());
+        let Some(stripes) = request? else { return Ok(()) };
         self.send(stream, &Message::Compare { stripes: &stripes })
     }
 
-    fn send(&self, stream: &mut dyn Stream, message: &Message<'_>) -> Result<(), String> {
+    fn send(&self, stream: &mut dyn Stream, message: &Message<'_>) -> Result<(), LinkError> {
         let mut out = Vec::new();
         encode(&self.fence(), message, &mut out);
-        stream.write_all(&out).map_err(|error| error.to_string())
+        stream.write_all(&out).map_err(transport)
     }
 
     fn fence(&self) -> Fence {
@@ -342,14 +331,14 @@ impl Ear {
         Fence { cluster, shard: SHARD, epoch, sender: node }
     }
 
-    /// Merges what came, or waits until it can be merged. False: this is to stop before all of it was, or something else than was `asked`
-    /// is to be asked for.
-    fn take(
+    /// Merges all `effects`, waiting as needed. Returns false on shutdown, or if the subscription
+    /// must change.
+    fn deliver(
         &mut self,
-        hearing: &mut Hearing,
+        inbound: &mut CausalDelivery,
         mut effects: &[u8],
-        asked: Wanted,
-    ) -> Result<bool, String> {
+        current: Subscription,
+    ) -> Result<bool, LinkError> {
         let regions = self.regions();
         if !regions.link(self.region).is_up {
             regions.set_link(self.region, None, wall_ms());
@@ -357,60 +346,56 @@ impl Ear {
         let mut since = Instant::now();
         loop {
             let before = effects.len();
-            let heard = self.regions().hear(&self.node, hearing, &mut effects, wall_ms());
-            let goes_on = matches!(heard, Ok(Heard::All | Heard::More));
-            if !goes_on || self.node.log.bytes() > CARRIED_BYTES_MAX {
+            let received = self.regions().deliver(&self.node, inbound, &mut effects, wall_ms());
+            let is_progressing = matches!(received, Ok(Delivery::All | Delivery::More));
+            if !is_progressing || self.node.log.bytes() > QUEUED_BYTES_MAX {
                 self.node.log.pass_on();
             }
             if effects.len() < before {
                 since = Instant::now();
             }
-            match heard.map_err(|error| error.to_string())? {
-                Heard::All => return Ok(true),
-                Heard::More => {}
-                Heard::Lost => {
-                    return Err(
-                        "it has lost data that it had acknowledged; if the data cannot be \
-                         restored, it must be added again (see docs/regions.md)"
-                            .to_owned(),
-                    );
+            match received? {
+                Delivery::All => return Ok(true),
+                Delivery::More => {}
+                Delivery::Lost => return Err(LinkError::SenderLostData),
+                Delivery::NotLeading => return Err(LinkError::Deposed),
+                Delivery::Blocked | Delivery::Paused if self.stop.load(Relaxed) => {
+                    return Ok(false);
                 }
-                Heard::NotLeading => return Err("this node is no longer the leader".to_owned()),
-                Heard::NotYet | Heard::Paused if self.stop.load(Relaxed) => return Ok(false),
-                Heard::Paused => {
+                Delivery::Paused => {
                     since = Instant::now();
                     self.regions().tick(&self.node, wall_ms());
-                    thread::sleep(LOOK_AGAIN);
+                    thread::sleep(RETRY_AFTER);
                 }
-                Heard::NotYet if since.elapsed() > STUCK_AFTER => {
-                    self.stuck += 1;
-                    return Err(NOT_COME.to_owned());
+                Delivery::Blocked if since.elapsed() > STALL_TIMEOUT => {
+                    self.escalation.on_stall();
+                    return Err(LinkError::Stalled);
                 }
-                Heard::NotYet => {
+                Delivery::Blocked => {
                     self.regions().tick(&self.node, wall_ms());
-                    if self.wanted_of(asked).is_none() {
-                        // What this waits for is to come this way now, or does not lie here any more.
+                    if self.narrowed(current).is_none() {
                         return Ok(false);
                     }
-                    thread::sleep(LOOK_AGAIN);
+                    thread::sleep(RETRY_AFTER);
                 }
             }
         }
     }
 }
 
-/// Waits for a moment for more bytes. Whether some came.
-fn receive(stream: &mut dyn Stream, reader: &mut FrameReader) -> Result<bool, String> {
+/// Reads from the socket. Returns false on a timeout.
+fn receive(stream: &mut dyn Stream, reader: &mut FrameReader) -> Result<bool, LinkError> {
     match stream.read(reader.space()) {
-        Ok(0) => Err("it closed the connection".to_owned()),
+        Ok(0) => Err(LinkError::Closed),
         Ok(count) => {
             reader.filled(count);
             Ok(true)
         }
         Err(error) if is_late(&error) || error.kind() == ErrorKind::Interrupted => Ok(false),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(transport(error)),
     }
 }
 
-/// A link of TLS that is read from as a plain one.
-pub(crate) type TlsStream = rustls::StreamOwned<rustls::ClientConnection, TcpStream>;
+fn transport(error: impl ToString) -> LinkError {
+    LinkError::Transport(error.to_string())
+}

@@ -17,7 +17,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/wire", "clock"),
     ("crates/store", "clock"),
     ("crates/log", "clock"),
-    ("crates/replication", "clock wire"),
+    ("crates/replication", "clock store wire"),
     ("crates/cluster", "clock replication"),
     ("crates/commands", "clock store wire"),
     ("crates/script", "wire"),

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use trefoil_commands::{Command, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::regions::{Hint, Regions};
+use trefoil_replica::leaderless::Hint;
+use trefoil_replica::regions::Regions;
 
 use super::fields::{Fields, write_all};
 

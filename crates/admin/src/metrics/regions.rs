@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use trefoil_replica::regions::Link;
+use trefoil_replication::multi_leader::LinkStatus;
 
 use super::metric::{Metric, Number, Samples, Seen, counter, gauge};
 
@@ -22,7 +22,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "trefoil_region_lag_records",
         "Local records not yet sent to the region; absent while it is disconnected.",
-        |seen, out| each(seen, out, |link| link.untold.map(Number::from)),
+        |seen, out| each(seen, out, |link| link.unsent.map(Number::from)),
     )
     .labels(REGION),
     counter(
@@ -54,7 +54,7 @@ pub(super) const METRICS: &[Metric] = &[
 fn each(
     seen: &Seen<'_>,
     out: &mut Samples<'_>,
-    number: impl Fn(&Link) -> Option<Number>,
+    number: impl Fn(&LinkStatus) -> Option<Number>,
 ) -> fmt::Result {
     let Some(regions) = &seen.node.regions else { return Ok(()) };
     for region in regions.map().others() {

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{PoisonError, RwLock};
 
+pub use trefoil_replication::leaderless::{LOCAL, QUORUM, QUORUMS, Quorums, majority, quorum};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 use crate::settings::LagLimits;
@@ -88,51 +89,6 @@ pub struct ReplicationSettings {
 
 /// The words of `n`.
 pub const COPIES: &[&str] = &["all", "2", "3", "4", "5", "6", "7", "8"];
-
-/// The words of `r` and `w`.
-pub const QUORUMS: &[&str] =
-    &["1", "2", "3", "4", "5", "6", "7", "8", "quorum", "all", "local_quorum"];
-/// The index that means a majority.
-pub const QUORUM: u8 = 8;
-const ALL: u8 = 9;
-const LOCAL_QUORUM: u8 = 10;
-
-/// A sentinel above any replica count: a majority of the replicas in the coordinator's zone.
-pub const LOCAL: u8 = 63;
-
-/// Converts an index into [`QUORUMS`] to a number of replicas.
-#[must_use]
-pub fn quorum(word: u8, replicas: usize) -> u8 {
-    match word {
-        QUORUM => majority(replicas) as u8,
-        ALL => replicas as u8,
-        LOCAL_QUORUM => LOCAL,
-        count => count + 1,
-    }
-}
-
-/// The smallest majority of `replicas`.
-#[must_use]
-pub fn majority(replicas: usize) -> usize {
-    replicas / 2 + 1
-}
-
-/// How many replicas take part in a command, the one that runs it included.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Quorums {
-    /// R: the replicas that must respond to a read, or [`LOCAL`].
-    pub reads: u8,
-    /// W: the replicas that must acknowledge a write, or [`LOCAL`].
-    pub writes: u8,
-}
-
-impl Quorums {
-    /// Whether either quorum is restricted to the local zone.
-    #[must_use]
-    pub fn are_local(self) -> bool {
-        [self.reads, self.writes].contains(&LOCAL)
-    }
-}
 
 /// The words of `member-kind`: it holds data and may vote; it votes only.
 pub const MEMBER_KINDS: &[&str] = &["data", "witness"];

@@ -116,7 +116,7 @@ impl Session {
         let (Some(freshness), Some(regions)) = (&self.freshness, &node.regions) else {
             return Quorums { reads, writes };
         };
-        let [r, w] = freshness.quorums.map(|word| Some(regions.quorum.number(word?)));
+        let [r, w] = freshness.quorums.map(|word| Some(regions.quorum.size(word?)));
         Quorums { reads: r.unwrap_or(reads), writes: w.unwrap_or(writes) }
     }
 

@@ -72,7 +72,7 @@ impl Continuity {
             role_generation: node.replication.role_generation(),
             epoch: node.replication.epoch(),
             is_ready: replication_readiness(node).is_ok(),
-            shards: node.regions.as_ref().map(|regions| regions.quorum.here()),
+            shards: node.regions.as_ref().map(|regions| regions.quorum.served()),
         }
     }
 }

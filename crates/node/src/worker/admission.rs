@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use trefoil_commands::{Flags, Group};
-use trefoil_replica::{Held, regions};
+use trefoil_replica::{Held, multi_leader};
 use trefoil_store::txn::Writer;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
@@ -71,7 +71,7 @@ impl Worker {
             return Some(self.reject(session, &not_for_subscribers(entry), out));
         }
         if let Some(regions) = &self.node.regions
-            && let Some(text) = regions::refusal(&self.node, regions, &entry.spec)
+            && let Some(text) = multi_leader::refusal(&self.node, regions, &entry.spec)
         {
             return Some(self.reject(session, text, out));
         }

@@ -149,7 +149,7 @@ impl Worker {
             .regions
             .as_ref()
             .zip(shards)
-            .is_none_or(|(regions, shards)| regions.quorum.here().includes(shards));
+            .is_none_or(|(regions, shards)| regions.quorum.served().includes(shards));
         owns_shards
             && migration.role_generation == node.replication.role_generation()
             && migration.table == node.keyspace.table_of(session.db)

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::{Flags, parse_u64};
 use trefoil_config::settings::FollowerWrites;
-use trefoil_replica::regions::{Home, Nobody};
+use trefoil_replica::leaderless::NoRoute;
+use trefoil_replica::regions::Home;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::slot_of;
 use trefoil_store::walk::shard_of_cursor;
@@ -59,12 +60,12 @@ impl Worker {
                 return None;
             }
         };
-        if regions.quorum.here().includes(shards) {
+        if regions.quorum.served().includes(shards) {
             // A script may use undeclared keys in any shard if this node stores them all.
             let runs_script =
                 entry.runs_script() || session.queue().is_some_and(Queue::runs_script);
             let shows_all =
-                shows_all || (runs_script && regions.quorum.here().includes(Shards::DATA));
+                shows_all || (runs_script && regions.quorum.served().includes(Shards::DATA));
             let is_known = !shows_all && !shards.is_empty();
             session.freshness.get_or_insert_default().shards = is_known.then_some(shards);
             return None;
@@ -79,13 +80,13 @@ impl Worker {
             .home_of((shards, may_spread), (at, lot), |node| session.is_backing_off(node, now_ms));
         let home = match found {
             Ok(home) => home,
-            Err(Nobody::HasAll) if may_spread => {
+            Err(NoRoute::Scattered) if may_spread => {
                 return Some(self.spread(session, entry, args, shards, out));
             }
-            Err(Nobody::HasAll) => {
+            Err(NoRoute::Scattered) => {
                 return Some(self.turn_down_or_abort(session, entry, APART, out));
             }
-            Err(Nobody::IsThere) => {
+            Err(NoRoute::Unreachable) => {
                 return Some(self.turn_down_or_abort(session, entry, AWAY, out));
             }
         };

@@ -46,13 +46,13 @@ impl Worker {
             return (reads > 1).then(|| self.forward(session, entry, kind, out));
         }
         let about = session.freshness.as_ref().and_then(|freshness| freshness.shards);
-        let shards = about.unwrap_or(regions.quorum.here());
+        let shards = about.unwrap_or(regions.quorum.served());
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
-        if let Some(lack) = regions.quorum.lacks(needed, shards) {
+        if let Some(lack) = regions.quorum.unavailable(needed, shards) {
             // Others are about to stand in for those that are away, in whatever zone.
             let is_sloppy = self.node.settings.replication.sloppy.load(Relaxed);
             let may_come =
-                !lack.need.is_local && regions.quorum.lacks(needed, Shards::COMMON).is_none();
+                !lack.need.is_local && regions.quorum.unavailable(needed, Shards::COMMON).is_none();
             if is_sloppy && may_come && self.waits_for_others(session) {
                 return Some(Ran::independent(Flow::Retry));
             }
@@ -62,14 +62,14 @@ impl Worker {
         // Behind the arrival of the command.
         let steady_ms = self.node.control_plane.lease.now_ms();
         if is_write {
-            regions.quorum.on_writes(shards, steady_ms);
+            regions.quorum.on_write(shards, steady_ms);
         }
         if reads <= 1 || entry.spec.flags.has(Flags::ADDS_BLINDLY) {
             return None;
         }
         if regions.quorum.is_leased(reads.into(), shards, steady_ms) {
-            let ends = regions.quorum.lease_ends(shards, steady_ms);
-            if ends && regions.quorum.draw(reads, shards).1 {
+            let ends = regions.quorum.is_lease_expiring(shards, steady_ms);
+            if ends && regions.quorum.request_barrier(reads, shards).1 {
                 self.node.post.wake_peers();
             }
             session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
@@ -89,11 +89,11 @@ impl Worker {
         let regions = self.node.regions.as_ref()?;
         let is_pipelined = session.is_pipelined;
         let freshness = session.freshness.get_or_insert_default();
-        let is_asked = regions.quorum.is_of_reign(freshness.question);
+        let is_asked = regions.quorum.is_current(freshness.question);
         if !is_asked || !freshness.asked_about.includes(shards) {
             // What comes with it may be about anything, and is to have its answer, too.
-            let about = if is_pipelined { regions.quorum.here().with(shards) } else { shards };
-            let (question, is_new) = regions.quorum.draw(reads, about);
+            let about = if is_pipelined { regions.quorum.served().with(shards) } else { shards };
+            let (question, is_new) = regions.quorum.request_barrier(reads, about);
             (freshness.question, freshness.asked_about) = (question, about);
             if is_new {
                 self.node.post.wake_peers();

@@ -6,15 +6,13 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use trefoil_clock::{Dot, Horizon, RegionId};
+use trefoil_clock::RegionId;
+use trefoil_store::Keyspace;
 
 use super::Regions;
-use crate::replica::Replica;
 
 /// Metadata that has not drained after writes waited this long counts as retained.
 const WAIT_MS_MAX: u64 = 5_000;
-/// A replica that lacks records is reported as lagging once its newest one is this old.
-const LAG_MS_MIN: u64 = 2_000;
 /// Keeps a very small `maxmemory` from throttling writes to a trickle.
 const ALLOWANCE_BYTES_MIN: u64 = 4 << 20;
 /// Limits for deferred writes without `maxmemory`: normally, and while metadata is retained.
@@ -37,7 +35,7 @@ pub enum Metadata {
 pub struct Pressure {
     has_absent_replica: AtomicBool,
     /// One bit for each replica that lags.
-    lagging: AtomicU64,
+    pub(crate) lagging: AtomicU64,
     /// Unix time at which writes began to wait; 0 if they don't.
     waiting_since_ms: AtomicU64,
 }
@@ -82,14 +80,13 @@ fn allowance(limit: u64) -> u64 {
 
 impl Regions {
     /// Notices absent replicas and compacts a slice of metadata. Called several times a second.
-    pub(super) fn relieve_pressure(&self, node: &Replica, wall_ms: u64) {
-        let limit = node.settings.maxmemory.load(Relaxed);
-        let has_absent = self.map.others().any(|region| self.is_away(region, wall_ms));
+    pub(crate) fn relieve_pressure(&self, keyspace: &Keyspace, limit: u64, wall_ms: u64) {
+        let has_absent = self.map().others().any(|region| self.is_away(region, wall_ms));
         self.pressure.has_absent_replica.store(has_absent, Relaxed);
-        if limit == 0 || node.keyspace.metadata_memory() <= allowance(limit) {
+        if limit == 0 || keyspace.metadata_memory() <= allowance(limit) {
             self.pressure.waiting_since_ms.store(0, Relaxed);
         }
-        node.keyspace.compact_metadata(match (limit, self.pressure.is_retained(wall_ms)) {
+        keyspace.compact_metadata(match (limit, self.pressure.is_retained(wall_ms)) {
             (0, false) => DEFERRED_BYTES_MAX,
             (0, true) => RETAINED_DEFERRED_BYTES_MAX,
             // Half, so that deferred writes alone never make a write wait.
@@ -101,8 +98,8 @@ impl Regions {
     /// Says why metadata can't be dropped and what the operator can do, for the `-OOM` error.
     pub fn retention_reason(&self) -> String {
         let names = |is_blocking: &dyn Fn(&RegionId) -> bool| {
-            let blocking = self.map.others().filter(is_blocking);
-            blocking.map(|region| self.map.name(region)).collect::<Vec<_>>().join(", ")
+            let blocking = self.map().others().filter(is_blocking);
+            blocking.map(|region| self.map().name(region)).collect::<Vec<_>>().join(", ")
         };
         let unreachable = names(&|region| !self.link(*region).is_up);
         if !unreachable.is_empty() {
@@ -120,19 +117,6 @@ impl Regions {
                 "for lagging replicas: {lagging}. Check REPLICATION LAG, or raise maxmemory."
             ),
         }
-    }
-
-    /// Records which replicas have not acknowledged writes that this node has had for a while.
-    pub(super) fn note_lagging(&self, node: &Replica, horizon: &Horizon, wall_ms: u64) {
-        let clock = node.keyspace.clock();
-        let mut lagging = 0;
-        for (region, (holds, shards)) in self.map.others().zip(horizon.told()) {
-            let is_late = |end: Dot| {
-                !holds.covers(end) && holds.end(end.origin).millis() + LAG_MS_MIN < wall_ms
-            };
-            lagging |= u64::from(clock.within(shards).ends().any(is_late)) << region.0;
-        }
-        self.pressure.lagging.store(lagging, Relaxed);
     }
 }
 

@@ -1,154 +1,156 @@
-//! REPLICATION VERIFY: whether other regions hold the same as this one, stripe by stripe, while all go on writing.
+//! REPLICATION VERIFY: compares stripe digests with each peer while writes continue.
 //!
-//! A stripe that was written to a moment ago can't be compared and is asked for again; one that is written to all the time is given
-//! up.
+//! A recently written stripe can't be compared. It is retried a few times and then reported as
+//! busy.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use trefoil_clock::{RegionId, Shards};
+use trefoil_store::Keyspace;
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::Table;
 use trefoil_store::record::{DecodeError, Effect, Note};
 use trefoil_store::txn::{Comparison, compare};
 
-use crate::replica::Replica;
-
-/// Stripes that are asked for with one question.
-const QUESTION_MAX: usize = 16;
-/// Stripes that are asked for and not yet compared: several questions are on their way at once.
-pub(super) const ASKED_MAX: usize = 128;
-/// So many times a stripe is asked for.
+/// Stripes per request.
+const REQUEST_MAX: usize = 16;
+/// Stripes requested from one peer but not yet compared.
+pub(crate) const IN_FLIGHT_MAX: usize = 128;
 const TRIES_MAX: u32 = 5;
 
-/// Whoever wanted to know has gone if he does not fetch it for so long.
+/// How long an unfetched result is kept.
 const KEPT_MS: u64 = 5_000;
 
-/// See the module.
-pub(super) struct Verify {
-    regions: BTreeMap<RegionId, Progress>,
-    /// When all of it was known.
+/// One comparison with all peers.
+pub(crate) struct Verify {
+    peers: BTreeMap<RegionId, Progress>,
     ended_ms: Option<u64>,
 }
 
-/// How far it has come with a region.
 #[derive(Default)]
 struct Progress {
-    /// Stripes that are still to be compared, and how often they were asked for.
+    /// Table, stripe and number of attempts.
     left: VecDeque<(Table, u16, u32)>,
-    asked: VecDeque<(Table, u16, u32)>,
-    /// What was told, and waits until all of it is here.
-    told: VecDeque<Vec<u8>>,
-    seen: Verified,
+    in_flight: VecDeque<(Table, u16, u32)>,
+    /// Encoded digests that wait until the local stripe has caught up with them.
+    digests: VecDeque<Vec<u8>>,
+    result: Verified,
 }
 
-/// What a comparison with a region came to.
+/// The result of a comparison with one peer.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Verified {
-    /// Stripes that hold the same.
+    /// Stripes that match.
     pub same: u64,
-    /// Stripes that were written to all the time.
+    /// Stripes that were written during every attempt.
     pub busy: u64,
-    /// The first key that does not: its table, its name.
+    /// The table and name of the first key that differs.
     pub differs: Option<(Table, Box<[u8]>)>,
 }
 
 impl Verify {
-    /// Of what lies both here and with each of the others.
-    pub(super) fn new(node: &Replica, others: impl Iterator<Item = (RegionId, Shards)>) -> Verify {
-        let tables: Vec<Table> = node.keyspace.tables().collect();
-        let progress = |(region, shards): (_, Shards)| {
-            let is_shared = |stripe: &usize| shards.has(node.keyspace.shard_of(*stripe));
+    /// Compares the given shards with each peer.
+    pub(crate) fn new(
+        keyspace: &Keyspace,
+        others: impl Iterator<Item = (RegionId, Shards)>,
+    ) -> Verify {
+        let tables: Vec<Table> = keyspace.tables().collect();
+        let progress = |(peer, shards): (_, Shards)| {
+            let is_shared = |stripe: &usize| shards.has(keyspace.shard_of(*stripe));
             let stripes = (0..STRIPES).filter(is_shared);
             let left = stripes.flat_map(|at| tables.iter().map(move |it| (*it, at as u16, 0)));
-            (region, Progress { left: left.collect(), ..Progress::default() })
+            (peer, Progress { left: left.collect(), ..Progress::default() })
         };
-        Verify { regions: others.map(progress).collect(), ended_ms: None }
+        Verify { peers: others.map(progress).collect(), ended_ms: None }
     }
 
-    /// What a region is to be asked for next: three bytes for each stripe, its table and its number.
-    pub(super) fn question(&mut self, region: RegionId) -> Option<Vec<u8>> {
-        let progress = self.regions.get_mut(&region)?;
-        let count = progress.left.len().min(QUESTION_MAX);
-        if count == 0 || progress.asked.len() + count > ASKED_MAX {
+    /// The next request to `peer`: a table byte and a little-endian `u16` for each stripe.
+    pub(crate) fn request(&mut self, peer: RegionId) -> Option<Vec<u8>> {
+        let progress = self.peers.get_mut(&peer)?;
+        let count = progress.left.len().min(REQUEST_MAX);
+        if count == 0 || progress.in_flight.len() + count > IN_FLIGHT_MAX {
             return None;
         }
-        let asked: Vec<_> = progress.left.drain(..count).collect();
-        let bytes = asked.iter().flat_map(|&(table, stripe, _)| {
+        let in_flight: Vec<_> = progress.left.drain(..count).collect();
+        let bytes = in_flight.iter().flat_map(|&(table, stripe, _)| {
             let [low, high] = stripe.to_le_bytes();
             [table, low, high]
         });
-        let question = bytes.collect();
-        progress.asked.extend(asked);
-        Some(question)
+        let request = bytes.collect();
+        progress.in_flight.extend(in_flight);
+        Some(request)
     }
 
-    /// A region has told these digests, each encoded.
-    pub(super) fn on_told(&mut self, region: RegionId, digests: Vec<Vec<u8>>) {
-        if let Some(progress) = self.regions.get_mut(&region) {
-            progress.told.extend(digests);
+    pub(crate) fn on_digests(&mut self, peer: RegionId, digests: Vec<Vec<u8>>) {
+        if let Some(progress) = self.peers.get_mut(&peer) {
+            progress.digests.extend(digests);
         }
     }
 
-    /// Compares what a region has told. No exclusive transaction runs meanwhile.
-    pub(super) fn look(&mut self, node: &Replica, region: RegionId) -> Result<(), DecodeError> {
-        let Some(progress) = self.regions.get_mut(&region) else { return Ok(()) };
-        while let Some(told) = progress.told.front() {
-            let Effect::Note(note) = Effect::decode(&mut &told[..])? else { return Ok(()) };
+    /// Checks the peer's digests. The caller holds the shared side of the exclusive gate.
+    pub(crate) fn compare(
+        &mut self,
+        keyspace: &Keyspace,
+        peer: RegionId,
+    ) -> Result<(), DecodeError> {
+        let Some(progress) = self.peers.get_mut(&peer) else { return Ok(()) };
+        while let Some(digests) = progress.digests.front() {
+            let Effect::Note(note) = Effect::decode(&mut &digests[..])? else { return Ok(()) };
             let Note::Digest { table, stripe, .. } = note else { return Ok(()) };
-            let is_it = |asked: &(Table, u16, u32)| (asked.0, asked.1) == (table, stripe);
-            let Some(at) = progress.asked.iter().position(is_it) else {
-                progress.told.pop_front();
+            let is_it =
+                |in_flight: &(Table, u16, u32)| (in_flight.0, in_flight.1) == (table, stripe);
+            let Some(at) = progress.in_flight.iter().position(is_it) else {
+                progress.digests.pop_front();
                 continue;
             };
-            let comparison = compare(&node.keyspace, &note)?;
+            let comparison = compare(keyspace, &note)?;
             if comparison == Comparison::TooEarly {
                 return Ok(());
             }
-            progress.told.pop_front();
-            let tries = progress.asked.remove(at).map_or(0, |asked| asked.2);
+            progress.digests.pop_front();
+            let tries = progress.in_flight.remove(at).map_or(0, |in_flight| in_flight.2);
             match comparison {
-                Comparison::Same => progress.seen.same += 1,
+                Comparison::Same => progress.result.same += 1,
                 Comparison::Differs(key) => {
-                    progress.seen.differs.get_or_insert((table, key));
+                    progress.result.differs.get_or_insert((table, key));
                 }
-                _ if tries >= TRIES_MAX => progress.seen.busy += 1,
+                _ if tries >= TRIES_MAX => progress.result.busy += 1,
                 _ => progress.left.push_back((table, stripe, tries + 1)),
             }
         }
         Ok(())
     }
 
-    /// A link is gone: what was asked over it is asked again.
-    pub(super) fn leave(&mut self, region: RegionId) {
-        if let Some(progress) = self.regions.get_mut(&region) {
-            progress.told.clear();
-            progress.left.extend(progress.asked.drain(..));
+    /// Requeues the requests that were lost with the link.
+    pub(crate) fn on_disconnect(&mut self, peer: RegionId) {
+        if let Some(progress) = self.peers.get_mut(&peer) {
+            progress.digests.clear();
+            progress.left.extend(progress.in_flight.drain(..));
         }
     }
 
-    /// Whether nobody wants to know any more what it came to.
-    pub(super) fn is_forgotten(&self, wall_ms: u64) -> bool {
+    pub(crate) fn has_expired(&self, wall_ms: u64) -> bool {
         self.ended_ms.is_some_and(|ended| wall_ms > ended + KEPT_MS)
     }
 
-    /// Whether all has just come to be known.
-    pub(super) fn ends(&mut self, is_up: impl Fn(RegionId) -> bool, wall_ms: u64) -> bool {
-        let ends = self.ended_ms.is_none() && self.end(is_up).is_some();
-        if ends {
+    /// Returns true once, when the results become complete.
+    pub(crate) fn poll_finished(&mut self, is_up: impl Fn(RegionId) -> bool, wall_ms: u64) -> bool {
+        let has_finished = self.ended_ms.is_none() && self.results(is_up).is_some();
+        if has_finished {
             self.ended_ms = Some(wall_ms);
         }
-        ends
+        has_finished
     }
 
-    /// What it came to for each region, once that is known of all that can be heard.
-    pub(super) fn end(
+    /// The results, once all reachable peers are done.
+    pub(crate) fn results(
         &self,
         is_up: impl Fn(RegionId) -> bool,
     ) -> Option<Vec<(RegionId, Verified)>> {
-        let is_done = |(region, progress): (&RegionId, &Progress)| {
-            !is_up(*region) || (progress.left.is_empty() && progress.asked.is_empty())
+        let is_done = |(peer, progress): (&RegionId, &Progress)| {
+            !is_up(*peer) || (progress.left.is_empty() && progress.in_flight.is_empty())
         };
-        let rows = self.regions.iter().map(|(region, progress)| (*region, progress.seen.clone()));
-        self.regions.iter().all(is_done).then(|| rows.collect())
+        let rows = self.peers.iter().map(|(peer, progress)| (*peer, progress.result.clone()));
+        self.peers.iter().all(is_done).then(|| rows.collect())
     }
 }

@@ -52,9 +52,9 @@ impl Replica {
         // A follower shows what its leader has let go.
         let regions = self.regions.as_ref().filter(|_| self.replication.is_leading());
         let remote = regions.map_or(remote, |regions| {
-            let said = holders.and_then(|holders| Some(regions.quorum.number(holders.word?)));
+            let said = holders.and_then(|holders| Some(regions.quorum.size(holders.word?)));
             let shards = holders.and_then(|holders| holders.shards);
-            let shards = shards.unwrap_or_else(|| regions.quorum.here());
+            let shards = shards.unwrap_or_else(|| regions.quorum.served());
             let replicas = said.unwrap_or_else(|| self.quorums().writes);
             remote.min(regions.quorum.released(replicas.into(), shards, || self.keyspace.written()))
         });
@@ -62,7 +62,7 @@ impl Replica {
         // shows what they did not get.
         let by_log = remote < Lsn(u64::MAX)
             || self.control_plane.lease.is_required()
-            || regions.is_some_and(|regions| regions.quorum.gates());
+            || regions.is_some_and(|regions| regions.quorum.waits_for_acks());
         match self.log.fsync() {
             Fsync::Everysec | Fsync::No if !by_log => remote,
             _ => self.acknowledged().min(remote),
@@ -74,7 +74,7 @@ impl Replica {
     pub fn lets_go(&self, before: Lsn) -> bool {
         let Some(regions) = &self.regions else { return self.released() > before };
         let holders = |word| WriteQuorum { word: Some(word), shards: None };
-        let fewest = regions.quorum.fewest().map(holders);
+        let fewest = regions.quorum.weakest_write_level().map(holders);
         fewest.is_none_or(|fewest| self.released_by(Some(fewest)) > before)
     }
 
@@ -108,6 +108,6 @@ impl Replica {
     #[must_use]
     pub fn waits_for_others(&self) -> bool {
         self.replication.gates()
-            || self.regions.as_ref().is_some_and(|regions| regions.quorum.gates())
+            || self.regions.as_ref().is_some_and(|regions| regions.quorum.waits_for_acks())
     }
 }

@@ -64,7 +64,7 @@ impl Replica {
         self.timing.set_threshold_ms(self.settings.timing.latency_from_ms.load(Relaxed));
         self.decide_notice();
         if let Some(regions) = &self.regions {
-            regions.quorum.gate(self.settings.replication.write_quorum.load(Relaxed));
+            regions.quorum.require_acks(self.settings.replication.write_quorum.load(Relaxed));
         }
         self.replication.ask_to_reconfigure();
         self.host.wake_peers();

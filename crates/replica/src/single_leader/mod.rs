@@ -14,11 +14,10 @@ mod link;
 mod recovering;
 mod report;
 mod snapshots;
+mod subscribers;
 mod tail;
-mod telling;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
-mod throttle;
 mod transition;
 
 use std::collections::BTreeMap;
@@ -44,7 +43,7 @@ use leading::Leading;
 use link::Inbound;
 pub use link::Outbound;
 use recovering::RecoveryDriver;
-use telling::Tellings;
+use subscribers::Subscribers;
 use transition::Transition;
 
 /// How long a greeting may take.
@@ -112,7 +111,7 @@ pub struct Peers<D: Disk> {
     waits_from: Option<Lsn>,
     agreed: ControlState,
     intact: LogIntegrity,
-    tellings: Tellings<D>,
+    subscribers: Subscribers<D>,
 }
 
 /// What this node does with others now.
@@ -161,7 +160,7 @@ impl<D: Disk> Peers<D> {
             waits_from: None,
             agreed: ControlState::default(),
             intact,
-            tellings: Tellings::default(),
+            subscribers: Subscribers::default(),
         };
         // Nobody has seen anything of the data yet.
         peers.replica.replication.set_ready(false);
@@ -192,7 +191,7 @@ impl<D: Disk> Peers<D> {
         }
         self.read_links();
         self.tell_progress();
-        self.tell_regions();
+        self.ship_log();
         self.on_timeouts();
         self.advance_handover();
         self.advance_transition();
@@ -226,7 +225,7 @@ impl<D: Disk> Peers<D> {
         let change = changing.then_some(self.now_ms + CHANGE_POLL_MS);
         let greetings = self.inbound.values().filter(|link| link.greeting.is_some());
         let greeting = greetings.map(|link| link.since_ms + GREETING_MS_MAX).min();
-        [core, change, greeting, self.tells_at_ms(), Some(self.report_at_ms)]
+        [core, change, greeting, self.shipping_deadline(), Some(self.report_at_ms)]
             .into_iter()
             .flatten()
             .min()
@@ -466,7 +465,7 @@ impl<D: Disk> Peers<D> {
 
     fn on_message(&mut self, link: LinkId, fence: &Fence, message: &Message<'_>) {
         if let (Part::Leading(_), Message::Listen(listen)) = (&self.part, message) {
-            return self.on_listener(link, listen);
+            return self.on_subscribe(link, listen);
         }
         if let Message::Compare { stripes } = message {
             return self.on_compare(link, stripes);
@@ -474,7 +473,7 @@ impl<D: Disk> Peers<D> {
         if let Message::Relay { regions } = message {
             return self.on_relay(link, *regions);
         }
-        if let Some(peer) = self.tellings.unannounced.remove(&link)
+        if let Some(peer) = self.subscribers.unannounced.remove(&link)
             && matches!(self.part, Part::Leading(_))
         {
             self.on_follower_link(link, peer);
@@ -526,7 +525,7 @@ impl<D: Disk> Peers<D> {
         let late = |(id, link): &(&LinkId, &Inbound)| {
             let since_ms = match link.greeting {
                 Some(_) => link.since_ms,
-                None if self.tellings.unannounced.contains_key(id) => link.since_ms,
+                None if self.subscribers.unannounced.contains_key(id) => link.since_ms,
                 None if leads || link.dialled => return false,
                 None => link.heard_ms,
             };

@@ -82,7 +82,7 @@ impl<D: Disk> Peers<D> {
     /// At the start: goes on in the last epoch.
     pub(super) fn resume_leading(&mut self, committed: Lsn) {
         if let Some(regions) = &self.replica.regions {
-            regions.begin_reign(&self.replica, (self.options.wall_ms)());
+            regions.begin_epoch(&self.replica, (self.options.wall_ms)());
         }
         Peers::<D>::publish_role(&self.replica, Role::Leading);
         self.begin_leading(self.replica.replication.epochs(), committed, None);
@@ -311,7 +311,7 @@ impl<D: Disk> Peers<D> {
             let run = Run { base: stamp, count: 1, start: 0, len: bytes.len() };
             replica.log.push(LogBatch { runs: vec![run], bytes });
             if let Some(regions) = &replica.regions {
-                regions.begin_reign(replica, wall_ms);
+                regions.begin_epoch(replica, wall_ms);
             }
             Peers::<D>::publish_role(replica, Role::Leading);
         });

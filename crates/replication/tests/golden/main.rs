@@ -6,18 +6,24 @@
 mod describe;
 mod follower_stage;
 mod leader_stage;
+mod leaderless_stage;
 mod line;
+mod multi_leader_stage;
 
 use std::path::{Path, PathBuf};
 
 use follower_stage::FollowerStage;
 use leader_stage::LeaderStage;
+use leaderless_stage::LeaderlessStage;
 use line::Line;
+use multi_leader_stage::MultiLeaderStage;
 
 /// The core that a script plays with.
 enum Stage {
     Leader(Box<LeaderStage>),
     Follower(Box<FollowerStage>),
+    MultiLeader(Box<MultiLeaderStage>),
+    Leaderless(Box<LeaderlessStage>),
 }
 
 impl Stage {
@@ -26,7 +32,9 @@ impl Stage {
         match line.word.as_str() {
             "leader" => Stage::Leader(Box::new(LeaderStage::new(line))),
             "follower" => Stage::Follower(Box::new(FollowerStage::new(line))),
-            other => panic!("a script begins with a leader or a follower, not {other:?}"),
+            "multi-leader" => Stage::MultiLeader(Box::new(MultiLeaderStage::new(line))),
+            "leaderless" => Stage::Leaderless(Box::new(LeaderlessStage::new(line))),
+            other => panic!("unknown core {other:?}"),
         }
     }
 
@@ -34,6 +42,8 @@ impl Stage {
         match self {
             Stage::Leader(stage) => stage.play(line),
             Stage::Follower(stage) => stage.play(line),
+            Stage::MultiLeader(stage) => stage.play(line),
+            Stage::Leaderless(stage) => stage.play(line),
         }
     }
 }
@@ -128,6 +138,11 @@ golden! {
     what_a_predecessor_may_have_committed_is_held_by_those_who_stay
     what_is_safe_is_not_cut
     who_may_not_lead_is_not_believed
+
+    a_read_waits_for_a_barrier_or_uses_a_lease
+    a_shard_is_copied_announced_and_caught_up
+    a_write_becomes_stable_in_two_rounds
+    a_write_waits_for_its_quorum_and_for_leaseholders
 }
 
 #[test]

@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 
 use trefoil_clock::{Epoch, Lsn, RegionId, Shards, VersionVector};
 use trefoil_log::FaultDisk;
-use trefoil_replica::regions::{Ends, Heard, Hearing, Says, Speaker, Wanted};
+use trefoil_replica::multi_leader::{Delivery, LogBounds, WalSender};
+use trefoil_replication::leaderless::Header;
+use trefoil_replication::multi_leader::{CausalDelivery, LinkError, Subscription};
 use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{Listen, Tell};
 
@@ -32,13 +34,13 @@ pub(super) struct Link {
 
 /// What is said over one connection.
 struct Talk {
-    speaker: Speaker<FaultDisk>,
-    hearing: Hearing,
-    asked: Wanted,
+    sender: WalSender<FaultDisk>,
+    delivery: CausalDelivery,
+    asked: Subscription,
     messages: VecDeque<Message>,
-    said: Says,
+    said: Header,
     waits_since_ms: Option<u64>,
-    /// What the listener is made to think that the speaker holds.
+    /// What the listener is made to think that the sender holds.
     pub(super) told: Told,
 }
 
@@ -46,7 +48,7 @@ struct Talk {
 struct Message {
     epoch: Epoch,
     end: Lsn,
-    says: Says,
+    says: Header,
     /// What is still to be taken in.
     effects: Vec<u8>,
     is_new: bool,
@@ -54,14 +56,14 @@ struct Message {
 
 impl Message {
     fn tell(&self) -> Tell<'_> {
-        Tell { end: self.end, ..self.says.tell() }
+        Tell { end: self.end, ..self.says.to_message() }
     }
 }
 
 /// For who spoils what is told.
 #[derive(Default)]
 pub(super) struct Told {
-    /// What the speaker held with the last record.
+    /// What the sender held with the last record.
     pub(super) clock: Option<VersionVector>,
     /// Records of his own that were told.
     pub(super) records: u64,
@@ -100,49 +102,49 @@ impl Link {
         regions: &[Region],
         now_ms: u64,
         defect: Defect,
-    ) -> Result<Option<Heard>, String> {
+    ) -> Result<Option<Delivery>, String> {
         let [to, from] = [self.to, self.from].map(|at| &regions[at as usize]);
         let (node, own_ms) = (to.node(), to.now_ms());
         let id = RegionId(self.from);
         if self.is_severed(now_ms) {
-            to.regions().set_link(id, Some("it is cut".to_owned()), own_ms);
+            to.regions().set_link(id, Some(LinkError::Closed), own_ms);
             return Ok(None);
         }
-        let wanted = to.regions().wanted(node, id, own_ms).ok_or("it does not lead")?;
+        let wanted = to.regions().subscription(node, id, own_ms).ok_or("it does not lead")?;
         if self.talk.as_ref().is_some_and(|talk| !talk.asked.includes(wanted)) {
             self.cut();
         }
         let Some(talk) = &mut self.talk else {
-            to.regions().leave(node, id);
+            to.regions().on_disconnect(node, id);
             self.talk = Some(self.connect(to, from, wanted)?);
             to.regions().set_link(id, None, own_ms);
-            return Ok(Some(Heard::More));
+            return Ok(Some(Delivery::More));
         };
-        if to.regions().is_stuck(node, &mut talk.hearing, own_ms) {
+        if to.regions().is_stalled(node, &mut talk.delivery, own_ms) {
             self.get_stuck(to);
-            return Ok(Some(Heard::NotYet));
+            return Ok(Some(Delivery::Blocked));
         }
         if talk.asked != wanted && self.stuck == 0 {
             talk.asked = wanted;
-            talk.speaker.relay(wanted.relays);
+            talk.sender.relay(wanted.relays);
         }
         // It may have to read far before it tells anything.
-        let is_told = talk.speak(from, to, defect)? || talk.speaker.has_more();
+        let is_told = talk.speak(from, to, defect)? || talk.sender.has_more();
         let Some(message) = talk.messages.front_mut() else {
-            return Ok(is_told.then_some(Heard::More));
+            return Ok(is_told.then_some(Delivery::More));
         };
         if std::mem::take(&mut message.is_new) {
             to.regions().on_message(node, id, &message.tell(), own_ms);
             if defect == Defect::HoldsUnheard {
-                to.regions().on_told(node, &talk.hearing, message.epoch, &message.tell());
+                to.regions().on_delivered(node, &talk.delivery, message.epoch, &message.tell());
             }
         }
         let mut rest = &message.effects[..];
-        let heard = to.regions().hear(node, &mut talk.hearing, &mut rest, own_ms);
+        let heard = to.regions().deliver(node, &mut talk.delivery, &mut rest, own_ms);
         let heard = heard.map_err(|error| error.to_string())?;
         if defect == Defect::MergedUnowed {
             for shard in Shards::ALL.iter() {
-                to.regions().quorum.merging((None, shard), || Lsn::ZERO, || ());
+                to.regions().quorum.track_merge((None, shard), || Lsn::ZERO, || ());
             }
         }
         let taken = message.effects.len() - rest.len();
@@ -150,12 +152,12 @@ impl Link {
         if message.effects.is_empty()
             && let Some(message) = talk.messages.pop_front()
         {
-            to.regions().on_told(node, &talk.hearing, message.epoch, &message.tell());
+            to.regions().on_delivered(node, &talk.delivery, message.epoch, &message.tell());
         }
-        if heard != Heard::NotYet || taken > 0 {
+        if heard != Delivery::Blocked || taken > 0 {
             talk.waits_since_ms = None;
         }
-        if heard == Heard::NotYet
+        if heard == Delivery::Blocked
             && now_ms > *talk.waits_since_ms.get_or_insert(now_ms) + STUCK_AFTER_MS
         {
             self.get_stuck(to);
@@ -167,10 +169,10 @@ impl Link {
     fn get_stuck(&mut self, to: &Region) {
         self.stuck += 1;
         self.cut();
-        to.regions().leave(to.node(), RegionId(self.from));
+        to.regions().on_disconnect(to.node(), RegionId(self.from));
     }
 
-    fn connect(&mut self, to: &Region, from: &Region, asked: Wanted) -> Result<Talk, String> {
+    fn connect(&mut self, to: &Region, from: &Region, asked: Subscription) -> Result<Talk, String> {
         let names = to.regions().map().names();
         let listen = Listen {
             region: RegionId(self.to),
@@ -187,11 +189,13 @@ impl Link {
         if listen.wants_state {
             self.stuck = 0;
         }
-        let speaker = Speaker::new(from.node(), from.disk.clone(), &listen)?;
-        let speaker = speaker.in_steps_of(STATE_BATCH_LEN);
-        let (hearing, messages) = (Hearing::new(RegionId(self.from), asked), VecDeque::new());
-        let (waits_since_ms, told, said) = (None, Told::default(), Says::default());
-        Ok(Talk { speaker, hearing, asked, messages, said, waits_since_ms, told })
+        let sender = WalSender::new(from.node(), from.disk.clone(), &listen)
+            .map_err(|error| error.to_string())?;
+        let sender = sender.in_steps_of(STATE_BATCH_LEN);
+        let (delivery, messages) =
+            (CausalDelivery::new(RegionId(self.from), asked), VecDeque::new());
+        let (waits_since_ms, told, said) = (None, Told::default(), Header::default());
+        Ok(Talk { sender, delivery, asked, messages, said, waits_since_ms, told })
     }
 }
 
@@ -200,34 +204,37 @@ impl Talk {
     fn speak(&mut self, from: &Region, to: &Region, defect: Defect) -> Result<bool, String> {
         let log = &from.node().log;
         // No snapshot frees what is still to be told after a state.
-        log.set_needed_after(self.speaker.needed());
+        log.set_needed_after(self.sender.needed());
         let Some(written) = log.written_end().filter(|_| self.messages.len() < MESSAGES_MAX) else {
             return Ok(false);
         };
-        let (kept, mut effects) = (log.durable(), Vec::new());
-        let ends = Ends { written: &written, up_to: log.appended(), kept };
-        self.speaker.tell(from.node(), ends, &mut effects)?;
-        if self.speaker.has_claims() {
+        let (durable, mut effects) = (log.durable(), Vec::new());
+        let ends = LogBounds { written: &written, up_to: log.appended(), durable };
+        self.sender.poll(from.node(), ends, &mut effects).map_err(|error| error.to_string())?;
+        self.sender.validate();
+        self.delivery.validate();
+        if self.sender.has_pending_report() {
             // With `fsync no` nobody else would ask for one.
             log.want_sync();
         }
-        let (end, quorum) = (self.speaker.told(), &from.regions().quorum);
+        let (end, mut quorum) = (self.sender.sent(), from.regions().quorum_core());
         let told = if defect == Defect::AnswersUnasked { Lsn(u64::MAX) } else { end };
         let acknowledged = match defect {
             Defect::HoldsInMemory => Lsn(u64::MAX),
             _ => from.node().acknowledged(),
         };
-        let says = quorum.says(RegionId(to.number()), told, acknowledged, true);
-        let (asks, wants_leases) = quorum.question(steady_ms());
-        let says = Says { asks, wants_leases, ..says };
+        let says = quorum.respond(RegionId(to.number()), told, acknowledged);
+        let (asks, wants_leases) = quorum.next_barrier(steady_ms());
+        drop(quorum);
+        let says = Header { waits: true, asks, wants_leases, ..says };
         let says = match defect {
-            Defect::LeasesUnpromised if says.answers > 0 => Says { leases: Shards::ALL, ..says },
+            Defect::LeasesUnpromised if says.answers > 0 => Header { leases: Shards::ALL, ..says },
             _ => says,
         };
         if std::mem::replace(&mut self.said, says) == says && effects.is_empty() {
             return Ok(false);
         }
-        self.speaker.name(&mut effects);
+        self.sender.flush_dots(&mut effects);
         let effects = spoil(defect, effects, &mut self.told, (from, to));
         let epoch = from.node().replication.epoch();
         self.messages.push_back(Message { epoch, end, says, effects, is_new: true });

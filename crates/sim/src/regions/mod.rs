@@ -15,7 +15,7 @@ mod sabotage;
 use trefoil_clock::{Lsn, RegionId};
 use trefoil_config::settings::Fsync;
 use trefoil_log::FaultDisk;
-use trefoil_replica::regions::Heard;
+use trefoil_replica::multi_leader::Delivery;
 
 use crate::data::Line;
 use crate::dice::Dice;
@@ -474,8 +474,10 @@ impl World {
         let heard = link.go_on(&self.regions, self.now_ms, self.defect);
         self.met.stuck += u64::from(link.stuck > before);
         match heard {
-            Ok(Some(Heard::Lost)) => self.fail(format!("region {to} lacks what it said it holds")),
-            Ok(heard) => Ok(matches!(heard, Some(Heard::All | Heard::More))),
+            Ok(Some(Delivery::Lost)) => {
+                self.fail(format!("region {to} lacks what it said it holds"))
+            }
+            Ok(heard) => Ok(matches!(heard, Some(Delivery::All | Delivery::More))),
             Err(trouble) => self.fail(format!("region {from} can't tell region {to}: {trouble}")),
         }
     }
@@ -534,7 +536,7 @@ impl World {
                 let moves = checks::up(&self.regions).map(|region| {
                     let (regions, keyspace) = (region.regions(), &region.node().keyspace);
                     let unsettled = keyspace.unsettled();
-                    (region.is_arranged(), regions.taking(), unsettled, keyspace.holdings())
+                    (region.is_arranged(), regions.import(), unsettled, keyspace.holdings())
                 });
                 let behind = checks::behind(&self.regions).unwrap_or_default();
                 format!("they never heard all: {behind} {:?}", moves.collect::<Vec<_>>())

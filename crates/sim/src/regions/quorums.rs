@@ -80,7 +80,7 @@ impl Quorums {
         let is_writer = self.writer.is_none_or(|writer| writer == at) || region.place.joins;
         let writes = dice.one_in(if is_writer { 2 } else { 30 });
         let shard = region.shard_of(REGISTER);
-        let (question, _) = region.regions().quorum.draw(region.majority(), shard);
+        let (question, _) = region.regions().quorum.request_barrier(region.majority(), shard);
         let is_blind = match self.defect {
             Defect::WritesBlindly => writes,
             Defect::ReadsBlindly => !writes,
@@ -147,7 +147,7 @@ impl Quorums {
         if region.life().refuses() {
             return Ok(());
         }
-        region.regions().quorum.on_writes(region.shard_of(REGISTER), steady_ms());
+        region.regions().quorum.on_write(region.shard_of(REGISTER), steady_ms());
         let line = Line::new(format!("SET {REGISTER} {name}"));
         let Some(lsn) = region.life().run(now_ms, DB, &[line], dice) else { return Ok(()) };
         let keyspace = &region.node().keyspace;

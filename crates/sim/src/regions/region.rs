@@ -9,7 +9,8 @@ use trefoil_config::settings::{Fsync, majority};
 use trefoil_log::FaultDisk;
 use trefoil_node::node::Node;
 use trefoil_replica::recovery::StartError;
-use trefoil_replica::regions::{Link, Regions};
+use trefoil_replica::regions::Regions;
+use trefoil_replication::multi_leader::LinkStatus;
 
 use crate::data::Line;
 use crate::dice::Dice;
@@ -72,7 +73,7 @@ impl Region {
         let (life, report) = Life::begin(&self.disk, setting, dice)?;
         life.node.control_plane.lease.set_clock(steady_ms);
         self.life = Some(life);
-        self.regions().begin_reign(self.node(), self.now_ms());
+        self.regions().begin_epoch(self.node(), self.now_ms());
         Ok(report.snapshot_lsn.0 > 0)
     }
 
@@ -163,7 +164,7 @@ impl Region {
         })
     }
 
-    pub(super) fn link(&self, other: RegionId) -> Link {
+    pub(super) fn link(&self, other: RegionId) -> LinkStatus {
         self.regions().link(other)
     }
 
@@ -199,6 +200,7 @@ impl Region {
 
     pub(super) fn tick(&mut self) {
         self.regions().tick(self.node(), self.now_ms());
+        self.regions().validate();
     }
 
     pub(super) fn expire(&mut self, steps: u64) {

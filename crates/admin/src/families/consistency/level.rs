@@ -61,7 +61,7 @@ fn consistency(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if let (Some(writes), Some(regions)) =
         (said.as_ref().and_then(|said| said.writes), &node.regions)
     {
-        regions.quorum.gate(writes);
+        regions.quorum.require_acks(writes);
     }
     // What others told for the command before this one need not be enough for the next.
     call.session.on_received();
@@ -131,7 +131,7 @@ fn count(node: &Node, word: &[u8]) -> Result<u8, CommandError> {
     };
     let replicas = regions.quorum.replicas();
     let known = QUORUMS.iter().position(|it| word.eq_ignore_ascii_case(it.as_bytes()));
-    let is_there = |word: &u8| regions.quorum.need(regions.quorum.number(*word)).needed <= replicas;
+    let is_there = |word: &u8| regions.quorum.need(regions.quorum.size(*word)).needed <= replicas;
     let known = known.map(|at| at as u8).filter(is_there);
     known.ok_or_else(|| {
         CommandError::Detailed(format!(

@@ -6,8 +6,9 @@ use trefoil_clock::{Epoch, Lsn, Shards};
 use trefoil_config::settings::Quorums;
 use trefoil_node::node::Node;
 use trefoil_replica::good_followers;
-use trefoil_replica::regions::{Link, Regions};
+use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
+use trefoil_replication::multi_leader::LinkStatus;
 
 use super::sections::InfoContext;
 use super::text::Lines;
@@ -157,18 +158,18 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("quorum_r", regions.quorum.need(reads).needed);
     lines.field("quorum_w", regions.quorum.need(writes).needed);
     lines.field("replicas", regions.quorum.replicas());
-    lines.field("replicas_reachable", regions.quorum.reachable(regions.quorum.here()));
+    lines.field("replicas_reachable", regions.quorum.reachable(regions.quorum.served()));
     if let (Some(holdings), true) = (node.keyspace.holdings(), map.copies().is_some()) {
         let belong = map.shards_of(map.own()).among(Shards::DATA);
-        lines.field("shards", regions.quorum.here().len());
+        lines.field("shards", regions.quorum.served().len());
         lines.field("shards_to_come", belong.without(holdings.serves).len());
         lines.field("shards_to_go", holdings.serves.without(belong).len());
-        let (coming, step) = regions.taking().unwrap_or((0, "none"));
+        let (coming, step) = regions.import().unwrap_or((0, "none"));
         lines.field("shards_coming", format!("count={coming},step={step}"));
         lines.field("shards_kept_for_others", holdings.keeps.len());
     }
     for after_ms in [0, 10, 100] {
-        if let Some(missed) = regions.quorum.missed(node.quorums(), after_ms) {
+        if let Some(missed) = regions.quorum_core().stale_reads(node.quorums(), after_ms) {
             lines.field(&format!("stale_reads_per_million_after_{after_ms}_ms"), missed);
         }
     }
@@ -177,11 +178,11 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("region_conflicts", conflicts);
     lines.field("region_conflict_handler_failures", trefoil_replica::regions::handler_failures());
     for region in map.others() {
-        let Link { is_up, trouble, last_ms, records, .. } = regions.link(region);
+        let LinkStatus { is_up, last_error, last_ms, records, .. } = regions.link(region);
         let state = if is_up { "up" } else { "down" };
         let line = format!("state={state},records={records},last_record_ms={last_ms}");
         lines.field(&format!("region_{}", map.name(region)), line);
-        if let Some(trouble) = trouble {
+        if let Some(trouble) = last_error.map(|error| error.to_string()) {
             let trouble = trouble.replace(['\r', '\n'], " ");
             lines.field(&format!("region_{}_trouble", map.name(region)), trouble);
         }

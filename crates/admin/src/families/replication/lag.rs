@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::regions::{Link, Regions};
+use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState};
+use trefoil_replication::multi_leader::LinkStatus;
 
 use super::ABOUT;
 use crate::families::fields::{Fields, write_all};
@@ -68,17 +69,18 @@ fn of_follower(row: &FollowerRow) -> Fields {
 /// Other regions: what is heard of them, and what they are still to be told.
 fn of_regions(regions: &Regions) -> Vec<Fields> {
     let row = |region| {
-        let Link { is_up, trouble, last_ms, records, states, untold, .. } = regions.link(region);
+        let LinkStatus { is_up, last_error, last_ms, records, states, unsent, .. } =
+            regions.link(region);
         let mut fields = Fields::default();
         fields.text("region", regions.map().name(region));
         fields.text("state", if is_up { "streaming" } else { "down" });
         fields.number("heard-records", records);
         fields.number("heard-states", states);
         fields.optional("heard-last-ms", Some(last_ms).filter(|&ms| ms > 0));
-        fields.optional("lag-records", untold);
+        fields.optional("lag-records", unsent);
         let ahead_ms = regions.ahead_ms(region).map(|ms| ms.max(0).cast_unsigned());
         fields.optional("clock-ahead-ms", ahead_ms);
-        if let Some(trouble) = trouble {
+        if let Some(trouble) = last_error.map(|error| error.to_string()) {
             fields.text("trouble", trouble);
         }
         fields

@@ -7,9 +7,10 @@ use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::regions::{Quorum, Regions};
+use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, LinkState, Role};
 use trefoil_replica::wal::LogHealth;
+use trefoil_replication::leaderless::Watermarks;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks};
 
 use super::{ABOUT, lag};
@@ -46,10 +47,10 @@ fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if let Some(regions) = &node.regions {
         let Quorums { reads, writes } = node.quorums();
         fields.number("replicas", regions.quorum.replicas() as u64);
-        fields.number("reachable", regions.quorum.reachable(regions.quorum.here()) as u64);
+        fields.number("reachable", regions.quorum.reachable(regions.quorum.served()) as u64);
         fields.number("r", regions.quorum.need(reads).needed as u64);
         fields.number("w", regions.quorum.need(writes).needed as u64);
-        let missed = |after_ms| regions.quorum.missed(node.quorums(), after_ms);
+        let missed = |after_ms| regions.quorum_core().stale_reads(node.quorums(), after_ms);
         fields.optional("stale-reads-per-million-at-once", missed(0));
         fields.optional("stale-reads-per-million-after-10-ms", missed(10));
     }
@@ -114,7 +115,7 @@ fn writes(node: &Node) -> &'static str {
 }
 
 fn lacks_replicas(node: &Node) -> bool {
-    let lacks = |quorum: &Quorum| quorum.lacks(node.quorums(), quorum.here()).is_some();
+    let lacks = |quorum: &Watermarks| quorum.unavailable(node.quorums(), quorum.served()).is_some();
     node.regions.as_ref().is_some_and(|regions| lacks(&regions.quorum))
 }
 

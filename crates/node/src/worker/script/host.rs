@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::Shards;
 use trefoil_commands::{Flags, Group};
-use trefoil_replica::regions;
+use trefoil_replica::multi_leader;
 use trefoil_replica::wal::LogHealth;
 use trefoil_script::{Abort, Host, LogLevel};
 use trefoil_store::key::shard_of_slot;
@@ -164,7 +164,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
     fn admit_in_region(&self, entry: &Entry, args: Args<'_>) -> Result<(), &'static str> {
         let node = &*self.worker.node;
         let Some(regions) = &node.regions else { return Ok(()) };
-        if let Some(refusal) = regions::refusal(node, regions, &entry.spec) {
+        if let Some(refusal) = multi_leader::refusal(node, regions, &entry.spec) {
             return Err(refusal);
         }
         if regions.map().copies().is_none() {
@@ -172,7 +172,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         }
         // The quorums of this call cover only the shards that it was routed by.
         let routed = self.session.freshness.as_ref().and_then(|freshness| freshness.shards);
-        let shards = routed.unwrap_or_else(|| regions.quorum.here());
+        let shards = routed.unwrap_or_else(|| regions.quorum.served());
         if matches!(entry.run, Run::Data(..))
             && entry.spec.keys.is_empty()
             && !shards.includes(Shards::DATA)

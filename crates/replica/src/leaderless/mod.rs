@@ -1,0 +1,8 @@
+//! Drives the cores in [`trefoil_replication::leaderless`], and routes commands to replicas.
+
+mod quorum;
+mod rebalance;
+mod routing;
+
+pub use rebalance::Hint;
+pub use routing::NoRoute;

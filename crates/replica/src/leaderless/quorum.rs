@@ -1,0 +1,104 @@
+//! Feeds link events to the quorum core and wakes the threads that its actions name.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards};
+use trefoil_replication::leaderless::{
+    Delivered, Hedges, LocalLog, Quorum, QuorumAction, Round, RoundInput,
+};
+use trefoil_replication::multi_leader::CausalDelivery;
+use trefoil_wire::peer::Tell;
+
+use crate::regions::Regions;
+use crate::replica::Replica;
+
+impl Regions {
+    /// Runs one event, and executes its actions after unlocking the core.
+    pub(crate) fn drive_quorum(
+        &self,
+        replica: &Replica,
+        event: impl FnOnce(&mut Quorum, &mut Vec<QuorumAction>),
+    ) {
+        let (mut actions, mut sends) = (Vec::new(), false);
+        event(&mut self.quorum_core(), &mut actions);
+        for action in actions {
+            match action {
+                QuorumAction::ReleaseReplies => replica.host.wake_waiting(),
+                QuorumAction::ResumeReads => replica.resume_reads(),
+                QuorumAction::Send => sends = true,
+                // If the record is not logged yet, the log thread wakes the sender.
+                QuorumAction::AcknowledgeAfter(lsn) => sends |= lsn <= replica.acknowledged(),
+            }
+        }
+        if sends {
+            replica.host.wake_peers();
+        }
+    }
+
+    pub(crate) fn on_header(&self, replica: &Replica, peer: RegionId, message: &Tell<'_>) {
+        self.quorum.require_acks(replica.settings.replication.write_quorum.load(Relaxed));
+        let last = || replica.keyspace.sequencer().last_lsn();
+        let log = LocalLog {
+            // With w=1, replies don't wait for the log.
+            end: if self.quorum.waits_for_acks() { replica.acknowledged() } else { last() },
+            epoch: replica.replication.epoch(),
+            last: &last,
+            steady_ms: replica.control_plane.lease.now_ms(),
+        };
+        self.drive_quorum(replica, |core, out| core.on_message(peer, message, &log, out));
+    }
+
+    /// All records of a message were delivered. `epoch` is the sender's.
+    pub fn on_delivered(
+        &self,
+        replica: &Replica,
+        link: &CausalDelivery,
+        epoch: Epoch,
+        message: &Tell<'_>,
+    ) {
+        if message.waits || message.answers > 0 {
+            let delivered = Delivered {
+                at: Position { epoch, lsn: if message.waits { message.end } else { Lsn::ZERO } },
+                clock: link.sender_clock().cloned().unwrap_or_default(),
+                answers: message.answers,
+                leases: Shards::of_bits(message.leases),
+            };
+            self.quorum_core().on_delivered(link.peer, delivered);
+        } else if !self.quorum_core().has_delivered() {
+            return;
+        }
+        let clock = replica.keyspace.clock();
+        // Read after the clock: a merge that it covers holds this lock until its record is queued.
+        let merged = self.merger().last;
+        let steady_ms = replica.control_plane.lease.now_ms();
+        self.drive_quorum(replica, |core, out| core.on_merged(&clock, merged, steady_ms, out));
+    }
+
+    pub(crate) fn begin_round(
+        &self,
+        replica: &Replica,
+        hedges: &mut Hedges,
+        commit: Lsn,
+        now_ms: u64,
+    ) -> Round {
+        let input = RoundInput {
+            now_ms,
+            steady_ms: replica.control_plane.lease.now_ms(),
+            commit,
+            written: replica.keyspace.written(),
+            stored: replica.keyspace.holdings().map_or(Shards::COMMON, |owned| owned.serves),
+            may_answer: replica.control_plane.lease.holds(),
+        };
+        Round::begin(&mut self.quorum_core(), hedges, input)
+    }
+}
+
+impl Replica {
+    /// Retries the commands that wait for remote records or responses.
+    pub(crate) fn resume_reads(&self) {
+        self.replication.note_change();
+        if self.replication.is_change_expected() {
+            self.host.wake_waiting();
+        }
+    }
+}

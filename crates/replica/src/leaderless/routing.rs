@@ -1,0 +1,107 @@
+//! Chooses the replicas that run a command whose shards this node does not serve.
+
+use std::sync::Arc;
+
+use trefoil_clock::{NodeId, RegionId, Shards};
+
+use crate::regions::{Home, Regions};
+use crate::sync::lock;
+
+/// Why no single node can run a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NoRoute {
+    /// No node serves all of its shards.
+    Scattered,
+    /// The nodes that serve them are down.
+    Unreachable,
+}
+
+impl Regions {
+    /// Records the client address of a peer or of this node.
+    pub fn set_home(&self, peer: RegionId, home: Home) {
+        lock(&self.homes).insert(peer, Arc::new(home));
+    }
+
+    /// The reachable nodes that commands may be forwarded to. Empty unless the data is sharded.
+    #[must_use]
+    pub fn forwarding_targets(&self) -> Vec<Arc<Home>> {
+        if self.map().copies().is_none() {
+            return Vec::new();
+        }
+        let homes = lock(&self.homes).clone();
+        let up = self.map().others().filter(|peer| self.link(*peer).is_up);
+        up.filter_map(|peer| homes.get(&peer).cloned()).collect()
+    }
+
+    /// Divides `shards` among few nodes, preferring this zone. `None` if a shard is unreachable.
+    pub fn spread(&self, mut shards: Shards) -> Option<Vec<(Arc<Home>, Shards)>> {
+        let homes = lock(&self.homes).clone();
+        let serves = |peer: &RegionId| match *peer == self.map().own() {
+            true => self.quorum.served(),
+            false if self.link(*peer).is_up => self.quorum.served_by(*peer),
+            false => Shards::NONE,
+        };
+        let mut spread = Vec::new();
+        while !shards.is_empty() {
+            // A peer that is handing a shard over refuses commands for it.
+            let belongs = |peer: &RegionId| match *peer == self.map().own() {
+                true => serves(peer),
+                false => serves(peer).among(self.map().shards_of(*peer)),
+            };
+            let is_home = homes.keys().any(|it| !belongs(it).among(shards).is_empty());
+            let have = |peer: &RegionId| match is_home {
+                true => belongs(peer).among(shards),
+                false => serves(peer).among(shards),
+            };
+            // This node comes first, so that a client sees its own latest writes.
+            let (own, is_first) = (self.map().own(), spread.is_empty());
+            let first = homes.keys().find(|it| is_first && **it == own && !have(it).is_empty());
+            let rank = |peer: &&RegionId| {
+                let len = have(peer).len();
+                (len > 0 && self.map().is_near(**peer), len)
+            };
+            let next = first.or_else(|| homes.keys().max_by_key(rank))?;
+            let part = have(next);
+            if part.is_empty() {
+                return None;
+            }
+            spread.push((Arc::clone(&homes[next]), part));
+            shards = shards.without(part);
+        }
+        Some(spread)
+    }
+
+    /// Picks a peer that serves `shards`: the `preferred` one, or else one by `seed`, from this
+    /// zone if possible. Peers that are moving shards are a last resort. A command that
+    /// `may_spread` is split rather than sent to another zone.
+    pub fn home_of(
+        &self,
+        (shards, may_spread): (Shards, bool),
+        (preferred, seed): (Option<NodeId>, u64),
+        is_backing_off: impl Fn(NodeId) -> bool,
+    ) -> Result<Arc<Home>, NoRoute> {
+        let is_far = |peer: &RegionId| !self.map().is_near(*peer);
+        let may_spread = may_spread && shards.len() > 1;
+        let has_all = |peer: &RegionId| {
+            self.quorum.served_by(*peer).includes(shards) && !(may_spread && is_far(peer))
+        };
+        let mut have = self.map().others().filter(has_all);
+        let error = if shards.len() > 1 { NoRoute::Scattered } else { NoRoute::Unreachable };
+        let Some(first) = have.next() else { return Err(error) };
+        let homes = lock(&self.homes);
+        let is_up = |peer: &RegionId| self.link(*peer).is_up;
+        let up = std::iter::once(first).chain(have).filter(is_up);
+        let up = up.filter_map(|peer| Some((peer, homes.get(&peer)?)));
+        let (moving, ready): (Vec<_>, Vec<_>) =
+            up.filter(|(_, home)| !is_backing_off(home.node)).partition(|(peer, _)| {
+                self.quorum.is_importing(*peer) || !self.map().shards_of(*peer).includes(shards)
+            });
+        let homes = if ready.is_empty() { moving } else { ready };
+        let preferred = homes.iter().find(|(_, home)| Some(home.node) == preferred).copied();
+        let (far, near): (Vec<_>, Vec<_>) = homes.into_iter().partition(|(it, _)| is_far(it));
+        let homes = if near.is_empty() { far } else { near };
+        let drawn = || homes.get(seed as usize % homes.len().max(1)).copied();
+        let home = preferred.or_else(drawn).map(|(_, home)| Arc::clone(home));
+        home.ok_or(if may_spread { error } else { NoRoute::Unreachable })
+    }
+}

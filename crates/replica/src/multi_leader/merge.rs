@@ -1,0 +1,340 @@
+//! Applies a link's records to the keyspace, as causal delivery allows.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Dot, RegionId, Shards};
+use trefoil_config::event_classes;
+use trefoil_replication::multi_leader::{CausalDelivery, ReceiverView, Verdict};
+use trefoil_store::Keyspace;
+use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
+use trefoil_store::record::{DecodeError, Effect, Note, Run};
+use trefoil_store::txn::{
+    Foreign, Merged, Writer, hold, merge, merge_catalog_state, merge_state, prefetch_told,
+    set_handler,
+};
+
+use crate::notify;
+use crate::outbox::Kind;
+use crate::regions::{Merger, Regions};
+use crate::replica::Replica;
+
+/// Limits on the work done under the merge lock at a time.
+const SLICE_RECORDS: usize = 128;
+const SLICE_BYTES: usize = 32 << 10;
+
+/// How far a message's records were delivered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Delivery {
+    /// All of them.
+    All,
+    /// A slice of them; call again at once.
+    More,
+    /// The next one waits for its dependencies, the exclusive gate or the log.
+    Blocked,
+    /// The next one's timestamp is in the future, or writes are paused.
+    Paused,
+    /// This node does not lead its region.
+    NotLeading,
+    /// The sender has lost acknowledged records, so its writes can't be merged.
+    Lost,
+}
+
+impl Merger {
+    pub(super) fn deliver(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        link: &mut CausalDelivery,
+        records: &mut &[u8],
+        wall_ms: u64,
+    ) -> Result<Delivery, DecodeError> {
+        self.writer.now_ms = wall_ms;
+        let (before, mut ahead) = (records.len(), records.len());
+        for _ in 0..SLICE_RECORDS {
+            if records.len() == ahead {
+                ahead -= prefetch_told(&replica.keyspace, records);
+            }
+            if records.is_empty() {
+                return Ok(Delivery::All);
+            }
+            if !replica.replication.is_leading() {
+                return Ok(Delivery::NotLeading);
+            }
+            if are_writes_paused(replica, wall_ms) {
+                return Ok(Delivery::Paused);
+            }
+            let is_current = link.subscription.departures == self.rebalancer.departures();
+            let has_gate = self.gate.is_inside() || self.reserved_by.is_some();
+            if !is_current || !has_gate || replica.log.is_behind() {
+                return Ok(Delivery::Blocked);
+            }
+            let mut rest = *records;
+            let Effect::Note(note) = Effect::decode(&mut rest)? else {
+                return Err(DecodeError::NotAPut);
+            };
+            match self.deliver_note(replica, regions, link, &note)? {
+                Delivery::More => *records = rest,
+                other => return Ok(other),
+            }
+            if before - records.len() >= SLICE_BYTES {
+                break;
+            }
+        }
+        Ok(Delivery::More)
+    }
+
+    /// Returns [`Delivery::More`] if the note was consumed.
+    fn deliver_note(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        link: &mut CausalDelivery,
+        note: &Note<'_>,
+    ) -> Result<Delivery, DecodeError> {
+        let (keyspace, peer) = (&replica.keyspace, link.peer);
+        match *note {
+            Note::Merged { dot, clock, effects } => {
+                let record = Foreign { dot, clock: link.on_record(dot, clock)?, effects };
+                if !effects.is_empty() {
+                    match self.deliver_record(replica, regions, peer, &record)? {
+                        Delivery::More => {}
+                        other => return Ok(other),
+                    }
+                }
+                link.on_delivered(dot);
+            }
+            Note::Progress { .. } => self.on_report(keyspace, link, RegionProgress::decode(note)?),
+            Note::State { .. } | Note::Holds { .. } if self.is_outdated(keyspace, link) => {
+                return Ok(Delivery::Blocked);
+            }
+            Note::State { clock, stable, stripe, is_new, .. } => {
+                let (shard, clock) = (keyspace.shard_of(stripe.into()), clock_of_bytes(clock)?);
+                let frontier = is_new.then(|| clock_of_bytes(stable)).transpose()?;
+                if let Some(outcome) = self
+                    .check(keyspace, peer, |it| it.check_state(shard, &clock, frontier.as_ref()))
+                {
+                    return Ok(outcome);
+                }
+                let merge = || merge_state(keyspace, &mut self.writer, note);
+                regions.quorum.track_merge(
+                    (None, shard),
+                    || keyspace.sequencer().last_lsn(),
+                    merge,
+                )?;
+                self.rebalancer.on_transfer_part(peer);
+            }
+            Note::Holds { clock } => {
+                let clock = clock_of_bytes(clock)?;
+                self.has_ownership_changed |=
+                    self.rebalancer.peers.on_transfer(&clock, &keyspace.clock());
+                hold(keyspace, &mut self.writer, &clock);
+                link.on_transfer_end();
+                self.rebalancer.on_transfer_end(peer);
+                self.counts.states += 1;
+            }
+            Note::Digest { .. } => {
+                let mut digest = Vec::new();
+                note.encode(&mut digest);
+                self.digests.push(digest);
+            }
+            Note::Handler { dot, name, source } => {
+                let set =
+                    |writer: &mut Writer| set_handler(keyspace, writer, (name, source), Some(dot));
+                let is_newer = keyspace.handler().and_then(|it| it.set_by) < Some(dot);
+                if is_newer && self.exclusively(replica, peer, set).is_none() {
+                    return Ok(Delivery::Blocked);
+                }
+            }
+            Note::Catalog { entries } => {
+                _ = merge_catalog_state(keyspace, &mut self.writer, entries)
+            }
+            _ => return Err(DecodeError::NotAPut),
+        }
+        Ok(Delivery::More)
+    }
+
+    /// Asks causal delivery for a verdict. Returns the outcome, or `None` to merge.
+    fn check(
+        &mut self,
+        keyspace: &Keyspace,
+        sender: RegionId,
+        decide: impl FnOnce(&ReceiverView<'_>) -> Verdict,
+    ) -> Option<Delivery> {
+        let verdict = decide(&ReceiverView {
+            sender,
+            wall_ms: self.writer.now_ms,
+            clock: &|shards| keyspace.clock_within(shards),
+            acknowledged: &|shards| keyspace.held_by_all(shards),
+            own_shards: &|| keyspace.holdings(),
+            peer_shards: &|peer| self.rebalancer.peers.of(peer),
+        });
+        if verdict == Verdict::RestartImport {
+            self.rebalancer.restart_import(sender);
+        }
+        match verdict {
+            Verdict::Merge => None,
+            Verdict::Skip => Some(Delivery::More),
+            Verdict::AwaitDependencies | Verdict::RestartImport => Some(Delivery::Blocked),
+            Verdict::AwaitClock => Some(Delivery::Paused),
+            Verdict::SenderLostData => Some(Delivery::Lost),
+        }
+    }
+
+    /// Whether the local shards have changed since the link opened. State is encoded for them.
+    fn is_outdated(&self, keyspace: &Keyspace, link: &CausalDelivery) -> bool {
+        let subscribed = (link.subscription.shards, link.subscription.takes);
+        keyspace
+            .holdings()
+            .is_some_and(|it| self.rebalancer.subscription(link.peer, it) != subscribed)
+    }
+
+    fn on_report(
+        &mut self,
+        keyspace: &Keyspace,
+        link: &mut CausalDelivery,
+        report: RegionProgress,
+    ) {
+        let (peer, shards) = (link.peer, link.subscription.shards);
+        let is_its = |end: &Dot| end.origin.region() == report.origin.region();
+        let (theirs, local) =
+            (report.clock.within(Shards::COMMON), keyspace.clock_within(Shards::COMMON));
+        self.on_announcement(keyspace, peer, report.holdings, theirs.ends().filter(is_its));
+        let is_first = link.on_progress(&report);
+        if is_first {
+            self.rebalancer.peers.on_stream(peer, shards);
+        } else {
+            self.stability.on_report(peer, shards, &report);
+        }
+        let is_current = !is_first
+            && self.stability.covers_epoch_start(&report.clock)
+            && local.ends().filter(is_its).all(|end| theirs.covers(end));
+        self.rebalancer.peers.on_report(peer, &report, is_current);
+        self.has_ownership_changed |= is_current;
+        self.orphans.on_report(peer, report.origin, report.clock);
+    }
+
+    fn on_announcement(
+        &mut self,
+        keyspace: &Keyspace,
+        peer: RegionId,
+        owned: ShardOwnership,
+        since: impl Iterator<Item = Dot>,
+    ) {
+        if self.rebalancer.peers.on_announcement(peer, owned, since) {
+            self.has_ownership_changed = true;
+            if keyspace.holdings().is_some() {
+                self.stability.matrix.set_shards(peer, owned.all());
+            }
+        }
+    }
+
+    fn deliver_record(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        from: RegionId,
+        record: &Foreign<'_>,
+    ) -> Result<Delivery, DecodeError> {
+        let (keyspace, dot) = (&replica.keyspace, record.dot);
+        let (fit, first) = (record.fit(keyspace), Effect::decode(&mut &record.effects[..])?);
+        match self.check(keyspace, from, |view| view.check_record(record, &first, fit)) {
+            Some(Delivery::More) => {}
+            Some(other) => return Ok(other),
+            None if !self.try_merge(replica, regions, from, record)? => {
+                return Ok(Delivery::Blocked);
+            }
+            None => {
+                if matches!(first, Effect::Note(Note::Begins { .. })) {
+                    self.rebalancer.on_epoch_start(dot);
+                }
+                self.counts.records += 1;
+                self.counts.last_ms = dot.stamp.millis();
+                if fit.is_only_kept {
+                    let (records, bytes) = self.hints.entry(dot.origin.shard()).or_default();
+                    *records += 1;
+                    *bytes += record.effects.len() as u64;
+                }
+            }
+        }
+        // This node's own announcements come back after a crash.
+        if let Effect::Note(Note::Lies { holdings }) = first
+            && dot.origin.region() != regions.map().own()
+        {
+            self.on_announcement(keyspace, dot.origin.region(), holdings, std::iter::once(dot));
+        }
+        Ok(Delivery::More)
+    }
+
+    /// Merges a record, under the exclusive gate if it needs that. Returns false to retry later.
+    fn try_merge(
+        &mut self,
+        replica: &Replica,
+        regions: &Regions,
+        from: RegionId,
+        record: &Foreign<'_>,
+    ) -> Result<bool, DecodeError> {
+        let (keyspace, origin) = (&replica.keyspace, record.dot.origin);
+        let merge = |writer: &mut Writer, is_exclusive| {
+            let last = || keyspace.sequencer().last_lsn();
+            let merge = || merge(keyspace, writer, record, is_exclusive);
+            regions.quorum.track_merge((Some(origin.region()), origin.shard()), last, merge)
+        };
+        if self.reserved_by.is_none() {
+            match merge(&mut self.writer, false)? {
+                Merged::Yes(outcome) => {
+                    outcome
+                        .written
+                        .into_iter()
+                        .for_each(|lsn| self.remote_run.add(lsn, record.dot));
+                    return Ok(true);
+                }
+                Merged::TooEarly => return Ok(false),
+                Merged::NeedsAlone => {}
+            }
+        }
+        Ok(self.exclusively(replica, from, |writer| merge(writer, true)).transpose()?.is_some())
+    }
+
+    /// Runs `run` under the exclusive gate. `None` if the gate is busy or this node was deposed.
+    pub(super) fn exclusively<T>(
+        &mut self,
+        replica: &Replica,
+        from: RegionId,
+        run: impl FnOnce(&mut Writer) -> T,
+    ) -> Option<T> {
+        self.reserved_by = Some(from);
+        if !self.gate.try_exclusive(&replica.exclusive) {
+            return None;
+        }
+        self.reserved_by = None;
+        // The role may have changed while this thread was outside the gate.
+        let done = replica.replication.is_leading().then(|| run(&mut self.writer));
+        self.gate.leave_exclusive(&replica.exclusive);
+        done
+    }
+
+    /// Queues the merged records for the log, and notifies subscribers and blocked clients.
+    pub(super) fn publish(&mut self, replica: &Replica) {
+        if !self.writer.log.is_empty() {
+            let classes = replica.settings.notify.load(Relaxed);
+            let events = match event_classes::is_on(classes) {
+                true => notify::of_others(classes, &self.writer.log, &replica.keyspace),
+                false => Vec::new(),
+            };
+            let batch = self.writer.log.take(std::mem::take(&mut self.spare));
+            self.last = batch.runs.last().map_or(self.last, Run::last_lsn);
+            self.spare = replica.log.put(batch);
+            for (channel, payload) in &events {
+                replica.tell(Kind::Plain, channel, payload);
+            }
+        }
+        if !self.writer.arrivals.is_empty() {
+            replica.host.on_arrivals(std::mem::take(&mut self.writer.arrivals));
+        }
+    }
+}
+
+/// Whether CLIENT PAUSE, a handover or an expired leader lease forbids writing.
+pub(super) fn are_writes_paused(replica: &Replica, wall_ms: u64) -> bool {
+    replica.held(wall_ms).is_some() || replica.control_plane.lease.expired_for_ms().is_some()
+}

@@ -1,0 +1,123 @@
+//! Starts an epoch and runs the timers: progress reports, log retention and metadata cleanup.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Epoch, Lsn, Origin, Shards};
+use trefoil_replication::multi_leader::{RemoteRun, Stability};
+use trefoil_store::Keyspace;
+use trefoil_store::crdt::{RegionProgress, ShardOwnership};
+use trefoil_store::txn::{begin_reign, hold};
+
+use super::merge::are_writes_paused;
+use crate::regions::{Merger, Regions, Retention, UnownedKeys};
+use crate::replica::Replica;
+use crate::sync::lock;
+
+/// The interval between progress reports: normally, and while a shard moves.
+const TICK_MS: u64 = 200;
+const MOVING_TICK_MS: u64 = 40;
+/// A peer that lags by fewer progress reports than this is nearly caught up.
+const RECENT: usize = 50;
+
+impl Regions {
+    /// This region's newest known epoch. The log's epochs don't show it if the data was seeded from
+    /// another region.
+    pub(crate) fn newest_epoch(&self, replica: &Replica) -> Epoch {
+        let clock = replica.keyspace.clock();
+        let own = clock.ends().filter(|end| end.origin.region() == self.map().own());
+        own.map(|end| end.origin.epoch()).max().unwrap_or_default()
+    }
+
+    /// This node now leads its region. Called before the epoch's first command, while none runs.
+    pub fn begin_epoch(&self, replica: &Replica, wall_ms: u64) {
+        let mut merger = self.merger();
+        let (keyspace, map) = (&replica.keyspace, self.map());
+        let Some(mut report) = keyspace.standing() else { return };
+        let writers = report.clock.ends().map(|end| end.origin.region());
+        self.quorum_core().begin_epoch(wall_ms);
+        self.quorum_core().on_known_writers(&writers.filter(|it| *it != map.own()).collect());
+        *lock(&self.retention) = Retention::default();
+        *lock(&self.remote_run) = RemoteRun::default();
+        if map.copies().is_some() {
+            // An interrupted import starts again.
+            let holdings = ShardOwnership { takes: Shards::NONE, ..report.holdings };
+            report = report.with_holdings(holdings);
+        }
+        merger.stability = Stability::new(&report, map);
+        for peer in map.others().filter(|_| map.copies().is_some()) {
+            if let Some(owned) = merger.rebalancer.peers.of(peer) {
+                merger.stability.matrix.set_shards(peer, owned.all());
+            }
+        }
+        merger.tick_at_ms = wall_ms + TICK_MS;
+        merger.writer.now_ms = wall_ms;
+        let origin = Origin::of_region(map.own(), replica.replication.epoch());
+        merger.log_progress(keyspace, RegionProgress { origin, ..report });
+        let first = begin_reign(keyspace, &mut merger.writer);
+        merger.stability.on_epoch_start(first);
+        merger.rebalancer.begin_epoch(first);
+        merger.orphans.on_epoch_start(keyspace.ahead());
+        merger.unowned_keys = UnownedKeys::ANYWHERE;
+        merger.remote_run = RemoteRun::default();
+        merger.publish(replica);
+        replica.log.pass_on();
+        self.quorum.set_served(merger.served(keyspace));
+    }
+
+    /// Runs whatever periodic work is due. Called many times a second.
+    pub fn tick(&self, replica: &Replica, wall_ms: u64) {
+        let steady_ms = replica.control_plane.lease.now_ms();
+        self.drive_quorum(replica, |core, out| core.on_timeout(steady_ms, out));
+        self.relieve_pressure(&replica.keyspace, replica.settings.maxmemory.load(Relaxed), wall_ms);
+        let mut merger = self.merger();
+        // The second case is a wall clock that was set back.
+        let is_due = wall_ms >= merger.tick_at_ms || wall_ms + TICK_MS < merger.tick_at_ms;
+        if !(is_due || merger.unowned_keys.is_due(wall_ms)) || merger.reserved_by.is_some() {
+            return;
+        }
+        merger.gate.begin(&replica.exclusive);
+        let may_write = merger.gate.is_inside() && !are_writes_paused(replica, wall_ms);
+        if may_write && replica.replication.is_leading() && !replica.log.is_behind() {
+            let Merger { unowned_keys, writer, .. } = &mut *merger;
+            unowned_keys.clear(&replica.keyspace, writer, wall_ms);
+            if is_due {
+                self.run_timers(replica, &mut merger, wall_ms);
+            }
+            merger.publish(replica);
+            replica.log.pass_on();
+        }
+        replica.wake(merger.gate.end(&replica.exclusive));
+        drop(merger);
+        replica.keyspace.forget_settled();
+    }
+
+    fn run_timers(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {
+        let (keyspace, map) = (&replica.keyspace, self.map());
+        merger.writer.now_ms = wall_ms;
+        if let Some(report) = keyspace.standing().and_then(|it| merger.stability.on_timeout(it)) {
+            merger.log_progress(keyspace, report);
+        }
+        if map.others().any(|peer| merger.rebalancer.is_transferring(peer)) {
+            merger.orphans.on_transfer();
+        } else if let Some(orphans) = merger.orphans.on_timeout(wall_ms, map, &keyspace.clock()) {
+            hold(keyspace, &mut merger.writer, &orphans);
+        }
+        self.rebalance(replica, merger, wall_ms);
+        merger.tick_at_ms =
+            wall_ms + if merger.rebalancer.is_busy() { MOVING_TICK_MS } else { TICK_MS };
+        *lock(&self.retention) = retention(&merger.stability, keyspace);
+        self.pressure
+            .lagging
+            .store(merger.stability.lagging(map, &keyspace.clock(), wall_ms), Relaxed);
+    }
+}
+
+/// A peer's stream can resume at the newest local progress report that its version vector covers.
+fn retention(stability: &Stability, keyspace: &Keyspace) -> Retention {
+    let holds = |(clock, shards)| keyspace.reached_by(clock, shards).map(|lsn| Lsn(lsn.0 - 1));
+    let needed: Vec<Option<Lsn>> = stability.matrix.told().map(holds).collect();
+    let by_all = needed.iter().map(|lsn| lsn.unwrap_or(Lsn::ZERO)).min().unwrap_or_default();
+    let recent = keyspace.stood_before(RECENT).unwrap_or_default();
+    let by_best = needed.into_iter().flatten().filter(|lsn| *lsn >= recent).max();
+    Retention { by_all, by_best }
+}

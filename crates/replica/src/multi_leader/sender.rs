@@ -1,0 +1,363 @@
+//! The WAL sender: reads the log for one peer, and falls back to a state transfer.
+
+use std::collections::VecDeque;
+
+use thiserror::Error;
+use trefoil_clock::{Hlc, Lsn, Shards, VersionVector};
+use trefoil_log::{Disk, TailError, TailReader, WrittenEnd};
+use trefoil_replication::multi_leader::{LogFilter, Refusal, SenderView, TransferPlan};
+use trefoil_store::crdt::clock_of_bytes;
+use trefoil_store::key::STRIPES;
+use trefoil_store::record::DecodeError;
+use trefoil_store::record::codec::TABLES;
+use trefoil_store::txn::tell_digest;
+use trefoil_wire::peer::Listen;
+
+use super::state_transfer::{Sent, StateTransfer, served};
+use crate::data_dir::stream;
+use crate::regions::verify::IN_FLIGHT_MAX;
+use crate::replica::Replica;
+use crate::sync::lock;
+
+/// Bytes of log read per step.
+const READ_MAX: u64 = 1 << 20;
+/// Bytes of state sampled per step.
+const BATCH_LEN: usize = 32 << 10;
+/// A shorter run of remote records is cheaper to read than to seek past.
+const SKIPPED_MIN: u64 = 64;
+/// A timestamp that seeks to the last segment.
+const LAST_SEGMENT: Hlc = Hlc(u64::MAX);
+/// The log must exceed the state by this many bytes to justify a transfer.
+const STATE_LEN_MIN: f64 = 64e6;
+
+/// Produces the records for one outbound link.
+pub struct WalSender<D: Disk> {
+    disk: D,
+    filter: LogFilter,
+    /// The subscribed shards, and those that the receiver is importing.
+    shards: Shards,
+    takes: Shards,
+    reader: TailReader<D>,
+    /// The timestamp of the last seek; `None` before the first read.
+    began: Option<Hlc>,
+    has_more: bool,
+    /// A running transfer, which pauses the log stream.
+    state: Option<StateTransfer>,
+    batch_len: usize,
+    skipped_min: u64,
+    /// The log after this record must be retained until the receiver has caught up.
+    needed: Option<Lsn>,
+    /// Stripes whose digests the receiver has requested.
+    compared: VecDeque<(u8, u16)>,
+}
+
+/// The limits on what a sender may read.
+#[derive(Clone, Copy, Debug)]
+pub struct LogBounds<'e> {
+    /// The end of the log's files.
+    pub written: &'e WrittenEnd,
+    /// The newest record that may be sent.
+    pub up_to: Lsn,
+    /// The newest record that no crash or failover can lose.
+    pub durable: Lsn,
+}
+
+impl<D: Disk> WalSender<D> {
+    /// Accepts a subscription.
+    ///
+    /// # Errors
+    /// It is malformed, or the receiver has lost data.
+    pub fn new(replica: &Replica, disk: D, listen: &Listen<'_>) -> Result<WalSender<D>, Refusal> {
+        let theirs = clock_of_bytes(listen.clock).map_err(|_| Refusal::InvalidClock)?;
+        let regions = replica.regions.as_ref().expect("a node of several regions");
+        let (map, peer) = (regions.map(), listen.region);
+        let informed = map.gives_up_the_same(listen.names).then_some(listen.origin);
+        regions.merger().orphans.on_subscribe(peer, informed);
+        regions.quorum_core().on_subscribe(peer, map.names().as_bytes() == listen.names);
+        let (shards, takes) = (Shards::of_bits(listen.shards), Shards::of_bits(listen.takes));
+        let view = SenderView {
+            clock: &replica.keyspace.clock(),
+            acknowledged: &replica.keyspace.held_by_all(Shards::of_bits(listen.serves)),
+            is_sharded: map.copies().is_some(),
+            is_state_smaller: is_state_smaller(replica, &theirs, shards.without(takes)),
+        };
+        let transfer = view.on_subscribe(listen, &theirs)?;
+        let filter = LogFilter::new(listen.origin, listen.relays, theirs);
+        let mut sender = WalSender {
+            filter: if view.is_sharded { filter.within(shards) } else { filter },
+            shards,
+            takes,
+            reader: reader(replica, &disk),
+            disk,
+            began: None,
+            has_more: true,
+            state: None,
+            batch_len: BATCH_LEN,
+            skipped_min: SKIPPED_MIN,
+            needed: None,
+            compared: VecDeque::new(),
+        };
+        if let Some(plan) = transfer {
+            sender.begin_transfer(replica, plan);
+        }
+        Ok(sender)
+    }
+
+    /// For simulations: samples state in steps of `bytes`, and skips even the shortest runs.
+    #[must_use]
+    pub fn in_steps_of(mut self, bytes: usize) -> WalSender<D> {
+        (self.batch_len, self.skipped_min) = (bytes, 1);
+        self.state.iter_mut().for_each(|state| state.batch_len = bytes);
+        self
+    }
+
+    /// Appends the next records, state or digests to `out`.
+    ///
+    /// # Errors
+    /// The log can't be read.
+    pub fn poll(
+        &mut self,
+        replica: &Replica,
+        bounds: LogBounds<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), SendError> {
+        self.poll_stream(replica, bounds, out)?;
+        let regions = replica.regions.as_ref().expect("a node of several regions");
+        while let Some(&(table, stripe)) = self.compared.front() {
+            if regions
+                .with_shared_gate(replica, || tell_digest(&replica.keyspace, table, stripe, out))
+                .is_none()
+            {
+                break;
+            }
+            self.compared.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Appends the dots of skipped records. Every message must end with them.
+    pub fn flush_dots(&mut self, out: &mut Vec<u8>) {
+        self.filter.flush_dots(out);
+    }
+
+    /// Stops relaying for all but these members.
+    pub fn relay(&mut self, regions: u64) {
+        self.filter.relay(regions);
+    }
+
+    /// Queues the stripes of a digest request.
+    pub fn compare(&mut self, stripes: &[u8]) {
+        let stripes = stripes.chunks_exact(3).map(|it| (it[0], u16::from_le_bytes([it[1], it[2]])));
+        let known = stripes.filter(|&(table, at)| table < TABLES && usize::from(at) < STRIPES);
+        self.compared.extend(known.take(IN_FLIGHT_MAX.saturating_sub(self.compared.len())));
+        self.has_more = true;
+    }
+
+    fn poll_stream(
+        &mut self,
+        replica: &Replica,
+        bounds: LogBounds<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), SendError> {
+        let Some(state) = &mut self.state else {
+            let read = self.read(replica, bounds, out);
+            let is_gone = matches!(read, Err(SendError::Read(TailError::Gone { .. })));
+            if is_gone && self.filter.abandon_hints() {
+                (self.reader, self.began) = (reader(replica, &self.disk), None);
+                self.has_more = true;
+                return Ok(());
+            }
+            let needs_state = if is_gone { self.shards } else { self.filter.needs_state() };
+            if !needs_state.is_empty() {
+                // If those shards were dropped, only a full transfer gets the stream past them.
+                let is_here = !needs_state.among(served(replica)).is_empty();
+                let shards = if is_here { needs_state } else { self.shards };
+                self.begin_transfer(replica, TransferPlan { shards, new: self.takes });
+                return Ok(());
+            }
+            out.extend(self.filter.take_report(bounds.durable).into_iter().flatten());
+            return read;
+        };
+        match state.read(replica, bounds.durable, out) {
+            Sent::Part => self.has_more = true,
+            Sent::Nothing => {
+                self.has_more = false;
+                replica.log.want_sync();
+            }
+            Sent::All => {
+                self.filter.restart_from(state.clock());
+                self.reader = reader(replica, &self.disk);
+                (self.state, self.began, self.has_more) = (None, None, true);
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_transfer(&mut self, replica: &Replica, plan: TransferPlan) {
+        let state = StateTransfer::new(replica, plan, self.batch_len);
+        // The transfer also covers whatever the filter has read but not sent.
+        self.filter.restart_from(&VersionVector::default());
+        let mut receiver_clock = self.filter.receiver_clock().clone();
+        receiver_clock.join(state.clock());
+        self.needed =
+            replica.keyspace.reached_by(&receiver_clock, self.shards).map(|lsn| Lsn(lsn.0 - 1));
+        (self.state, self.has_more) = (Some(state), true);
+    }
+
+    fn read(
+        &mut self,
+        replica: &Replica,
+        bounds: LogBounds<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), SendError> {
+        let LogBounds { written, up_to, .. } = bounds;
+        if written.lsn == Lsn::ZERO || up_to == Lsn::ZERO {
+            self.has_more = false;
+            return Ok(());
+        }
+        if self.began.is_none() && !self.resume(replica, written) {
+            self.seek(written, LAST_SEGMENT)?;
+        }
+        self.skip(replica, bounds)?;
+        let (mut damage, filter) = (None, &mut self.filter);
+        let read = self.reader.read(written, up_to, READ_MAX, |run| {
+            for record in run.records() {
+                let result = record
+                    .map_err(|error| SendError::Frame(error.into()))
+                    .and_then(|it| Ok(filter.on_record((it.lsn, it.hlc), it.effects, out)?));
+                damage = damage.take().or(result.err());
+            }
+        });
+        if let Some(damage) = damage {
+            return Err(damage);
+        }
+        self.has_more = read?.more;
+        self.needed.take_if(|_| !self.has_more && self.filter.has_started());
+        if self.filter.take_rewind() || !(self.has_more || self.filter.has_started()) {
+            out.clear();
+            self.has_more = self.seek(written, self.began.unwrap_or_default())?;
+        }
+        Ok(())
+    }
+
+    /// Seeks to the end of the log if only the dots of the remaining records are needed.
+    fn skip(
+        &mut self,
+        replica: &Replica,
+        LogBounds { written, up_to, .. }: LogBounds<'_>,
+    ) -> Result<(), TailError> {
+        let after = self.reader.after();
+        if up_to < written.lsn || written.lsn.0 < after.0 + self.skipped_min {
+            return Ok(());
+        }
+        let remote_run =
+            lock(&replica.regions.as_ref().expect("a node of several regions").remote_run);
+        let skips =
+            remote_run.dots(after, written.lsn).is_some_and(|dots| self.filter.skip_remote(dots));
+        drop(remote_run);
+        if skips { self.reader.seek(written, written.lsn) } else { Ok(()) }
+    }
+
+    /// Seeks to the receiver's position, if it is known. The filter rewinds if that is too late.
+    fn resume(&mut self, replica: &Replica, written: &WrittenEnd) -> bool {
+        let reached = replica.keyspace.reached_by(self.filter.receiver_clock(), self.shards);
+        let resumes = reached.is_some_and(|lsn| self.reader.seek(written, Lsn(lsn.0 - 1)).is_ok());
+        self.began = resumes.then_some(LAST_SEGMENT);
+        resumes
+    }
+
+    /// Seeks to the previous segment. Returns false if there is none.
+    fn seek(&mut self, written: &WrittenEnd, before: Hlc) -> Result<bool, SendError> {
+        let began = self.reader.seek_time(written, before)?;
+        Ok(self.began.replace(began) != Some(began))
+    }
+
+    /// Whether another poll would make progress now.
+    #[must_use]
+    pub fn has_more(&self) -> bool {
+        self.has_more
+    }
+
+    /// Whether the last poll reached the end of the log.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        !self.has_more && self.compared.is_empty() && self.sent() > Lsn::ZERO
+    }
+
+    /// The shards of the running transfer, if it serves only the receiver's import.
+    #[must_use]
+    pub fn imported_shards(&self) -> Option<Shards> {
+        let data = self.state.as_ref()?.shards().among(Shards::DATA);
+        (!data.is_empty() && self.takes.includes(data)).then_some(data)
+    }
+
+    /// The subscribed shards.
+    #[must_use]
+    pub fn shards(&self) -> Shards {
+        self.shards
+    }
+
+    /// The socket is full, so no poll is due until it drains.
+    pub fn on_backpressure(&mut self) {
+        self.has_more = false;
+    }
+
+    /// Whether a progress report is waiting for a sync.
+    #[must_use]
+    pub fn has_pending_report(&self) -> bool {
+        self.filter.has_pending_report()
+    }
+
+    /// The last record read.
+    #[must_use]
+    pub fn after(&self) -> Lsn {
+        self.reader.after()
+    }
+
+    /// The last record sent; 0 until the log stream starts, and during a state transfer.
+    #[must_use]
+    pub fn sent(&self) -> Lsn {
+        let reads = self.state.is_none() && self.filter.has_started();
+        if reads { self.reader.after() } else { Lsn::ZERO }
+    }
+
+    /// The record after which the log must be retained, regardless of size limits.
+    #[must_use]
+    pub fn needed(&self) -> Option<Lsn> {
+        self.needed
+    }
+
+    /// Panics if an invariant of the log filter does not hold.
+    pub fn validate(&self) {
+        self.filter.validate();
+    }
+}
+
+fn reader<D: Disk>(replica: &Replica, disk: &D) -> TailReader<D> {
+    TailReader::new(disk.clone(), replica.replication.identity(), stream())
+}
+
+/// Estimates whether the state is much smaller than the log that the receiver lacks.
+fn is_state_smaller(replica: &Replica, receiver_clock: &VersionVector, shards: Shards) -> bool {
+    let log = replica.log.state();
+    let [records, bytes] =
+        [log.end.0 - log.floor.0, log.end_bytes - log.floor_bytes].map(|number| number as f64);
+    let reached =
+        replica.keyspace.reached_by(receiver_clock, shards).map_or(log.floor.0, |lsn| lsn.0);
+    let lacks = log.end.0.saturating_sub(reached) as f64;
+    lacks / records.max(1.0) * bytes > STATE_LEN_MIN + 2.0 * replica.keyspace.memory() as f64
+}
+
+/// Why a sender can't continue.
+#[derive(Debug, Error)]
+pub enum SendError {
+    /// A segment can't be read.
+    #[error("cannot read the write-ahead log: {0}")]
+    Read(#[from] TailError),
+    /// A frame does not divide into records.
+    #[error("cannot read the write-ahead log: {0}")]
+    Frame(Box<dyn std::error::Error>),
+    /// A record's effects are malformed.
+    #[error("cannot read the write-ahead log: {0}")]
+    Record(#[from] DecodeError),
+}

@@ -1,0 +1,79 @@
+//! The state under the merge lock. Receiver threads take turns, so one record is merged at a time.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Lsn, RegionId, ShardId};
+use trefoil_replication::leaderless::Rebalancer;
+use trefoil_replication::multi_leader::{Orphans, RemoteRun, Stability};
+use trefoil_store::Keyspace;
+use trefoil_store::crdt::RegionProgress;
+use trefoil_store::record::LogBatch;
+use trefoil_store::txn::{Writer, stand};
+
+use super::UnownedKeys;
+use crate::exclusive::GateHandle;
+
+/// The writer for remote records, and the cores whose decisions must be ordered with them.
+pub(crate) struct Merger {
+    pub(crate) writer: Writer,
+    /// An empty batch, kept for its capacity.
+    pub(crate) spare: LogBatch,
+    pub(crate) gate: GateHandle,
+    /// The peer whose next record is waiting for the exclusive gate. Other links wait meanwhile.
+    pub(crate) reserved_by: Option<RegionId>,
+    pub(crate) stability: Stability,
+    pub(crate) orphans: Orphans,
+    pub(crate) rebalancer: Rebalancer,
+    pub(crate) unowned_keys: UnownedKeys,
+    pub(crate) remote_run: RemoteRun,
+    /// When the cores' timers run next.
+    pub(crate) tick_at_ms: u64,
+    /// The last record that the merger queued for the log.
+    pub(crate) last: Lsn,
+    /// Records and bytes kept as hints since this process started.
+    pub(crate) hints: BTreeMap<ShardId, (u64, u64)>,
+    /// Results of the current slice of records, which the receiver takes when it ends.
+    pub(crate) counts: Counts,
+    pub(crate) digests: Vec<Vec<u8>>,
+    pub(crate) has_ownership_changed: bool,
+}
+
+/// Increments for a link's counters.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Counts {
+    pub(crate) records: u64,
+    pub(crate) states: u64,
+    pub(crate) last_ms: u64,
+}
+
+impl Merger {
+    pub(super) fn new(tally: usize, seat: usize) -> Merger {
+        Merger {
+            writer: Writer::new(tally, 1),
+            spare: LogBatch::default(),
+            gate: GateHandle::new(seat),
+            reserved_by: None,
+            stability: Stability::default(),
+            orphans: Orphans::default(),
+            rebalancer: Rebalancer::default(),
+            unowned_keys: UnownedKeys::ANYWHERE,
+            remote_run: RemoteRun::default(),
+            tick_at_ms: 0,
+            last: Lsn::ZERO,
+            hints: BTreeMap::new(),
+            counts: Counts::default(),
+            digests: Vec::new(),
+            has_ownership_changed: false,
+        }
+    }
+
+    /// Whether a link other than the peer's is waiting for the exclusive gate.
+    pub(crate) fn is_reserved_against(&self, peer: RegionId) -> bool {
+        self.reserved_by.is_some_and(|holder| holder != peer)
+    }
+
+    /// Logs a progress report and applies it to the keyspace.
+    pub(crate) fn log_progress(&mut self, keyspace: &Keyspace, report: RegionProgress) {
+        stand(keyspace, &mut self.writer, report, self.stability.may_acknowledge());
+    }
+}

@@ -1,0 +1,221 @@
+//! Runs the outbound links to other regions or leaderless nodes on the leader's peer thread.
+//!
+//! The region's own commit position decides which records those links may carry.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{Lsn, NodeId};
+use trefoil_log::Disk;
+use trefoil_replication::leaderless::Hedges;
+use trefoil_replication::single_leader::{Acks, Leader, LinkId, RowState};
+use trefoil_wire::peer::{Listen, Message, RefuseReason};
+
+use super::{Part, Peers};
+use crate::multi_leader::{LogBounds, OutboundLink, SendContext};
+use crate::regions::Retention;
+use crate::sync::lock;
+
+/// The shortest interval between syncs requested for progress reports.
+const SYNC_EVERY_MS: u64 = 1_000;
+/// After this long without its lease, a leader sends subscribers off to find its successor.
+const EXPIRED_MS_MAX: u64 = 1_000;
+
+/// The peers that receive this leader's log.
+pub(super) struct Subscribers<D: Disk> {
+    links: BTreeMap<LinkId, OutboundLink<D>>,
+    sync_at_ms: u64,
+    /// Links that have completed the handshake but sent no request yet.
+    pub(super) unannounced: BTreeMap<LinkId, NodeId>,
+    hedges: Hedges,
+}
+
+impl<D: Disk> Default for Subscribers<D> {
+    fn default() -> Subscribers<D> {
+        let (links, unannounced, hedges) = Default::default();
+        Subscribers { links, sync_at_ms: 0, unannounced, hedges }
+    }
+}
+
+impl<D: Disk> Peers<D> {
+    /// A node connected. Its first message shows whether it is a follower or a subscriber.
+    pub(super) fn on_visitor(&mut self, link: LinkId, peer: NodeId) {
+        match self.replica.regions {
+            Some(_) => drop(self.subscribers.unannounced.insert(link, peer)),
+            None => self.on_follower_link(link, peer),
+        }
+    }
+
+    pub(super) fn on_subscribe(&mut self, link: LinkId, listen: &Listen<'_>) {
+        self.subscribers.unannounced.remove(&link);
+        match OutboundLink::accept(&self.replica, self.disk.clone(), listen, self.now_ms) {
+            Ok(subscriber) => drop(self.subscribers.links.insert(link, subscriber)),
+            Err(refusal) => self.refuse(link, RefuseReason::OtherCluster, &refusal.to_string()),
+        }
+    }
+
+    pub(super) fn on_compare(&mut self, link: LinkId, stripes: &[u8]) {
+        if let Some(subscriber) = self.subscribers.links.get_mut(&link) {
+            subscriber.sender.compare(stripes);
+        }
+    }
+
+    pub(super) fn on_relay(&mut self, link: LinkId, regions: u64) {
+        if let Some(subscriber) = self.subscribers.links.get_mut(&link) {
+            subscriber.sender.relay(regions);
+        }
+    }
+
+    /// Whether the only work is to send the newest records to peers, and a client waits for that.
+    #[must_use]
+    pub fn only_tells_news(&self) -> bool {
+        let links = &self.subscribers.links;
+        self.change.is_none()
+            && !self.is_handing_over()
+            && self.replica.regions.as_ref().is_some_and(|regions| regions.quorum.is_awaited())
+            && !links.is_empty()
+            && self.outbound.values().all(|out| out.unsent().is_empty())
+            && links.len() == self.inbound.len()
+            && links.values().all(|subscriber| subscriber.sender.is_caught_up())
+    }
+
+    /// The part of a [step](Peers::step) that is needed while [`Peers::only_tells_news`] holds.
+    pub fn tell_news(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.tell_progress();
+        self.ship_log();
+        self.wake_waiting();
+    }
+
+    pub(super) fn ship_log(&mut self) {
+        let Some(regions) =
+            self.replica.regions.as_ref().filter(|_| !self.subscribers.links.is_empty())
+        else {
+            return;
+        };
+        let lapsed_ms = self.replica.control_plane.lease.expired_for_ms().unwrap_or(0);
+        let leading = match &self.part {
+            Part::Leading(leading) if lapsed_ms < EXPIRED_MS_MAX => leading,
+            _ => {
+                let links = std::mem::take(&mut self.subscribers.links);
+                return links.into_keys().for_each(|link| self.turn_away(link));
+            }
+        };
+        let Some(written) = self.replica.log.written_end() else { return };
+        let fence = leading.core.fence();
+        let commit = leading.core.commit();
+        let up_to = sendable(&leading.core, self.replica.log.appended());
+        let durable = durable(&leading.core, self.now_ms).min(self.replica.log.durable());
+        if regions.quorum.is_awaited() {
+            self.replica.log.set_urgent(true);
+        }
+        let settings = &self.replica.settings.replication;
+        let mut context = SendContext {
+            replica: &self.replica,
+            regions,
+            round: regions.begin_round(
+                &self.replica,
+                &mut self.subscribers.hedges,
+                commit,
+                self.now_ms,
+            ),
+            bounds: LogBounds { written: &written, up_to, durable },
+            bandwidth: settings.region_bandwidth.load(Relaxed),
+            // The log is retained for as long as a transfer runs.
+            transfer_bandwidth: if self.retains_too_much() {
+                0
+            } else {
+                settings.move_bandwidth.load(Relaxed)
+            },
+            now_ms: self.now_ms,
+            wall_ms: (self.options.wall_ms)(),
+            records: Vec::new(),
+            compressed: Vec::new(),
+        };
+        let mut failed = Vec::new();
+        for (&link, subscriber) in &mut self.subscribers.links {
+            let Some(out) = self.outbound.get_mut(&link) else { continue };
+            match subscriber.poll(&mut context, out.unsent().len()) {
+                Ok(Some(message)) => out.put_large(&fence, &Message::Tell(message)),
+                Ok(None) => {}
+                Err(error) => failed.push((link, error)),
+            }
+        }
+        self.sync_for_reports();
+        for (link, error) in failed {
+            tracing::warn!("cannot replicate to a peer: {error}");
+            self.refuse(link, RefuseReason::Busy, &error.to_string());
+            self.subscribers.links.remove(&link);
+        }
+    }
+
+    fn retains_too_much(&self) -> bool {
+        let log = self.log_state();
+        let retained = log.end_bytes.saturating_sub(log.floor_bytes);
+        retained > self.replica.settings.replication.max_retained_log.load(Relaxed)
+    }
+
+    /// With `fsync no`, nothing else would make a progress report durable.
+    fn sync_for_reports(&mut self) {
+        let waits = self
+            .subscribers
+            .links
+            .values()
+            .any(|subscriber| subscriber.sender.has_pending_report());
+        if waits && self.now_ms >= self.subscribers.sync_at_ms {
+            self.subscribers.sync_at_ms = self.now_ms + SYNC_EVERY_MS;
+            self.replica.log.want_sync();
+        }
+    }
+
+    /// Publishes each subscriber's backlog for REPLICATION LAG.
+    pub(super) fn report_regions(&self) {
+        let Some(regions) = &self.replica.regions else { return };
+        let end = self.replica.log.appended();
+        let mut links = lock(&regions.links);
+        links.values_mut().for_each(|link| link.unsent = None);
+        for OutboundLink { peer, sender, .. } in self.subscribers.links.values() {
+            links.entry(*peer).or_default().unsent = Some(end.0.saturating_sub(sender.after().0));
+        }
+    }
+
+    pub(super) fn on_region_gone(&mut self, link: LinkId) {
+        self.subscribers.links.remove(&link);
+        self.subscribers.unannounced.remove(&link);
+    }
+
+    pub(super) fn shipping_deadline(&self) -> Option<u64> {
+        let more = self.subscribers.links.values().filter_map(OutboundLink::deadline);
+        let hedges =
+            self.subscribers.hedges.deadline().filter(|_| !self.subscribers.links.is_empty());
+        more.chain(hedges).min()
+    }
+
+    /// The record after which the log is retained for peers, subject to `max-retained-log`.
+    pub(super) fn needed_by_regions(&self) -> Option<Lsn> {
+        let regions = self.replica.regions.as_ref()?;
+        let leads = matches!(self.part, Part::Leading(_));
+        let needed = if leads { *lock(&regions.retention) } else { Retention::default() };
+        let needed = if self.retains_too_much() { needed.by_best } else { Some(needed.by_all) };
+        let after_state =
+            self.subscribers.links.values().filter_map(|subscriber| subscriber.sender.needed());
+        after_state.chain(needed).min()
+    }
+}
+
+/// The newest record that peers may receive. With async acknowledgements, peers return whatever a
+/// crash loses. Otherwise only committed records are sent.
+fn sendable(core: &Leader, appended: Lsn) -> Lsn {
+    if core.policy().acks == Acks::Async { appended } else { core.commit() }
+}
+
+/// The newest record that survives any failover: it is safely committed or, with async
+/// acknowledgements, on every follower that could be elected.
+fn durable(core: &Leader, now_ms: u64) -> Lsn {
+    if core.policy().acks != Acks::Async {
+        return core.safe();
+    }
+    let rows = core.rows(now_ms);
+    let may_lead = rows.iter().filter(|row| row.member || row.state == RowState::Streaming);
+    may_lead.map(|row| row.received).min().unwrap_or(Lsn(u64::MAX)).min(core.commit())
+}

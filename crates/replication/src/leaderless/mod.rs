@@ -1,0 +1,34 @@
+//! Leaderless replication: Dynamo-style quorums on top of the multi-leader links.
+//!
+//! Quorums compare log positions, not values. A replica that has merged a peer's log up to some
+//! position has everything that the peer had there. A write therefore waits until `w` replicas
+//! acknowledge its LSN, and a read waits for a read barrier through which it catches up with `r`
+//! replicas. [`Quorum`] runs that protocol and publishes [`Watermarks`], which workers read without
+//! a lock. With `n` set, [`Placement`] assigns shards to nodes and the [`Rebalancer`] moves them.
+
+mod hedging;
+mod hints;
+mod level;
+mod membership;
+mod outbound;
+mod ownership;
+mod participants;
+mod placement;
+mod quorum;
+mod read_barrier;
+mod read_lease;
+mod rebalance;
+mod round;
+mod staleness;
+mod watermarks;
+
+pub use level::{LOCAL, QUORUM, QUORUMS, Quorums, majority, quorum};
+pub use membership::{Membership, zones};
+pub use outbound::{Outbound, SendPosition};
+pub use ownership::PeerShards;
+pub use participants::{Requirement, Unavailable};
+pub use placement::Placement;
+pub use quorum::{Delivered, Header, LocalLog, Quorum, QuorumAction};
+pub use rebalance::{RebalanceAction, RebalanceView, Rebalancer};
+pub use round::{Demand, Hedges, Round, RoundInput};
+pub use watermarks::Watermarks;

@@ -1,0 +1,156 @@
+//! Which replicas form a command's quorum, and whether enough of them are reachable.
+//!
+//! While a shard moves, both its old and its new replica serve it, and its quorums grow by one. Any
+//! such quorum intersects those from before and after the move, like Cassandra's pending ranges.
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+
+use trefoil_clock::{RegionId, ShardId, Shards};
+
+use super::level::{LOCAL, Quorums, majority};
+use super::watermarks::{PeerMarks, Watermarks};
+
+/// A quorum size in the form shown to clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Requirement {
+    /// Replicas that must take part, including this node.
+    pub needed: usize,
+    /// Replicas that could take part.
+    pub replicas: usize,
+    /// Only replicas in this node's zone count.
+    pub is_local: bool,
+}
+
+impl fmt::Display for Requirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = if self.is_local { " in this zone" } else { "" };
+        write!(f, "{} of {} replicas{place} are needed", self.needed, self.replicas)
+    }
+}
+
+/// Too few replicas are reachable for a quorum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{need}, {reachable} can be reached")]
+pub struct Unavailable {
+    /// The quorum that can't be formed.
+    pub need: Requirement,
+    /// Reachable replicas, including this node.
+    pub reachable: usize,
+}
+
+impl Watermarks {
+    /// The number of replicas beyond `n` that serve a moving shard.
+    #[must_use]
+    pub fn surplus(&self, shard: ShardId) -> usize {
+        // Every node stores the common shard.
+        let Some(copies) = self.replication_factor().filter(|_| shard != ShardId(0)) else {
+            return 0;
+        };
+        let serve = self.peers().filter(|marks| marks.serves.get().has(shard)).count();
+        (serve + 1).saturating_sub(copies)
+    }
+
+    /// The peers that count towards a quorum of `replicas` in `shard`.
+    pub(super) fn counted_peers(
+        &self,
+        replicas: usize,
+        shard: ShardId,
+    ) -> impl Iterator<Item = &PeerMarks> {
+        let counts = move |marks: &&PeerMarks| replicas != LOCAL.into() || marks.is_near();
+        self.peers().filter(counts).filter(move |marks| marks.stores.get().has(shard))
+    }
+
+    /// The number of peers in such a quorum.
+    pub(super) fn others_needed(&self, replicas: usize, shard: ShardId) -> usize {
+        match replicas {
+            0 | 1 => 0,
+            _ if replicas == LOCAL.into() => majority(self.in_zone(shard)) - 1,
+            _ => replicas - 1 + self.surplus(shard),
+        }
+    }
+
+    /// The number of the shard's replicas in this zone, including this node.
+    fn in_zone(&self, shard: ShardId) -> usize {
+        let serve = |shard| {
+            let in_zone =
+                self.peers().filter(|marks| marks.is_near() && marks.serves.get().has(shard));
+            in_zone.filter(|marks| !marks.is_new.load(Ordering::Relaxed)).count() + 1
+        };
+        if shard != ShardId(0) || self.replication_factor().is_none() {
+            return serve(shard);
+        }
+        // The common shard needs no larger quorum than any data shard.
+        self.served().among(Shards::DATA).iter().map(serve).min().unwrap_or(1)
+    }
+
+    /// Describes a quorum size. A zone-local one refers to the shard with the fewest replicas.
+    pub fn need(&self, replicas: u8) -> Requirement {
+        self.need_of(replicas, ShardId(0))
+    }
+
+    fn need_of(&self, replicas: u8, shard: ShardId) -> Requirement {
+        if replicas == LOCAL {
+            let in_zone = self.in_zone(shard);
+            return Requirement { needed: majority(in_zone), replicas: in_zone, is_local: true };
+        }
+        Requirement { needed: replicas.into(), replicas: self.replicas(), is_local: false }
+    }
+
+    /// The smallest number of reachable replicas among `shards`, including this node.
+    #[must_use]
+    pub fn reachable(&self, shards: Shards) -> usize {
+        let up = |shard| self.up(1, shard).saturating_sub(self.surplus(shard));
+        shards.iter().map(up).min().unwrap_or(self.peers().count()) + 1
+    }
+
+    fn up(&self, replicas: usize, shard: ShardId) -> usize {
+        let is_up = |marks: &&PeerMarks| marks.is_up();
+        self.counted_peers(replicas, shard).filter(is_up).count()
+    }
+
+    /// Returns the worst shortfall if one of the quorums can't be formed in one of `shards`.
+    pub fn unavailable(&self, quorums: Quorums, shards: Shards) -> Option<Unavailable> {
+        [quorums.reads, quorums.writes].into_iter().find_map(|replicas| {
+            let shortfall = |shard| {
+                let up = self.up(replicas.into(), shard);
+                (up < self.others_needed(replicas.into(), shard)).then(|| {
+                    let need = self.need_of(replicas, shard);
+                    let surplus = if need.is_local { 0 } else { self.surplus(shard) };
+                    Unavailable { need, reachable: up.saturating_sub(surplus) + 1 }
+                })
+            };
+            shards.iter().filter_map(shortfall).min_by_key(|shortfall| shortfall.reachable)
+        })
+    }
+
+    /// Like [`Watermarks::unavailable`], for the shards whose commands this node forwards.
+    pub fn unavailable_elsewhere(&self, quorums: Quorums) -> Option<Unavailable> {
+        self.replication_factor()?;
+        // A zone-local quorum is counted in the zone of whichever replica gets the command.
+        let count = |replicas| if replicas == LOCAL { 1 } else { replicas };
+        let need = self.need(count(quorums.reads).max(count(quorums.writes)));
+        let elsewhere = Shards::DATA.without(self.served());
+        let reachable = elsewhere.iter().map(|shard| self.up(1, shard)).min()?;
+        (reachable < need.needed).then_some(Unavailable { need, reachable })
+    }
+
+    /// Whether an unhedged request goes to `peer`. Peers in this zone rank first and importing ones
+    /// last. Ties go round the ring from this node, which spreads the load.
+    pub fn is_preferred(&self, peer: RegionId, replicas: usize, shards: Shards) -> bool {
+        let rank = |marks: &PeerMarks| {
+            (
+                !marks.is_near(),
+                marks.is_importing.load(Ordering::Relaxed),
+                marks.id.0.wrapping_sub(self.own.0),
+            )
+        };
+        let Some(own) = self.peer(peer).map(rank) else { return false };
+        let is_before = |marks: &&PeerMarks| marks.is_up() && rank(marks) < own;
+        shards.iter().any(|shard| {
+            let counted_peers = || self.counted_peers(replicas, shard);
+            counted_peers().any(|marks| marks.id == peer)
+                && counted_peers().filter(is_before).count() < self.others_needed(replicas, shard)
+        })
+    }
+}

@@ -1,0 +1,343 @@
+//! Read leases (Moraru, Andersen and Kaminsky, "Paxos Quorum Leases", 2014).
+//!
+//! A peer grants a lease with its response to a read barrier. Until the lease expires, the
+//! grantor's quorum replies also wait for the holder. A node with leases from all replicas of a
+//! shard thus has everything that any client has seen, and skips read barriers. A node that is
+//! writing to a shard grants no leases on it, so that its writes wait only for the fastest peers.
+//!
+//! Invariants:
+//! * A grant is published before the grantor reads the log position that its response must cover.
+//! * A grant outlasts its use if monotonic clock rates differ by less than a sixth.
+//! * A new epoch starts as if all leases were granted, because the previous one may have done so.
+//! * A node announces a shard to all peers before serving it, so no holder overlooks a replica.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
+
+use trefoil_clock::{Lsn, RegionId, SHARDS, ShardId, Shards};
+use trefoil_store::crdt::LastWrites;
+
+use super::level::numbers;
+use super::watermarks::{AtomicShards, PeerMarks, Watermarks};
+
+/// How long a grant binds the grantor, from the request's arrival.
+const GRANT_MS: u64 = 120;
+/// How long the holder uses a lease, from sending the request.
+const HOLD_MS: u64 = 100;
+/// A lease is renewed when less than this remains.
+const RENEW_MS: u64 = 50;
+/// How long a writer refuses leases, and a refused node stops requesting them.
+const REFUSED_MS: u64 = 1_000;
+/// The limit of the exponential backoff when a peer responds too slowly.
+const BACKOFF_MS_MAX: u64 = 64_000;
+/// The number of requests remembered.
+const SENT_MAX: usize = 1_024;
+
+/// One shared number per shard.
+pub(super) struct ByShard([AtomicU64; SHARDS as usize + 1]);
+
+impl Default for ByShard {
+    fn default() -> ByShard {
+        ByShard([const { AtomicU64::new(0) }; _])
+    }
+}
+
+impl ByShard {
+    fn of(&self, shards: Shards) -> impl Iterator<Item = &AtomicU64> {
+        shards.iter().map(|shard| &self.0[shard.0 as usize])
+    }
+
+    fn least(&self, shards: Shards) -> Option<u64> {
+        self.of(shards).map(|number| number.load(Ordering::SeqCst)).min()
+    }
+
+    fn raise(&self, shards: Shards, to: u64) {
+        self.of(shards).for_each(|number| _ = number.fetch_max(to, Ordering::SeqCst));
+    }
+}
+
+/// The leases between this node and one peer. Times are on the monotonic clock.
+#[derive(Default)]
+pub(super) struct PeerLeases {
+    /// Local replies wait for the peer until then; 0 if they don't.
+    granted_until: ByShard,
+    /// The peer's replies wait for this node until then.
+    held_until: ByShard,
+    /// The local LSN of the peer's newest write; `u64::MAX` while one is being merged.
+    authored: ByShard,
+}
+
+/// A barrier that was sent, and the leases requested with it.
+#[derive(Clone, Copy)]
+struct Request {
+    barrier: u64,
+    at_ms: u64,
+    wants: Shards,
+}
+
+/// The workers' recent activity.
+#[derive(Default)]
+pub(super) struct LeaseDemand {
+    /// Shards read in the current window.
+    pub(super) read: AtomicShards,
+    /// No lease is granted before this time, because of local writes.
+    grants_from: ByShard,
+}
+
+/// Decides which leases to request.
+#[derive(Default)]
+pub(super) struct LeaseRequests {
+    /// In barrier order.
+    sent: VecDeque<Request>,
+    backoff: BTreeMap<ShardId, Backoff>,
+    /// Shards read in the previous window.
+    read_before: Shards,
+    window_start_ms: u64,
+}
+
+#[derive(Default)]
+struct Backoff {
+    /// No lease is requested before this time.
+    from_ms: u64,
+    /// Since when requests have failed to get leases from all replicas.
+    incomplete_since: Option<u64>,
+    delay_ms: u64,
+}
+
+impl Backoff {
+    /// Backs off if the set of leases stays incomplete, since it slows its grantors for nothing.
+    fn has_failed(&mut self, leased_until: u64, steady_ms: u64) -> bool {
+        if steady_ms < leased_until {
+            self.incomplete_since = None;
+            return false;
+        }
+        let has_failed = steady_ms > *self.incomplete_since.get_or_insert(steady_ms) + RENEW_MS;
+        if has_failed {
+            self.back_off(steady_ms);
+        }
+        has_failed
+    }
+
+    fn back_off(&mut self, steady_ms: u64) {
+        if steady_ms >= self.from_ms {
+            self.delay_ms = (2 * self.delay_ms).clamp(REFUSED_MS, BACKOFF_MS_MAX);
+            self.from_ms = steady_ms.saturating_add(self.delay_ms);
+            self.incomplete_since = None;
+        }
+    }
+}
+
+impl LeaseRequests {
+    /// Returns the shards for which `barrier` requests leases. Called before it is sent.
+    pub(super) fn on_send(&mut self, steady_ms: u64, all: &Watermarks, barrier: u64) -> Shards {
+        if let Some(last) = self.sent.back().filter(|last| last.barrier >= barrier) {
+            return last.wants;
+        }
+        // One barrier renews all leases in use.
+        let read = all.lease_demand.read.get();
+        let in_use = read.with(self.read_before).among(all.served());
+        if steady_ms >= self.window_start_ms + HOLD_MS {
+            (self.read_before, self.window_start_ms) = (read, steady_ms);
+            all.lease_demand.read.remove(read);
+        }
+        let mut wants = |shard: &ShardId| {
+            let backoff = self.backoff.entry(*shard).or_default();
+            steady_ms >= backoff.from_ms
+                && all.may_lease(*shard)
+                && !backoff.has_failed(all.leased_until((*shard).into()), steady_ms)
+        };
+        let wants = in_use.iter().filter(|shard| wants(shard)).collect();
+        if self.sent.len() >= SENT_MAX {
+            self.sent.pop_front();
+        }
+        self.sent.push_back(Request { barrier, at_ms: steady_ms, wants });
+        wants
+    }
+
+    /// A peer's response, which grants `leases`, has been merged with all its dependencies.
+    pub(super) fn on_response(
+        &mut self,
+        steady_ms: u64,
+        all: &Watermarks,
+        marks: &PeerMarks,
+        barrier: u64,
+        leases: Shards,
+    ) {
+        let Ok(at) = self.sent.binary_search_by_key(&barrier, |sent| sent.barrier) else {
+            return;
+        };
+        let Request { at_ms, wants, .. } = self.sent[at];
+        let wants = marks.servable(wants);
+        marks.leases.held_until.raise(wants.among(leases), at_ms.saturating_add(HOLD_MS));
+        for shard in wants.iter() {
+            let backoff = self.backoff.entry(shard).or_default();
+            if !leases.has(shard) {
+                backoff.from_ms = backoff.from_ms.max(steady_ms.saturating_add(REFUSED_MS));
+                backoff.incomplete_since = None;
+            } else if steady_ms > at_ms + RENEW_MS {
+                backoff.back_off(steady_ms);
+            } else if steady_ms < all.leased_until(shard.into()) {
+                (backoff.incomplete_since, backoff.delay_ms) = (None, 0);
+            }
+        }
+    }
+
+    /// Gives up all held leases, including those whose grants are still in flight.
+    pub(super) fn void(&mut self, all: &Watermarks) {
+        self.sent.iter_mut().for_each(|request| request.wants = Shards::NONE);
+        let held = all.peers().flat_map(|marks| marks.leases.held_until.of(Shards::ALL));
+        held.for_each(|held| held.store(0, Ordering::Release));
+    }
+}
+
+impl PeerMarks {
+    pub(super) fn servable(&self, shards: Shards) -> Shards {
+        shards.among(self.may_serve.get())
+    }
+
+    /// The part of `shards` on which the peer has a lease from this node.
+    fn granted(&self, shards: Shards) -> Shards {
+        let granted_until = &self.leases.granted_until.0;
+        let is_granted =
+            |shard: &ShardId| granted_until[shard.0 as usize].load(Ordering::SeqCst) > 0;
+        self.servable(shards).iter().filter(is_granted).collect()
+    }
+}
+
+impl Watermarks {
+    /// Whether a read with a quorum of `replicas` may skip its barrier.
+    #[must_use]
+    pub fn is_leased(&self, replicas: usize, shards: Shards, steady_ms: u64) -> bool {
+        steady_ms < self.leased_until(shards) && self.may_use_lease(replicas)
+    }
+
+    /// Whether all peers have granted leases on all data, which shows that none is writing.
+    pub(super) fn is_sole_writer(&self, steady_ms: u64) -> bool {
+        self.replication_factor().is_none() && steady_ms < self.leased_until(Shards::COMMON)
+    }
+
+    /// A read from all replicas must also see writes with `w=1`, which ignore leases.
+    fn may_use_lease(&self, replicas: usize) -> bool {
+        (2..self.replicas_max()).contains(&replicas)
+    }
+
+    /// Whether a barrier should be requested now to renew the leases.
+    pub fn is_lease_expiring(&self, shards: Shards, steady_ms: u64) -> bool {
+        steady_ms + RENEW_MS > self.leased_until(shards)
+    }
+
+    fn leased_until(&self, shards: Shards) -> u64 {
+        let until = |marks: &PeerMarks| marks.leases.held_until.least(marks.servable(shards));
+        self.peers().filter_map(until).min().unwrap_or(0)
+    }
+
+    /// Whether leases on `shard` are both useful and obtainable.
+    fn may_lease(&self, shard: ShardId) -> bool {
+        let mut others = self.peers().filter(|marks| marks.may_serve.get().has(shard));
+        self.waits_for_acks()
+            && numbers(self.barriers.sizes()).any(|replicas| self.may_use_lease(replicas))
+            && others.all(PeerMarks::is_up)
+    }
+
+    /// Grants the requested leases on shards without recent local writes, and returns them.
+    pub(super) fn grant(&self, marks: &PeerMarks, wants: Shards, steady_ms: u64) -> Shards {
+        let from = |shard: &ShardId| self.lease_demand.grants_from.least((*shard).into());
+        let may_grant =
+            |shard: &ShardId| steady_ms < u64::MAX - GRANT_MS && from(shard) <= Some(steady_ms);
+        let granted: Shards = marks.servable(wants).iter().filter(may_grant).collect();
+        marks.leases.granted_until.raise(granted, steady_ms.saturating_add(GRANT_MS));
+        fence(Ordering::SeqCst);
+        granted
+    }
+
+    /// Honours any lease that an earlier epoch, or a peer unaware of this node, may have granted.
+    pub(super) fn grant_all(&self, steady_ms: u64) {
+        let until = steady_ms.saturating_add(GRANT_MS);
+        self.peers().for_each(|marks| marks.leases.granted_until.raise(Shards::ALL, until));
+    }
+
+    /// Runs `merge` and records its LSN, `last()`, as a write by the given peer, or by any peer.
+    pub fn track_merge<T>(
+        &self,
+        (by, shard): (Option<RegionId>, ShardId),
+        last: impl Fn() -> Lsn,
+        merge: impl FnOnce() -> T,
+    ) -> T {
+        // This node's own writes, returned after a crash, may be missing on every other peer.
+        let by = by.filter(|by| self.peer(*by).is_some());
+        let set = |authored: u64| {
+            let marks = self.peers().filter(|marks| by.is_none_or(|by| marks.id == by));
+            let of_shard = marks.filter_map(|marks| marks.leases.authored.0.get(shard.0 as usize));
+            of_shard.for_each(|it| it.store(authored, Ordering::SeqCst));
+        };
+        set(u64::MAX);
+        let merged = merge();
+        set(last().0);
+        merged
+    }
+
+    /// The LSN of the newest write to `shard` that the leaseholder did not make itself.
+    fn owed(&self, to: &PeerMarks, shard: ShardId, written: &LastWrites) -> u64 {
+        let others = self.peers().filter(|marks| marks.id != to.id);
+        let about = Shards::COMMON.with(shard.into());
+        let authored = others.flat_map(|marks| marks.leases.authored.of(about));
+        authored
+            .fold(written.of(shard).0, |owed, authored| owed.max(authored.load(Ordering::SeqCst)))
+    }
+
+    /// The LSN that `peer` must still acknowledge because it holds a lease.
+    pub(super) fn owed_to(&self, peer: RegionId, written: &LastWrites) -> Option<Lsn> {
+        let marks = self.peer(peer).filter(|_| self.waits_for_acks())?;
+        let granted = marks.granted(Shards::ALL);
+        let owed = granted.iter().map(|shard| self.owed(marks, shard, written)).max()?;
+        (marks.match_lsn.load(Ordering::Acquire) < owed).then_some(Lsn(owed))
+    }
+
+    /// The LSN up to which granted leases allow replies. `written` is read before `authored`.
+    pub(super) fn lease_bound(&self, shards: Shards, written: impl FnOnce() -> LastWrites) -> Lsn {
+        fence(Ordering::SeqCst);
+        if !self.has_granted(shards) {
+            return Lsn(u64::MAX);
+        }
+        let written = written();
+        let bounds = self.peers().flat_map(|marks| {
+            let written = &written;
+            marks.granted(shards).iter().map(move |shard| {
+                let holds = marks.held(shard).unwrap_or(0);
+                if holds >= self.owed(marks, shard, written) {
+                    holds.max(written.end.0)
+                } else {
+                    holds
+                }
+            })
+        });
+        Lsn(bounds.min().unwrap_or(u64::MAX))
+    }
+
+    pub(super) fn has_granted(&self, shards: Shards) -> bool {
+        self.peers().any(|marks| !marks.granted(shards).is_empty())
+    }
+
+    /// Ends expired grants, and returns whether there were any.
+    pub(super) fn expire_grants(&self, steady_ms: u64) -> bool {
+        let end = |granted: &&AtomicU64| {
+            let until = granted.load(Ordering::SeqCst);
+            (1..=steady_ms).contains(&until)
+                && granted.compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst).is_ok()
+        };
+        let granted = self.peers().flat_map(|marks| marks.leases.granted_until.of(Shards::ALL));
+        let ended = granted.filter(end).count() > 0;
+        if ended {
+            self.releases.fetch_add(1, Ordering::SeqCst);
+        }
+        ended
+    }
+
+    /// A client is writing to `shards`, so no leases are granted on them for a while.
+    pub fn on_write(&self, shards: Shards, steady_ms: u64) {
+        let grants_from = &self.lease_demand.grants_from;
+        if grants_from.least(shards) < Some(steady_ms.saturating_add(REFUSED_MS / 2)) {
+            grants_from.raise(shards, steady_ms.saturating_add(REFUSED_MS));
+        }
+    }
+}

@@ -1,0 +1,409 @@
+//! Moves shards to their assigned replicas under load, without a coordinator.
+//!
+//! A node imports a missing shard in three phases. It copies the state from a donor, waits until
+//! all peers know of the import, and catches up through a read barrier. Then it serves the shard.
+//! The old replica redirects its clients once all assigned replicas are known to serve the shard,
+//! and drops it when they have all its records.
+//!
+//! Invariants: a node serves no shard in which it may lack acknowledged writes, and drops none in
+//! which other replicas may lack them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trefoil_clock::{Dot, Origin, RegionId, ShardId, Shards, VersionVector};
+use trefoil_store::crdt::ShardOwnership;
+
+use super::hints::hinted_shards;
+use super::{Membership, PeerShards, majority};
+
+/// The number of shards imported at once.
+const BATCH_MAX: usize = 4;
+
+/// One node's shard imports and handovers.
+#[derive(Default)]
+pub struct Rebalancer {
+    /// The peers' announcements.
+    pub peers: PeerShards,
+    import: Option<Import>,
+    /// The preferred donor for the next import.
+    next_donor: Option<RegionId>,
+    /// All members' epochs when the copy finished.
+    epochs: Vec<Origin>,
+    /// Peers from which a state transfer has partly arrived.
+    transfers: BTreeSet<RegionId>,
+    /// Shards whose clients are redirected, each with the records that the other replicas must have
+    /// before it is dropped, once those are determined.
+    leaving: BTreeMap<ShardId, Option<VersionVector>>,
+    /// The first records of recent epochs. A restarted node must relearn who serves each shard.
+    epoch_starts: VersionVector,
+    departures: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Import {
+    shards: Shards,
+    /// The record that announced the import, once it is logged.
+    since: Option<Dot>,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    /// Waiting for this donor to start.
+    Requested(RegionId),
+    /// Part of the donor's state has arrived.
+    Copying(RegionId),
+    /// Waiting until all peers know of the import and the replicas stream the shards.
+    Announcing,
+    /// Waiting for responses to this read barrier.
+    CatchingUp(u64),
+}
+
+/// The local state at a rebalancing tick.
+pub struct RebalanceView<'v> {
+    /// The current member table.
+    pub members: &'v Membership,
+    /// The shards stored here.
+    pub holdings: ShardOwnership,
+    /// The keys of dropped shards have all been deleted.
+    pub is_clear: bool,
+    /// The reachable peers.
+    pub up: &'v BTreeSet<RegionId>,
+    /// The peers that need stand-ins; `None` unless quorums are sloppy.
+    pub away: Option<&'v BTreeSet<RegionId>>,
+    /// Whether a peer has all local records of a shard.
+    pub has_caught_up: &'v dyn Fn(RegionId, ShardId) -> bool,
+    /// The local version vector.
+    pub clock: &'v VersionVector,
+    /// The records that all replicas have.
+    pub held: &'v VersionVector,
+    /// The newest barrier that a peer has answered.
+    pub answered: &'v dyn Fn(RegionId) -> u64,
+}
+
+/// The driver's next step.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RebalanceAction {
+    /// Log and adopt this ownership, then call [`Rebalancer::on_announced`].
+    Announce(ShardOwnership),
+    /// Pause commands, check [`Rebalancer::may_drop`] again, and drop the shard.
+    Drop(ShardId),
+    /// Request a majority read barrier, then call [`Rebalancer::on_barrier`].
+    RequestBarrier(Shards),
+}
+
+impl Rebalancer {
+    /// Starts a local epoch with `record`, which aborts any import.
+    pub fn begin_epoch(&mut self, record: Dot) {
+        self.import = None;
+        self.peers.begin_epoch();
+        self.on_epoch_start(record);
+    }
+
+    /// The barrier of [`RebalanceAction::RequestBarrier`] has this number.
+    pub fn on_barrier(&mut self, barrier: u64) {
+        self.import.iter_mut().for_each(|import| import.phase = Phase::CatchingUp(barrier));
+    }
+
+    /// A state transfer from `peer` completed.
+    pub fn on_transfer_end(&mut self, peer: RegionId) {
+        self.transfers.remove(&peer);
+        let phases = [Phase::Requested(peer), Phase::Copying(peer)];
+        let import = self.import.iter_mut().filter(|it| phases.contains(&it.phase));
+        import.for_each(|import| import.phase = Phase::Announcing);
+    }
+
+    /// Part of a state transfer from `peer` was merged.
+    pub fn on_transfer_part(&mut self, peer: RegionId) {
+        self.transfers.insert(peer);
+        let import = self.import.iter_mut().filter(|it| it.phase == Phase::Requested(peer));
+        import.for_each(|import| import.phase = Phase::Copying(peer));
+    }
+
+    /// Whether a state transfer from `peer` has partly arrived.
+    pub fn is_transferring(&self, peer: RegionId) -> bool {
+        self.transfers.contains(&peer)
+    }
+
+    /// Aborts the import, and prefers `donor` for the next attempt.
+    pub fn restart_import(&mut self, donor: RegionId) {
+        (self.import, self.next_donor) = (None, Some(donor));
+    }
+
+    /// A link closed. A partial copy can't resume, because the donor may drop metadata meanwhile.
+    pub fn on_disconnect(&mut self, peer: RegionId) {
+        self.peers.on_stream(peer, Shards::NONE);
+        self.transfers.remove(&peer);
+        self.import.take_if(|import| import.phase == Phase::Copying(peer));
+    }
+
+    /// This node's ownership was logged as `record`.
+    pub fn on_announced(&mut self, record: Dot) {
+        self.import.iter_mut().for_each(|import| _ = import.since.get_or_insert(record));
+    }
+
+    /// The shards that are still stored here but whose clients are redirected.
+    pub fn leaving(&self) -> Shards {
+        self.leaving.keys().copied().collect()
+    }
+
+    /// A member started an epoch with `record`.
+    pub fn on_epoch_start(&mut self, record: Dot) {
+        self.epoch_starts.advance(record);
+    }
+
+    /// Whether the records `held` by all replicas include the handover point and all local writes.
+    /// The remaining replicas exchange their own later writes directly.
+    pub fn may_drop(
+        &self,
+        shard: ShardId,
+        held: &VersionVector,
+        clock: &VersionVector,
+        own: RegionId,
+    ) -> bool {
+        let clock = clock.within(shard.into());
+        let mut written = clock.ends().filter(|end| end.origin.region() == own);
+        let had = self.leaving.get(&shard).and_then(Option::as_ref);
+        had.is_some_and(|had| held.includes(had)) && written.all(|end| held.covers(end))
+    }
+
+    /// A shard is no longer stored. All links must restart: if the shard came back, their streams
+    /// would have a gap.
+    pub fn on_departure(&mut self) {
+        self.departures += 1;
+        self.peers.others.values_mut().for_each(|other| other.streams = Shards::NONE);
+    }
+
+    /// The number of departures so far.
+    pub fn departures(&self) -> u64 {
+        self.departures
+    }
+
+    /// The shards to subscribe to at `from`, and the part of them that is being imported.
+    pub fn subscription(&self, from: RegionId, holdings: ShardOwnership) -> (Shards, Shards) {
+        let usual = holdings.serves.with(holdings.keeps).with(Shards::COMMON);
+        let import = self.import.filter(|_| self.donor().is_none_or(|donor| donor == from));
+        let takes = import.map_or(Shards::NONE, |import| import.shards);
+        (usual.with(takes), takes)
+    }
+
+    /// The peer that is copying shards here. Its log stream pauses meanwhile.
+    pub fn donor(&self) -> Option<RegionId> {
+        match self.import?.phase {
+            Phase::Requested(donor) | Phase::Copying(donor) => Some(donor),
+            Phase::Announcing | Phase::CatchingUp(_) => None,
+        }
+    }
+
+    /// Returns the next step, if any. Called several times a second.
+    pub fn on_timeout(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
+        let assigned = view.members.shards_of(view.members.own()).among(Shards::DATA);
+        let keeps = hinted_shards(&self.peers, assigned, view);
+        if keeps != view.holdings.keeps {
+            return Some(RebalanceAction::Announce(ShardOwnership { keeps, ..view.holdings }));
+        }
+        // A restarted peer may have lost writes that only this import has. Only serving replicas
+        // return such writes, so the import starts again.
+        let common = view.clock.within(Shards::COMMON);
+        let epochs: Vec<Origin> = common.ends().map(|end| end.origin).collect();
+        match self.import.map(|import| import.phase) {
+            Some(Phase::Announcing | Phase::CatchingUp(_)) if epochs != self.epochs => {
+                self.import = None
+            }
+            _ => self.epochs = epochs,
+        }
+        if self.import.is_some() {
+            return self.advance_import(view);
+        }
+        if !view.holdings.takes.is_empty() {
+            // Discard an aborted import.
+            return Some(RebalanceAction::Announce(ShardOwnership {
+                takes: Shards::NONE,
+                ..view.holdings
+            }));
+        }
+        let unassigned = view.holdings.serves.without(assigned);
+        if let Some(change) = unassigned.iter().find_map(|shard| self.hand_over(shard, view)) {
+            return Some(change);
+        }
+        let missing = assigned.without(view.holdings.serves).without(keeps);
+        let lost = self.lost(missing, view);
+        if !lost.is_empty() {
+            self.import = Some(Import { shards: lost, since: None, phase: Phase::Announcing });
+            return Some(RebalanceAction::Announce(ShardOwnership {
+                takes: lost,
+                ..view.holdings
+            }));
+        }
+        self.start_import(missing, view)
+    }
+
+    fn start_import(
+        &mut self,
+        missing: Shards,
+        view: &RebalanceView<'_>,
+    ) -> Option<RebalanceAction> {
+        // A new subscription would restart any state transfer in progress.
+        let streams =
+            |peer| self.peers.others.get(peer).is_some_and(|other| !other.streams.is_empty());
+        if missing.is_empty()
+            || !view.up.iter().all(streams)
+            || !self.transfers.is_empty()
+            || self.awaits_handover(view)
+        {
+            return None;
+        }
+        let have = |peer: &RegionId| self.peers.others[peer].holdings.serves.among(missing);
+        let up = self.peers.others.keys().filter(|peer| view.up.contains(peer));
+        let best = *up.max_by_key(|peer| have(peer).len()).filter(|_| view.is_clear)?;
+        let next = self.next_donor.take().filter(|next| view.up.contains(next));
+        let donor = next.filter(|next| !have(next).is_empty()).unwrap_or(best);
+        let shards: Shards = have(&donor).iter().take(BATCH_MAX).collect();
+        if shards.is_empty() {
+            return None;
+        }
+        self.import = Some(Import { shards, since: None, phase: Phase::Requested(donor) });
+        Some(RebalanceAction::Announce(ShardOwnership { takes: shards, ..view.holdings }))
+    }
+
+    /// Whether an old replica has yet to drop a shard imported here. Another copy would block that,
+    /// and the shard's quorums stay enlarged until then.
+    fn awaits_handover(&self, view: &RebalanceView<'_>) -> bool {
+        let (map, own) = (view.members, view.members.own());
+        view.holdings.serves.among(map.shards_of(own)).iter().any(|shard| {
+            let serve = || self.peers.serving(shard.into(), map);
+            let is_complete = map
+                .homes_of(shard)
+                .all(|replica| replica == own || serve().any(|it| it == replica));
+            is_complete && serve().any(|peer| !map.shards_of(peer).has(shard))
+        })
+    }
+
+    /// The missing shards whose replicas were all retired; they restart empty. A node drops a shard
+    /// only after all peers know its successors, so no live replica is overlooked.
+    fn lost(&self, missing: Shards, view: &RebalanceView<'_>) -> Shards {
+        let is_known = |peer: RegionId| view.up.contains(&peer) && self.peers.of(peer).is_some();
+        if !view.is_clear || !view.members.others().all(is_known) {
+            return Shards::NONE;
+        }
+        let others = view.members.others().filter_map(|peer| self.peers.of(peer));
+        others.fold(missing, |lost, other| lost.without(other.serves))
+    }
+
+    fn advance_import(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
+        let Import { shards, since, phase } = self.import?;
+        match phase {
+            Phase::Requested(donor) if !view.up.contains(&donor) => {
+                self.import = None;
+                None
+            }
+            Phase::Requested(_) | Phase::Copying(_) => None,
+            Phase::Announcing => {
+                let is_streaming = shards.iter().all(|shard| {
+                    let mut serve = self
+                        .peers
+                        .serving(shard.into(), view.members)
+                        .filter(|it| view.up.contains(it));
+                    serve.all(|peer| self.peers.others[&peer].streams.has(shard))
+                });
+                let is_known = since.is_some_and(|since| view.held.covers(since));
+                (is_streaming && is_known).then_some(RebalanceAction::RequestBarrier(shards))
+            }
+            Phase::CatchingUp(barrier) => {
+                if !shards.iter().all(|shard| self.is_answered(shard, barrier, view)) {
+                    return None;
+                }
+                self.import = None;
+                let serves = view.holdings.serves.with(shards);
+                let holdings = ShardOwnership { serves, takes: Shards::NONE, ..view.holdings };
+                Some(RebalanceAction::Announce(holdings))
+            }
+        }
+    }
+
+    /// Whether an import or a handover is in progress.
+    pub fn is_busy(&self) -> bool {
+        self.import.is_some() || !self.leaving.is_empty()
+    }
+
+    /// Whether an import is waiting for a read barrier.
+    pub fn awaits_barrier(&self) -> bool {
+        self.import.is_some_and(|import| matches!(import.phase, Phase::CatchingUp(_)))
+    }
+
+    /// The number of shards being imported, and the phase's name in INFO.
+    pub fn import(&self) -> Option<(usize, &'static str)> {
+        self.import.map(|Import { shards, phase, .. }| match phase {
+            Phase::Requested(_) | Phase::Copying(_) => (shards.len(), "copying"),
+            Phase::Announcing => (shards.len(), "announcing"),
+            Phase::CatchingUp(_) => (shards.len(), "catching up"),
+        })
+    }
+
+    fn is_answered(&self, shard: ShardId, barrier: u64, view: &RebalanceView<'_>) -> bool {
+        let serve: Vec<RegionId> = self.peers.serving(shard.into(), view.members).collect();
+        let answers = serve.iter().filter(|peer| (view.answered)(**peer) >= barrier).count();
+        // A shard with too few replicas for a majority needs all of them.
+        let is_all =
+            answers == serve.len() && view.members.others().all(|it| self.peers.of(it).is_some());
+        answers >= majority(view.members.copies().unwrap_or(0)) || is_all
+    }
+
+    /// Advances the handover of a shard that is no longer assigned here.
+    fn hand_over(&mut self, shard: ShardId, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
+        let has_it = |replica: RegionId| {
+            let other = self.peers.others.get(&replica);
+            let serves = other.filter(|other| other.holdings.serves.has(shard));
+            let since = serves.and_then(|other| other.since.as_ref());
+            since.is_some_and(|since| view.held.includes(since))
+        };
+        let serves = |replica| self.peers.of(replica).is_some_and(|it| it.serves.has(shard));
+        if !view.members.homes_of(shard).all(serves) {
+            self.leaving.remove(&shard);
+            return None;
+        }
+        // Old replicas leave one at a time, and only once all writers know the new ones. Otherwise
+        // later quorums might not intersect earlier ones.
+        let own = view.members.own();
+        let is_unassigned = |peer: &RegionId| !view.members.shards_of(*peer).has(shard);
+        let is_next = !self
+            .peers
+            .serving(shard.into(), view.members)
+            .any(|it| it < own && is_unassigned(&it));
+        let mut epoch_starts =
+            self.epoch_starts.ends().filter(|it| !view.members.is_gone(it.origin.region()));
+        let is_known = epoch_starts.all(|it| view.held.covers(it));
+        let Some(had) = self.leaving.get_mut(&shard) else {
+            if view.members.homes_of(shard).all(has_it) {
+                self.leaving.insert(shard, None);
+            }
+            return None;
+        };
+        if had.is_none() || !is_next || !is_known {
+            *had = (is_next && is_known).then(|| view.clock.within(shard.into()));
+            return None;
+        }
+        let may_drop = self.may_drop(shard, view.held, view.clock, view.members.own());
+        may_drop.then_some(RebalanceAction::Drop(shard))
+    }
+
+    /// The shard of [`RebalanceAction::Drop`] was dropped.
+    pub fn on_dropped(&mut self, shard: ShardId) {
+        self.leaving.remove(&shard);
+        self.on_departure();
+    }
+
+    /// Panics if an invariant does not hold; for tests and simulations.
+    pub fn validate(&self) {
+        let Some(Import { shards, since, phase }) = self.import else { return };
+        assert!(!shards.is_empty() && Shards::DATA.includes(shards), "imports move data shards");
+        assert!(shards.among(self.leaving()).is_empty(), "a shard moves in one direction");
+        match phase {
+            Phase::Copying(donor) => assert!(self.is_transferring(donor), "a copy has a transfer"),
+            Phase::CatchingUp(_) => {
+                assert!(since.is_some(), "the barrier follows the announcement")
+            }
+            Phase::Requested(_) | Phase::Announcing => {}
+        }
+    }
+}

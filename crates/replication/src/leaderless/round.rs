@@ -1,0 +1,183 @@
+//! One pass of the sender over all links: which peers get barriers and acknowledgement requests.
+
+use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
+use trefoil_store::crdt::LastWrites;
+
+use super::hedging::Hedge;
+use super::{Header, Quorum, Watermarks};
+
+/// The hedging timers for read barriers and for writes.
+#[derive(Default)]
+pub struct Hedges {
+    barriers: Hedge,
+    writes: Hedge,
+    /// The batch of writes being timed: the last LSN in each shard that lacks a quorum.
+    awaited: Vec<(ShardId, Lsn)>,
+    /// The number of batches so far.
+    waits: u64,
+}
+
+impl Hedges {
+    /// Times the current batch, or starts one from `awaited`. Returns whether to hedge writes.
+    fn is_late(
+        &mut self,
+        awaited: impl Iterator<Item = (ShardId, Lsn)>,
+        held: impl Fn(ShardId) -> Lsn,
+        now_ms: u64,
+    ) -> bool {
+        self.awaited.retain(|(shard, last)| held(*shard) < *last);
+        let over = self.waits - u64::from(!self.awaited.is_empty());
+        if self.awaited.is_empty() {
+            self.awaited.extend(awaited);
+            self.waits += u64::from(!self.awaited.is_empty());
+        }
+        self.writes.poll(self.waits, over, now_ms)
+    }
+
+    /// When the next round must run if no response arrives.
+    pub fn deadline(&self) -> Option<u64> {
+        [&self.barriers, &self.writes].into_iter().filter_map(Hedge::deadline).min()
+    }
+}
+
+/// The local state at the start of a round.
+pub struct RoundInput {
+    /// The sender's clock.
+    pub now_ms: u64,
+    /// The lease clock.
+    pub steady_ms: u64,
+    /// The newest locally committed record.
+    pub commit: Lsn,
+    /// The newest local write in each shard.
+    pub written: LastWrites,
+    /// The shards served here, including those being handed over.
+    pub stored: Shards,
+    /// This node certainly still leads its region, so it may answer barriers.
+    pub may_answer: bool,
+}
+
+/// The decisions that all links share in one round.
+pub struct Round {
+    pub(super) input: RoundInput,
+    barrier: u64,
+    scope: Shards,
+    broadcasts_barrier: bool,
+    wants_leases: Shards,
+    /// The shards whose writes lack a quorum.
+    awaited: Shards,
+    /// The largest quorum sizes in use.
+    reads: usize,
+    writes: usize,
+    is_sole_writer: bool,
+    hedges_writes: bool,
+    has_hung_peer: bool,
+    samples_staleness: bool,
+    /// The newest write that lacks a quorum, while writes are hedged.
+    pub(super) overdue: Option<Lsn>,
+}
+
+/// What waiting replies need from one peer.
+#[derive(Clone, Copy)]
+pub struct Demand {
+    peer: RegionId,
+    /// The LSN that it must acknowledge because it holds a read lease.
+    pub(super) owed: Option<Lsn>,
+    is_awaited: bool,
+}
+
+impl Round {
+    /// Advances the read barrier and the hedging timers.
+    pub fn begin(quorum: &mut Quorum, hedges: &mut Hedges, input: RoundInput) -> Round {
+        let RoundInput { now_ms, steady_ms, ref written, stored, .. } = input;
+        let (barrier, wants_leases) = quorum.next_barrier(steady_ms);
+        let samples_staleness = quorum.sample_staleness(written.last(), now_ms);
+        let (reads, writes) = quorum.largest_quorums();
+        let scope = quorum.barriers.scope();
+        let hedges_barrier = hedges.barriers.poll(barrier, quorum.answered(reads, scope), now_ms);
+        // A merged record is only known to have two copies.
+        let awaits_merged = writes > 2;
+        let last = |shard| if awaits_merged { written.end } else { written.of(shard) };
+        let held = |shard: ShardId| quorum.held(writes, shard.into());
+        let lacking: Shards = stored.iter().filter(|shard| held(*shard) < last(*shard)).collect();
+        let awaited = if awaits_merged { stored } else { lacking };
+        let is_late = hedges.is_late(lacking.iter().map(|it| (it, last(it))), held, now_ms);
+        Round {
+            barrier,
+            scope,
+            broadcasts_barrier: hedges_barrier || quorum.broadcasts_barriers,
+            wants_leases,
+            awaited,
+            reads,
+            writes,
+            is_sole_writer: quorum.is_sole_writer(steady_ms),
+            hedges_writes: is_late && (!awaited.is_empty() || samples_staleness),
+            has_hung_peer: hedges.writes.is_persistent(now_ms)
+                || hedges.barriers.is_persistent(now_ms),
+            samples_staleness,
+            overdue: lacking.iter().map(last).max().filter(|_| is_late),
+            input,
+        }
+    }
+
+    /// Works out what waiting replies need from `peer`.
+    #[must_use]
+    pub fn demand(&self, marks: &Watermarks, peer: RegionId) -> Demand {
+        let owed = marks.owed_to(peer, &self.input.written);
+        let is_awaited = owed.is_some()
+            || self.hedges_writes
+            || marks.is_preferred(peer, self.writes, self.awaited);
+        Demand { peer, owed, is_awaited }
+    }
+
+    /// Whether no command is waiting for the peer to receive the records after `sent`.
+    pub(super) fn may_linger(
+        &self,
+        quorum: &Quorum,
+        demand: Demand,
+        shards: Shards,
+        sent: Lsn,
+    ) -> bool {
+        // Another writer's records may depend on local writes, and would wait for them there.
+        let has_all = || shards.iter().all(|shard| self.input.written.of(shard) <= sent);
+        quorum.waits_for_acks()
+            && (self.is_sole_writer || has_all())
+            && !demand.is_awaited
+            && !quorum.needs_records(demand.peer, sent)
+    }
+
+    /// Whether a transfer of `shards` must run unthrottled. It blocks the log stream to `peer`,
+    /// which hurts if quorums need that peer or the shards are short of replicas.
+    #[must_use]
+    pub fn is_transfer_urgent(&self, quorum: &Quorum, peer: RegionId, shards: Shards) -> bool {
+        self.has_hung_peer
+            || quorum.is_preferred(peer, self.reads.max(self.writes).max(2), quorum.served())
+            || quorum.owes_response(peer)
+            || quorum.reachable(shards) < quorum.replicas()
+    }
+
+    /// The header that follows `previous` on a link that has been `sent` the log up to there.
+    pub(super) fn header(
+        &self,
+        quorum: &mut Quorum,
+        demand: Demand,
+        sent: Lsn,
+        previous: Header,
+    ) -> Header {
+        let mut header = quorum.respond(demand.peer, sent, self.input.commit);
+        header.waits = self.samples_staleness || demand.is_awaited;
+        let gets_barrier = self.broadcasts_barrier
+            || quorum
+                .peer(demand.peer)
+                .is_some_and(|it| !it.servable(self.wants_leases).is_empty())
+            || quorum.is_preferred(demand.peer, self.reads, self.scope);
+        (header.asks, header.wants_leases) = match gets_barrier {
+            true => (self.barrier, self.wants_leases),
+            false => (previous.asks, previous.wants_leases),
+        };
+        if !self.input.may_answer {
+            (header.answers, header.leases) = (previous.answers, previous.leases);
+        }
+        // Withdrawing an acknowledgement request is not worth a message.
+        if (Header { waits: true, ..header }) == previous { previous } else { header }
+    }
+}

@@ -1,0 +1,312 @@
+//! The quorum state that workers read for every command, without a lock.
+//!
+//! The [`Quorum`](super::Quorum) core publishes each peer's progress here. Workers write only their
+//! demand: barrier requests, the write levels in use, and the shards that they read or write. Every
+//! possible peer has a fixed slot, so a membership change allocates nothing.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
+use trefoil_store::crdt::LastWrites;
+
+use super::level::{LOCAL, bit, numbers, quorum};
+use super::read_barrier::ReadBarriers;
+use super::read_lease::{LeaseDemand, PeerLeases};
+use crate::multi_leader::MEMBERS_MAX;
+
+/// A set of shards that threads share.
+#[derive(Default)]
+pub(super) struct AtomicShards(AtomicU64);
+
+impl AtomicShards {
+    #[inline]
+    pub(super) fn get(&self) -> Shards {
+        Shards::of_bits(self.0.load(Ordering::SeqCst))
+    }
+
+    pub(super) fn set(&self, shards: Shards) {
+        self.0.store(shards.bits(), Ordering::SeqCst);
+    }
+
+    pub(super) fn add(&self, shards: Shards) {
+        self.0.fetch_or(shards.bits(), Ordering::SeqCst);
+    }
+
+    pub(super) fn remove(&self, shards: Shards) {
+        self.0.fetch_and(!shards.bits(), Ordering::SeqCst);
+    }
+}
+
+/// The published progress of all peers. Quorum sizes always include this node.
+#[derive(Default)]
+pub struct Watermarks {
+    pub(super) own: RegionId,
+    /// Indexed by member id.
+    pub(super) slots: Box<[PeerMarks]>,
+    /// A bit for each slot that belongs to an active peer.
+    pub(super) active: AtomicU64,
+    /// The number of active peers that are not new.
+    pub(super) counted: AtomicUsize,
+    /// The replication factor; 0 if every node stores everything.
+    pub(super) n: AtomicUsize,
+    served: AtomicShards,
+    /// Shards handed over to other replicas, which have all local writes to them.
+    dropped: AtomicShards,
+    pub(super) barriers: ReadBarriers,
+    pub(super) lease_demand: LeaseDemand,
+    /// A bit for each write level that has been used.
+    write_levels: AtomicU64,
+    pub(super) releases: AtomicU64,
+    /// A peer has requested acknowledgements.
+    pub(super) is_awaited: AtomicBool,
+}
+
+/// The published progress of one peer.
+#[derive(Default)]
+pub(super) struct PeerMarks {
+    pub(super) id: RegionId,
+    /// The peer is in this node's zone.
+    pub(super) is_near: AtomicBool,
+    pub(super) is_up: AtomicBool,
+    /// The peer has just joined, and does not enlarge quorums until it first connects.
+    pub(super) is_new: AtomicBool,
+    pub(super) serves: AtomicShards,
+    /// The shards that it serves or keeps hints for, and in whose quorums it counts.
+    pub(super) stores: AtomicShards,
+    /// It does not serve all its assigned shards yet, so transfers may delay its responses.
+    pub(super) is_importing: AtomicBool,
+    /// An upper bound on the shards that it may serve now or soon.
+    pub(super) may_serve: AtomicShards,
+    /// The shards to which `match_lsn` applies.
+    pub(super) subscribed: AtomicShards,
+    /// The peer has logged the local log up to here.
+    pub(super) match_lsn: AtomicU64,
+    /// The newest barrier whose response has been merged with all its dependencies.
+    pub(super) answered: AtomicU64,
+    pub(super) leases: PeerLeases,
+}
+
+impl PeerMarks {
+    /// The match LSN, if it applies to `shard`.
+    pub(super) fn held(&self, shard: ShardId) -> Option<u64> {
+        // Read in this order: the core resets the LSN before it widens the subscription.
+        self.subscribed.get().has(shard).then(|| self.match_lsn.load(Ordering::Acquire))
+    }
+
+    pub(super) fn is_near(&self) -> bool {
+        self.is_near.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        self.is_up.load(Ordering::Relaxed)
+    }
+}
+
+impl Watermarks {
+    pub(super) fn new(own: RegionId) -> Watermarks {
+        let slot = |id| PeerMarks { id: RegionId(id), ..PeerMarks::default() };
+        let slots = (0..MEMBERS_MAX as u32).map(slot).collect();
+        let watermarks = Watermarks { own, slots, ..Watermarks::default() };
+        watermarks.set_served(Shards::COMMON);
+        watermarks
+    }
+
+    pub(super) fn peers(&self) -> impl Iterator<Item = &PeerMarks> {
+        numbers(self.active.load(Ordering::Acquire)).map(|id| &self.slots[id])
+    }
+
+    pub(super) fn peer(&self, id: RegionId) -> Option<&PeerMarks> {
+        let id = id.0 as usize;
+        self.slots.get(id).filter(|_| self.active.load(Ordering::Acquire) & bit(id) != 0)
+    }
+
+    /// The replication factor `n`, if the data is sharded.
+    #[inline]
+    #[must_use]
+    pub fn replication_factor(&self) -> Option<usize> {
+        Some(self.n.load(Ordering::Relaxed)).filter(|n| *n > 0)
+    }
+
+    /// The number of replicas of a key once all new peers have connected.
+    pub(super) fn replicas_max(&self) -> usize {
+        self.replication_factor().unwrap_or_else(|| self.peers().count() + 1)
+    }
+
+    /// The number of replicas of each key.
+    #[must_use]
+    pub fn replicas(&self) -> usize {
+        let all = self.counted.load(Ordering::Relaxed) + 1;
+        self.replication_factor().map_or(all, |copies| copies.min(all))
+    }
+
+    /// The quorum size that a consistency level means now.
+    #[must_use]
+    pub fn size(&self, level: u8) -> u8 {
+        quorum(level, self.replicas())
+    }
+
+    /// The shards that this node serves. Unsharded data is all in the common shard.
+    #[inline]
+    #[must_use]
+    pub fn served(&self) -> Shards {
+        self.served.get()
+    }
+
+    /// Publishes the shards that this node serves.
+    pub fn set_served(&self, shards: Shards) {
+        self.dropped.remove(shards);
+        self.served.set(shards);
+    }
+
+    /// A shard was handed over, so replies no longer wait for acknowledgements in it.
+    pub fn on_dropped(&self, shard: ShardId) {
+        self.dropped.add(shard.into());
+        self.releases.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// The shards that `peer` serves.
+    #[must_use]
+    pub fn served_by(&self, peer: RegionId) -> Shards {
+        self.peer(peer).map_or(Shards::NONE, |marks| marks.serves.get())
+    }
+
+    /// Whether `peer` still has shards to import.
+    #[must_use]
+    pub fn is_importing(&self, peer: RegionId) -> bool {
+        self.peer(peer).is_some_and(|marks| marks.is_importing.load(Ordering::Relaxed))
+    }
+
+    /// The newest barrier that `peer` has answered.
+    pub fn answered_by(&self, peer: RegionId) -> u64 {
+        self.peer(peer).map_or(0, |marks| marks.answered.load(Ordering::Acquire))
+    }
+
+    /// The highest value that a quorum of `replicas` has reached in every one of `shards`.
+    fn quorum_value(
+        &self,
+        replicas: usize,
+        shards: Shards,
+        of: impl Fn(&PeerMarks, ShardId) -> Option<u64>,
+    ) -> u64 {
+        let of_shard = |shard| {
+            let others = self.others_needed(replicas, shard);
+            if others == 0 {
+                return u64::MAX;
+            }
+            let each = || self.counted_peers(replicas, shard).filter_map(|marks| of(marks, shard));
+            if others == 1 {
+                return each().max().unwrap_or(0);
+            }
+            let are_enough = |value: &u64| each().filter(|other| other >= value).count() >= others;
+            each().filter(are_enough).max().unwrap_or(0)
+        };
+        shards.iter().map(of_shard).min().unwrap_or(u64::MAX)
+    }
+
+    /// The LSN up to which a quorum of `replicas` has acknowledged the local log in `shards`.
+    #[must_use]
+    pub fn held(&self, replicas: usize, shards: Shards) -> Lsn {
+        Lsn(self.quorum_value(replicas, shards.without(self.dropped.get()), PeerMarks::held))
+    }
+
+    /// The LSN up to which replies may be sent: a quorum and all leaseholders have the records.
+    pub fn released(
+        &self,
+        replicas: usize,
+        shards: Shards,
+        written: impl Fn() -> LastWrites,
+    ) -> Lsn {
+        if replicas <= 1 {
+            return Lsn(u64::MAX);
+        }
+        let held = self.held_or_authored(replicas, shards, &written);
+        // A zone-local write guarantees nothing to readers in other zones.
+        let ignores_leases = replicas == LOCAL.into() && self.peers().any(|marks| !marks.is_near());
+        if ignores_leases {
+            held
+        } else {
+            held.min(self.lease_bound(shards.without(self.dropped.get()), written))
+        }
+    }
+
+    fn held_or_authored(
+        &self,
+        replicas: usize,
+        shards: Shards,
+        written: impl FnOnce() -> LastWrites,
+    ) -> Lsn {
+        if replicas != 2 {
+            return self.held(replicas, shards);
+        }
+        let written = written();
+        let of_shard = |shard: ShardId| {
+            let held = self.held(replicas, shard.into());
+            // A merged record already has two copies: this one and its writer's.
+            if held >= written.of(shard) { held.max(written.end) } else { held }
+        };
+        shards.iter().map(of_shard).min().unwrap_or(Lsn(u64::MAX))
+    }
+
+    /// The newest barrier that a quorum of `replicas` has answered in `shards`.
+    #[must_use]
+    pub fn answered(&self, replicas: usize, shards: Shards) -> u64 {
+        let answered = |marks: &PeerMarks, _| Some(marks.answered.load(Ordering::Acquire));
+        self.quorum_value(replicas, shards, answered)
+    }
+
+    /// Joins the next read barrier. Returns its number, and whether to wake the sender.
+    pub fn request_barrier(&self, replicas: u8, shards: Shards) -> (u64, bool) {
+        self.lease_demand.read.add(shards);
+        self.barriers.request(replicas, shards)
+    }
+
+    /// Whether `barrier` was requested in the current epoch.
+    pub fn is_current(&self, barrier: u64) -> bool {
+        self.barriers.is_current(barrier)
+    }
+
+    /// Registers a write level, so that peers are asked for enough acknowledgements from now on.
+    pub fn require_acks(&self, level: u8) {
+        self.write_levels.fetch_or(bit(level.into()), Ordering::Relaxed);
+    }
+
+    /// The mask of write quorum sizes in use.
+    pub(super) fn write_sizes(&self) -> u64 {
+        let levels = numbers(self.write_levels.load(Ordering::Relaxed));
+        levels.fold(0, |sizes, level| sizes | bit(self.size(level as u8).into()))
+    }
+
+    /// Whether a write level other than `1` is in use.
+    #[must_use]
+    pub fn waits_for_acks(&self) -> bool {
+        self.write_levels.load(Ordering::Relaxed) & !bit(0) != 0
+    }
+
+    /// The level whose replies are released first; `None` if that depends on the shard or zone.
+    pub fn weakest_write_level(&self) -> Option<u8> {
+        let write_sizes = self.write_sizes();
+        let decides = self.replication_factor().is_none() && write_sizes & bit(LOCAL.into()) == 0;
+        decides.then(|| write_sizes.max(bit(1)).trailing_zeros() as u8 - 1)
+    }
+
+    /// A counter that changes whenever waiting replies may have become releasable.
+    #[must_use]
+    pub fn releases(&self) -> u64 {
+        self.releases.load(Ordering::SeqCst)
+    }
+
+    /// Whether a client of this node or of a peer may be waiting for the local log.
+    pub fn is_awaited(&self) -> bool {
+        self.waits_for_acks() || self.is_awaited.load(Ordering::Relaxed)
+    }
+
+    /// The read and write quorum sizes that satisfy all commands.
+    pub(super) fn largest_quorums(&self) -> (usize, usize) {
+        let largest = |sizes: u64| match sizes.max(1).ilog2() as usize {
+            // Only the full set is sure to satisfy both zone-local and ordinary quorums.
+            size if size == LOCAL.into() && sizes & !bit(size) > bit(1) => self.replicas_max(),
+            size => size,
+        };
+        (largest(self.barriers.sizes()), largest(self.write_sizes()))
+    }
+}

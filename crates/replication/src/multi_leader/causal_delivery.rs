@@ -1,0 +1,237 @@
+//! Causal delivery on one inbound link (Birman, Schiper and Stephenson, 1991).
+//!
+//! The sender's own records carry no version vector. The receiver reconstructs it from the link's
+//! first progress report and the dots received since. A record whose causal context is not yet
+//! covered locally blocks the link until other links have delivered the rest.
+
+use trefoil_clock::{Dot, Hlc, RegionId, ShardId, Shards, VersionVector};
+use trefoil_store::crdt::{RegionProgress, ShardOwnership, clock_of_bytes};
+use trefoil_store::record::{DecodeError, Effect, Note};
+use trefoil_store::txn::{Fit, Foreign};
+
+use super::subscription::is_newcomer;
+use super::{SKEW_MS_MAX, Subscription};
+
+/// A record that the sender has had for this long is no longer expected over another link.
+const STALL_MS: u64 = 2_000;
+
+/// What the receiver does with a record or a stripe of state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// Merge it now.
+    Merge,
+    /// Discard it: it is a duplicate, an expired hint, or in a shard that is not stored here.
+    Skip,
+    /// Retry once its dependencies have arrived.
+    AwaitDependencies,
+    /// Retry once the local clock has come close to its timestamp.
+    AwaitClock,
+    /// Start the current shard import again, from this sender.
+    RestartImport,
+    /// Close the link. The sender has lost records whose CRDT metadata may be gone here.
+    SenderLostData,
+}
+
+/// The receiving side of one link.
+pub struct CausalDelivery {
+    /// The sender.
+    pub peer: RegionId,
+    /// The subscription that opened the link.
+    pub subscription: Subscription,
+    /// The sender's version vector at the last delivered record, within the subscribed shards.
+    /// `None` until the first progress report.
+    clock: Option<VersionVector>,
+    /// Reused buffer for a record's causal context.
+    context: VersionVector,
+    gap: Option<Gap>,
+}
+
+/// A record that the sender has and the receiver lacks.
+#[derive(Clone, Copy)]
+struct Gap {
+    record: Dot,
+    /// The newest local record from the same origin; older than `record`.
+    local: Hlc,
+    since_ms: u64,
+}
+
+impl CausalDelivery {
+    /// A link on which nothing has arrived.
+    #[must_use]
+    pub fn new(peer: RegionId, subscription: Subscription) -> CausalDelivery {
+        CausalDelivery {
+            peer,
+            subscription,
+            clock: None,
+            context: VersionVector::default(),
+            gap: None,
+        }
+    }
+
+    /// The sender's version vector, once the log stream has started.
+    #[must_use]
+    pub fn sender_clock(&self) -> Option<&VersionVector> {
+        self.clock.as_ref()
+    }
+
+    /// A progress report arrived. Returns whether it starts the log stream; such a report is not
+    /// necessarily durable.
+    pub fn on_progress(&mut self, report: &RegionProgress) -> bool {
+        let is_first = self.clock.is_none();
+        if is_first {
+            // The sender's imports may be aborted. It sends their dots when they complete.
+            let shards = self.subscription.shards.without(report.holdings.takes);
+            self.clock = Some(report.clock.within(shards));
+        }
+        is_first
+    }
+
+    /// A state transfer ended. The log stream restarts with a new progress report.
+    pub fn on_transfer_end(&mut self) {
+        self.clock = None;
+    }
+
+    /// Returns the causal context of the next record. `explicit` is empty unless it is relayed.
+    ///
+    /// # Errors
+    /// The log stream has not started, or `explicit` is malformed.
+    pub fn on_record(&mut self, dot: Dot, explicit: &[u8]) -> Result<&VersionVector, DecodeError> {
+        let clock = self.clock.as_ref().ok_or(DecodeError::Truncated)?;
+        if explicit.is_empty() {
+            self.context.set_within(clock, causal_scope(dot.origin.shard()));
+            self.context.advance(dot);
+        } else {
+            self.context = clock_of_bytes(explicit)?;
+        }
+        Ok(&self.context)
+    }
+
+    /// The record was merged or skipped.
+    #[inline]
+    pub fn on_delivered(&mut self, dot: Dot) {
+        self.clock.iter_mut().for_each(|clock| clock.advance(dot));
+    }
+
+    /// Whether the sender has long had a record in `shards` whose origin makes no progress in the
+    /// `local` version vector. Called several times a second.
+    pub fn is_stalled(&mut self, shards: Shards, local: &VersionVector, wall_ms: u64) -> bool {
+        let Some(theirs) = self.clock.as_ref().map(|clock| clock.within(shards)) else {
+            return false;
+        };
+        let persists =
+            |gap: &Gap| local.end(gap.record.origin) == gap.local && theirs.covers(gap.record);
+        self.gap = self.gap.filter(persists).or_else(|| {
+            let record = theirs.ends().find(|end| !local.covers(*end))?;
+            Some(Gap { record, local: local.end(record.origin), since_ms: wall_ms })
+        });
+        self.gap.is_some_and(|gap| wall_ms > gap.since_ms + STALL_MS)
+    }
+
+    /// Panics if an invariant does not hold; for tests and simulations.
+    pub fn validate(&self) {
+        let Subscription { shards, serves, takes, .. } = self.subscription;
+        assert!(shards.includes(serves.with(takes)), "stored shards are subscribed");
+        assert!(self.gap.is_none_or(|gap| gap.local < gap.record.stamp), "a gap is not empty");
+    }
+}
+
+/// The receiver's state. Lookups are lazy because most records need none of them.
+pub struct ReceiverView<'v> {
+    /// The link's sender.
+    pub sender: RegionId,
+    /// Unix time.
+    pub wall_ms: u64,
+    /// The local version vector within some shards.
+    pub clock: &'v dyn Fn(Shards) -> VersionVector,
+    /// The records in some shards that all replicas have acknowledged.
+    pub acknowledged: &'v dyn Fn(Shards) -> VersionVector,
+    /// The local shards; `None` unless `n` is set.
+    pub own_shards: &'v dyn Fn() -> Option<ShardOwnership>,
+    /// A peer's shards, if it has announced them.
+    pub peer_shards: &'v dyn Fn(RegionId) -> Option<ShardOwnership>,
+}
+
+impl ReceiverView<'_> {
+    /// Decides on a record whose first effect is `first`.
+    #[inline]
+    #[must_use]
+    pub fn check_record(&self, record: &Foreign<'_>, first: &Effect<'_>, fit: Fit) -> Verdict {
+        if record.dot.stamp <= fit.held_to {
+            return Verdict::Skip;
+        }
+        if matches!(first, Effect::Note(Note::Begins { after }) if fit.held_to > *after) {
+            // The writer's disk was rolled back, and it is reusing an origin.
+            return Verdict::SenderLostData;
+        }
+        if !fit.is_only_kept && !fit.knows_held && !self.needs_no_history(record, first) {
+            // The writer had not observed some writes whose dots may have been dropped here, so
+            // merging would treat them as observed.
+            let origin = record.dot.origin;
+            let is_replica =
+                |it: ShardOwnership| it.serves.has(origin.shard()) || (self.own_shards)().is_none();
+            return match (self.peer_shards)(self.sender).is_none_or(is_replica) {
+                _ if self.sender == origin.region() => Verdict::SenderLostData,
+                true => Verdict::AwaitDependencies,
+                false => Verdict::Skip,
+            };
+        }
+        if self.is_in_future(record.dot) {
+            return Verdict::AwaitClock;
+        }
+        if fit.is_ready { Verdict::Merge } else { Verdict::AwaitDependencies }
+    }
+
+    /// Whether a record changes no keys, or is the first one of a new member.
+    fn needs_no_history(&self, record: &Foreign<'_>, first: &Effect<'_>) -> bool {
+        let origin = record.dot.origin;
+        match first {
+            Effect::Note(Note::Lies { .. } | Note::Handler { .. } | Note::Catalog { .. }) => true,
+            Effect::Note(Note::Begins { .. }) => {
+                let local = (self.clock)(causal_scope(origin.shard()));
+                let serves_none =
+                    (self.peer_shards)(origin.region()).is_some_and(|it| it.serves.is_empty());
+                is_newcomer(origin.region(), record.clock, &local)
+                    || (serves_none && (self.own_shards)().is_some())
+            }
+            _ => false,
+        }
+    }
+
+    /// Decides on a stripe of `shard` sampled at `clock`. `stable` is the sender's stable frontier,
+    /// given if the sender treats the receiver as new to the shard.
+    #[must_use]
+    pub fn check_state(
+        &self,
+        shard: ShardId,
+        clock: &VersionVector,
+        stable: Option<&VersionVector>,
+    ) -> Verdict {
+        let own = (self.own_shards)();
+        if own.is_some_and(|own| !own.merges().has(shard)) {
+            return Verdict::Skip;
+        }
+        let local = (self.clock)(shard.into());
+        let is_second_copy = local.ends().len() > 0 && own.is_some_and(|own| own.takes.has(shard));
+        if is_second_copy && stable.is_some_and(|it| !local.includes_within(it, shard.into())) {
+            // Stable values have no dots, so a missing one could be either new or deleted.
+            return Verdict::RestartImport;
+        }
+        if !clock.includes(&(self.acknowledged)(shard.into())) {
+            return Verdict::SenderLostData;
+        }
+        if clock.ends().any(|end| self.is_in_future(end)) {
+            Verdict::AwaitClock
+        } else {
+            Verdict::Merge
+        }
+    }
+
+    fn is_in_future(&self, dot: Dot) -> bool {
+        dot.stamp.millis() > self.wall_ms + SKEW_MS_MAX
+    }
+}
+
+/// The shards on which a record in `shard` can depend.
+fn causal_scope(shard: ShardId) -> Shards {
+    Shards::COMMON.with(shard.into())
+}

@@ -1,0 +1,452 @@
+//! Selects the parts of the local log that one peer receives.
+//!
+//! Log records go in, in order, and encoded notes come out:
+//!
+//! | Note | Meaning |
+//! |---|---|
+//! | first progress report | the sender's origin and version vector where the stream starts |
+//! | later progress reports | input to causal stability, sent once they are durable |
+//! | record without a clock | a local write, which depends on everything sent before it |
+//! | record with a clock | a remote write, relayed because the receiver can't reach its writer |
+//! | dot alone | a dependency of later records, which the receiver gets elsewhere |
+//!
+//! Invariants: the output keeps log order, which is a causal order. It starts at a progress report
+//! before which the receiver lacks nothing.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Dot, Hlc, Lsn, Origin, ShardId, Shards, VersionVector};
+use trefoil_store::crdt::{ShardOwnership, clock_of_bytes};
+use trefoil_store::key::shard_of_slot;
+use trefoil_store::record::{DecodeError, Effect, Note};
+use trefoil_store::slot::slot_of;
+
+/// The sending side's filter for one link.
+pub struct LogFilter {
+    /// The receiver's current origin.
+    origin: Origin,
+    /// A bit for each member whose records are sent in full.
+    relayed: u64,
+    /// The subscribed shards; `None` unless the data is sharded.
+    shards: Option<Shards>,
+    /// The shards stored locally at the current log position.
+    stored: Shards,
+    /// The part of `stored` that consists of hints.
+    hinted: Shards,
+    sends_hints: bool,
+    /// The records that the receiver had or has been sent.
+    receiver_clock: VersionVector,
+    /// The origin of local writes at the current position; `None` until the stream starts.
+    local_origin: Option<Origin>,
+    /// Skipped records whose dots must precede the next output.
+    unsent_dots: VersionVector,
+    /// The oldest and the newest progress report that are not durable yet.
+    reports: [Option<Report>; 2],
+    /// The receiver lacks records from before the first report that was read.
+    must_rewind: bool,
+    /// Shards that need a state transfer. The output pauses until it is done.
+    needs_state: Shards,
+}
+
+/// An encoded progress report and its position.
+type Report = (Lsn, Vec<u8>);
+
+impl LogFilter {
+    /// A filter for a receiver that writes as `origin` and wants the `relayed` members' records.
+    #[must_use]
+    pub fn new(origin: Origin, relayed: u64, receiver_clock: VersionVector) -> LogFilter {
+        LogFilter {
+            origin,
+            relayed,
+            shards: None,
+            stored: Shards::NONE,
+            hinted: Shards::NONE,
+            sends_hints: true,
+            receiver_clock,
+            local_origin: None,
+            unsent_dots: VersionVector::default(),
+            reports: [None, None],
+            must_rewind: false,
+            needs_state: Shards::NONE,
+        }
+    }
+
+    /// Restricts the output to `shards`.
+    #[must_use]
+    pub fn within(self, shards: Shards) -> LogFilter {
+        LogFilter { shards: Some(shards), ..self }
+    }
+
+    /// Stops relaying for all but these members.
+    pub fn relay(&mut self, members: u64) {
+        self.relayed &= members;
+    }
+
+    /// Resets the filter after a state transfer that gave the receiver `clock`.
+    pub fn restart_from(&mut self, clock: &VersionVector) {
+        self.receiver_clock.join(clock);
+        (self.local_origin, self.unsent_dots, self.reports) =
+            (None, VersionVector::default(), [None, None]);
+        (self.must_rewind, self.needs_state) = (false, Shards::NONE);
+    }
+
+    /// The records that the receiver had or has been sent.
+    #[must_use]
+    pub fn receiver_clock(&self) -> &VersionVector {
+        &self.receiver_clock
+    }
+
+    /// The shards in which the receiver lacks writes that the log does not contain.
+    #[must_use]
+    pub fn needs_state(&self) -> Shards {
+        self.needs_state
+    }
+
+    /// Stops sending hints because the log does not reach back far enough. Returns whether that may
+    /// help, in which case the caller reads the log again.
+    #[must_use]
+    pub fn abandon_hints(&mut self) -> bool {
+        let may_abandon =
+            self.shards.is_some() && !self.has_started() && self.needs_state.is_empty();
+        may_abandon && std::mem::take(&mut self.sends_hints)
+    }
+
+    /// Whether a starting point has been found.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        self.local_origin.is_some()
+    }
+
+    /// Returns and clears the request to read from an earlier position.
+    #[must_use]
+    pub fn take_rewind(&mut self) -> bool {
+        std::mem::take(&mut self.must_rewind)
+    }
+
+    /// Filters the next log record into `out`.
+    ///
+    /// # Errors
+    /// The record is malformed.
+    pub fn on_record(
+        &mut self,
+        (lsn, hlc): (Lsn, Hlc),
+        effects: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), DecodeError> {
+        if effects.is_empty() || self.must_rewind || !self.needs_state.is_empty() {
+            return Ok(());
+        }
+        let mut rest = effects;
+        match (Effect::decode(&mut rest)?, self.local_origin) {
+            (Effect::Note(Note::Progress { origin, clock, holdings, .. }), local_origin) => {
+                self.on_ownership(holdings, clock)?;
+                if local_origin.is_none() {
+                    self.must_rewind = !self.lacks(&clock_of_bytes(clock)?).is_empty();
+                    if self.must_rewind {
+                        return Ok(());
+                    }
+                    out.extend_from_slice(effects);
+                }
+                self.local_origin = Some(origin);
+                let slot = usize::from(self.reports[0].is_some());
+                self.reports[slot] = Some((lsn, effects.to_vec()));
+            }
+            (_, None) | (Effect::Note(Note::State { .. }), _) => {}
+            (Effect::Note(Note::Holds { clock }), _) => self.on_transfer(&clock_of_bytes(clock)?),
+            (Effect::Note(Note::Merged { dot, .. } | Note::Kept { dot, .. }), _)
+                if !self.is_subscribed(dot.origin) => {}
+            (
+                Effect::Note(
+                    Note::Merged { dot, clock, effects } | Note::Kept { dot, clock, effects },
+                ),
+                _,
+            ) => match self.relays(dot) {
+                true => self.send(dot, clock, effects, out),
+                false => self.unsent_dots.advance(dot),
+            },
+            (Effect::Note(Note::Spans { shards }), Some(origin)) => {
+                let marker = &effects[..effects.len() - rest.len()];
+                let by_shard = by_shard(rest)?;
+                for shard in shards.iter() {
+                    let dot = Dot { stamp: hlc, origin: origin.in_shard(shard) };
+                    // A shard without effects still needs the dot, which is in its version vector.
+                    self.send_local(dot, by_shard.get(&shard).map_or(marker, Vec::as_slice), out);
+                }
+            }
+            (effect, Some(origin)) => {
+                let shard = self.shards.map_or(ShardId(0), |_| shard_of(&effect));
+                let effects = match effect {
+                    // The handler's results follow. Each replica computes them for itself.
+                    Effect::Note(Note::Handler { .. }) => &effects[..effects.len() - rest.len()],
+                    _ => effects,
+                };
+                self.send_local(Dot { stamp: hlc, origin: origin.in_shard(shard) }, effects, out);
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips a run of remote records that ends in `dots`. Returns false if one must be relayed.
+    #[must_use]
+    pub fn skip_remote(&mut self, dots: &VersionVector) -> bool {
+        let dots = dots.within(self.shards.map_or(Shards::ALL, |shards| shards.among(self.stored)));
+        let skips = self.has_started()
+            && self.needs_state.is_empty()
+            && !dots.ends().any(|end| self.relays(end));
+        if skips {
+            self.unsent_dots.join(&dots);
+        }
+        skips
+    }
+
+    fn relays(&self, dot: Dot) -> bool {
+        self.wants(dot.origin) && !self.is_receiver(dot.origin) && !self.receiver_clock.covers(dot)
+    }
+
+    /// Follows a change in the locally stored shards.
+    fn on_ownership(&mut self, holdings: ShardOwnership, clock: &[u8]) -> Result<(), DecodeError> {
+        let hinted = if self.sends_hints { holdings.keeps } else { Shards::NONE };
+        self.hinted = hinted;
+        let stored = holdings.serves.with(hinted).with(Shards::COMMON);
+        let new = stored.without(std::mem::replace(&mut self.stored, stored));
+        if self.has_started() && !new.is_empty() {
+            // Later writes depend on the imported state, which this link has not carried.
+            let clock = clock_of_bytes(clock)?.within(new);
+            self.needs_state = self.lacks(&clock).without(hinted);
+            self.unsent_dots.join(&clock.within(self.shards.unwrap_or_default()));
+        }
+        Ok(())
+    }
+
+    /// Follows an inbound state transfer, whose writes can't be sent on as records.
+    fn on_transfer(&mut self, clock: &VersionVector) {
+        let lacks = self.lacks(clock);
+        self.needs_state = lacks.without(self.hinted);
+        if !lacks.is_empty() {
+            // Hints have no state to transfer, so the receiver must get it from a replica.
+            self.stored = self.stored.without(std::mem::take(&mut self.hinted));
+            self.sends_hints = false;
+        }
+        let sent = self.shards.map_or(Shards::ALL, |shards| shards.among(self.stored));
+        self.unsent_dots.join(&clock.within(sent));
+    }
+
+    fn send_local(&mut self, dot: Dot, effects: &[u8], out: &mut Vec<u8>) {
+        match self.receiver_clock.covers(dot) {
+            _ if !self.is_subscribed(dot.origin) => {}
+            true => self.unsent_dots.advance(dot),
+            false => self.send(dot, &[], effects, out),
+        }
+    }
+
+    fn send(&mut self, dot: Dot, clock: &[u8], effects: &[u8], out: &mut Vec<u8>) {
+        self.flush_dots(out);
+        self.receiver_clock.advance(dot);
+        Note::Merged { dot, clock, effects }.encode(out);
+    }
+
+    /// Emits the dots of skipped records, on which later output may depend.
+    pub fn flush_dots(&mut self, out: &mut Vec<u8>) {
+        for dot in std::mem::take(&mut self.unsent_dots).ends() {
+            Note::Merged { dot, clock: &[], effects: &[] }.encode(out);
+        }
+    }
+
+    /// Takes the newest progress report at or before `durable`, if there is one.
+    pub fn take_report(&mut self, durable: Lsn) -> Option<Vec<u8>> {
+        let [oldest, newest] = &mut self.reports;
+        let is_durable = |report: &mut Report| report.0 <= durable;
+        let taken = newest.take_if(is_durable).or_else(|| oldest.take_if(is_durable));
+        if oldest.as_mut().is_none_or(is_durable) {
+            *oldest = newest.take();
+        }
+        taken.map(|(_, report)| report)
+    }
+
+    /// Panics if an invariant does not hold; for tests and simulations.
+    pub fn validate(&self) {
+        let [oldest, newest] = &self.reports;
+        assert!(
+            newest.is_none() || (oldest.is_some() && oldest < newest),
+            "reports are in log order"
+        );
+        assert!(self.has_started() || oldest.is_none(), "no report precedes the start");
+        assert!(!(self.has_started() && self.must_rewind), "a started stream never rewinds");
+        assert!(self.stored.includes(self.hinted), "hinted shards are stored");
+    }
+
+    /// Whether a progress report is waiting to become durable.
+    #[must_use]
+    pub fn has_pending_report(&self) -> bool {
+        self.reports[0].is_some()
+    }
+
+    fn wants(&self, origin: Origin) -> bool {
+        let bit = 1u64.checked_shl(origin.region().0);
+        bit.is_some_and(|bit| self.relayed & bit != 0)
+    }
+
+    fn is_receiver(&self, origin: Origin) -> bool {
+        origin.in_shard(ShardId(0)) == self.origin
+    }
+
+    fn is_subscribed(&self, origin: Origin) -> bool {
+        self.shards.is_none_or(|shards| shards.among(self.stored).has(origin.shard()))
+    }
+
+    /// Returns the subscribed shards in which the receiver lacks records covered by `clock`.
+    fn lacks(&self, clock: &VersionVector) -> Shards {
+        let is_wanted =
+            |origin| self.is_subscribed(origin) && !self.is_receiver(origin) && self.wants(origin);
+        let lacks =
+            clock.ends().filter(|end| is_wanted(end.origin) && !self.receiver_clock.covers(*end));
+        // Unsharded data is transferred as a whole.
+        let of = |origin: Origin| self.shards.map_or(Shards::ALL, |_| origin.shard().into());
+        lacks.fold(Shards::NONE, |all, end| all.with(of(end.origin)))
+    }
+}
+
+fn shard_of(effect: &Effect<'_>) -> ShardId {
+    effect.key().map_or(ShardId(0), |(_, key)| shard_of_slot(slot_of(key)))
+}
+
+/// Splits a record's effects by shard.
+fn by_shard(mut effects: &[u8]) -> Result<BTreeMap<ShardId, Vec<u8>>, DecodeError> {
+    let mut by_shard: BTreeMap<ShardId, Vec<u8>> = BTreeMap::new();
+    while !effects.is_empty() {
+        let before = effects;
+        let effect = Effect::decode(&mut effects)?;
+        let bytes = &before[..before.len() - effects.len()];
+        let shards = match effect {
+            Effect::Flush { .. } => Shards::DATA,
+            _ => shard_of(&effect).into(),
+        };
+        shards.iter().for_each(|shard| by_shard.entry(shard).or_default().extend_from_slice(bytes));
+    }
+    Ok(by_shard)
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{Epoch, RegionId};
+    use trefoil_store::crdt::clock_to_bytes;
+
+    use super::*;
+
+    fn dot(region: u32, epoch: u64, stamp: u64) -> Dot {
+        Dot { stamp: Hlc(stamp), origin: Origin::of_region(RegionId(region), Epoch(epoch)) }
+    }
+
+    fn clock(ends: &[Dot]) -> VersionVector {
+        let mut clock = VersionVector::default();
+        ends.iter().for_each(|end| clock.advance(*end));
+        clock
+    }
+
+    fn standing(origin: Origin, held: &[Dot]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let clock = &clock_to_bytes(&clock(held))[..];
+        let [acked, held, stable] = [&[][..]; 3];
+        let holdings = ShardOwnership::default();
+        Note::Progress { origin, clock, acked, held, stable, holdings }.encode(&mut bytes);
+        bytes
+    }
+
+    fn own() -> Vec<u8> {
+        let mut bytes = Vec::new();
+        Effect::Flush { table: 0 }.encode(&mut bytes);
+        bytes
+    }
+
+    /// Region 0's output for region 1: `S` is a progress report, `n` a dot and `r` a record.
+    fn sent(filter: &mut LogFilter, log: &[(u64, Vec<u8>)]) -> String {
+        let (mut out, mut text) = (Vec::new(), String::new());
+        for (stamp, effects) in log {
+            let at = (Lsn(*stamp), Hlc(*stamp));
+            filter.on_record(at, effects, &mut out).expect("a valid record");
+        }
+        let mut rest = &out[..];
+        while !rest.is_empty() {
+            text.push_str(&match Effect::decode(&mut rest).expect("a valid record") {
+                Effect::Note(Note::Progress { .. }) => "S ".to_owned(),
+                Effect::Note(Note::Merged { dot, effects: [], .. }) => format!("n{} ", dot.stamp.0),
+                Effect::Note(Note::Merged { dot, .. }) => format!("r{} ", dot.stamp.0),
+                _ => "? ".to_owned(),
+            });
+        }
+        text
+    }
+
+    #[test]
+    fn dots_of_an_earlier_epoch_are_sent_even_if_the_receiver_has_the_records() {
+        let (first, second) = (dot(0, 1, 0).origin, dot(0, 2, 0).origin);
+        let log = [
+            (1, standing(first, &[])),
+            (2, own()),
+            (3, own()),
+            (4, standing(second, &[dot(0, 1, 3)])),
+            (5, own()),
+        ];
+        let receiver_clock = clock(&[dot(0, 1, 3)]);
+        let mut filter = LogFilter::new(dot(1, 1, 0).origin, 0b11, receiver_clock);
+        assert_eq!(sent(&mut filter, &log), "S n3 r5 ");
+    }
+
+    #[test]
+    fn the_stream_starts_where_the_receiver_lacks_nothing_earlier() {
+        let leader = dot(0, 1, 0).origin;
+        let log = [(3, own()), (4, standing(leader, &[dot(0, 1, 3)])), (5, own())];
+        let receiver = |held| LogFilter::new(dot(1, 1, 0).origin, 0b11, clock(&[held]));
+        let mut filter = receiver(dot(0, 1, 2));
+        assert_eq!(sent(&mut filter, &log), "");
+        assert!(filter.take_rewind() && !filter.has_started());
+        let mut filter = receiver(dot(0, 1, 3));
+        assert_eq!(sent(&mut filter, &log), "S r5 ");
+        assert!(!filter.take_rewind() && filter.has_started());
+        // A third region's records arrive over its own link.
+        let mut filter = receiver(dot(0, 1, 3));
+        let log = [(4, standing(leader, &[dot(0, 1, 3), dot(2, 1, 1)])), (5, own())];
+        assert_eq!(sent(&mut filter, &log), "S r5 ");
+    }
+
+    #[test]
+    fn writes_that_arrived_as_state_are_relayed_as_state() {
+        let leader = dot(0, 1, 0).origin;
+        let mut state = Vec::new();
+        Note::Holds { clock: &clock_to_bytes(&clock(&[dot(2, 1, 7)])) }.encode(&mut state);
+        let log = [(4, standing(leader, &[])), (8, state), (9, own())];
+        let log_ends = [(0b011, "S n7 r9 ", Shards::NONE), (0b111, "S ", Shards::ALL)];
+        for (relayed, text, needs_state) in log_ends {
+            let mut filter = LogFilter::new(dot(1, 1, 0).origin, relayed, VersionVector::default());
+            assert_eq!(sent(&mut filter, &log), text);
+            assert_eq!(filter.needs_state(), needs_state, "{relayed}");
+        }
+    }
+
+    #[test]
+    fn remote_runs_are_skipped_unless_relayed() {
+        let dots = clock(&[dot(1, 1, 6), dot(2, 1, 7)]);
+        for (relayed, skips, text) in [(0b011, true, "n6 n7 r9 "), (0b111, false, "r9 ")] {
+            let mut filter = LogFilter::new(dot(1, 1, 0).origin, relayed, VersionVector::default());
+            assert!(!filter.skip_remote(&dots), "it has not begun");
+            sent(&mut filter, &[(4, standing(dot(0, 1, 0).origin, &[]))]);
+            assert_eq!(filter.skip_remote(&dots), skips);
+            assert_eq!(sent(&mut filter, &[(9, own())]), text);
+        }
+    }
+
+    #[test]
+    fn newer_reports_do_not_starve_an_older_one() {
+        let leader = dot(0, 1, 0).origin;
+        let mut filter = LogFilter::new(dot(1, 1, 0).origin, 0b11, VersionVector::default());
+        sent(&mut filter, &[(1, standing(leader, &[]))]);
+        assert!(filter.take_report(Lsn(0)).is_none() && filter.has_pending_report());
+        sent(&mut filter, &[(5, standing(leader, &[])), (9, standing(leader, &[]))]);
+        assert!(
+            filter.take_report(Lsn(2)).is_some(),
+            "the first one is not replaced by later ones"
+        );
+        assert!(filter.take_report(Lsn(8)).is_none() && filter.has_pending_report());
+        assert!(filter.take_report(Lsn(9)).is_some() && !filter.has_pending_report());
+    }
+}

@@ -1,0 +1,129 @@
+//! Causal stability: which writes every replica has, and which ones every replica knows that of.
+//!
+//! Each leader logs a progress report several times a second and sends it once it is durable. The
+//! peers' reports form a matrix clock, whose minimum is the stable frontier.
+//!
+//! Invariant: after a restart or failover, a replica acknowledges nothing new until every peer has
+//! seen its new epoch. Until then, a peer may still return records that the crash took from it.
+
+use std::collections::BTreeSet;
+
+use trefoil_clock::{Dot, Horizon, RegionId, Shards, VersionVector};
+use trefoil_store::crdt::RegionProgress;
+
+use super::Members;
+
+/// A replica that lacks records is reported as lagging once its newest one is this old.
+const LAG_MS_MIN: u64 = 2_000;
+
+/// One leader's view of all replicas' progress during one epoch.
+#[derive(Default)]
+pub struct Stability {
+    /// The peers' latest reports, and the shards in which each peer counts.
+    pub matrix: Horizon,
+    /// The first record of this epoch.
+    epoch_start: Option<Dot>,
+    /// Peers whose reports do not cover `epoch_start` yet.
+    unaware: BTreeSet<RegionId>,
+    last_report: Option<RegionProgress>,
+}
+
+impl Stability {
+    /// Continues from the frontiers that the previous epoch logged.
+    #[must_use]
+    pub fn new(previous: &RegionProgress, members: &Members) -> Stability {
+        let matrix =
+            Horizon::continuing(previous.held.clone(), previous.stable.clone(), members.others());
+        Stability { matrix, unaware: members.others().collect(), ..Stability::default() }
+    }
+
+    /// The first record of this epoch was logged.
+    pub fn on_epoch_start(&mut self, record: Dot) {
+        self.epoch_start = Some(record);
+    }
+
+    /// The members changed. The frontiers stand still until each new peer has reported.
+    pub fn on_membership(&mut self, local: &VersionVector, members: &Members) {
+        self.matrix.set_others(local, members.others());
+        self.unaware.retain(|peer| !members.is_gone(*peer));
+    }
+
+    /// A durable report arrived on a link subscribed to `shards`. In other shards, records that
+    /// precede the report may still be missing.
+    pub fn on_report(&mut self, peer: RegionId, shards: Shards, report: &RegionProgress) {
+        if self.covers_epoch_start(&report.clock) {
+            self.unaware.remove(&peer);
+            self.matrix.on_holds(peer, &report.acked.within(shards));
+            self.matrix.on_knows(peer, &report.held.within(shards));
+        }
+    }
+
+    /// Advances the `local` frontiers. Returns the report to log, unless nothing has changed.
+    pub fn on_timeout(&mut self, mut local: RegionProgress) -> Option<RegionProgress> {
+        if self.may_acknowledge() {
+            local.acked.join(&local.clock);
+        }
+        local.held.join(&self.matrix.held(&local.clock));
+        local.stable.join(&self.matrix.stable(&local.clock));
+        (self.last_report.as_ref() != Some(&local)).then(|| self.last_report.insert(local).clone())
+    }
+
+    /// Whether a replica with this version vector has seen the current epoch.
+    #[must_use]
+    pub fn covers_epoch_start(&self, clock: &VersionVector) -> bool {
+        self.epoch_start.is_some_and(|start| clock.covers(start))
+    }
+
+    /// Whether all peers have seen the current epoch.
+    #[must_use]
+    pub fn may_acknowledge(&self) -> bool {
+        self.unaware.is_empty()
+    }
+
+    /// Whether `peer` has every record in `local` that it can still receive. It can't receive more
+    /// from a retired writer, or from an epoch whose successor all replicas have `acknowledged`.
+    #[must_use]
+    pub fn has_caught_up(
+        &self,
+        peer: RegionId,
+        members: &Members,
+        local: &VersionVector,
+        acknowledged: &VersionVector,
+    ) -> bool {
+        let Some(theirs) = self.matrix.holds(peer) else { return false };
+        let is_abandoned = |dot: Dot| {
+            if members.is_gone(dot.origin.region()) {
+                return self.covers_epoch_start(theirs);
+            }
+            let is_successor = |end: Dot| {
+                end.origin.region() == dot.origin.region()
+                    && end.origin.epoch() > dot.origin.epoch()
+            };
+            !acknowledged.covers(dot) && acknowledged.ends().any(is_successor)
+        };
+        local.ends().all(|end| theirs.covers(end) || is_abandoned(end))
+    }
+
+    /// Returns a bit for each peer that has not acknowledged `local` records for a while.
+    #[must_use]
+    pub fn lagging(&self, members: &Members, local: &VersionVector, wall_ms: u64) -> u64 {
+        members.others().zip(self.matrix.told()).fold(0, |mask, (peer, (theirs, shards))| {
+            let is_late = |end: Dot| {
+                !theirs.covers(end) && theirs.end(end.origin).millis() + LAG_MS_MIN < wall_ms
+            };
+            mask | u64::from(local.within(shards).ends().any(is_late)) << peer.0
+        })
+    }
+
+    /// Panics if an invariant does not hold; for tests and simulations.
+    pub fn validate(&self) {
+        for peer in &self.unaware {
+            let counted = self.matrix.holds(*peer).map(|clock| clock.ends().len());
+            assert_eq!(counted, Some(0), "reports from before this epoch are not counted");
+        }
+        assert!(
+            self.last_report.is_none() || self.epoch_start.is_some(),
+            "reports follow the epoch start"
+        );
+    }
+}
