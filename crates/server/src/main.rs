@@ -21,12 +21,12 @@ mod node_link;
 mod options;
 mod peers;
 mod pid_file;
-mod regions;
 mod serve;
 mod snapshots;
 mod startup;
 mod threads;
 mod transport;
+mod wal_receiver;
 mod witness;
 
 use std::process::ExitCode;

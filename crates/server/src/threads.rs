@@ -27,9 +27,9 @@ use crate::baton::{Baton, SharedDriver};
 use crate::control::{ControlMailbox, ControlPlace, ControlThread};
 use crate::event_loop::{EventLoop, Mailbox, Mailboxes};
 use crate::peers::{PeersMailbox, PeersParts, PeersThread};
-use crate::regions::Ears;
 use crate::snapshots::Snapshots;
 use crate::transport::Connector;
+use crate::wal_receiver::WalReceivers;
 
 /// With so much in the log's queue writes may be waiting for it, bytes.
 const CROWDED_BYTES: usize = 16 << 20;
@@ -85,7 +85,7 @@ pub(crate) struct Threads {
     peers_mailbox: Arc<PeersMailbox>,
     control_mailbox: Arc<ControlMailbox>,
     workers: Vec<JoinHandle<()>>,
-    ears: Ears,
+    wal_receivers: WalReceivers,
     peers: JoinHandle<()>,
     control: [JoinHandle<()>; 2],
     applier: JoinHandle<()>,
@@ -138,7 +138,7 @@ impl Threads {
             let links = thread.open(peers, parts.connector)?;
             spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
-        let ears = Ears::start(node, &baton, tls, parts.client_port)?;
+        let wal_receivers = WalReceivers::start(node, &baton, tls, parts.client_port)?;
         let mut workers = Vec::new();
         for (index, poll) in polls.into_iter().enumerate() {
             let worker = Worker::new(Arc::clone(node), index, rand::random());
@@ -150,7 +150,7 @@ impl Threads {
             peers_mailbox,
             control_mailbox,
             workers,
-            ears,
+            wal_receivers,
             peers,
             control,
             applier,
@@ -169,7 +169,7 @@ impl Threads {
         }
         node.long_calls.stop();
         join(self.long_calls)?;
-        self.ears.stop()?;
+        self.wal_receivers.stop()?;
         wait_for_followers(node);
         self.peers_mailbox.stop();
         join(self.peers)?;

@@ -68,7 +68,7 @@ impl<D: Disk> Peers<D> {
 
     /// Whether the only work is to send the newest records to peers, and a client waits for that.
     #[must_use]
-    pub fn only_tells_news(&self) -> bool {
+    pub fn only_ships_log(&self) -> bool {
         let links = &self.subscribers.links;
         self.change.is_none()
             && !self.is_handing_over()
@@ -79,8 +79,8 @@ impl<D: Disk> Peers<D> {
             && links.values().all(|subscriber| subscriber.sender.is_caught_up())
     }
 
-    /// The part of a [step](Peers::step) that is needed while [`Peers::only_tells_news`] holds.
-    pub fn tell_news(&mut self, now_ms: u64) {
+    /// The part of a [step](Peers::step) that is needed while [`Peers::only_ships_log`] holds.
+    pub fn ship_log_inline(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.tell_progress();
         self.ship_log();

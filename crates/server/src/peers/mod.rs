@@ -127,8 +127,8 @@ pub(crate) struct Links {
 
 impl Links {
     /// Tells other regions what is new, and looks at nothing else.
-    fn tell_news(&mut self) {
-        self.peers.tell_news(self.now_ms());
+    fn ship_log_inline(&mut self) {
+        self.peers.ship_log_inline(self.now_ms());
         self.write();
     }
 

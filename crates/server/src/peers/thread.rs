@@ -90,10 +90,10 @@ impl SharedLinks {
     fn stand_in(&self) -> bool {
         let Ok(mut asleep) = self.asleep.try_lock() else { return false };
         let Some(Asleep { links, until_ms }) = &mut *asleep else { return false };
-        if !links.peers.only_tells_news() {
+        if !links.peers.only_ships_log() {
             return false;
         }
-        links.tell_news();
+        links.ship_log_inline();
         let now_ms = links.now_ms();
         *until_ms <= after(now_ms, links.patience(now_ms))
     }

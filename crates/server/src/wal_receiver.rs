@@ -47,18 +47,18 @@ const TICK: Duration = Duration::from_millis(10);
 const QUEUED_BYTES_MAX: usize = 512 << 10;
 
 /// The running receiver threads.
-pub(crate) struct Ears {
+pub(crate) struct WalReceivers {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Ears {
+impl WalReceivers {
     pub(crate) fn start(
         node: &Arc<Node>,
         baton: &Baton,
         tls: Option<PeerTls>,
         client_port: u16,
-    ) -> Result<Ears> {
+    ) -> Result<WalReceivers> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
         let map = node.regions.as_ref().map(Regions::map);
@@ -78,7 +78,7 @@ impl Ears {
             };
             threads.push(spawn(format!("from-{}", map.name(region)), move || receiver.run())?);
         }
-        Ok(Ears { stop, threads })
+        Ok(WalReceivers { stop, threads })
     }
 
     pub(crate) fn stop(self) -> Result<()> {
