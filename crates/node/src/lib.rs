@@ -4,6 +4,7 @@
 
 pub mod acl;
 pub mod auth;
+pub mod cache_mode;
 pub mod clients;
 pub mod fan_out;
 #[cfg(all(test, shuttle))]

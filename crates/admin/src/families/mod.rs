@@ -18,6 +18,7 @@ mod hints;
 mod info;
 mod keyspace;
 mod latency;
+mod memcached;
 mod module;
 mod monitor;
 mod ordered;
@@ -61,6 +62,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         keyspace::COMMANDS,
         replication::COMMANDS,
         role::COMMANDS,
+        memcached::COMMANDS,
         module::COMMANDS,
         scripting::COMMANDS,
         sentinel::COMMANDS,

@@ -1,5 +1,6 @@
 //! The commands that a selector allows: `+get`, `-@admin`, `+config|get`, `+select|0`.
 
+use trefoil_commands::families::memcached_equivalents;
 use trefoil_commands::{Flags, Group, Spec};
 use trefoil_wire::Args;
 
@@ -84,7 +85,9 @@ impl CommandSet {
             }
             (None, None) => return Err(Reason::UnknownName),
         };
-        for entry in &entries {
+        // Otherwise the memcached port would be a way around a rule such as `-flushdb`.
+        let equivalents = memcached_equivalents(name).iter().filter_map(|it| find(it.as_bytes()));
+        for entry in entries.iter().copied().chain(equivalents) {
             self.allowed[usize::from(entry.id)] = allows;
         }
         // The table lists commands in the order of their ids.

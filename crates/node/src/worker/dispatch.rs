@@ -132,8 +132,9 @@ impl Worker {
     ) -> Ran {
         let (start, begun) = (out.position(), self.stopwatch.last());
         let depends_on = Lsn::ZERO;
+        let allowed = crate::cache_mode::check(&self.node.settings, entry, args);
         let mut call = NodeCall { worker: self, session, args, out, depends_on };
-        match handler(&mut call) {
+        match allowed.and_then(|()| handler(&mut call)) {
             Ok(flow) => {
                 let mut depends_on = call.depends_on;
                 if self.leased && entry.spec.name == "exec" {
@@ -219,6 +220,9 @@ impl Worker {
             }
             Ok(Err(CommandError::NeedsTransfer)) => {
                 return self.start_migration(session, (entry, args), out);
+            }
+            Ok(Err(CommandError::NeedsRecacheToken)) => {
+                return self.claim_recache_token(session, args, hash, out);
             }
             Ok(Err(error)) => flow = self.fail(entry, session, &error, start, out),
             Err(_) => flow = self.fail(entry, session, &PANICKED, start, out),

@@ -303,6 +303,7 @@ impl Worker {
                     .map(|()| Flow::Continue)
             }
             Run::Node(index) => {
+                crate::cache_mode::check(&self.node.settings, call.entry, call.args)?;
                 let handler = installed(index);
                 // It must not meet a stripe that this very thread holds.
                 txn.let_go();

@@ -115,5 +115,6 @@ impl Worker {
     pub(super) fn notice_role(&mut self) {
         self.writer.following_ms = self.node.following_ms();
         self.gated |= self.node.is_gated();
+        self.refresh_cas_issuer();
     }
 }

@@ -18,6 +18,7 @@ pub mod follower_read;
 mod handler;
 mod locks;
 mod long;
+mod memcached;
 mod memory;
 mod migrate;
 mod notice;
@@ -114,6 +115,8 @@ pub struct Worker {
     pub kept_pushes: Option<trefoil_wire::resp::ReplyBuf>,
     /// When the counters are looked at next, Unix milliseconds.
     next_sample_ms: u64,
+    /// The version of the epoch table that [`Writer::cas_issuer`] was derived from.
+    cas_issuer_version: u64,
     /// While the node does not lead: what reads are judged by in this turn.
     pub follower: FollowerView,
 }
@@ -179,6 +182,7 @@ impl Worker {
             monitored: Vec::new(),
             kept_pushes: None,
             next_sample_ms: 0,
+            cas_issuer_version: 0,
             follower: FollowerView::default(),
         }
     }
@@ -202,6 +206,7 @@ impl Worker {
         if self.writer.following_ms.is_some() {
             self.follower.refresh(&self.node);
         }
+        self.refresh_cas_issuer();
         if self.unled_since_ms.is_some() {
             self.notice_leader();
         }
@@ -247,8 +252,12 @@ impl Worker {
                 self.tell_of_records(classes, None);
             }
             self.told_len = 0;
-            let spare = self.node.log.push(self.writer.log.take(std::mem::take(&mut self.spare)));
-            self.spare = spare;
+            let batch = self.writer.log.take(std::mem::take(&mut self.spare));
+            if self.node.settings.memcache.persistence.load(Relaxed) {
+                self.spare = self.node.log.push(batch);
+            } else if batch.bytes.capacity() <= UNPUBLISHED_MAX {
+                self.spare = batch;
+            }
         }
     }
 

@@ -361,7 +361,7 @@ impl Replication {
 
     /// Changes whenever [`Self::epochs`] or [`Self::leader`] does.
     #[inline]
-    pub(crate) fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 

@@ -138,7 +138,7 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
         snapshots.in_progress().then(|| seen.now_ms.saturating_sub(snapshots.last_attempt_ms()));
     lines.field("rdb_current_bgsave_time_sec", seconds(running));
     lines.field("rdb_saves", snapshots.attempts());
-    lines.field("aof_enabled", 1);
+    lines.field("aof_enabled", u8::from(seen.node.settings.memcache.persistence.load(Relaxed)));
     lines.field("aof_rewrite_in_progress", 0);
     lines.field("aof_rewrite_scheduled", 0);
     // The log is never rewritten, which Redis reports as -1.

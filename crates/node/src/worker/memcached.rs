@@ -1,0 +1,53 @@
+//! The worker's part in serving memcached items: CAS values and recache tokens.
+
+use trefoil_store::{CasIssuer, KeyHash};
+use trefoil_wire::resp::ReplyBuf;
+use trefoil_wire::{Args, Span};
+
+use super::{Prepared, Ran, Worker};
+use crate::session::Session;
+use crate::table::TABLE;
+
+impl Worker {
+    /// Keeps the epoch in new CAS values current, so that a new leader never repeats the value of
+    /// a write that was lost in the failover, whatever its clock says.
+    #[inline]
+    pub(super) fn refresh_cas_issuer(&mut self) {
+        let version = self.node.replication.version();
+        if std::mem::replace(&mut self.cas_issuer_version, version) != version {
+            let replica = self.node.regions.as_ref().map_or(0, |it| it.map().own().0.into());
+            self.writer.cas_issuer = CasIssuer { replica, epoch: self.node.replication.epoch().0 };
+        }
+    }
+
+    /// Runs an MC.GET again as the write MC.CLAIM, with a write's admission and routing. Most
+    /// `mg` requests need no token, and stay reads that any replica can serve.
+    #[cold]
+    pub(super) fn claim_recache_token(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        hash: Option<KeyHash>,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        let claim = TABLE.find(b"mc.claim").expect("MC.CLAIM is in the table");
+        let last = args.len() - 1;
+        if session.login.allows(claim, args) || args.get(last) != b"W" {
+            return self.run(
+                session,
+                args,
+                &Prepared { entry: Some(claim), hash, db: session.db },
+                out,
+            );
+        }
+        // A user who may only read still gets a stale item. The inert flag L replaces W.
+        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+        for word in args.iter().take(last).chain([&b"L"[..]]) {
+            spans.push(Span { start: bytes.len() as u32, len: word.len() as u32 });
+            bytes.extend_from_slice(word);
+        }
+        let args = Args::new(&bytes, &spans);
+        let prepared = self.prepare(session, args);
+        self.run(session, args, &prepared, out)
+    }
+}
