@@ -99,7 +99,7 @@ fn rewritten(old: &[u8], settings: &Settings) -> Vec<u8> {
         }
     }
     let mut is_marked = lines(old).any(|line| line == MARK.as_bytes());
-    for parameter in all() {
+    for parameter in all().filter(|it| !settings.network.is_external_secret(it.name)) {
         if place_of(parameter).is_none() && parameter.value(settings) != parameter.value(&included)
         {
             if !std::mem::replace(&mut is_marked, true) {

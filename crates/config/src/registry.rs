@@ -7,6 +7,7 @@ mod freshness;
 mod logging;
 mod memcache;
 mod migration;
+mod network;
 mod process;
 mod replication;
 mod scripting;
@@ -22,6 +23,7 @@ use foreign::FOREIGN;
 use freshness::FRESHNESS;
 use logging::LOGGING;
 use memcache::MEMCACHE;
+use network::DISCOVERY;
 use replication::REPLICATION;
 use scripting::SCRIPTING;
 use timing::TIMING;
@@ -100,6 +102,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Backups", backup::BACKUP),
     ("Migration from Redis", migration::MIGRATION),
     ("Memcached and cache mode", MEMCACHE),
+    ("Discovery and secrets", DISCOVERY),
     ("Server log", LOGGING),
     ("Process", process::PROCESS),
     ("Other", OTHERS),

@@ -7,8 +7,10 @@ mod freshness;
 mod logging;
 mod memcache;
 mod migration;
+mod network;
 mod process;
 mod replication;
+pub mod secrets;
 mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +27,7 @@ pub use freshness::{FollowerWrites, FreshnessSettings};
 pub use logging::LoggingSettings;
 pub use memcache::MemcacheSettings;
 pub use migration::MigrationSettings;
+pub use network::NetworkSettings;
 pub use process::{Directive, ProcessSettings};
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
@@ -119,6 +122,8 @@ pub struct Settings {
     pub lua_memory_limit: AtomicU64,
     /// Level, destination and format of the server log.
     pub logging: LoggingSettings,
+    /// Bootstrap, announced addresses and secret files.
+    pub network: NetworkSettings,
     /// The memcached listener and cache mode.
     pub memcache: MemcacheSettings,
     /// Migration from Redis or Valkey.
@@ -266,6 +271,7 @@ impl Default for Settings {
             busy_reply_threshold_ms: AtomicU64::new(5_000),
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
+            network: NetworkSettings::default(),
             memcache: MemcacheSettings::default(),
             migration: MigrationSettings::default(),
             backup: BackupSettings::default(),

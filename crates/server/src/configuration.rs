@@ -37,6 +37,7 @@ pub(crate) fn settings(options: &ServerOptions) -> Result<Option<Settings>> {
         others.iter().for_each(|error| print_error(error));
         bail!("{last}");
     }
+    trefoil_config::settings::secrets::load(&settings, std::env::var_os)?;
     Ok(Some(settings))
 }
 

@@ -99,7 +99,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Checked(address_or_off),
         Place::Text(|s| &s.replication.peer),
         "127.0.0.1:7379",
-        "Listen address (host:port, TCP and UDP) for other nodes, or `off`. If the default \
+        "Listen address (host:port) for other nodes, or `off`. If the default \
          address is in use, the node starts without it. Remote nodes need `peer-secret` or \
          peer TLS.",
     )
@@ -109,8 +109,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.peer_announce),
         "",
-        "Peer address (host:port) advertised to other nodes. Defaults to `peer` or, if that is \
-         a wildcard, to the local address used to reach the `join` node.",
+        "Peer address (host or host:port) advertised to other nodes. Defaults to `peer`, to this \
+         host's address if that is a wildcard, or to the DNS name in the peer certificate.",
     )
     .at_start(),
     parameter(
@@ -119,7 +119,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Place::Text(|s| &s.replication.peer_secret),
         "",
         "Shared secret that nodes use to authenticate each other. It encrypts consensus and \
-         gossip datagrams, but not replication links.",
+         gossip messages, but not replication links.",
     )
     .at_start(),
     parameter(
@@ -127,7 +127,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.peer_tls_cert_file),
         "",
-        "PEM certificate that enables mutual TLS 1.3 on replication links. It must be valid \
+        "PEM certificate that enables mutual TLS 1.3 on all peer links. It must be valid \
          for client and server use, and for the host name that other nodes connect to.",
     )
     .at_start(),
@@ -152,7 +152,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.join),
         "",
-        "Peer addresses (host:port) of members of the cluster to join, separated by spaces.",
+        "Peer addresses (host:port) of the cluster to join, separated by spaces or commas. New \
+         nodes that all list each other, and themselves, form a new cluster.",
     )
     .at_start(),
     parameter(

@@ -27,7 +27,7 @@ pub(crate) fn seeds(settings: &Settings) -> Result<Vec<PeerAddress>> {
 
 /// Refuses invalid address flags. Called before any file is created.
 pub(super) fn check(settings: &Settings) -> Result<()> {
-    let expected = 0_u64;
+    let expected = settings.network.bootstrap_expect.load(Relaxed);
     ensure!(
         expected != 1,
         "--bootstrap-expect must be at least 2; start a single node without it and without --join"
@@ -37,7 +37,7 @@ pub(super) fn check(settings: &Settings) -> Result<()> {
         "--bootstrap-expect needs --join with a name or a list that covers all the nodes"
     );
     given("peer-announce", &text(&settings.replication.peer_announce), 0)?;
-    given("client-announce", "", 0)?;
+    given("client-announce", &text(&settings.network.client_announce), 0)?;
     Ok(())
 }
 
@@ -52,12 +52,12 @@ pub(crate) fn addresses(
         0 => clients.first().map_or(0, SocketAddr::port),
         port => port as u16,
     };
-    let announced = given("client-announce", "", port)?;
+    let announced = given("client-announce", &text(&settings.network.client_announce), port)?;
     let (client_host, client_port) = match announced {
         Some(address) => (address.host(), address.port()),
         None => (client_host(&peers, connector.address(), clients), port),
     };
-    let client_tls_port = match 0_u64 {
+    let client_tls_port = match settings.network.client_announce_tls_port.load(Relaxed) {
         0 => settings.tls_port.load(Relaxed),
         port => port,
     } as u16;

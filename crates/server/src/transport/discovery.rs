@@ -40,7 +40,7 @@ impl Discovery {
         own: NodeId,
         rank: Rank,
     ) -> Discovery {
-        let expected = match 0_u64 {
+        let expected = match settings.network.bootstrap_expect.load(Relaxed) {
             0 => network.seeds().len(),
             expected => expected as usize,
         };

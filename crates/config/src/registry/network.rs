@@ -1,0 +1,56 @@
+//! Parameters for bootstrap, announced client addresses and secret files.
+
+use super::{Parameter, Place, Shape, parameter};
+
+pub(super) const DISCOVERY: &[Parameter] = &[
+    parameter(
+        "bootstrap-expect",
+        Shape::Integer(0, 64),
+        Place::Number(|s| &s.network.bootstrap_expect),
+        "0",
+        "Number of nodes that form a new cluster, for a `join` name that resolves to all of them; \
+         0 means the number of `join` addresses.",
+    )
+    .at_start(),
+    parameter(
+        "client-announce",
+        Shape::Text,
+        Place::Text(|s| &s.network.client_announce),
+        "",
+        "Address (host or host:port) that a cluster member advertises to clients. Defaults to \
+         the peer host if `bind` covers it, and otherwise to an address from `bind`.",
+    )
+    .at_start(),
+    parameter(
+        "client-announce-tls-port",
+        Shape::Integer(0, 65_535),
+        Place::Number(|s| &s.network.client_announce_tls_port),
+        "0",
+        "Port that a cluster member advertises to TLS clients; 0 means `tls-port`.",
+    )
+    .at_start(),
+    parameter(
+        "peer-secret-file",
+        Shape::Text,
+        Place::Text(|s| &s.network.peer_secret_file),
+        "",
+        "File that contains `peer-secret`. If neither is set, `TREFOIL_PEER_SECRET` is used.",
+    )
+    .at_start(),
+    parameter(
+        "requirepass-file",
+        Shape::Text,
+        Place::Text(|s| &s.network.requirepass_file),
+        "",
+        "File that contains `requirepass`. If neither is set, `TREFOIL_REQUIREPASS` is used.",
+    )
+    .at_start(),
+    parameter(
+        "masterauth-file",
+        Shape::Text,
+        Place::Text(|s| &s.network.masterauth_file),
+        "",
+        "File that contains `masterauth`. If neither is set, `TREFOIL_MASTERAUTH` is used.",
+    )
+    .at_start(),
+];
