@@ -3,6 +3,8 @@
 //! No clock, no randomness, no socket, no disk: time is milliseconds of a monotonic clock that the caller
 //! passes in, bytes and side effects are actions that it carries out.
 
+#![forbid(unsafe_code)]
+
 pub mod bootstrap;
 pub mod control;
 pub mod controller;

@@ -30,7 +30,7 @@ fn member(node: u128, kind: MemberKind) -> Member {
     }
 }
 
-/// See the module. [`trefoil_node::testing::TestNode`] is node 1.
+/// A three-node cluster in which the test node is node 1.
 pub(crate) fn view_of_three() -> ControlView {
     let mut state = ControlState::new(ClusterId(5));
     let (shard, epoch) = (ShardId(0), Epoch(4));

@@ -44,6 +44,7 @@ pub(crate) fn set_noloop_writer(client: Option<u64>) {
 #[derive(Default)]
 pub struct Tracking {
     registry: RwLock<Registry>,
+    /// The clients that track each key.
     pub table: KeyTable,
 }
 

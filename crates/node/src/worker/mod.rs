@@ -61,7 +61,7 @@ pub use script::{Supervision, Supervisor};
 use serve::Served;
 pub use waits::UNBLOCKED_BY_CLIENT;
 
-/// See the module.
+/// The state of one thread that executes commands.
 pub struct Worker {
     /// What it shares with the others.
     pub node: Arc<Node>,

@@ -78,8 +78,8 @@ impl Replica {
         fewest.is_none_or(|fewest| self.released_by(Some(fewest)) > before)
     }
 
-    /// The same for replies that were given in this reign. None: it is over, and what becomes of the
-    /// records that they depend on is unknown.
+    /// The release position for replies from `role_generation`. Returns `None` if that generation
+    /// has ended and the outcome of their records is unknown.
     #[inline]
     #[must_use]
     pub fn released_in(&self, role_generation: u64, holders: Option<WriteQuorum>) -> Option<Lsn> {

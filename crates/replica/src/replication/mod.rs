@@ -265,7 +265,7 @@ impl Replication {
         self.remote.swap(after, Ordering::AcqRel) < after
     }
 
-    /// What is committed, as far as this node knows.
+    /// The commit position known to this node.
     #[must_use]
     pub fn commit(&self) -> Lsn {
         Lsn(self.commit.load(Ordering::Acquire))
@@ -383,7 +383,7 @@ impl Replication {
         self.on_change();
     }
 
-    /// Who follows this node, as of the last message of each.
+    /// The followers' last reported state.
     #[must_use]
     pub fn followers(&self) -> Arc<[FollowerRow]> {
         Arc::clone(&self.state().followers)

@@ -67,7 +67,7 @@ pub struct PeersOptions {
     pub client_port: u16,
     /// The last stop was clean, so the last epoch goes on.
     pub clean: bool,
-    /// The last stop was clean, whoever led: nothing that was in the log is missing.
+    /// The last shutdown was clean, in any role, so the log is complete.
     pub stopped_cleanly: bool,
     /// The name of this boot of the machine; None: it is not known.
     pub boot: Option<String>,
@@ -311,7 +311,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// What is to be sent over a link. None: it is to be closed at once.
+    /// A link's send buffer, or `None` if the link must be closed immediately.
     pub fn outbound(&mut self, link: LinkId) -> Option<&mut Outbound> {
         self.outbound.get_mut(&link)
     }
