@@ -186,9 +186,11 @@ impl Mark {
     pub const BROADCAST: Mark = Mark(1 << 10);
     /// It has been sent an invalidation. Not shown.
     pub const INVALIDATED: Mark = Mark(1 << 11);
+    /// Connected through the Unix socket.
+    pub const UNIX: Mark = Mark(1 << 15);
 
     /// The letters, in Redis's order.
-    const LETTERS: [(Mark, u8); 10] = [
+    const LETTERS: [(Mark, u8); 11] = [
         (Mark::MONITOR, b'O'),
         (Mark::PUBSUB, b'P'),
         (Mark::IN_MULTI, b'x'),
@@ -197,6 +199,7 @@ impl Mark {
         (Mark::REDIRECT_BROKEN, b'R'),
         (Mark::BROADCAST, b'B'),
         (Mark::CLOSING, b'c'),
+        (Mark::UNIX, b'U'),
         (Mark::NO_EVICT, b'e'),
         (Mark::NO_TOUCH, b'T'),
     ];

@@ -3,7 +3,10 @@
 //! Built once. A name of up to 16 bytes is looked up as one integer; case is folded while it is
 //! loaded.
 
+mod rename;
+
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 
 use trefoil_commands::{Access, Command, DataHandler, Flags, KeySpec, Spec};
 use trefoil_wire::{Args, Span};
@@ -79,13 +82,18 @@ impl Entry {
 
 /// All commands.
 pub struct Table {
-    slots: Box<[Option<u16>; SLOTS]>,
+    /// Indexes into `entries`, or [`EMPTY`] or [`HIDDEN`].
+    slots: Box<[AtomicU16; SLOTS]>,
+    renames: OnceLock<rename::Renames>,
     entries: Vec<Entry>,
     names: Vec<Name>,
     entries_total: usize,
 }
 
 const SLOTS: usize = 2_048;
+const EMPTY: u16 = u16::MAX;
+/// The slot of a renamed command. A lookup that reaches it takes the slow path.
+const HIDDEN: u16 = EMPTY - 1;
 const NAME_LEN_MAX: usize = 16;
 
 /// A folded name of up to 16 bytes.
@@ -158,7 +166,8 @@ impl Table {
             entries.push(entry(command, "", &mut next_id, register));
         }
         let mut table = Table {
-            slots: Box::new([None; SLOTS]),
+            slots: Box::new([const { AtomicU16::new(EMPTY) }; SLOTS]),
+            renames: OnceLock::new(),
             entries,
             names: Vec::new(),
             entries_total: usize::from(next_id),
@@ -170,10 +179,10 @@ impl Table {
                 continue;
             };
             let mut slot = name.slot();
-            while table.slots[slot].is_some() {
+            while table.slots[slot].load(Relaxed) != EMPTY {
                 slot = (slot + 1) % SLOTS;
             }
-            table.slots[slot] = Some(index as u16);
+            table.slots[slot].store(index as u16, Relaxed);
             table.names.push(name);
         }
         (table, handlers.into_inner())
@@ -183,23 +192,17 @@ impl Table {
     #[inline]
     #[must_use]
     pub fn find(&self, name: &[u8]) -> Option<&Entry> {
-        let Some(name) = Name::fold(name) else { return self.find_long(name) };
-        let mut slot = name.slot();
-        while let Some(index) = self.slots[slot] {
+        let Some(folded) = Name::fold(name) else { return self.find_slowly(name) };
+        let mut slot = folded.slot();
+        while let index @ ..HIDDEN = self.slots[slot].load(Relaxed) {
             let index = usize::from(index);
-            if self.names[index] == name {
+            if self.names[index] == folded {
                 let entry = &self.entries[index];
                 return Some(entry);
             }
             slot = (slot + 1) % SLOTS;
         }
-        None
-    }
-
-    /// Searches linearly for one of the few names that do not fit a [`Name`].
-    #[cold]
-    fn find_long(&self, name: &[u8]) -> Option<&Entry> {
-        self.entries.iter().find(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name))
+        self.find_slowly(name)
     }
 
     /// The command that a call means: a container's subcommand if it names one. None: there is no

@@ -23,6 +23,8 @@ pub trait Host: Send + Sync {
     fn publish(&self, _kind: Kind, _message: (&[u8], &[u8]), _after: Lsn) -> usize {
         0
     }
+    /// Sends `(channel, payload)` to local subscribers, including those on the Sentinel port.
+    fn publish_sentinel_event(&self, _message: (&[u8], &[u8])) {}
     /// The id that the next client will get.
     fn next_client_id(&self) -> u64 {
         0

@@ -41,6 +41,8 @@ pub struct Keyspace {
     tallies: Box<[CachePadded<Tally>]>,
     access_mode: AccessMode,
     encodings: Encodings,
+    /// The number of databases that commands may name. Replication and recovery ignore it.
+    pub databases: u8,
     observer: ObserverSlot,
     catalog: Catalog,
     /// How many wait for a list or a sorted set.
@@ -68,6 +70,7 @@ impl Keyspace {
             tallies: (0..workers).map(|_| CachePadded::default()).collect(),
             access_mode: AccessMode::default(),
             encodings: Encodings::default(),
+            databases: TABLES,
             observer: ObserverSlot::default(),
             catalog: Catalog::default(),
             awaited: CachePadded::default(),
@@ -112,6 +115,7 @@ impl Keyspace {
         let Stamp { lsn, hlc } = self.sequencer.last();
         let mut other = Keyspace::new(self.hasher, Sequencer::starting_after(lsn, hlc), 1);
         other.access_mode = self.access_mode.clone();
+        other.databases = self.databases;
         other.encodings = self.encodings.clone();
         other.rubble = Arc::clone(&self.rubble);
         other.is_merged = self.is_merged;

@@ -10,9 +10,6 @@ use trefoil_wire::resp::Protocol;
 /// The family's commands.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[ECHO, PING, QUIT, RESET, SELECT];
 
-/// Databases of a keyspace.
-const DATABASES: i64 = 16;
-
 const PING: Command<NodeHandler> = Command::new(
     Spec {
         name: "ping",
@@ -87,7 +84,7 @@ fn select(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             "ERR value is out of range, value must between -2147483648 and 2147483647",
         ));
     }
-    if !(0..DATABASES).contains(&db) {
+    if !(0..call.worker.node.keyspace.databases.into()).contains(&db) {
         return Err(CommandError::DbOutOfRange);
     }
     call.session.select(db as u8);

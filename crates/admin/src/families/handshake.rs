@@ -158,6 +158,7 @@ fn introduce(call: &mut NodeCall<'_>) {
     let id = call.session.address.id as i64;
     let version = if call.session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let is_master = is_master(&call.worker.node.replication);
+    let mode = call.session.server_mode();
     let mut reply = call.reply();
     reply.map(7);
     reply.bulk(b"server");
@@ -169,7 +170,7 @@ fn introduce(call: &mut NodeCall<'_>) {
     reply.bulk(b"id");
     reply.integer(id);
     reply.bulk(b"mode");
-    reply.bulk(b"standalone");
+    reply.bulk(mode.as_bytes());
     reply.bulk(b"role");
     reply.bulk(if is_master { b"master" } else { b"replica" });
     reply.bulk(b"modules");

@@ -78,7 +78,7 @@ fn ssubscribe(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 fn subscribe(call: &mut NodeCall<'_>, topic: Topic, word: &str) -> Result<Flow, CommandError> {
     for name in call.args.skip(1) {
-        call.session.subscribe(&call.worker.node.hub, topic, name);
+        call.session.subscribe(call.session.hub(&call.worker.node), topic, name);
         confirm(call, topic, word, Some(name));
     }
     Ok(Flow::Continue)
@@ -121,13 +121,13 @@ const SUNSUBSCRIBE: Command<NodeHandler> = Command::new(
 
 fn unsubscribe(call: &mut NodeCall<'_>, topic: Topic, word: &str) -> Result<Flow, CommandError> {
     for name in call.args.skip(1) {
-        call.session.unsubscribe(&call.worker.node.hub, topic, name);
+        call.session.unsubscribe(call.session.hub(&call.worker.node), topic, name);
         confirm(call, topic, word, Some(name));
     }
     if call.args.len() == 1 {
         let names = call.session.subscribed_to(topic);
         for name in &names {
-            call.session.unsubscribe(&call.worker.node.hub, topic, name);
+            call.session.unsubscribe(call.session.hub(&call.worker.node), topic, name);
             confirm(call, topic, word, Some(name));
         }
         if names.is_empty() {

@@ -116,7 +116,14 @@ const ROLE: Command<NodeHandler> = Command::new(
 );
 
 fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if is_master(&call.worker.node.replication) {
+    if call.session.is_sentinel() {
+        let names = call.worker.node.settings.replication.sentinel_names();
+        let mut reply = call.reply();
+        reply.array(2);
+        reply.bulk(b"sentinel");
+        reply.array(names.len());
+        names.iter().for_each(|name| reply.bulk(name.as_bytes()));
+    } else if is_master(&call.worker.node.replication) {
         master(call);
     } else {
         slave(call);

@@ -79,6 +79,8 @@ pub struct Metadata {
     pub client: Option<SocketAddr>,
     /// Where clients connect with TLS.
     pub client_tls: Option<SocketAddr>,
+    /// Its dedicated Sentinel port.
+    pub sentinel_port: Option<u16>,
     /// Its region.
     pub region: String,
     /// Its zone.

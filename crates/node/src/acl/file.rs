@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
-use trefoil_config::settings::Settings;
+use trefoil_config::settings::{Directive, Settings};
 
 use super::account::{Account, random_bytes};
 use super::rules::{InvalidRule, NewChannels, RULES_MAX, check_name, words};
@@ -47,11 +47,36 @@ pub fn read(path: &Path, settings: &Settings) -> Result<Vec<Account>, String> {
     Ok(accounts.into_values().collect())
 }
 
+/// Reads the users of `aclfile` or of the `user` directives.
+pub(crate) fn configured(settings: &Settings) -> Result<Vec<Account>, String> {
+    let directives = settings.process.users.read().unwrap_or_else(PoisonError::into_inner);
+    if let Some(path) = path(settings) {
+        return match directives.first() {
+            Some(user) => Err(format!("{}: `user` cannot be combined with aclfile", user.origin)),
+            None => read(&path, settings),
+        };
+    }
+    let mut accounts = BTreeMap::new();
+    for Directive { origin, words } in directives.iter() {
+        let rules: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();
+        let account = parse_user(&words[0], &rules, NewChannels::configured(settings))
+            .map_err(|why| format!("{origin}: {why}"))?;
+        if accounts.insert(&words[0], account).is_some() {
+            return Err(format!("{origin}: this user is already defined"));
+        }
+    }
+    Ok(accounts.into_values().collect())
+}
+
 fn parse_line(line: &[u8], channels: NewChannels) -> Result<Account, String> {
     let words: Vec<&[u8]> = words(line).take(RULES_MAX + 3).collect();
     let [b"user", name, rules @ ..] = &words[..] else {
         return Err("line should start with user keyword followed by the username".into());
     };
+    parse_user(name, rules, channels)
+}
+
+fn parse_user(name: &[u8], rules: &[&[u8]], channels: NewChannels) -> Result<Account, String> {
     check_name(name)?;
     match User::new(channels).with_rules(rules, channels) {
         Ok(user) => Ok(Account::local(name, user)),

@@ -43,6 +43,8 @@ impl Node {
         Metadata {
             client: client(own.addresses.client_port),
             client_tls: u16::try_from(self.settings.tls_port.load(Relaxed)).ok().and_then(client),
+            sentinel_port: Some(self.settings.process.sentinel_port.load(Relaxed) as u16)
+                .filter(|&port| port != 0),
             region: own.place.region.clone(),
             zone: own.place.zone.clone(),
             version: TREFOIL_VERSION.to_owned(),

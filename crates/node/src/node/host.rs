@@ -15,6 +15,7 @@ use crate::pubsub::Hub;
 pub(super) struct NodeHost {
     pub(super) post: Arc<dyn Post>,
     pub(super) hub: Arc<Hub>,
+    pub(super) sentinel_hub: Arc<Hub>,
     pub(super) clients: Arc<Clients>,
     pub(super) monitors: Arc<Monitors>,
 }
@@ -46,6 +47,12 @@ impl Host for NodeHost {
 
     fn publish(&self, kind: Kind, message: (&[u8], &[u8]), after: Lsn) -> usize {
         self.hub.publish(&*self.post, kind, message, after)
+    }
+
+    fn publish_sentinel_event(&self, message: (&[u8], &[u8])) {
+        for hub in [&self.hub, &self.sentinel_hub] {
+            hub.publish(&*self.post, Kind::Plain, message, Lsn::ZERO);
+        }
     }
 
     fn next_client_id(&self) -> u64 {

@@ -47,6 +47,8 @@ pub struct Node {
     pub run_id: String,
     /// Who listens to which channels.
     pub hub: Arc<Hub>,
+    /// The subscribers on the Sentinel port.
+    pub sentinel_hub: Arc<Hub>,
     /// The keys that clients may have cached.
     pub tracking: Arc<Tracking>,
     /// Commands that take long.
@@ -78,9 +80,11 @@ impl Node {
         post: Arc<dyn Post>,
     ) -> Node {
         let (hub, clients, monitors) = (Arc::new(Hub::new()), Arc::default(), Arc::default());
+        let sentinel_hub = Arc::new(Hub::new());
         let host = Box::new(host::NodeHost {
             post: Arc::clone(&post),
             hub: Arc::clone(&hub),
+            sentinel_hub: Arc::clone(&sentinel_hub),
             clients: Arc::clone(&clients),
             monitors: Arc::clone(&monitors),
         });
@@ -91,6 +95,7 @@ impl Node {
             clients,
             post,
             hub,
+            sentinel_hub,
             monitors,
             tracking: Arc::default(),
             long_calls: LongCalls::default(),

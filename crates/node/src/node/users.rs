@@ -103,14 +103,17 @@ impl Node {
 /// The file cannot be read or has an invalid line.
 pub fn load_users(node: &Node) -> Result<(), String> {
     let settings = &node.settings;
-    let from_file = file::path(settings).map(|path| file::read(&path, settings)).transpose()?;
-    let from_file = from_file.into_iter().flatten().map(Arc::new).collect();
+    let from_file = file::configured(settings)?.into_iter().map(Arc::new).collect();
     let users = Users { from_file, ..Users::default() }.rebuilt(node.keyspace.catalog());
+    let (source, remedy) = match file::path(settings) {
+        Some(_) => ("aclfile", "ACL LOAD"),
+        None => ("the configuration", "ACL SETUSER"),
+    };
     for local in &users.from_file {
         if users.get(&local.name).is_none_or(|it| it.line(settings) != local.line(settings)) {
             tracing::warn!(
-                "User \"{}\" in aclfile is ignored because an ACL command has stored or deleted \
-                 that user. Run ACL LOAD to apply the file.",
+                "User \"{}\" in {source} is ignored because an ACL command has stored or deleted \
+                 that user. Run {remedy} to apply it.",
                 local.name.escape_ascii()
             );
         }

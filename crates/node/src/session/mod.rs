@@ -8,6 +8,7 @@ mod freshness;
 pub(crate) mod invalidation;
 mod login;
 mod retry;
+mod sentinel;
 pub mod subscriptions;
 pub mod tracking;
 pub mod transaction;
@@ -35,7 +36,7 @@ pub use login::{Caller, Identity, Login};
 
 /// Why a session is not served the plain way. One branch tells whether any holds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Restrictions(u8);
+pub struct Restrictions(u16);
 
 impl Restrictions {
     /// AUTH is needed first.
@@ -54,6 +55,8 @@ impl Restrictions {
     pub const AT_LEADER: Restrictions = Restrictions(64);
     /// A command waits for data: the next one that runs is the same, see [`Session::waiting`].
     pub const WAITS: Restrictions = Restrictions(128);
+    /// Connected to the Sentinel port.
+    pub const SENTINEL: Restrictions = Restrictions(1 << 15);
 
     /// Whether there is none.
     #[inline]

@@ -17,9 +17,6 @@ use crate::clients::Mark;
 use crate::session::{Restrictions, Session};
 use crate::table::{Entry, Locking, OwnedArgs, Run};
 
-/// Databases that SELECT knows.
-const DATABASES: i64 = 16;
-
 /// A connection's MULTI and WATCH state.
 #[derive(Default)]
 pub struct Transaction {
@@ -221,7 +218,7 @@ impl Queue {
     }
 
     /// Adds a command. A broken queue takes no more: it will not run.
-    pub(crate) fn push(&mut self, entry: &'static Entry, args: Args<'_>) {
+    pub(crate) fn push(&mut self, entry: &'static Entry, args: Args<'_>, databases: u8) {
         if self.broken {
             return;
         }
@@ -243,7 +240,8 @@ impl Queue {
             }
         };
         if entry.spec.name == "select"
-            && let Some(db @ 0..DATABASES) = parse_i64(args.get(1))
+            && let Some(db) = parse_i64(args.get(1))
+            && (0..databases.into()).contains(&db)
         {
             self.db = db as u8;
         }
@@ -257,8 +255,10 @@ impl Queue {
         let mut queue = Queue::new(self.commands.first().map_or(self.db, |first| first.db));
         for call in self.calls() {
             let replacement = replace(call.entry, call.args);
-            queue.push(call.entry, replacement.as_ref().map_or(call.args, OwnedArgs::args));
+            queue.db = call.db;
+            queue.push(call.entry, replacement.as_ref().map_or(call.args, OwnedArgs::args), 0);
         }
+        queue.db = self.db;
         *self = queue;
     }
 

@@ -31,6 +31,10 @@ impl Worker {
         args: Args<'_>,
         out: &mut ReplyBuf,
     ) -> Option<Ran> {
+        if !session.port_has(entry) {
+            let text = format!("ERR unknown command '{}' on the Sentinel port", entry.full_name);
+            return Some(self.reject(session, &text, out));
+        }
         let restrictions = session.restrictions;
         if restrictions.has(Restrictions::SILENT) || restrictions.has(Restrictions::NO_TOUCH) {
             return Some(self.run_aside(session, entry, prepared, args, out));

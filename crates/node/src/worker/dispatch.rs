@@ -14,7 +14,6 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::errors::{MISCONF, unknown_command, wrong_arity};
-use super::handler::installed;
 use super::locks::Locks;
 use super::memory::Room;
 use super::serve::{Served, serve};
@@ -119,7 +118,10 @@ impl Worker {
                 }
                 self.run_data(session, args, (entry, handler, locking), prepared.hash, out)
             }
-            Run::Node(index) => self.run_node(session, args, (entry, installed(index)), out),
+            Run::Node(index) => {
+                let handler = self.handler(index, entry, session);
+                self.run_node(session, args, (entry, handler), out)
+            }
         }
     }
 

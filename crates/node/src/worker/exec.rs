@@ -21,7 +21,6 @@ use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::handler::installed;
 use super::memory::Room;
 use super::serve::serve;
 use super::{MISCONF, Ran, Worker};
@@ -70,7 +69,7 @@ impl Worker {
         }
         let bytes_max = self.node.settings.client_query_buffer_limit.load(Relaxed);
         if let Some(queue) = session.queue_mut() {
-            queue.push(entry, args);
+            queue.push(entry, args, self.node.keyspace.databases);
             if queue.memory() as u64 > bytes_max {
                 session.reset_transaction();
                 Reply::new(out, session.protocol).error(TOO_LONG);
@@ -304,7 +303,7 @@ impl Worker {
             }
             Run::Node(index) => {
                 crate::cache_mode::check(&self.node.settings, call.entry, call.args)?;
-                let handler = installed(index);
+                let handler = self.handler(index, call.entry, session);
                 // It must not meet a stripe that this very thread holds.
                 txn.let_go();
                 self.run_queued_node(handler, session, call.args, out)

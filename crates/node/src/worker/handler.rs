@@ -1,6 +1,7 @@
 //! What a command about the connection or the node sees of a call.
 
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Command, CommandError};
@@ -8,7 +9,7 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use crate::session::Session;
-use crate::table::{TABLE, Table};
+use crate::table::{Entry, TABLE, Table};
 use crate::worker::Worker;
 
 /// The code of a command about the connection or the node.
@@ -67,7 +68,18 @@ pub fn install_commands(
     });
 }
 
-/// The handler that [`crate::table::Run::Node`] refers to.
-pub(super) fn installed(index: usize) -> NodeHandler {
-    HANDLERS.wait()[index]
+impl Worker {
+    /// The handler that [`crate::table::Run::Node`] refers to, or a refusal if it is disabled.
+    pub(super) fn handler(&self, index: usize, entry: &Entry, session: &Session) -> NodeHandler {
+        const DISABLED: &str = "ERR DEBUG command not allowed; see enable-debug-command";
+        let allows_debug = match self.node.settings.process.enable_debug_command.load(Relaxed) {
+            0 => true,
+            1 => session.record.peer.ip().to_canonical().is_loopback(),
+            _ => false,
+        };
+        if !allows_debug && entry.full_name.starts_with("debug|") {
+            return |_| Err(CommandError::Other(DISABLED));
+        }
+        HANDLERS.wait()[index]
+    }
 }

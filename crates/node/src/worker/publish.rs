@@ -91,7 +91,7 @@ impl Worker {
     pub fn close(&mut self, session: &mut Session) {
         session.end_waiting(&self.node);
         self.node.forget_held(session.address.id);
-        session.unsubscribe_all(&self.node.hub);
+        session.unsubscribe_all(session.hub(&self.node));
         session.end_monitoring(&self.node);
         session.stop_tracking(&self.node);
         session.reset_transaction();

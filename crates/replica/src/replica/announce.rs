@@ -59,7 +59,7 @@ impl Replica {
         }
         for name in names {
             let text = format!("{name} {from} {to}");
-            self.host.publish(Kind::Plain, (CHANNEL, text.as_bytes()), Lsn::ZERO);
+            self.host.publish_sentinel_event((CHANNEL, text.as_bytes()));
         }
     }
 }

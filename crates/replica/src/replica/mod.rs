@@ -93,13 +93,14 @@ impl Replica {
     /// Creates a replica from the result of recovery.
     #[must_use]
     pub fn new(
-        keyspace: Keyspace,
+        mut keyspace: Keyspace,
         log: Arc<LogQueue>,
         (identity, epochs): (Identity, EpochTable),
         workers: usize,
         settings: Settings,
         host: Box<dyn Host>,
     ) -> Replica {
+        keyspace.databases = settings.databases.load(Ordering::Relaxed) as u8;
         let map =
             RegionMap::configured(&settings.replication).expect("it was checked at the start");
         // The applier runs only on followers and the merger only on leaders, so they share a counter slot.

@@ -37,13 +37,17 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let asked: Vec<&[u8]> = call.args.skip(1).iter().collect();
     let seen = InfoContext {
         node: &call.worker.node,
+        mode: call.session.server_mode(),
         now_ms: call.worker.writer.now_ms,
         counters: call.worker.node.counters.totals(),
         tracks_latency: call.worker.node.settings.timing.tracks_latency.load(Relaxed),
     };
     let mut lines = Lines::default();
     for section in sections::ALL {
-        if is_asked(section, &asked) {
+        // A `role` field would make clients take a Sentinel for a data node.
+        let exists = !call.session.is_sentinel()
+            || ["Server", "Clients", "Stats", "CPU"].contains(&section.title);
+        if exists && is_asked(section, &asked) {
             lines.section(section.title);
             (section.write)(&seen, &mut lines);
         }

@@ -23,6 +23,7 @@ use super::text::Lines;
 /// What sections are written from.
 pub(super) struct InfoContext<'a> {
     pub(super) node: &'a Node,
+    pub(super) mode: &'static str,
     pub(super) now_ms: u64,
     pub(super) counters: Totals,
     pub(super) tracks_latency: bool,
@@ -70,7 +71,7 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("redis_git_sha1", commit);
     lines.field("redis_git_dirty", u8::from(commit != version::GIT_COMMIT));
     lines.field("redis_build_id", format_args!("{}+{commit}", version::TREFOIL_VERSION));
-    lines.field("redis_mode", "standalone");
+    lines.field("redis_mode", seen.mode);
     lines.field("os", process::kernel());
     lines.field("arch_bits", usize::BITS);
     lines.field("multiplexing_api", "epoll");

@@ -6,6 +6,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use super::names::{is_known, leader, service, topology};
 use super::{ABOUT, OF_SERVICE, rows};
 use crate::families::fields::{Fields, write_all};
+use crate::topology::Seat;
 
 pub(super) const GET_MASTER_ADDR_BY_NAME: Command<NodeHandler> = Command::new(
     Spec {
@@ -92,7 +93,14 @@ pub(super) const SENTINELS: Command<NodeHandler> = Command::new(
 
 fn sentinels(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (_, topology) = service(call)?;
-    let all: Vec<Fields> = topology.others().map(|seat| rows::sentinel(&topology, seat)).collect();
+    let members = call.worker.node.control_plane.membership.seen();
+    let row = |seat: &Seat| {
+        let record = || members.iter().find(|member| member.node == seat.node)?.record.as_ref();
+        let port =
+            if call.session.is_sentinel() { record()?.metadata.sentinel_port? } else { seat.port };
+        Some(rows::sentinel(&topology, &Seat { port, ..seat.clone() }))
+    };
+    let all: Vec<Fields> = topology.others().filter_map(row).collect();
     write_all(&mut call.reply(), &all);
     Ok(Flow::Continue)
 }

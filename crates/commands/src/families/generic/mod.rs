@@ -79,16 +79,19 @@ fn type_name(kind: Kind) -> &'static str {
 
 /// The argument at `at` as the number of a database.
 fn database(call: &Call<'_, '_>, at: usize) -> Result<u8, CommandError> {
-    database_of(call.integer(at)?)
+    database_of(call, call.integer(at)?)
 }
 
-fn database_of(number: i64) -> Result<u8, CommandError> {
-    u8::try_from(number).ok().filter(|&db| db < DATABASES).ok_or(CommandError::DbOutOfRange)
+fn database_of(call: &Call<'_, '_>, number: i64) -> Result<u8, CommandError> {
+    u8::try_from(number)
+        .ok()
+        .filter(|&db| db < call.txn.keyspace().databases)
+        .ok_or(CommandError::DbOutOfRange)
 }
 
 /// The same where a number that is none has an error of its own.
 fn database_or(call: &Call<'_, '_>, at: usize, error: CommandError) -> Result<u8, CommandError> {
-    database_of(parse_i64(call.arg(at)).ok_or(error)?)
+    database_of(call, parse_i64(call.arg(at)).ok_or(error)?)
 }
 
 /// What a container answers when it was called with none of its subcommands.

@@ -1,0 +1,38 @@
+//! Sessions on the Sentinel port. They see neither the data nor the applications' channels.
+
+use super::{Restrictions, Session};
+use crate::node::Node;
+use crate::pubsub::Hub;
+use crate::table::Entry;
+
+impl Session {
+    /// Whether the client connected to `sentinel-port`.
+    #[must_use]
+    pub fn is_sentinel(&self) -> bool {
+        self.restrictions.has(Restrictions::SENTINEL)
+    }
+
+    /// The server mode that INFO and HELLO report to this client.
+    #[must_use]
+    pub fn server_mode(&self) -> &'static str {
+        if self.is_sentinel() { "sentinel" } else { "standalone" }
+    }
+
+    /// The channels that this client can subscribe to.
+    #[must_use]
+    pub fn hub<'n>(&self, node: &'n Node) -> &'n Hub {
+        if self.is_sentinel() { &node.sentinel_hub } else { &node.hub }
+    }
+
+    /// Whether the command exists on the port that the client connected to.
+    pub(crate) fn port_has(&self, entry: &Entry) -> bool {
+        const COMMANDS: &str = "auth command hello info ping psubscribe punsubscribe quit role sentinel subscribe unsubscribe";
+        !self.is_sentinel()
+            || match entry.full_name.split_once('|').unwrap_or((&entry.full_name, "")) {
+                ("client", subcommand) => {
+                    ["getname", "id", "info", "setinfo", "setname"].contains(&subcommand)
+                }
+                (name, _) => COMMANDS.split(' ').any(|known| known == name),
+            }
+    }
+}
