@@ -102,6 +102,9 @@ class Terminal:
         (folder / "bin").mkdir()
         (folder / "bin/trefoil").symlink_to(binary)
         self.env = {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}", "PASSWORD": "password", "SECRET": "secret"}
+        for name in ("PASSWORD", "SECRET"):
+            (folder / name).write_text(self.env[name])
+            self.env[f"{name}_FILE"] = str(folder / name)
 
     def run(self, example: Example) -> None:
         command = self.network.localize(example.command)

@@ -20,6 +20,8 @@ const DEBIAN_PACKAGES: &[(&str, &str)] = &[
     ("memcached", "memcached"),
     ("node", "nodejs"),
     ("npm", "npm"),
+    ("ip", "iproute2"),
+    ("openssl", "openssl"),
     ("sidekiq", "ruby-sidekiq"),
 ];
 

@@ -40,7 +40,7 @@ It accepts the parameters of `trefoil server`. The default data directory is ./t
 Clients can use it to discover the leader (PING, INFO, CLUSTER, SENTINEL), but not to access data.
 
 Examples:
-  trefoil witness --join db-1:7379 --peer 0.0.0.0:7379 --peer-secret SECRET
+  trefoil witness --join db-1:7379 --peer 0.0.0.0:7379 --peer-secret-file FILE
   trefoil witness --join 127.0.0.1:7379 --port 6390 --peer 127.0.0.1:7390   on one machine
   trefoil cluster members                                                   check that it votes";
 

@@ -93,7 +93,7 @@ The sample is {runs}, with seed {seed}.
 * *join seen*: from a new node's first message to its seed until all nodes see it. *joiner synced*: until it has all nodes' metadata.
 * *first detection*, *full detection*: from a crash until one node, or every node, declares it down.
 * *false suspicions*, *false deaths*: per node and minute in a healthy cluster. A falsely declared node rejoins with a new generation.
-* *datagrams/s*, *KB/s*: idle traffic sent per node. Encryption adds about 28 bytes to each datagram.
+* *datagrams/s*, *KB/s*: idle traffic sent per node. The server sends each datagram as one message on a TCP peer link; framing and encryption add 34 bytes.
 
 {measured}
 ## Compared with theory
