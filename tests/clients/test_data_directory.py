@@ -70,6 +70,7 @@ def test_directories_of_release_0_1_0_refuse_wrong_flags_and_open_whole(tmp_path
     policy = pairs(nodes[0].ask("KEYSPACE", "INFO"))
     assert policy["ack-level"] == ("received" if stored in MODES else "flushed")
     assert policy["acks"] == ("semi-sync:1" if stored == "cluster" else "async")
+    assert all(node.says("upgraded control.log to format 2") for node in nodes)
     deployment.kill()
     assert_opens_without_flags(deployment)
 

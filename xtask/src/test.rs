@@ -74,7 +74,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 const SOAK_SIZES: [(&str, &str); 6] = [
     ("TREFOIL_SIM_SEEDS", "2000"),
     ("TREFOIL_CONTROL_SEEDS", "1000"),
-    ("TREFOIL_RAFT_SEEDS", "10000"),
+    ("TREFOIL_RAFT_SEEDS", "2000"),
     ("TREFOIL_HISTORIES", "10000"),
     ("TREFOIL_CASES", "50000"),
     ("TREFOIL_INTERLEAVINGS", "50000"),

@@ -42,3 +42,27 @@ pub fn snapshot(bytes: &[u8]) -> Result<Snapshot, postcard::Error> {
     let config_at = LogPosition { term, index };
     Ok(Snapshot { index, term, config: Config::new(voters, learners), config_at, data })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entry::{Index, Term};
+
+    #[test]
+    fn records_of_format_1_convert_to_the_pinned_bytes_of_format_2() {
+        let config = Config::new([NodeId(7)].into(), [NodeId(8)].into());
+        let entries: [(&[u8], Payload, &[u8]); 3] = [
+            (&[5, 3, 0], Payload::Blank, &[5, 3, 0]),
+            (&[5, 3, 1, 1, 9], Payload::Command(vec![9]), &[5, 3, 1, 1, 9]),
+            (&[5, 3, 2, 1, 7, 1, 8], Payload::Config(config), &[5, 3, 2, 1, 7, 1, 8, 0]),
+        ];
+        for (old, payload, new) in entries {
+            let expected = Entry { index: Index(5), term: Term(3), payload };
+            assert_eq!(postcard::to_allocvec(&expected).as_deref(), Ok(new));
+            assert_eq!(entry(old), Ok(expected));
+            assert!(entry(&old[..old.len() - 1]).is_err());
+        }
+        let converted = snapshot(&[5, 3, 1, 7, 1, 8, 1, 9]).expect("a snapshot");
+        assert_eq!(postcard::to_allocvec(&converted), Ok(vec![5, 3, 1, 7, 1, 8, 0, 3, 5, 1, 9]));
+    }
+}
