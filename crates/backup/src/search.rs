@@ -1,13 +1,12 @@
 //! Finds writes in the archived log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use trefoil_clock::{Hlc, Position};
 use trefoil_commands::glob_match;
 use trefoil_log::RecordView;
 use trefoil_replica::diverged::line;
-use trefoil_store::record::codec::TABLES;
 use trefoil_store::record::{DecodeError, Effect, Note};
 
 use crate::Progress;
@@ -107,11 +106,11 @@ impl Query {
             }
             let position = Position { lsn: record.lsn, ..segment.end() };
             let position = timeline.name(Point { position, hlc });
-            let flushes = effects.iter().filter(|it| matches!(it, Effect::Flush { .. })).count();
-            let mut repetitions = std::collections::BTreeMap::new();
+            let flushed = flushed_tables(&effects);
+            let mut repetitions = BTreeMap::new();
             for effect in &effects {
                 let command = match effect {
-                    Effect::Flush { .. } if flushes >= TABLES.into() => "FLUSHALL".to_owned(),
+                    Effect::Flush { .. } => format!("[{flushed}] FLUSHDB"),
                     _ => line(effect),
                 };
                 let count = |key| *repetitions.entry(key).and_modify(|it| *it += 1).or_insert(0);
@@ -146,6 +145,15 @@ impl Query {
         }
         Ok((hlc, matches))
     }
+}
+
+/// FLUSHALL is logged as one flush per database in use. They are shown on one line.
+fn flushed_tables(effects: &[Effect<'_>]) -> String {
+    let tables = effects.iter().filter_map(|effect| match effect {
+        Effect::Flush { table } => Some(table.to_string()),
+        _ => None,
+    });
+    Vec::from_iter(tables).join(",")
 }
 
 impl Filter {

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use trefoil_clock::{
     Dot, Epoch, EpochEntry, Hlc, Identity, Lsn, Origin, RegionId, Shards, VersionVector,
 };
+use trefoil_config::ConfigError;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_log::{FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
@@ -42,7 +43,12 @@ impl Member {
         let settings = Settings::default();
         let flags = [("region", region), ("regions", regions), ("n", n)];
         trefoil_config::put(&settings, &flags.map(|(name, it)| (name.as_bytes(), it.as_bytes())))
-            .map_err(|error| Error::Topology(error.to_string()))?;
+            .map_err(|error| {
+            Error::Topology(match error {
+                ConfigError::Refused { name, reason } => format!("invalid --{name}: {reason}"),
+                other => other.to_string(),
+            })
+        })?;
         let map = RegionMap::configured(&settings.replication).map_err(Error::Topology)?;
         map.map(Member).ok_or_else(|| Error::Topology("--regions names no member".into()))
     }
@@ -52,7 +58,7 @@ impl Member {
         let members = source.members.iter().zip(1..);
         let regions: Vec<String> =
             members.map(|(name, at)| format!("{name}=127.0.0.1:{at}")).collect();
-        let n = if source.shards.is_some() { "1" } else { "all" };
+        let n = if source.shards.is_some() { "2" } else { "all" };
         Member::new(&source.member, &regions.join(","), n)
     }
 
