@@ -15,6 +15,7 @@ mod http;
 mod identity;
 mod log_tool;
 mod logging;
+mod memcached;
 mod migration;
 mod node_client;
 mod node_link;
@@ -55,6 +56,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         None => serve::serve(&ServerOptions::default()).map(done),
         Some(Command::Server(options)) => serve::serve(&options).map(done),
         Some(Command::Witness(options)) => witness::run(&options).map(done),
+        Some(Command::Memcached(options)) => memcached::run(&options).map(done),
         Some(Command::Cluster(options)) => cluster::run(&options),
         Some(Command::Status(options)) => trefoil_cli::status(&options),
         Some(Command::Failover(options)) => trefoil_cli::failover(&options),

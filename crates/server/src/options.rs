@@ -36,6 +36,8 @@ pub(crate) enum Command {
     Server(ServerOptions),
     /// Start a witness: a voter without data that lets two data nodes fail over.
     Witness(crate::witness::WitnessOptions),
+    /// Start a memcached-compatible cache that writes nothing to disk.
+    Memcached(crate::memcached::MemcachedOptions),
     /// Start a local test cluster, or manage the members of a running cluster.
     ///
     /// Without a subcommand, starts one server process per node on this machine.

@@ -1,5 +1,6 @@
 //! A running node: recovers, starts the threads, listens, and stops cleanly on a signal.
 
+pub(crate) mod cache;
 pub(crate) mod data_dir;
 
 use std::io::Write as _;
@@ -52,19 +53,20 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     configured_location(&settings).context("invalid --backup-to")?;
     startup::make_room_for_clients(&settings);
     let listeners = front::bind(&settings)?;
+    if !settings.memcache.persistence.load(Ordering::Relaxed) {
+        return cache::run(settings, listeners);
+    }
     let http = Http::start(&settings)?;
     let peers = PeerListener::bind(&settings)?;
     let DataDir { disk, identity, manifest } = DataDir::open(&settings)?;
     let peers = peers.start(&settings, identity)?;
-    let clients: Vec<_> = listeners.iter().map(|listener| listener.address).collect();
+    let clients: Vec<_> =
+        listeners.iter().filter(|it| !it.is_memcache).map(|it| it.address).collect();
     let addresses = announce::addresses(&settings, &peers, &clients)?;
     let doors = Doors { clients: listeners, http, peers };
     let dir = disk.dir().to_owned();
     let _pid_file = PidFile::write(&dir)?;
-    let threads = match settings.threads.load(Ordering::Relaxed) as usize {
-        0 => thread::available_parallelism().map_or(1, usize::from),
-        threads => threads,
-    };
+    let threads = worker_count(&settings);
     let allocate = match fsync(&settings) {
         Fsync::Always => Allocate::ZeroFill,
         Fsync::Everysec | Fsync::No => Allocate::Fallocate,
@@ -188,6 +190,13 @@ fn check_region(map: &RegionMap, keyspace: &Keyspace) -> Result<()> {
     Ok(())
 }
 
+fn worker_count(settings: &Settings) -> usize {
+    match settings.threads.load(Ordering::Relaxed) as usize {
+        0 => thread::available_parallelism().map_or(1, usize::from),
+        threads => threads,
+    }
+}
+
 fn fsync(settings: &Settings) -> Fsync {
     match settings.fsync.load(Ordering::Relaxed) {
         0 => Fsync::Always,
@@ -207,13 +216,20 @@ fn open(
         true => Some(front::server_config(&node.settings)?),
         false => None,
     };
+    let memcache = listeners.iter().find(|listener| listener.is_memcache).map(|listener| {
+        let item_size_max = node.settings.memcache.item_size_max.load(Ordering::Relaxed) as usize;
+        Arc::new(trefoil_memcache::Service::new(node.workers, listener.address, item_size_max))
+    });
     let backlog = i32::try_from(node.settings.tcp_backlog.load(Ordering::Relaxed))?;
     let mut ready = String::from("ready");
     let mut doors = Vec::new();
     for listener in listeners {
-        let protocol = if listener.tls { "tls://" } else { "" };
-        ready.push_str(&format!(" {protocol}{}", listener.address));
-        doors.push((listener.listen(backlog)?, tls.clone().filter(|_| listener.tls)));
+        ready.push_str(&format!(" {}{}", listener.scheme(), listener.address));
+        let layers = front::Layers {
+            tls: tls.clone().filter(|_| listener.tls),
+            memcache: memcache.clone().filter(|_| listener.is_memcache),
+        };
+        doors.push((listener.listen(backlog)?, layers));
     }
     let (acceptor, stop) = Acceptor::new(doors, Arc::clone(node), Arc::clone(mailboxes))?;
     let acceptor = spawn("acceptor".into(), move || or_exit(acceptor.run()))?;

@@ -41,7 +41,7 @@ const LAST_RECORDS_POLL: Duration = Duration::from_millis(5);
 /// How threads are woken. There before the node is, which wakes them.
 pub(crate) struct Wiring {
     pub(crate) mailboxes: Arc<Mailboxes>,
-    polls: Vec<Poll>,
+    pub(crate) polls: Vec<Poll>,
     peers: (Poll, Arc<PeersMailbox>),
     control: (Poll, Arc<ControlMailbox>),
 }
@@ -139,12 +139,7 @@ impl Threads {
             spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
         let wal_receivers = WalReceivers::start(node, &baton, tls, parts.client_port)?;
-        let mut workers = Vec::new();
-        for (index, poll) in polls.into_iter().enumerate() {
-            let worker = Worker::new(Arc::clone(node), index, rand::random());
-            let event_loop = EventLoop::new(worker, poll, Arc::clone(&mailboxes));
-            workers.push(spawn(format!("worker-{index}"), move || or_exit(event_loop.run()))?);
-        }
+        let workers = start_workers(node, polls, &mailboxes)?;
         Ok(Threads {
             mailboxes,
             peers_mailbox,
@@ -187,6 +182,21 @@ impl Threads {
     }
 }
 
+/// Starts one worker thread for each poll.
+pub(crate) fn start_workers(
+    node: &Arc<Node>,
+    polls: Vec<Poll>,
+    mailboxes: &Arc<Mailboxes>,
+) -> Result<Vec<JoinHandle<()>>> {
+    let mut workers = Vec::new();
+    for (index, poll) in polls.into_iter().enumerate() {
+        let worker = Worker::new(Arc::clone(node), index, rand::random());
+        let event_loop = EventLoop::new(worker, poll, Arc::clone(mailboxes));
+        workers.push(spawn(format!("worker-{index}"), move || or_exit(event_loop.run()))?);
+    }
+    Ok(workers)
+}
+
 /// An applier that wakes waiting readers and releases the memory of metadata that it has dropped.
 fn new_applier(node: &Arc<Node>, mailboxes: &Arc<Mailboxes>) -> Applier {
     let (watched, wake) = (Arc::clone(node), Arc::clone(mailboxes));
@@ -199,7 +209,7 @@ fn new_applier(node: &Arc<Node>, mailboxes: &Arc<Mailboxes>) -> Applier {
 }
 
 /// Others come first: who sent such a command knows that it takes its time.
-fn run_long_calls(node: &Node) {
+pub(crate) fn run_long_calls(node: &Node) {
     make_room_for_others();
     node.long_calls.run(&*node.post);
 }

@@ -87,6 +87,11 @@ pub(super) fn greeting(layout: &Layout, nodes: &[(u16, u32, Readiness)]) -> Stri
             escape(&dir.to_string_lossy())
         ));
     }
+    if let (Some(first), Some(last)) =
+        (layout.memcache_port(0), layout.memcache_port(layout.nodes().end - 1))
+    {
+        text.push_str(&format!("\nmemcached clients can use ports {first} to {last}."));
+    }
     let writer = nodes.iter().find(|(_, _, state)| *state == Readiness::Writes);
     let (reader, promise) = if layout.is_leaderless() {
         (nodes.last(), "Reads and writes use a majority quorum".to_owned())

@@ -21,6 +21,7 @@ pub(super) struct Layout {
     program: PathBuf,
     nodes: u16,
     base_port: u16,
+    memcache: Option<u16>,
     data_dir: PathBuf,
     /// The value of `--acks`, if it was given.
     acks: Option<String>,
@@ -62,6 +63,7 @@ impl Layout {
             program,
             nodes,
             base_port: options.base_port,
+            memcache: options.memcache,
             data_dir: options.data_dir.clone(),
             acks: options.acks.clone(),
             exists: (0..nodes).any(|node| stored::exists(&node_dir(&options.data_dir, node))),
@@ -130,6 +132,10 @@ impl Layout {
         self.base_port + node
     }
 
+    pub(super) fn memcache_port(&self, node: u16) -> Option<u16> {
+        self.memcache.map(|first| first + node)
+    }
+
     fn http_port(&self, node: u16) -> u16 {
         self.base_port + HTTP_OFFSET + node
     }
@@ -157,7 +163,8 @@ impl Layout {
                 ("HTTP", self.http_port(node)),
                 ("peers", self.peer_port(node)),
             ];
-            for (whom, port) in ports {
+            let memcache = self.memcache_port(node).map(|port| ("--memcache", port));
+            for (whom, port) in ports.into_iter().chain(memcache) {
                 if let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                     taken.push(format!("  {port} (node {node}, {whom}): {error}"));
                 }
@@ -185,6 +192,9 @@ impl Layout {
         command.args(["--port", &self.client_port(node).to_string()]);
         command.args(["--peer", &address(self.peer_port(node))]);
         command.args(["--http", &address(self.http_port(node))]);
+        if let Some(port) = self.memcache_port(node) {
+            command.args(["--memcache", &address(port)]);
+        }
         // Our defaults must not contradict a stored policy.
         let needs_defaults = stored::manifest(&self.node_dir(node)).is_none();
         if needs_defaults || self.acks.is_some() {
@@ -243,6 +253,7 @@ mod tests {
             regions,
             leaderless,
             round_trip: 0,
+            memcache: None,
             base_port,
             data_dir,
             acks,

@@ -331,6 +331,7 @@ impl Connection {
 
     /// Gives back buffers that nothing is in.
     pub(super) fn release_buffers(&mut self) {
+        self.transport.release_buffers();
         if self.out.is_empty() {
             if self.out.memory() > 0 {
                 self.out.shrink();

@@ -6,10 +6,15 @@
 //! Invariant: when reading says "would block", everything the peer has sent so far was handed out;
 //! when writing does, the socket will tell when it takes more.
 
+mod memcache;
+
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
 use mio::net::TcpStream;
 use rustls::Connection;
+use trefoil_memcache::Gateway;
+
+use memcache::Memcache;
 
 /// Plain bytes that TLS may hold back while the socket takes nothing.
 const TLS_BUFFER_BYTES: usize = 64 << 10;
@@ -20,6 +25,8 @@ pub(crate) enum Transport {
     Plain(TcpStream),
     /// TLS.
     Tls(Box<Tls>),
+    /// memcached's protocols over one of the others.
+    Memcache(Box<Memcache>),
 }
 
 /// TLS over a socket.
@@ -35,10 +42,23 @@ impl Transport {
         Transport::Tls(Box::new(Tls { stream, session }))
     }
 
+    /// Wraps the transport of a memcached client.
+    pub(crate) fn with_gateway(self, gateway: Gateway) -> Transport {
+        Transport::Memcache(Box::new(Memcache { inner: self, gateway }))
+    }
+
+    /// Frees the buffers that an idle connection does not need.
+    pub(super) fn release_buffers(&mut self) {
+        if let Transport::Memcache(memcache) = self {
+            memcache.gateway.release_buffers();
+        }
+    }
+
     pub(crate) fn stream_mut(&mut self) -> &mut TcpStream {
         match self {
             Transport::Plain(stream) => stream,
             Transport::Tls(tls) => &mut tls.stream,
+            Transport::Memcache(memcache) => memcache.inner.stream_mut(),
         }
     }
 
@@ -47,22 +67,35 @@ impl Transport {
         match self {
             Transport::Plain(stream) => stream,
             Transport::Tls(tls) => tls.stream,
+            Transport::Memcache(memcache) => memcache.inner.into_stream(),
         }
     }
 
     /// Whether a read that got less than it asked for says nothing about what is left.
     pub(super) fn reads_in_pieces(&self) -> bool {
-        matches!(self, Transport::Tls(_))
+        match self {
+            Transport::Plain(_) => false,
+            Transport::Tls(_) => true,
+            Transport::Memcache(memcache) => memcache.inner.reads_in_pieces(),
+        }
     }
 
     /// Whether the peer has still to prove that it speaks TLS.
     pub(crate) fn is_handshaking(&self) -> bool {
-        matches!(self, Transport::Tls(tls) if tls.session.is_handshaking())
+        match self {
+            Transport::Plain(_) => false,
+            Transport::Tls(tls) => tls.session.is_handshaking(),
+            Transport::Memcache(memcache) => memcache.inner.is_handshaking(),
+        }
     }
 
     /// Whether something was written that the socket has not taken.
     pub(crate) fn holds_back(&self) -> bool {
-        matches!(self, Transport::Tls(tls) if tls.session.wants_write())
+        match self {
+            Transport::Plain(_) => false,
+            Transport::Tls(tls) => tls.session.wants_write(),
+            Transport::Memcache(memcache) => memcache.holds_back(),
+        }
     }
 
     /// Hands the socket what is held back, as far as it takes it.
@@ -70,6 +103,7 @@ impl Transport {
         match self {
             Transport::Plain(_) => Ok(()),
             Transport::Tls(tls) => tls.push(),
+            Transport::Memcache(memcache) => memcache.push(),
         }
     }
 
@@ -79,6 +113,8 @@ impl Transport {
             tls.session.send_close_notify();
             // The peer may be gone: then nobody misses it.
             let _ = tls.push();
+        } else if let Transport::Memcache(memcache) = self {
+            memcache.inner.say_goodbye();
         }
     }
 
@@ -87,6 +123,7 @@ impl Transport {
         match self {
             Transport::Plain(stream) => stream.read(room),
             Transport::Tls(tls) => tls.read(room),
+            Transport::Memcache(memcache) => memcache.read(room),
         }
     }
 
@@ -95,12 +132,14 @@ impl Transport {
         match self {
             Transport::Plain(stream) => stream.write(bytes),
             Transport::Tls(tls) => tls.write(bytes),
+            Transport::Memcache(memcache) => memcache.write(&[IoSlice::new(bytes)]),
         }
     }
 
     pub(super) fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Transport::Plain(stream) => stream.write_vectored(slices),
+            Transport::Memcache(memcache) => memcache.write(slices),
             Transport::Tls(tls) => {
                 let first = slices.iter().find(|slice| !slice.is_empty());
                 first.map_or(Ok(0), |slice| tls.write(slice))

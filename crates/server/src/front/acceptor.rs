@@ -14,6 +14,7 @@ use mio::{Events, Interest, Poll, Token};
 use rustls::{ServerConfig, ServerConnection};
 use socket2::{SockRef, TcpKeepalive};
 use trefoil_config::settings::Settings;
+use trefoil_memcache::{Gateway, Login, Service};
 use trefoil_node::node::Node;
 
 use crate::certificates::Reloadable;
@@ -26,8 +27,9 @@ const SCARCE: Duration = Duration::from_millis(100);
 const PROBES: u32 = 3;
 
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+const TOO_MANY_MEMCACHE: &[u8] = b"ERROR Too many open connections\r\n";
 const DENIED: &[u8] =
-    b"-DENIED Trefoil is in protected mode: no password is set, so only local clients may \
+    b"DENIED Trefoil is in protected mode: no password is set, so only local clients may \
      connect. To accept remote clients, set a password (CONFIG SET requirepass, or the \
      configuration file). On a trusted network you can instead run CONFIG SET protected-mode \
      no.\r\n";
@@ -40,9 +42,15 @@ pub(crate) struct Acceptor {
     mailboxes: Arc<Mailboxes>,
 }
 
+/// What a listener puts between its sockets and the event loop.
+pub(crate) struct Layers {
+    pub(crate) tls: Option<Reloadable<ServerConfig>>,
+    pub(crate) memcache: Option<Arc<Service>>,
+}
+
 struct Door {
     listener: TcpListener,
-    tls: Option<Reloadable<ServerConfig>>,
+    layers: Layers,
     /// Connections wait to be accepted.
     waits: bool,
     /// The last time there was nothing to accept them with.
@@ -50,18 +58,18 @@ struct Door {
 }
 
 impl Acceptor {
-    /// An acceptor for listening sockets (with TLS: its configuration), and what stops it.
+    /// An acceptor for listening sockets, and what stops it.
     pub(crate) fn new(
-        listeners: Vec<(TcpListener, Option<Reloadable<ServerConfig>>)>,
+        listeners: Vec<(TcpListener, Layers)>,
         node: Arc<Node>,
         mailboxes: Arc<Mailboxes>,
     ) -> io::Result<(Acceptor, mio::Waker)> {
         let poll = Poll::new()?;
         let stop = mio::Waker::new(poll.registry(), STOP)?;
         let mut doors = Vec::new();
-        for (index, (mut listener, tls)) in listeners.into_iter().enumerate() {
+        for (index, (mut listener, layers)) in listeners.into_iter().enumerate() {
             poll.registry().register(&mut listener, Token(index), Interest::READABLE)?;
-            doors.push(Door { listener, tls, waits: false, scarce: false });
+            doors.push(Door { listener, layers, waits: false, scarce: false });
         }
         Ok((Acceptor { poll, listeners: doors, node, mailboxes }, stop))
     }
@@ -100,7 +108,7 @@ impl Acceptor {
                         tracing::info!("accepting client connections again");
                     }
                     tracing::debug!(client = %peer, "new connection");
-                    admit(&self.node, &self.mailboxes, &door.tls, stream, peer);
+                    admit(&self.node, &self.mailboxes, &door.layers, stream, peer);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if is_scarcity(&error) => {
@@ -121,20 +129,22 @@ impl Acceptor {
 fn admit(
     node: &Node,
     mailboxes: &Mailboxes,
-    tls: &Option<Reloadable<ServerConfig>>,
+    layers: &Layers,
     mut stream: TcpStream,
     peer: SocketAddr,
 ) {
     let settings = &node.settings;
     if is_denied(settings, peer, || node.requires_auth()) {
         tracing::debug!(client = %peer, "rejected a connection: protected mode");
-        return refuse(&mut stream, DENIED, tls);
+        let prefix: &[u8] = if layers.memcache.is_some() { b"SERVER_ERROR " } else { b"-" };
+        return refuse(&mut stream, &[prefix, DENIED].concat(), layers);
     }
     let Some(worker) = node.client_counts.admit(settings.maxclients.load(Relaxed)) else {
         tracing::debug!(client = %peer, "rejected a connection: maxclients reached");
-        return refuse(&mut stream, TOO_MANY, tls);
+        let line = if layers.memcache.is_some() { TOO_MANY_MEMCACHE } else { TOO_MANY };
+        return refuse(&mut stream, line, layers);
     };
-    let transport = match tls {
+    let transport = match &layers.tls {
         None => Ok(Transport::Plain(stream)),
         Some(config) => {
             ServerConnection::new(config.current()).map(|session| Transport::tls(stream, session))
@@ -142,7 +152,9 @@ fn admit(
     };
     let tuned = transport.map_err(io::Error::other).and_then(|mut transport| {
         tune(transport.stream_mut(), settings)?;
-        Ok(transport)
+        let Some(service) = &layers.memcache else { return Ok(transport) };
+        let login = if node.requires_auth() { Login::Required } else { Login::Done };
+        Ok(transport.with_gateway(Gateway::new(Arc::clone(service), worker, login)))
     });
     match tuned {
         Ok(transport) => mailboxes.of(worker).send(Message::Accepted(transport)),
@@ -151,8 +163,8 @@ fn admit(
 }
 
 /// A new connection's buffer takes a line; if not, the peer does without.
-fn refuse(stream: &mut TcpStream, line: &[u8], tls: &Option<Reloadable<ServerConfig>>) {
-    if tls.is_none() {
+fn refuse(stream: &mut TcpStream, line: &[u8], layers: &Layers) {
+    if layers.tls.is_none() {
         let _ = stream.write(line);
     }
 }

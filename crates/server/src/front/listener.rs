@@ -3,6 +3,8 @@
 //! Bound first and listening last: a port that is taken is told before anything is loaded, and who
 //! connects before the data is there is refused instead of kept waiting.
 
+mod memcache;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,10 +13,14 @@ use anyhow::{Context, Result, bail, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 use trefoil_config::settings::Settings;
 
+pub(crate) use memcache::bind_memcache;
+
 /// A bound socket.
 pub(crate) struct Listener {
     pub(crate) address: SocketAddr,
     pub(crate) tls: bool,
+    /// Its clients speak memcached's protocols instead of RESP.
+    pub(crate) is_memcache: bool,
     socket: Socket,
 }
 
@@ -25,7 +31,7 @@ struct Place {
     optional: bool,
 }
 
-/// Binds every address of `bind` to `port` and to `tls-port`.
+/// Binds every address of `bind` to `port` and to `tls-port`, and then those of `memcache`.
 pub(crate) fn bind(settings: &Settings) -> Result<Vec<Listener>> {
     let text = settings.bind.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
     let places = places(&String::from_utf8_lossy(&text))?;
@@ -44,6 +50,7 @@ pub(crate) fn bind(settings: &Settings) -> Result<Vec<Listener>> {
         }
     }
     ensure!(!listeners.is_empty(), "none of the `bind` addresses exists on this host");
+    listeners.extend(bind_memcache(settings)?);
     Ok(listeners)
 }
 
@@ -75,7 +82,17 @@ impl Listener {
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
         let address = socket.local_addr()?.as_socket().unwrap_or(address);
-        Ok(Listener { address, tls: false, socket })
+        Ok(Listener { address, tls: false, is_memcache: false, socket })
+    }
+
+    /// The prefix of its address in the `ready` line.
+    pub(crate) fn scheme(&self) -> &'static str {
+        match (self.is_memcache, self.tls) {
+            (false, false) => "",
+            (false, true) => "tls://",
+            (true, false) => "memcache://",
+            (true, true) => "memcaches://",
+        }
     }
 
     /// Begins to listen; so many connections may wait to be accepted.
