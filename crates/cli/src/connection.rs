@@ -144,7 +144,22 @@ impl Connection {
         let request = Cmd::new().arg(words).get_packed_command();
         self.stream.socket().set_read_timeout(Some(patience))?;
         self.stream.write_all(&request)?;
-        match self.receive(deadline)? {
+        self.checked_reply(deadline, ANSWER_BYTES_MAX)
+    }
+
+    /// Sends encoded commands without waiting for their replies.
+    pub(super) fn send(&mut self, timeout: Duration, request: &[u8]) -> Result<(), AskError> {
+        self.stream.socket().set_write_timeout(Some(timeout))?;
+        Ok(self.stream.write_all(request)?)
+    }
+
+    /// Reads the next reply after [`Connection::send`]. It may hold a value of any size.
+    pub(super) fn next_reply(&mut self, timeout: Duration) -> Result<Value, AskError> {
+        self.checked_reply(Instant::now() + timeout, u32::MAX as usize)
+    }
+
+    fn checked_reply(&mut self, deadline: Instant, bytes_max: usize) -> Result<Value, AskError> {
+        match self.receive(deadline, bytes_max)? {
             Value::Error(text) => Err(AskError::Refused(String::from_utf8_lossy(&text).into())),
             value => Ok(value),
         }
@@ -161,12 +176,13 @@ impl Connection {
             commands.iter().map(|words| Cmd::new().arg(words).get_packed_command()).collect();
         self.stream.socket().set_write_timeout(Some(timeout))?;
         self.stream.write_all(&packed.concat())?;
-        commands.iter().map(|_| self.receive(deadline)).collect()
+        commands.iter().map(|_| self.receive(deadline, ANSWER_BYTES_MAX)).collect()
     }
 
     /// Reads the next reply, which may be an error reply. Pushes are skipped.
-    fn receive(&mut self, deadline: Instant) -> Result<Value, AskError> {
-        let mut reader = ReplyReader { stream: &mut self.stream, deadline, bytes_read: 0 };
+    fn receive(&mut self, deadline: Instant, bytes_max: usize) -> Result<Value, AskError> {
+        let mut reader =
+            ReplyReader { stream: &mut self.stream, deadline, bytes_read: 0, bytes_max };
         let reason = loop {
             match self.parser.parse_value(&mut reader) {
                 Ok(redis::Value::Push { .. }) => {}
@@ -185,6 +201,7 @@ struct ReplyReader<'s> {
     stream: &'s mut Stream,
     deadline: Instant,
     bytes_read: usize,
+    bytes_max: usize,
 }
 
 impl Read for ReplyReader<'_> {
@@ -196,9 +213,7 @@ impl Read for ReplyReader<'_> {
         self.stream.socket().set_read_timeout(Some(left))?;
         match self.stream.read(buffer).inspect(|count| self.bytes_read += count) {
             Ok(0) => Err(io::Error::other("it closed the connection")),
-            _ if self.bytes_read > ANSWER_BYTES_MAX => {
-                Err(io::Error::other("the reply is too long"))
-            }
+            _ if self.bytes_read > self.bytes_max => Err(io::Error::other("the reply is too long")),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => self.read(buffer),
             result => result,
         }

@@ -22,6 +22,7 @@ mod target;
 pub mod terminal;
 #[cfg(test)]
 mod testing;
+mod transfer;
 mod units;
 
 use std::io::{self, ErrorKind, Write as _};
@@ -32,6 +33,8 @@ pub use failover::{FailoverOptions, run as failover};
 pub use keyspace::{KeyspaceOptions, run as keyspace};
 pub use members::{MembersCommand, run as members};
 pub use status::{StatusOptions, run as status};
+pub use transfer::export::{ExportOptions, run as export};
+pub use transfer::import::{ImportOptions, run as import};
 
 /// Whether anybody reads on.
 #[derive(Clone, Copy, PartialEq, Eq)]

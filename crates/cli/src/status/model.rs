@@ -231,7 +231,8 @@ fn leader<'a>(answers: &'a [Answer], view: Option<Record<'_>>) -> Option<Leader<
     }
     // By hand: who says so, in the newest epoch.
     let leads = |answer: &&Answer| {
-        answer.info("role") == Some("master") && answer.info("trefoil_role") != Some("deposed")
+        (answer.info("role") == Some("master") || answer.info("source_state").is_some())
+            && answer.info("trefoil_role") != Some("deposed")
     };
     // Of several the one that was asked first.
     let answer = answers.iter().rev().filter(leads).max_by_key(|answer| answer.number("epoch"))?;

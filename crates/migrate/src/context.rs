@@ -1,0 +1,112 @@
+//! The resources that the threads of all Redis links share.
+
+use std::fs::File;
+use std::io;
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use trefoil_config::settings::Settings;
+use trefoil_log::FsDisk;
+use trefoil_replica::Replica;
+use trefoil_replica::exclusive::GateHandle;
+
+use crate::link::Stream;
+
+const GATE_POLL: Duration = Duration::from_micros(100);
+
+/// Starts a TLS client session with the named host.
+pub type StartTls = fn(&Settings, TcpStream, &str) -> io::Result<Box<dyn Stream>>;
+
+/// A running replica, with one seat at its exclusive gate.
+pub struct Context {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) disk: FsDisk,
+    pub(crate) client_port: u16,
+    pub(crate) start_tls: StartTls,
+    pass: Mutex<GateHandle>,
+    is_stopped: AtomicBool,
+}
+
+/// Holds the gate, shared or exclusively, until it is dropped.
+pub(crate) struct GateGuard<'c> {
+    replica: &'c Replica,
+    pass: MutexGuard<'c, GateHandle>,
+}
+
+impl Context {
+    /// The node announces `client_port` to a server that it follows.
+    #[must_use]
+    pub fn new(
+        replica: Arc<Replica>,
+        disk: FsDisk,
+        client_port: u16,
+        start_tls: StartTls,
+    ) -> Context {
+        let pass = Mutex::new(GateHandle::new(replica.redis_seat()));
+        Context { replica, disk, client_port, start_tls, pass, is_stopped: AtomicBool::new(false) }
+    }
+
+    /// Ends all links. None of them writes to the log after this returns.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, SeqCst);
+        drop(self.pass.lock());
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(SeqCst)
+    }
+
+    /// Fails unless the node has led without interruption since `role_generation`.
+    pub(crate) fn check_leading(&self, role_generation: u64) -> io::Result<()> {
+        let replication = &self.replica.replication;
+        if self.is_stopped()
+            || !replication.is_leading()
+            || replication.role_generation() != role_generation
+        {
+            return Err(io::Error::other("this node is no longer the leader"));
+        }
+        Ok(())
+    }
+
+    /// An unnamed file in the data directory.
+    pub(crate) fn spool(&self) -> io::Result<File> {
+        tempfile::tempfile_in(self.disk.dir())
+    }
+
+    /// Waits until no other thread accesses the data.
+    pub(crate) fn exclusive(&self) -> io::Result<GateGuard<'_>> {
+        self.wait_for(|pass| pass.try_exclusive(&self.replica.exclusive))
+    }
+
+    /// Waits until no thread has exclusive access.
+    pub(crate) fn shared(&self) -> io::Result<GateGuard<'_>> {
+        self.wait_for(|pass| {
+            self.replica.wake(pass.end(&self.replica.exclusive));
+            pass.begin(&self.replica.exclusive);
+            pass.is_inside()
+        })
+    }
+
+    fn wait_for(&self, enter: impl Fn(&mut GateHandle) -> bool) -> io::Result<GateGuard<'_>> {
+        let pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = GateGuard { replica: &self.replica, pass };
+        while !self.is_stopped() {
+            if enter(&mut guard.pass) {
+                return Ok(guard);
+            }
+            thread::sleep(GATE_POLL);
+        }
+        Err(io::Error::other("this node is shutting down"))
+    }
+}
+
+impl Drop for GateGuard<'_> {
+    fn drop(&mut self) {
+        // `end` reports the threads that an abandoned claim kept out.
+        let _ = self.pass.abandon(&self.replica.exclusive);
+        self.replica.wake(self.pass.end(&self.replica.exclusive));
+    }
+}

@@ -1,0 +1,43 @@
+//! RDB and AOF files: finding, reading and writing them.
+
+mod dataset;
+mod read;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use trefoil_commands::rdb::Value;
+
+use crate::command::Command;
+
+pub use dataset::{Dataset, parse_manifest};
+pub use read::read;
+pub use write::RdbWriter;
+
+/// A key with its value.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry<'a> {
+    /// The database, below 16.
+    pub db: u8,
+    /// The key.
+    pub key: &'a [u8],
+    /// The value.
+    pub value: &'a Value<'a>,
+    /// The key's expiry, in Unix milliseconds.
+    pub deadline: Option<u64>,
+}
+
+/// One piece of a data set. Keys and libraries precede commands.
+#[derive(Clone, Copy, Debug)]
+pub enum Event<'a> {
+    /// A key of an RDB.
+    Key(Entry<'a>),
+    /// The source of a function library.
+    Library(&'a [u8]),
+    /// Commands that take effect together.
+    Transaction(&'a [Command]),
+    /// The database in which the replication stream after this RDB starts.
+    StreamDb(u64),
+    /// The description of data that Trefoil cannot store.
+    Unsupported(&'a str),
+}

@@ -1,0 +1,143 @@
+//! Loads the RDB or AOF that a Redis server left in a new node's data directory.
+//!
+//! The data goes into the write-ahead log before the node listens. A marker file exists from before
+//! the first log segment until the log is synced. A start that finds it deletes the log and begins
+//! again, so a node never serves part of a file.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use trefoil_clock::Origin;
+use trefoil_config::settings::Settings;
+use trefoil_log::{Disk, FsDisk, Run, RunHeader, WriteError, parse_segment_name};
+use trefoil_replica::data_dir::SHARD;
+use trefoil_replica::recovery::Loaded;
+use trefoil_store::Keyspace;
+use trefoil_store::record::LogBatch;
+
+use crate::error::{FileError, Skips};
+use crate::files::Dataset;
+use crate::replay::Replayer;
+use crate::{parameters, scratch};
+
+const MARKER: &str = "import.incomplete";
+const BATCH_BYTES: usize = 1 << 20;
+/// Enough to keep parsing while the log syncs a full segment.
+const QUEUED_BATCHES_MAX: usize = 32;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns the AOF manifest, AOF or RDB in `dir`, in that order of preference.
+#[must_use]
+pub fn find(settings: &Settings, dir: &Path) -> Option<PathBuf> {
+    let names = &settings.migration;
+    let named = |name| PathBuf::from(OsStr::from_bytes(&parameters::text(name)));
+    let manifest = named(&names.appenddirname)
+        .join(named(&names.appendfilename).with_added_extension("manifest"));
+    let aof = [manifest, named(&names.appendfilename)]
+        .into_iter()
+        .filter(|_| !settings.process.appendonly_off.load(Relaxed));
+    aof.chain([named(&names.dbfilename)]).map(|name| dir.join(name)).find(|path| path.is_file())
+}
+
+/// Deletes the log of a load that did not finish, if there was one.
+pub fn discard_incomplete(disk: &FsDisk) -> io::Result<()> {
+    let names = disk.list()?;
+    if names.iter().any(|name| name == MARKER) {
+        names
+            .iter()
+            .filter(|name| parse_segment_name(name).is_some())
+            .try_for_each(|name| disk.remove(name))?;
+        disk.sync_dir()?;
+        disk.remove(MARKER)?;
+        disk.sync_dir()?;
+    }
+    Ok(())
+}
+
+/// Starts the first epoch of an empty node, and fills it from `path`.
+pub fn load(
+    path: &Path,
+    settings: &Settings,
+    disk: &FsDisk,
+    keyspace: &Keyspace,
+    loaded: &mut Loaded<FsDisk>,
+) -> io::Result<()> {
+    let mut dataset = Dataset::open(path).map_err(io::Error::other)?;
+    dataset.allows_torn_tail = settings.is_given("aof-load-truncated")
+        && settings.migration.aof_load_truncated.load(Relaxed);
+    tracing::info!("loading {} ({} bytes)", path.display(), dataset.bytes());
+    disk.create(MARKER)?;
+    disk.sync_dir()?;
+    loaded.lead().map_err(io::Error::other)?;
+    let mut replayer =
+        Replayer::new(keyspace, Skips::logged(parameters::skips_unsupported(settings)));
+    let result = thread::scope(|scope| {
+        let (sender, receiver) = sync_channel(QUEUED_BATCHES_MAX);
+        let log = scope.spawn(move || write_log(loaded, &receiver));
+        let replayed = replay(&dataset, keyspace, &mut replayer, sender);
+        log.join().expect("the log writer does not panic").map_err(io::Error::other)?;
+        replayed.map_err(io::Error::other)
+    });
+    if result.is_err() {
+        return result.and(discard_incomplete(disk));
+    }
+    disk.remove(MARKER)?;
+    disk.sync_dir()?;
+    let (keys, skipped) = (scratch::key_count(keyspace), replayer.skips.count);
+    tracing::info!(
+        "loaded {keys} keys and skipped {skipped} items; later starts ignore {}",
+        path.display()
+    );
+    Ok(())
+}
+
+fn replay(
+    dataset: &Dataset,
+    keyspace: &Keyspace,
+    replayer: &mut Replayer<'_>,
+    log: SyncSender<LogBatch>,
+) -> Result<(), FileError> {
+    let mut reported_at = Instant::now();
+    dataset.read(|event, bytes| {
+        replayer.apply(event)?;
+        if replayer.writer.log.len() >= BATCH_BYTES {
+            let spare =
+                LogBatch { bytes: Vec::with_capacity(BATCH_BYTES + 4_096), ..LogBatch::default() };
+            log.send(replayer.writer.log.take(spare)).map_err(io::Error::other)?;
+            while keyspace.clear_away(usize::MAX) {}
+            if reported_at.elapsed() >= PROGRESS_INTERVAL {
+                reported_at = Instant::now();
+                tracing::info!("loaded {}%", bytes * 100 / dataset.bytes());
+            }
+        }
+        Ok(())
+    })?;
+    // If the log writer has failed, the caller reports its error.
+    let _ = log.send(replayer.writer.log.take(LogBatch::default()));
+    Ok(())
+}
+
+fn write_log(loaded: &mut Loaded<FsDisk>, batches: &Receiver<LogBatch>) -> Result<(), WriteError> {
+    for batch in batches {
+        for run in &batch.runs {
+            let header = RunHeader {
+                shard: SHARD,
+                origin: Origin::LEADER,
+                epoch: loaded.report.epoch,
+                base_lsn: run.base.lsn,
+                base_hlc: run.base.hlc,
+                count: run.count,
+            };
+            loaded
+                .writer
+                .append_runs(&[Run { header, payload: &batch.bytes[run.start..][..run.len] }])?;
+            loaded.report.log.bytes += run.len as u64;
+        }
+    }
+    loaded.writer.sync()
+}

@@ -1,0 +1,129 @@
+//! Finds out whether the target of REPLICAOF is a Redis server, and polls the source's offset for the lag.
+
+use std::time::Instant;
+use std::{io, thread};
+
+use trefoil_commands::parse_u64;
+use trefoil_replica::data_dir::{SavedRole, load_role};
+use trefoil_replica::redis_links::Source;
+use trefoil_replica::replication::PeerCommand;
+use trefoil_store::catalog::Namespace;
+use trefoil_store::record::LogBatch;
+use trefoil_store::txn::{Writer, change_catalog};
+
+use super::POLL;
+use super::client::{self, REPLY_TIMEOUT};
+use crate::clock::wall_ms;
+use crate::context::Context;
+use crate::link::{HEARTBEAT, Link, TIMEOUT};
+
+const INFO_LEN_MAX: usize = 1 << 20;
+
+pub(super) fn run(context: &Context) {
+    let replica = &*context.replica;
+    let (mut observer, mut due_at, mut last_error) = (None, Instant::now(), String::new());
+    while !context.is_stopped() {
+        thread::sleep(POLL);
+        replica.redis.run_probes(wall_ms(), |target| {
+            is_redis(context, target).map_err(|error| error.to_string())
+        });
+        if Instant::now() < due_at {
+            continue;
+        }
+        if let Some(source) = replica.own_redis_source() {
+            let offset = poll_offset(context, source, &mut observer);
+            replica.redis.status().source_offset = offset.ok().flatten();
+        } else if let Some(target) = unidentified_leader(context) {
+            if let Err(error) = adopt_if_redis(context, &target)
+                && crate::parameters::uses_tls(&replica.settings)
+                && std::mem::replace(&mut last_error, error.to_string()) != last_error
+            {
+                tracing::warn!("cannot reach {target} with tls-replication: {error}");
+            }
+        } else {
+            observer = None;
+            continue;
+        }
+        due_at = Instant::now() + HEARTBEAT;
+    }
+}
+
+/// Only Trefoil knows REPLICATION. Redis says so even to a client that has not logged in.
+fn is_redis(context: &Context, target: &Source) -> io::Result<bool> {
+    let mut link = client::connect(context, target)?;
+    let mut reply = client::call(&mut link, &[b"REPLICATION", b"PEER"])?;
+    if reply.starts_with("-NOAUTH") {
+        client::log_in(context, &mut link)?;
+        reply = client::call(&mut link, &[b"REPLICATION", b"PEER"])?;
+    }
+    Ok(reply.starts_with("-ERR unknown command"))
+}
+
+/// The target of a standalone node's REPLICAOF, if it has never worked as a Trefoil leader.
+fn unidentified_leader(context: &Context) -> Option<Source> {
+    let replica = &context.replica;
+    let link = replica
+        .replication
+        .leader()
+        .filter(|link| link.trouble.is_some() && link.node.is_none())?;
+    let is_new = !replica.control_plane.is_managed()
+        && replica.regions.is_none()
+        && matches!(load_role(&context.disk), Ok(Some(SavedRole::Follower { adopts: true, .. })));
+    is_new.then(|| replica.new_redis_source(&link.host, link.port, wall_ms()))
+}
+
+/// Turns the node back into a leader, which refuses writes and follows `target`.
+fn adopt_if_redis(context: &Context, target: &Source) -> io::Result<()> {
+    let replica = &context.replica;
+    if !is_redis(context, target)?
+        || unidentified_leader(context).is_none_or(|now| !now.is_at(&target.host, target.port))
+    {
+        return Ok(());
+    }
+    replica.set_adopting_redis(Some(target));
+    replica.replication.orders.put(PeerCommand::Lead);
+    replica.host.wake_peers();
+    let ordered_at = Instant::now();
+    while !replica.replication.is_leading() && ordered_at.elapsed() < TIMEOUT {
+        thread::sleep(POLL / 20);
+    }
+    let gate = context.exclusive();
+    if gate.is_ok() && replica.replication.is_leading() {
+        let mut writer = Writer::new(0, 1);
+        writer.now_ms = wall_ms();
+        let changes = replica.redis_source_changes(Some(target));
+        change_catalog(&replica.keyspace, &mut writer, Namespace::RedisSource, &changes);
+        replica.log.push(writer.log.take(LogBatch::default()));
+        tracing::info!("{target} is a Redis or Valkey server; following it with PSYNC");
+    }
+    replica.set_adopting_redis(None);
+    gate.map(drop)
+}
+
+/// Returns `None` if the user may not run INFO.
+fn poll_offset(
+    context: &Context,
+    source: Source,
+    observer: &mut Option<(Source, Link)>,
+) -> io::Result<Option<u64>> {
+    let mut link = match observer.take() {
+        Some((connected, link)) if connected == source => link,
+        _ => {
+            let mut link = client::connect(context, &source)?;
+            client::log_in(context, &mut link)?;
+            link
+        }
+    };
+    let head = client::call(&mut link, &[b"INFO", b"replication"])?;
+    let len =
+        head.strip_prefix('$').and_then(|len| len.parse().ok()).filter(|&len| len <= INFO_LEN_MAX);
+    let Some(len) = len else { return Ok(None) };
+    while link.window.unread().len() < len {
+        link.receive(POLL, REPLY_TIMEOUT)?;
+    }
+    let mut lines = link.window.unread()[..len].split(u8::is_ascii_whitespace);
+    let offset = lines.find_map(|line| parse_u64(line.strip_prefix(b"master_repl_offset:")?));
+    link.window.consume(len);
+    *observer = Some((source, link));
+    Ok(offset)
+}

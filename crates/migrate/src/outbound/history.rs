@@ -1,0 +1,86 @@
+//! Maps the byte offsets that Redis replicas count to positions in the write-ahead log.
+//!
+//! There is no backlog. Each connection gets its own replication id, and a checkpoint after each PING.
+//! The bytes between two checkpoints can be translated from the log again.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use trefoil_clock::Lsn;
+
+use super::translate::State;
+
+const HISTORIES_MAX: usize = 64;
+/// About an hour's worth.
+const CHECKPOINTS_MAX: usize = 3_600;
+
+/// The stream continues at `offset` with the translation of the record after `lsn`.
+#[derive(Clone, Copy)]
+pub(super) struct Checkpoint {
+    pub(super) offset: u64,
+    pub(super) lsn: Lsn,
+    pub(super) state: State,
+}
+
+/// The stream that one connection sent.
+pub(super) struct History {
+    pub(super) id: String,
+    pub(super) role_generation: u64,
+    /// The checkpoints, and the offset up to which the stream was produced.
+    sent: Mutex<(VecDeque<Checkpoint>, u64)>,
+}
+
+impl History {
+    pub(super) fn extend_to(&self, offset: u64) {
+        lock(&self.sent).1 = offset;
+    }
+
+    pub(super) fn add(&self, checkpoint: Checkpoint) {
+        let checkpoints = &mut lock(&self.sent).0;
+        if checkpoints.len() == CHECKPOINTS_MAX {
+            checkpoints.pop_front();
+        }
+        checkpoints.push_back(checkpoint);
+    }
+}
+
+/// The histories of current and recent connections.
+#[derive(Default)]
+pub(super) struct Histories(Mutex<Vec<Arc<History>>>);
+
+impl Histories {
+    /// Starts a history for a replica that has the stream up to `offset`.
+    pub(super) fn begin(
+        &self,
+        role_generation: u64,
+        first: Checkpoint,
+        offset: u64,
+    ) -> Arc<History> {
+        let id = format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>());
+        let history =
+            Arc::new(History { id, role_generation, sent: Mutex::new(([first].into(), offset)) });
+        let mut all = lock(&self.0);
+        if all.len() >= HISTORIES_MAX
+            && let Some(unused) = all.iter().position(|it| Arc::strong_count(it) == 1)
+        {
+            all.remove(unused);
+        }
+        all.push(Arc::clone(&history));
+        history
+    }
+
+    /// Returns the last checkpoint at or before `offset`.
+    pub(super) fn find(&self, id: &[u8], role_generation: u64, offset: u64) -> Option<Checkpoint> {
+        let all = lock(&self.0);
+        let sent = lock(
+            &all.iter()
+                .find(|it| it.id.as_bytes() == id && it.role_generation == role_generation)?
+                .sent,
+        );
+        sent.0.iter().rfind(|it| it.offset <= offset && offset <= sent.1).copied()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,128 @@
+//! Serves SYNC and PSYNC: a point-in-time RDB, then the committed log as Redis commands.
+
+mod edits;
+mod feed;
+mod history;
+mod snapshot;
+mod tail;
+mod translate;
+
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::Lsn;
+use trefoil_commands::rdb::Flavor;
+use trefoil_replica::redis_links::{Handshake, RedisReplica, SyncRequest};
+
+use crate::clock::wall_ms;
+use crate::context::Context;
+use crate::link::Link;
+use feed::Feed;
+use history::{Checkpoint, Histories};
+use tail::Tail;
+use translate::{State, Translator};
+
+const REPLICAS_MAX: usize = 16;
+
+/// A client connection that has sent SYNC or PSYNC.
+pub struct Client {
+    /// The connection's client id.
+    pub id: u64,
+    /// The client's address.
+    pub ip: IpAddr,
+    /// The connection.
+    pub link: Link,
+    /// The client's options and request.
+    pub handshake: Handshake,
+    /// Returns false once the client's user has been deleted.
+    pub is_authorized: Box<dyn FnMut() -> bool + Send>,
+}
+
+/// The leader's side of Redis replication.
+pub struct Primary {
+    context: Arc<Context>,
+    histories: Histories,
+}
+
+impl Primary {
+    /// A primary without replicas.
+    #[must_use]
+    pub fn new(context: Arc<Context>) -> Primary {
+        Primary { context, histories: Histories::default() }
+    }
+
+    /// Serves a client on the calling thread until it disconnects.
+    pub fn serve(&self, mut client: Client) {
+        let (links, ip, port) = (&self.context.replica.redis, client.ip, client.handshake.port);
+        let mut replicas = links.replicas();
+        if replicas.len() >= REPLICAS_MAX {
+            drop(replicas);
+            let _ = client.link.send(
+                format!("-ERR {REPLICAS_MAX} Redis replicas are already connected\r\n").as_bytes(),
+            );
+            return;
+        }
+        replicas.insert(
+            client.id,
+            RedisReplica { ip, port, acknowledged: None, received_ms: wall_ms() },
+        );
+        drop(replicas);
+        if let Err(error) = self.replicate(&mut client) {
+            tracing::warn!("the link to the Redis replica {ip}:{port} ended: {error}");
+        }
+        links.replicas().remove(&client.id);
+    }
+
+    fn replicate(&self, client: &mut Client) -> io::Result<()> {
+        let (context, replication) = (&*self.context, &self.context.replica.replication);
+        let (role_generation, pin) =
+            (replication.role_generation(), context.replica.log.pin(Lsn::ZERO));
+        if let Some(SyncRequest::Psync { id, offset: Some(offset) }) =
+            client.handshake.request.clone()
+            && client.handshake.changes_id
+            && let Some(from) = self.histories.find(&id, role_generation, offset)
+            && let Ok(tail) = Tail::open(context, role_generation, from.lsn)
+        {
+            let (history, translator) =
+                (self.histories.begin(role_generation, from, offset), Translator::new(from.state));
+            replication.partial_syncs.fetch_add(1, Relaxed);
+            client.link.send(format!("+CONTINUE {}\r\n", history.id).as_bytes())?;
+            return Feed { context, client, tail, translator, history, pin }
+                .run(from.offset, offset);
+        }
+        replication.full_syncs.fetch_add(1, Relaxed);
+        let is_psync = client.handshake.is_psync();
+        let flavor =
+            if is_psync && !client.handshake.is_valkey { Flavor::Redis } else { Flavor::Valkey };
+        let snapshot = snapshot::take(context, role_generation, flavor, &mut client.link)
+            .inspect_err(|error| {
+                let _ =
+                    client.link.send(format!("-ERR cannot write the RDB: {error}\r\n").as_bytes());
+            })?;
+        let state = State { tables: snapshot.tables, selected: None, flavor, seed: rand::random() };
+        let history = self.histories.begin(
+            role_generation,
+            Checkpoint { offset: 0, lsn: snapshot.lsn, state },
+            0,
+        );
+        if is_psync {
+            client.link.send(format!("+FULLRESYNC {} 0\r\n", history.id).as_bytes())?;
+        }
+        send_file(&mut client.link, snapshot.rdb)?;
+        tracing::info!("sent an RDB as of record {} to {}", snapshot.lsn, client.ip);
+        if client.handshake.is_rdb_only {
+            return Ok(());
+        }
+        let tail = Tail::open(context, role_generation, snapshot.lsn)?;
+        Feed { context, client, tail, translator: Translator::new(state), history, pin }.run(0, 0)
+    }
+}
+
+fn send_file(link: &mut Link, file: File) -> io::Result<()> {
+    link.send(format!("${}\r\n", file.metadata()?.len()).as_bytes())?;
+    io::copy(&mut BufReader::with_capacity(256 << 10, file), &mut link.window.input)?;
+    link.send(&[])
+}
