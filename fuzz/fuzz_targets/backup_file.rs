@@ -1,0 +1,20 @@
+//! The files of a backup location, their names, and the restore points that operators type.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use trefoil_backup::envelope::{open, seal};
+use trefoil_backup::layout::Segment;
+use trefoil_backup::manifest::Manifest;
+use trefoil_backup::point::{Target, parse_time};
+
+fuzz_target!(|data: &[u8]| {
+    let _ = open("name", data);
+    assert_eq!(open("name", &seal("name", data)).expect("it is intact"), data);
+    let _ = Manifest::decode("", data).map(|manifest| manifest.bytes());
+    let segment = Segment::parse("000000-000000000000000-000001-000000000000001-1-1");
+    let _ = segment.expect("the name is valid").decode("stream", data);
+    if let Ok(text) = str::from_utf8(data) {
+        let _ = (Segment::parse(text), Target::before(text), parse_time(text).map(Target::at_ms));
+    }
+});

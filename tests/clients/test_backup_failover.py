@@ -1,0 +1,130 @@
+"""Restore points across failovers, compared with a model."""
+
+import contextlib
+import json
+import random
+import threading
+import time
+
+import clusters
+import pytest
+import redis
+from backups import archived, archiving, backup, listing, restored, search
+from clusters import until
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from topologies import Deployment, cli
+
+pytestmark = pytest.mark.trefoil
+node, cluster = clusters.node, clusters.cluster
+
+# The script numbers its own steps, so the state is known even if a failover loses a reply.
+STEP = """
+local step = redis.call('INCR', 'step')
+redis.call('APPEND', 'text:' .. step * 7 % 23, step .. ',')
+redis.call('RPUSH', 'list:' .. step % 5, step)
+redis.call('HINCRBY', 'hash', step % 11, step)
+if step % 3 == 0 then redis.call('DEL', 'text:' .. step % 23) end
+return step
+"""
+
+
+def model(steps):
+    state = {"step": str(steps), "hash": {}}
+    for step in range(1, steps + 1):
+        text, field = f"text:{step * 7 % 23}", str(step % 11)
+        state[text] = state.get(text, "") + f"{step},"
+        state.setdefault(f"list:{step % 5}", []).append(str(step))
+        state["hash"][field] = str(int(state["hash"].get(field, 0)) + step)
+        if step % 3 == 0:
+            state.pop(f"text:{step % 23}", None)
+    return state
+
+
+def state_of(server):
+    client = server.one(decode_responses=True)
+    read = {"string": client.get, "list": lambda key: client.lrange(key, 0, -1), "hash": client.hgetall}
+    return {key: read[client.type(key)](key) for key in client.keys("*")}
+
+
+class Load(threading.Thread):
+    def __init__(self, nodes):
+        super().__init__(daemon=True)
+        self.nodes, self.acknowledged, self.stopping = nodes, 0, threading.Event()
+
+    def run(self):
+        while not self.stopping.wait(0.01):
+            with contextlib.suppress(redis.RedisError):
+                client = random.choice(self.nodes).one(socket_timeout=10, retry=Retry(NoBackoff(), 0))
+                while not self.stopping.is_set():
+                    self.acknowledged = client.eval(STEP, 0)
+                    time.sleep(0.003)
+
+    def advance(self):
+        goal = self.acknowledged + 100
+        until(lambda: self.acknowledged >= goal, "more writes", seconds=60)
+
+
+def test_random_points_under_load_and_two_failovers_equal_the_model(tmp_path):
+    store, deployment = tmp_path / "backups", Deployment(tmp_path, "cluster")
+    with contextlib.ExitStack() as stack:
+        stack.callback(deployment.kill)
+        nodes = deployment.start(**archiving(store), acks="semi-sync:1")
+        nodes[0].ask("DEL", "ready")
+        archived(*nodes)
+        load = Load(nodes)
+        stack.callback(load.stopping.set)
+        load.start()
+        for _ in range(2):
+            load.advance()
+            leader = until(lambda: [member for member in nodes if member.info()["role"] == "master"])[0]
+            until(lambda leader=leader: len(json.loads(cli(leader, "status", "--json"))["keyspaces"][0]["electable"]) == 3)
+            backup("create", "-p", leader.port, "--to", store)
+            load.advance()
+            leader.kill()
+            load.advance()
+            leader.restart()
+        load.stopping.set()
+        load.join()
+        archived(*[member for member in nodes if member.info()["role"] == "master"])
+
+    backup("verify", "--from", store)
+    assert len(listing(store)["ranges"]) == 1, "the archive has no gap"
+    rows = search(store, "--key", "step", "--limit", 1_000_000)
+    assert [row["command"] for row in rows] == [f'[0] SET "step" "{at + 1}"' for at in range(len(rows))]
+    assert len(rows) >= load.acknowledged
+    epochs = [row["position"].split(":")[0] for row in rows]
+    boundaries = [at for at in range(1, len(rows)) if epochs[at] != epochs[at - 1]]
+    assert len(boundaries) >= 2
+    for turn, at in enumerate(random.Random(1).sample(range(1, len(rows)), 20) + boundaries):
+        option, value, steps = [
+            ("--position", rows[at]["position"], at + 1),
+            ("--before", rows[at]["position"], at),
+            ("--time", rows[at]["time"], sum(row["time"] <= rows[at]["time"] for row in rows)),
+        ][turn % 3]
+        with restored(tmp_path, store, option, value) as copy:
+            assert state_of(copy) == model(steps), f"{option} {value}"
+
+
+def test_writes_lost_in_an_asynchronous_failover_stay_on_their_own_branch(tmp_path, cluster):
+    store = tmp_path / "backups"
+    leader, follower = cluster(2, acks="async", **archiving(store))
+    archived(leader)
+    leader.ask("APPEND", "key", "shared")
+    clusters.caught_up(leader, follower)
+    follower.terminate()
+    for _ in range(5):
+        leader.ask("APPEND", "key", "-lost")
+    backup("create", "-p", leader.port, "--to", store)
+    archived(leader)
+    lost = search(store, "--key", "key")[-1]["position"]
+    leader.kill()
+    follower.restart()
+    follower.lead()
+    until(lambda: follower.ask("APPEND", "key", "-new"))
+    assert until(lambda: follower.info("persistence")["backup_state"] == "ok")
+    archived(follower)
+    backup("verify", "--from", store)
+    for point, value in [([], b"shared-new"), (["--position", lost], b"shared" + b"-lost" * 5)]:
+        with restored(tmp_path, store, *point) as copy:
+            assert copy.ask("GET", "key") == value

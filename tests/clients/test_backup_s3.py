@@ -1,0 +1,118 @@
+"""Backups in a local SeaweedFS, through a proxy that can fail in the middle of an upload."""
+
+import contextlib
+import json
+import os
+import random
+import shutil
+import socket
+import subprocess
+import urllib.request
+from pathlib import Path
+
+import clusters
+import pytest
+from backups import archived, archiving, backup, listing, refusal, restored, search
+from clusters import SlowLink, hang_up, until
+from conftest import binary, free_port
+from topologies import status
+
+pytestmark = pytest.mark.trefoil
+node = clusters.node
+
+STORE = "s3://backups/some prefix/cluster"
+KEY, SECRET = "test-key", "test-secret"
+
+
+class FailingLink(SlowLink):
+    """Goes down once `budget` more bytes have been uploaded."""
+
+    budget = float("inf")
+
+    def pump(self, source, sink, is_download):
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                self.budget -= 0 if is_download else len(data)
+                if self.budget < 0:
+                    self.budget = float("inf")
+                    self.sever()
+                sink.sendall(data)
+        hang_up(source, sink)
+
+
+def start_seaweedfs(folder, ports):
+    weed = shutil.which("weed", path=f"{Path(__file__).parents[2] / 'target/peers/conda/bin'}:{os.environ['PATH']}")
+    assert weed, "SeaweedFS is missing: run `cargo xtask peers`, or put `weed` on the PATH"
+    identity = {"name": "test", "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin"]}
+    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    words = [weed, "-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
+    words += ["-master.peers=none", "-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0"]
+    words += ["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
+    for name, port in ports.items():
+        words += [f"-{name}.port={port}", f"-{name}.port.grpc={free_port()}"]
+    with (folder / "weed.log").open("wb") as log:
+        return subprocess.Popen(words, cwd=folder, env={"HOME": str(folder)}, stdout=log, stderr=log)
+
+
+@pytest.fixture
+def link(tmp_path, monkeypatch):
+    """The link to a new S3 server. With explicit keys, the client never asks a metadata service for any."""
+    folder, link = tmp_path / "seaweedfs", FailingLink(0)
+    folder.mkdir()
+    for name in [name for name in os.environ if name.startswith("AWS_") or name.upper().endswith("_PROXY")]:
+        monkeypatch.delenv(name)
+    settings = {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET, "ENDPOINT": f"http://127.0.0.1:{link.port}"}
+    for name, value in {**settings, "ALLOW_HTTP": "true", "REGION": "us-east-1"}.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+    ports = {name: free_port() for name in ("master", "volume", "filer", "s3")}
+    link.target, process = ports["s3"], start_seaweedfs(folder, ports)
+    try:
+        until(lambda: socket.create_connection(("127.0.0.1", ports["s3"])), "the S3 server", seconds=90).close()
+        bucket = urllib.request.Request(f"http://127.0.0.1:{ports['filer']}/buckets/backups/", method="POST")
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(bucket, timeout=30).close()
+        yield link
+    finally:
+        link.close()
+        process.kill()
+        process.wait()
+
+
+def test_a_flushall_is_undone_despite_outages_in_mid_upload(tmp_path, link, node, monkeypatch):
+    server = node(**archiving(STORE), backup_late_after=500)
+    archived(server)
+    client, rng = server.one(), random.Random(1)
+    values = {f"key:{at}": rng.randbytes(500_000) for at in range(20)}
+
+    link.budget = 200_000
+    client.mset(values)
+    until(lambda: link.is_severed and "log archiving is late" in status(server))
+    assert client.set("during", "the outage")
+    link.mend()
+    archived(server)
+
+    for is_killed in (True, False):
+        # The third chunk of 4 MiB starts only when the first is stored.
+        link.budget = 9_000_000
+        with subprocess.Popen([binary(), "backup", "create", "-p", str(server.port), "--to", STORE]) as create:
+            until(lambda: link.is_severed, seconds=60)
+            if is_killed:
+                create.kill()
+                create.wait()
+            link.mend()
+            assert create.wait(60) == (-9 if is_killed else 0)
+        states = [row["state"] for row in listing(STORE)["backups"]]
+        assert states == ["complete"] * (1 if is_killed else 2) + ["unfinished"]
+
+    client.flushall()
+    archived(server)
+    point = ["--before", search(STORE, "--flushes")[0]["position"]]
+    with restored(tmp_path, STORE, *point, "--backup", listing(STORE)["backups"][0]["backup"]) as copy:
+        assert copy.one().mget(*values, "during") == [*values.values(), b"the outage"]
+    assert "Deleted backup" in backup("prune", "--from", STORE, "--keep", "0s")
+    assert len(listing(STORE)["backups"]) == 2
+    backup("verify", "--from", STORE)
+    backup("undo", "--from", STORE, *point, "-p", server.port, "--match", "*")
+    assert client.mget(*values, "during") == [*values.values(), b"the outage"]
+
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+    assert "403" in refusal("list", "--from", STORE)
