@@ -21,9 +21,6 @@ CLUSTER_PORT_OFFSETS = [kind + at for kind in (0, 1000, 2000) for at in range(5)
 KEYS = 100
 YEAR_2100_MS = 4_102_444_800_000
 
-# The control log stores peer addresses, so the cluster fixture keeps them. Other tests use 127.0.0.1.
-FIXTURE_PEERS = [f"127.24.1.{at + 1}:9379" for at in range(5)]
-
 
 def flags_of(topology, at, peers):
     """The topology flags of node `at`."""
@@ -39,9 +36,9 @@ def flags_of(topology, at, peers):
 
 
 class Deployment:
-    def __init__(self, folder, topology, peers=None):
+    def __init__(self, folder, topology):
         self.topology = topology
-        self.peers = peers or [f"127.0.0.1:{free_port()}" for _ in range(max(SIZES.values()))]
+        self.peers = [f"127.0.0.1:{free_port()}" for _ in range(max(SIZES.values()))]
         self.folders = [folder / f"node-{at}" for at in range(SIZES[topology])]
         self.nodes = []
 
@@ -53,9 +50,7 @@ class Deployment:
         self.nodes = []
         for at, folder in enumerate(self.folders):
             folder.mkdir(parents=True, exist_ok=True)
-            # Followers forward to the client port on their leader's peer address.
-            bind = " ".join(sorted({"127.0.0.1", self.peers[at].partition(":")[0]}))
-            self.nodes.append(Node(folder, {"peer": self.peers[at], "bind": bind, **(flags or self.flags)(at), **more}))
+            self.nodes.append(Node(folder, {"peer": self.peers[at], **(flags or self.flags)(at), **more}))
         until(lambda: all(node.ask("MSET", "ready", 1) for node in self.nodes), "a deployment that serves")
         if self.topology == "cluster":
             until(lambda: status(self.nodes[0]).startswith("HEALTHY  3 of 3"), "a healthy cluster")
@@ -133,12 +128,12 @@ def fingerprint(folder):
 def unpack(folder, topology):
     """The stopped deployment that release 0.1.0 left behind."""
     subprocess.run(["tar", "-xzf", FIXTURES / "0.1.0" / f"{topology}.tar.gz", "-C", folder], check=True)
-    return Deployment(folder, topology, FIXTURE_PEERS if topology == "cluster" else None)
+    return Deployment(folder, topology)
 
 
 def write_fixture(topology, into):
     with tempfile.TemporaryDirectory() as folder:
-        deployment = Deployment(pathlib.Path(folder), topology, FIXTURE_PEERS if topology == "cluster" else None)
+        deployment = Deployment(pathlib.Path(folder), topology)
         try:
             first = deployment.start()[0]
             if topology in ("alone", "cluster"):

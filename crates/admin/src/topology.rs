@@ -62,6 +62,7 @@ impl Topology {
     pub(crate) fn of(node: &Node, local: SocketAddr) -> Topology {
         match node.control_plane.view() {
             Some(view) if node.control_plane.is_managed() => {
+                let view = node.view_for_client(view, local);
                 agreed(node, &view, &node.control_plane.membership.seen())
             }
             _ => by_hand(node, local),
@@ -207,7 +208,11 @@ pub(crate) fn find_member(view: &ControlView, text: &[u8]) -> Option<NodeId> {
     }
     let text = std::str::from_utf8(text).ok().filter(|text| !text.is_empty())?;
     let is_at = |member: &&Member| {
-        text == member.addresses.peers.to_string() || text == client_address(member)
+        let mut with_tls = (*member).clone();
+        with_tls.addresses.client_port = member.addresses.client_tls_port;
+        text == member.addresses.peers.to_string()
+            || text == client_address(member)
+            || text == client_address(&with_tls)
     };
     let found: BTreeSet<NodeId> = members.filter(is_at).map(|member| member.node).collect();
     if found.len() == 1 { found.first().copied() } else { None }

@@ -11,6 +11,7 @@ use crossbeam_utils::CachePadded;
 use hashbrown::{DefaultHashBuilder, HashMap};
 use trefoil_clock::Lsn;
 use trefoil_commands::glob_match;
+use trefoil_replica::host::Audience;
 use trefoil_replica::outbox::Kind;
 
 use crate::mail::delivery::{Delivery, Source, encode};
@@ -62,10 +63,17 @@ impl Subscribers {
         self.0.iter().map(|(_, list)| list.len()).sum()
     }
 
-    fn send(&self, post: &dyn Post, depends_on: Lsn, source: &Source, body: &Arc<Vec<u8>>) {
+    fn send(
+        &self,
+        post: &dyn Post,
+        audience: Audience,
+        depends_on: Lsn,
+        source: &Source,
+        body: &Arc<Vec<u8>>,
+    ) {
         for (worker, to) in &self.0 {
             let (to, source, body) = (Arc::clone(to), source.clone(), Arc::clone(body));
-            post.post(*worker, Mail::Deliver(Delivery { to, depends_on, source, body }));
+            post.post(*worker, Mail::Deliver(Delivery { to, audience, depends_on, source, body }));
         }
     }
 }
@@ -174,6 +182,18 @@ impl Hub {
         &self,
         post: &dyn Post,
         kind: Kind,
+        message: (&[u8], &[u8]),
+        depends_on: Lsn,
+    ) -> usize {
+        self.publish_to(post, Audience::All, kind, message, depends_on)
+    }
+
+    /// Like [`Hub::publish`], but subscribers outside `audience` are only counted.
+    pub fn publish_to(
+        &self,
+        post: &dyn Post,
+        audience: Audience,
+        kind: Kind,
         (channel, payload): (&[u8], &[u8]),
         depends_on: Lsn,
     ) -> usize {
@@ -185,14 +205,26 @@ impl Hub {
                 Kind::Plain => (Source::Channel(Arc::clone(name)), &b"message"[..]),
                 Kind::Shard => (Source::ShardChannel(Arc::clone(name)), &b"smessage"[..]),
             };
-            subscribers.send(post, depends_on, &source, &encode(&[word, channel, payload]));
+            subscribers.send(
+                post,
+                audience,
+                depends_on,
+                &source,
+                &encode(&[word, channel, payload]),
+            );
             receivers += subscribers.len();
         }
         if kind == Kind::Plain {
             let patterns = self.patterns.read().unwrap_or_else(PoisonError::into_inner);
             for (pattern, subscribers) in patterns.iter().filter(|(p, _)| glob_match(p, channel)) {
                 let body = encode(&[b"pmessage", pattern, channel, payload]);
-                subscribers.send(post, depends_on, &Source::Pattern(Arc::clone(pattern)), &body);
+                subscribers.send(
+                    post,
+                    audience,
+                    depends_on,
+                    &Source::Pattern(Arc::clone(pattern)),
+                    &body,
+                );
                 receivers += subscribers.len();
             }
         }

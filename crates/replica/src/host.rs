@@ -1,9 +1,35 @@
 //! The interface through which a replica reaches the threads and clients of its process.
 
+use std::net::SocketAddr;
+
 use trefoil_clock::Lsn;
 use trefoil_store::Arrival;
 
 use crate::outbox::Kind;
+
+/// Selects subscribers by the local port that they are connected to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Audience {
+    /// Every subscriber.
+    All,
+    /// Subscribers on this port.
+    Port(u16),
+    /// Subscribers on any other port.
+    OtherPorts(u16),
+}
+
+impl Audience {
+    /// Whether a subscriber connected to the local address `local` is selected.
+    #[inline]
+    #[must_use]
+    pub fn includes(self, local: &SocketAddr) -> bool {
+        match self {
+            Audience::All => true,
+            Audience::Port(port) => local.port() == port,
+            Audience::OtherPorts(port) => local.port() != port,
+        }
+    }
+}
 
 /// The process around a replica. The defaults suit one without threads or clients.
 pub trait Host: Send + Sync {
@@ -24,7 +50,7 @@ pub trait Host: Send + Sync {
         0
     }
     /// Sends `(channel, payload)` to local subscribers, including those on the Sentinel port.
-    fn publish_sentinel_event(&self, _message: (&[u8], &[u8])) {}
+    fn publish_sentinel_event(&self, _audience: Audience, _message: (&[u8], &[u8])) {}
     /// The id that the next client will get.
     fn next_client_id(&self) -> u64 {
         0

@@ -96,6 +96,14 @@ pub struct Addresses {
     pub client_tls_port: u16,
 }
 
+impl Addresses {
+    /// The TLS port, or the plain port of a member that has none.
+    #[must_use]
+    pub fn port_for_tls_clients(&self) -> u16 {
+        if self.client_tls_port == 0 { self.client_port } else { self.client_tls_port }
+    }
+}
+
 /// Release 0.1.0 began this record with a `SocketAddr`, which encodes as variant 0 or 1. That tag
 /// now serves as the record's version.
 #[derive(Serialize, Deserialize)]

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
+use trefoil_replica::host::Audience;
 use trefoil_wire::resp::{Protocol, ReplyBuf, SharedBytes};
 
 use crate::mail::Address;
@@ -28,6 +29,8 @@ pub enum Source {
 pub struct Delivery {
     /// Who gets it.
     pub to: Arc<Vec<Address>>,
+    /// Narrows `to` for messages that differ between TLS and plain clients.
+    pub(crate) audience: Audience,
     /// It may leave once this record is durable.
     pub depends_on: Lsn,
     /// Why they get it: who has unsubscribed since gets nothing.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
-use trefoil_replica::host::Host;
+use trefoil_replica::host::{Audience, Host};
 use trefoil_replica::outbox::Kind;
 use trefoil_store::Arrival;
 
@@ -49,9 +49,9 @@ impl Host for NodeHost {
         self.hub.publish(&*self.post, kind, message, after)
     }
 
-    fn publish_sentinel_event(&self, message: (&[u8], &[u8])) {
+    fn publish_sentinel_event(&self, audience: Audience, message: (&[u8], &[u8])) {
         for hub in [&self.hub, &self.sentinel_hub] {
-            hub.publish(&*self.post, Kind::Plain, message, Lsn::ZERO);
+            hub.publish_to(&*self.post, audience, Kind::Plain, message, Lsn::ZERO);
         }
     }
 

@@ -47,7 +47,9 @@ impl Subscriptions {
 impl Session {
     /// Appends a message to the output. Returns false if the session has unsubscribed since.
     pub fn deliver(&self, delivery: &Delivery, out: &mut ReplyBuf) -> bool {
-        self.listens_to(&delivery.source).then(|| delivery.write(self.protocol, out)).is_some()
+        let is_addressed =
+            delivery.audience.includes(&self.record.local) && self.listens_to(&delivery.source);
+        is_addressed.then(|| delivery.write(self.protocol, out)).is_some()
     }
 
     /// Whether it is subscribed to this.

@@ -410,7 +410,8 @@ impl Worker {
             Some(link) if writes == FollowerWrites::Moved => {
                 let key = entry.key_indexes(args).next();
                 let slot = key.map_or(0, |at| slot_of(args.get(at)));
-                let text = format!("MOVED {slot} {}:{}", link.host, link.port);
+                let port = self.node.leader_port_for_client(&link, session.record.local);
+                let text = format!("MOVED {slot} {}:{port}", link.host);
                 self.turn_down(session, entry, &text, out)
             }
             _ => self.turn_down(session, entry, READONLY, out),

@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Lsn, NodeId};
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::state::DEFAULT_KEYSPACE;
+use trefoil_cluster::state::{Addresses, DEFAULT_KEYSPACE};
 
+use crate::host::Audience;
 use crate::outbox::Kind;
 use crate::replica::Replica;
 use crate::replication::{LAG_CHANNEL, LagChange, LagEvent};
@@ -47,10 +48,26 @@ impl Replica {
 
     /// Tells those who listen on this node, under each name that the service goes by.
     pub fn announce_leader(&self, from: NodeId, to: NodeId) {
+        match self.settings.tls_port.load(Relaxed) as u16 {
+            0 => self.announce_to(Audience::All, from, to, |it| it.client_port),
+            tls => {
+                self.announce_to(Audience::OtherPorts(tls), from, to, |it| it.client_port);
+                self.announce_to(Audience::Port(tls), from, to, Addresses::port_for_tls_clients);
+            }
+        }
+    }
+
+    fn announce_to(
+        &self,
+        audience: Audience,
+        from: NodeId,
+        to: NodeId,
+        port: fn(&Addresses) -> u16,
+    ) {
         let Some(view) = self.control_plane.view() else { return };
         let place = |node: NodeId| {
             let addresses = &view.state.members.get(&node)?.addresses;
-            Some(format!("{} {}", addresses.client_host, addresses.client_port))
+            Some(format!("{} {}", addresses.client_host, port(addresses)))
         };
         let (Some(from), Some(to)) = (place(from), place(to)) else { return };
         let mut names = self.settings.replication.sentinel_names();
@@ -59,7 +76,7 @@ impl Replica {
         }
         for name in names {
             let text = format!("{name} {from} {to}");
-            self.host.publish_sentinel_event((CHANNEL, text.as_bytes()));
+            self.host.publish_sentinel_event(audience, (CHANNEL, text.as_bytes()));
         }
     }
 }

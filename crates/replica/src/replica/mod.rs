@@ -2,6 +2,7 @@
 
 mod admission;
 mod announce;
+mod client_ports;
 mod commit;
 mod control_plane;
 mod pause;

@@ -121,8 +121,11 @@ impl<D: Disk> Peers<D> {
         let is_news = following.leader_node.is_some()
             && self.replica.replication.leader().and_then(|before| before.node)
                 != following.leader_node;
+        // A cluster member may serve clients on another host than its peers.
+        let view = self.replica.control_plane.view();
+        let member = view.as_ref().and_then(|it| it.state.members.get(&following.leader_node?));
         self.replica.replication.set_leader(Some(LeaderLink {
-            host: following.leader.host.clone(),
+            host: member.map_or(&following.leader.host, |it| &it.addresses.client_host).clone(),
             port,
             state,
             node: following.leader_node,

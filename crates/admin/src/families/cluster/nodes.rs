@@ -79,7 +79,7 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
         name: "links",
         flags: Flags::STALE,
         since: "7.0.0",
-        summary: "Returns an empty list: the control plane uses UDP.",
+        summary: "Returns an empty list: there is no Redis cluster bus.",
         ..TELLS
     },
     |call| {

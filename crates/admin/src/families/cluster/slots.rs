@@ -44,6 +44,7 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         ..TELLS
     },
     |call| {
+        let is_tls = call.worker.node.is_tls_client(call.session.record.local);
         let topology = topology(call);
         let mut reply = call.reply();
         reply.array(1);
@@ -59,19 +60,23 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         reply.bulk(b"nodes");
         reply.array(topology.seats.len());
         for seat in &topology.seats {
-            shard_node(&mut reply, &topology, seat);
+            shard_node(&mut reply, &topology, seat, is_tls.then_some(seat.port));
         }
         Ok(Flow::Continue)
     },
 );
 
-fn shard_node(reply: &mut Reply<'_>, topology: &Topology, seat: &Seat) {
+fn shard_node(reply: &mut Reply<'_>, topology: &Topology, seat: &Seat, tls_port: Option<u16>) {
     let leads = topology.leader == Some(seat.node);
-    reply.map(7);
+    reply.map(7 + usize::from(tls_port.is_some()));
     reply.bulk(b"id");
     reply.bulk(long_id(seat.node).as_bytes());
     reply.bulk(b"port");
     reply.integer(i64::from(seat.port));
+    if let Some(port) = tls_port {
+        reply.bulk(b"tls-port");
+        reply.integer(i64::from(port));
+    }
     reply.bulk(b"ip");
     reply.bulk(seat.host.as_bytes());
     reply.bulk(b"endpoint");

@@ -28,6 +28,7 @@ pub(super) const VIEW: Command<NodeHandler> = Command::new(
 
 fn view(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let view = asked::view(call)?;
+    let view = call.worker.node.view_for_client(view, call.session.record.local);
     let control_plane = &call.worker.node.control_plane;
     let now_ms = control_plane.lease.now_ms();
     let since = |shard: &Shard| control_plane.epoch_age_ms(shard.epoch);
