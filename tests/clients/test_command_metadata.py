@@ -21,6 +21,7 @@ OURS = (
     "conflict",
     "consistency",
     "keyspace",
+    "mc.",
     "replication",
     "session",
     "debug|",

@@ -18,6 +18,7 @@ const DEBIAN_PACKAGES: &[(&str, &str)] = &[
     ("redis-cli", "redis-tools"),
     ("redis-benchmark", "redis-tools"),
     ("memcached", "memcached"),
+    ("memccapable", "libmemcached-tools"),
     ("node", "nodejs"),
     ("npm", "npm"),
     ("ip", "iproute2"),

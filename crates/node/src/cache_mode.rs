@@ -22,12 +22,13 @@ const PARAMETERS: [&str; 9] = [
 ];
 
 /// Commands that wait for a thread that does not run. A container stands for all its subcommands.
-const COMMANDS: [&str; 17] = [
+const COMMANDS: &[&str] = &[
     "save",
     "bgsave",
     "bgrewriteaof",
     "waitaof",
     "debug|reload",
+    "debug|loadaof",
     "replicaof",
     "slaveof",
     "sync",

@@ -20,7 +20,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/replication", "clock store wire"),
     ("crates/consensus", "clock"),
     ("crates/cluster", "clock consensus replication"),
-    ("crates/commands", "clock store wire"),
+    ("crates/memcache", ""),
+    ("crates/commands", "clock memcache store wire"),
     ("crates/script", "wire"),
     ("crates/config", "clock commands log replication store"),
     ("crates/telemetry", "commands store wire"),
@@ -31,7 +32,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "crates/admin",
-        "clock cluster commands config log node replica replication script store telemetry wire",
+        "clock cluster commands config log memcache node replica replication script store telemetry wire",
     ),
     ("crates/backup", "clock commands config log replica store"),
     ("crates/cli", "backup clock wire"),
@@ -42,7 +43,8 @@ const ALLOWED: &[(&str, &str)] = &[
 ];
 
 /// Crates that are functions of their inputs.
-const PURE: [&str; 9] = [
+const PURE: [&str; 10] = [
+    "crates/memcache",
     "crates/script",
     "crates/check",
     "crates/clock",

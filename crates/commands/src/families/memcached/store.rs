@@ -80,7 +80,7 @@ fn store_if(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let (current, mut item) = (view.cas(), view.item);
     if expected == current {
         overwrite(call, &options)
-    } else if expected < current && options.has(b'I') {
+    } else if (1..current).contains(&expected) && options.has(b'I') {
         item.flags = options.flags;
         item.is_stale = true;
         put(call, &options, call.arg(2), item, Deadline::Keep)
