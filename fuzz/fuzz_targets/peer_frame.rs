@@ -20,6 +20,7 @@ fn greet(bytes: &[u8]) {
     let mut greeting = Greeting::accept(hello, None);
     if let Ok(greeted) = greeting.read(bytes, &mut out) {
         assert!(greeted.used <= bytes.len());
+        assert!(greeted.peer.is_none() || matches!(Greeting::requested_kind(bytes), Ok(Some(_))));
     }
 }
 
@@ -38,6 +39,7 @@ fn frames(bytes: &[u8], piece: usize) -> Vec<u8> {
 }
 
 fuzz_target!(|bytes: &[u8]| {
+    let _ = Greeting::requested_kind(bytes);
     greet(bytes);
     let whole = frames(bytes, bytes.len().max(1));
     assert!(bytes.starts_with(&whole));

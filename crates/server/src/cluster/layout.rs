@@ -187,6 +187,10 @@ impl Layout {
     /// again whom to follow.
     pub(super) fn command(&self, node: u16) -> Command {
         let mut command = Command::new(&self.program);
+        // The supervisor does not log in, so the local nodes must not inherit credentials.
+        for variable in ["TREFOIL_REQUIREPASS", "TREFOIL_MASTERAUTH", "TREFOIL_PEER_SECRET"] {
+            command.env_remove(variable);
+        }
         let address = |port: u16| format!("127.0.0.1:{port}");
         command.arg("server").arg("--data-dir").arg(self.node_dir(node));
         command.args(["--port", &self.client_port(node).to_string()]);
