@@ -19,6 +19,7 @@ const DEBIAN_PACKAGES: &[(&str, &str)] = &[
     ("redis-benchmark", "redis-tools"),
     ("memcached", "memcached"),
     ("memccapable", "libmemcached-tools"),
+    ("memccat", "libsasl2-modules"),
     ("node", "nodejs"),
     ("npm", "npm"),
     ("ip", "iproute2"),
