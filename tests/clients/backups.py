@@ -1,6 +1,6 @@
 """Helpers for the backup tests, and the writer of the backup format's fixture:
 
-    SERVER_UNDER_TEST=path/to/trefoil python tests/clients/backups.py tests/fixtures/backup-vN.tar.gz
+SERVER_UNDER_TEST=path/to/trefoil python tests/clients/backups.py tests/fixtures/backup-vN.tar.gz
 """
 
 import contextlib
@@ -23,7 +23,9 @@ FIXTURE_TOPOLOGIES = ["alone", "partitioned"]
 
 
 def run(*words: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([binary(), "backup", *map(str, words)], capture_output=True, text=True, timeout=120, check=False)
+    return subprocess.run(
+        [binary(), "backup", *map(str, words)], capture_output=True, text=True, timeout=120, check=False
+    )
 
 
 def backup(*words: object) -> str:

@@ -148,7 +148,9 @@ def test_a_member_that_was_down_at_the_restore_point_is_not_used(tmp_path, store
     diverged = now()
     stale.ask("SET", "later", 2)
     archived(stale)
-    assert "no member had every write" in backup("restore", "--from", store, "--data-dir", tmp_path / "x", "--time", diverged)
+    assert "no member had every write" in backup(
+        "restore", "--from", store, "--data-dir", tmp_path / "x", "--time", diverged
+    )
 
 
 def test_uncommitted_writes_reach_no_backup(tmp_path, store, cluster):
@@ -240,7 +242,9 @@ def test_prune_keeps_every_point_since_the_cutoff(tmp_path, store, node):
     backup("verify", "--from", store)
     assert len(listing(store)["backups"]) == 3
     assert len(search(store, "--key", "step")) == 2
-    assert "no base backup is as old" in refusal("restore", "--from", store, "--data-dir", tmp_path / "x", "--time", times[0])
+    assert "no base backup is as old" in refusal(
+        "restore", "--from", store, "--data-dir", tmp_path / "x", "--time", times[0]
+    )
     for step in (3, 4):
         with restored(tmp_path, store, "--time", times[step - 1]) as copy:
             assert int(copy.ask("GET", "step")) == step
@@ -291,7 +295,9 @@ def test_an_outage_alerts_and_keeps_log_up_to_the_limit(tmp_path, store, node, l
     assert len(listing(store)["ranges"]) == 1 + has_gap
     backup("verify", "--from", store)
     if has_gap:
-        assert "nearest earlier point" in refusal("restore", "--from", store, "--data-dir", tmp_path / "x", "--time", during)
+        assert "nearest earlier point" in refusal(
+            "restore", "--from", store, "--data-dir", tmp_path / "x", "--time", during
+        )
     with restored(tmp_path, store) as copy:
         assert copy.ask("DBSIZE") == 22
 
@@ -317,13 +323,16 @@ def test_mistakes_are_refused(tmp_path, store, node):
     assert list(precious.parent.iterdir()) == [precious]
 
     words = command_line(free_port(), tmp_path / "data", {"backup_to": "s3://"})
-    assert "invalid --backup-to" in subprocess.run(words, capture_output=True, text=True, timeout=30, check=False).stderr
+    assert (
+        "invalid --backup-to" in subprocess.run(words, capture_output=True, text=True, timeout=30, check=False).stderr
+    )
 
 
 @pytest.mark.parametrize("topology", FIXTURE_TOPOLOGIES)
 def test_format_version_1_is_restored(tmp_path, topology):
     subprocess.run(["tar", "-xzf", FIXTURES / "backup-v1.tar.gz", "-C", tmp_path], check=True)
     store = tmp_path / topology
+    assert search(store, "--key", "log:list")[0]["command"].endswith('RPUSH "log:list" "b"')
     backup("verify", "--from", store)
     with restored(tmp_path, store, "--before", search(store, "--flushes")[0]["position"]) as copy:
         assert_everything(copy)

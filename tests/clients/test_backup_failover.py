@@ -78,7 +78,9 @@ def test_random_points_under_load_and_two_failovers_equal_the_model(tmp_path):
         for _ in range(2):
             load.advance()
             leader = until(lambda: [member for member in nodes if member.info()["role"] == "master"])[0]
-            until(lambda leader=leader: len(json.loads(cli(leader, "status", "--json"))["keyspaces"][0]["electable"]) == 3)
+            until(
+                lambda leader=leader: len(json.loads(cli(leader, "status", "--json"))["keyspaces"][0]["electable"]) == 3
+            )
             backup("create", "-p", leader.port, "--to", store)
             load.advance()
             leader.kill()

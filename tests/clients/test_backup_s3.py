@@ -1,12 +1,14 @@
 """Backups in a local SeaweedFS, through a proxy that can fail in the middle of an upload."""
 
 import contextlib
+import http.server
 import json
 import os
 import random
 import shutil
 import socket
 import subprocess
+import threading
 import urllib.request
 from pathlib import Path
 
@@ -47,11 +49,25 @@ def start_seaweedfs(folder, ports):
     (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
     words = [weed, "-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
     words += ["-master.peers=none", "-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0"]
-    words += ["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
+    words += [
+        "-s3",
+        "-s3.config=s3.json",
+        "-s3.port.iceberg=0",
+        "-s3.localSocket=s3.sock",
+        "-filer.localSocket=filer.sock",
+    ]
     for name, port in ports.items():
         words += [f"-{name}.port={port}", f"-{name}.port.grpc={free_port()}"]
     with (folder / "weed.log").open("wb") as log:
         return subprocess.Popen(words, cwd=folder, env={"HOME": str(folder)}, stdout=log, stderr=log)
+
+
+@pytest.fixture(autouse=True)
+def without_the_users_cloud_settings(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in list(os.environ):
+        if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "SERVICE_ACCOUNT")) or name.upper().endswith("_PROXY"):
+            monkeypatch.delenv(name)
 
 
 @pytest.fixture
@@ -59,8 +75,6 @@ def link(tmp_path, monkeypatch):
     """The link to a new S3 server. With explicit keys, the client never asks a metadata service for any."""
     folder, link = tmp_path / "seaweedfs", FailingLink(0)
     folder.mkdir()
-    for name in [name for name in os.environ if name.startswith("AWS_") or name.upper().endswith("_PROXY")]:
-        monkeypatch.delenv(name)
     settings = {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET, "ENDPOINT": f"http://127.0.0.1:{link.port}"}
     for name, value in {**settings, "ALLOW_HTTP": "true", "REGION": "us-east-1"}.items():
         monkeypatch.setenv(f"AWS_{name}", value)
@@ -116,3 +130,30 @@ def test_a_flushall_is_undone_despite_outages_in_mid_upload(tmp_path, link, node
 
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     assert "403" in refusal("list", "--from", STORE)
+
+
+@pytest.mark.parametrize("scheme", ["gs", "az"])
+def test_google_and_azure_urls_reach_the_configured_endpoint(monkeypatch, scheme):
+    paths = []
+
+    class Forbidding(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            paths.append(self.path)
+            self.send_error(403)
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Forbidding) as server:
+        endpoint = f"http://127.0.0.1:{server.server_port}"
+        account = dict.fromkeys(["client_email", "private_key", "private_key_id"], "test")
+        for name, value in {
+            "GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account | {"gcs_base_url": endpoint, "disable_oauth": True}),
+            "GOOGLE_ALLOW_HTTP": "true",
+            "AZURE_STORAGE_ENDPOINT": endpoint,
+            "AZURE_STORAGE_ACCOUNT_NAME": "test",
+            "AZURE_STORAGE_ACCOUNT_KEY": "dGVzdA==",
+            "AZURE_ALLOW_HTTP": "true",
+        }.items():
+            monkeypatch.setenv(name, value)
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        assert "403" in refusal("list", "--from", f"{scheme}://bucket/cluster")
+    assert paths[0].startswith("/bucket?")
+    assert "prefix=cluster%2Fbase%2F" in paths[0]

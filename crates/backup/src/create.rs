@@ -140,9 +140,14 @@ impl<'s, 'e> Uploader<'s, 'e> {
         let number = self.done.len() + self.running.len();
         let file = format!("{}-{}-{number:06}", manifest.parts.len(), self.kind);
         let content = std::mem::take(&mut self.buffer);
-        self.running.push(self.scope.spawn(move || {
-            Ok(Chunk { bytes: location.write(&manifest.path(&file), &content)?, file })
-        }));
+        let upload =
+            move || Ok(Chunk { bytes: location.write(&manifest.path(&file), &content)?, file });
+        if manifest.scheduled {
+            // The server uploads one chunk at a time, so that the allocator reuses its two buffers.
+            self.done.push(upload()?);
+        } else {
+            self.running.push(self.scope.spawn(upload));
+        }
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use trefoil_clock::{Hlc, Position};
 use trefoil_commands::glob_match;
 use trefoil_log::RecordView;
-use trefoil_replica::diverged::line;
+use trefoil_replica::diverged::{crdt_line, line};
 use trefoil_store::record::{DecodeError, Effect, Note};
 
 use crate::Progress;
@@ -111,6 +111,7 @@ impl Query {
             for effect in &effects {
                 let command = match effect {
                     Effect::Flush { .. } => format!("[{flushed}] FLUSHDB"),
+                    _ if timeline.source.is_crdt() => crdt_line(effect),
                     _ => line(effect),
                 };
                 let count = |key| *repetitions.entry(key).and_modify(|it| *it += 1).or_insert(0);

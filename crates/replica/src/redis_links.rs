@@ -9,9 +9,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use trefoil_clock::Lsn;
 use trefoil_store::catalog::Change;
 
-/// The names of the catalog entries.
-pub(crate) const SOURCE: &[u8] = b"source";
-pub(crate) const POSITION: &[u8] = b"position";
+/// The catalog entry that names the followed server.
+pub const SOURCE: &[u8] = b"source";
+/// The catalog entry with the position in that server's replication stream.
+pub const POSITION: &[u8] = b"position";
 pub(crate) const LOADING: &str = "loading";
 
 /// The result of a probe is dropped after this time, in case its client has disconnected.

@@ -3,12 +3,16 @@
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
-use trefoil_clock::{Epoch, EpochEntry, Identity, Lsn, Position};
+use trefoil_clock::{Epoch, EpochEntry, Hlc, Identity, Lsn, Position};
 use trefoil_log::{
-    Disk as _, EpochCause, FsDisk, Note, Positions, Run, RunHeader, RunList, SnapshotReader,
-    Writer, WriterOptions, forget_seeds, import_snapshot, recover_up_to, write_all_at,
+    Disk as _, EpochCause, FsDisk, Note, Positions, Run, RunBuilder, RunHeader, RunList,
+    SnapshotReader, Writer, WriterOptions, forget_seeds, import_snapshot, recover_up_to,
+    write_all_at,
 };
 use trefoil_replica::data_dir::{SHARD, stream};
+use trefoil_replica::redis_links::{POSITION, SOURCE};
+use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::{KeyHasher, Keyspace, Sequencer, txn};
 
 use super::Restore;
 use crate::error::{Error, Result};
@@ -71,6 +75,9 @@ impl Restore<'_> {
             }
             Ok(())
         })?;
+        if !part.source.is_crdt() {
+            log.forget_redis_source(end.hlc)?;
+        }
         log.writer.clean_stop().map_err(Error::rebuild)?;
         forget_seeds(disk).map_err(Error::rebuild)?;
         Ok(end)
@@ -124,6 +131,24 @@ impl NewLog {
 
     fn last(&self) -> Lsn {
         self.writer.appended(stream())
+    }
+
+    /// A restored node must not resume following a Redis server, which would replace its data.
+    fn forget_redis_source(&mut self, after: Hlc) -> Result<()> {
+        let scratch =
+            Keyspace::new(KeyHasher::new(0), Sequencer::starting_after(self.last(), after), 1);
+        let deletes = [SOURCE, POSITION].map(|name| Change { name: name.into(), value: None });
+        txn::change_catalog(
+            &scratch,
+            &mut txn::Writer::new(0, 1),
+            Namespace::RedisSource,
+            &deletes,
+        );
+        let (stamp, mut effects) = (scratch.sequencer().last(), Vec::new());
+        scratch.catalog().encode(&mut effects);
+        let mut run = RunBuilder::new(stream(), self.epoch, stamp.lsn, stamp.hlc);
+        run.push(stamp.hlc, &effects);
+        self.append(&run.run(), stamp.lsn)
     }
 
     /// Appends the records of a run that are new, up to an LSN.

@@ -21,7 +21,7 @@ pub use diff::{Diff, KeyDiff, Lost, ValuePreview, Verdict};
 pub use reapply::{Reapplied, Reapply};
 pub use receipt::{Cut, KEYS_NAMED_MAX, Receipt, file_receipt, mark_dropped, receipts};
 pub use show::quoted_part;
-pub use show::{line, show};
+pub use show::{crdt_line, line, show};
 
 /// Why an archive is not read.
 #[derive(Debug, thiserror::Error)]

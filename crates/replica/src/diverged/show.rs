@@ -2,7 +2,7 @@
 
 use trefoil_log::{Disk, DivergedName, DivergedReader};
 use trefoil_store::Kind;
-use trefoil_store::collection::Content;
+use trefoil_store::collection::{Content, split_placed};
 use trefoil_store::record::{Cause, Edit, Effect, Note};
 
 use super::DivergedError;
@@ -37,6 +37,19 @@ pub fn show<D: Disk>(
 /// A change as the command that would make it, behind the number of its table.
 #[must_use]
 pub fn line(effect: &Effect<'_>) -> String {
+    describe(effect, |value| value)
+}
+
+/// Like [`line()`], for multi-leader and leaderless logs, whose list values start with a position.
+#[must_use]
+pub fn crdt_line(effect: &Effect<'_>) -> String {
+    describe(effect, |element| split_placed(element).1)
+}
+
+/// Extracts the value that clients see from a list element.
+type ListValue = fn(&[u8]) -> &[u8];
+
+fn describe(effect: &Effect<'_>, list_value: ListValue) -> String {
     let at = |table: u8, command: String| format!("[{table}] {command}");
     match *effect {
         Effect::PutString { table, key, value, deadline, .. } => {
@@ -45,14 +58,17 @@ pub fn line(effect: &Effect<'_>) -> String {
         }
         Effect::PutCollection { table, key, content, deadline, .. } => {
             let until = deadline.map_or(String::new(), |ms| format!(" # until {ms}"));
-            at(table, format!("{}{until} # replaces the whole value", added(key, content)))
+            at(
+                table,
+                format!("{}{until} # replaces the whole value", added(key, content, list_value)),
+            )
         }
-        Effect::Extend { table, key, content } => at(table, added(key, content)),
+        Effect::Extend { table, key, content } => at(table, added(key, content, list_value)),
         Effect::Edit { table, key, edits, .. } => {
             let mut text = String::new();
             let edited =
                 if edits.kind() == Kind::Stream { super::show_stream::edited } else { edited };
-            for edit in edits.iter() {
+            for edit in edits.iter().map(|edit| with_list_value(edit, list_value)) {
                 if text.len() > SHOWN_MAX {
                     text.push_str("; ...");
                     break;
@@ -102,8 +118,17 @@ pub fn line(effect: &Effect<'_>) -> String {
     }
 }
 
+fn with_list_value(edit: Edit<'_>, list_value: ListValue) -> Edit<'_> {
+    match edit {
+        Edit::Append(element) => Edit::Append(list_value(element)),
+        Edit::Insert(index, element) => Edit::Insert(index, list_value(element)),
+        Edit::Replace(index, element) => Edit::Replace(index, list_value(element)),
+        other => other,
+    }
+}
+
 /// The command that adds these elements.
-fn added(key: &[u8], content: Content<'_>) -> String {
+fn added(key: &[u8], content: Content<'_>, list_value: ListValue) -> String {
     let name = match content.kind() {
         Kind::String => "SET",
         Kind::List => "RPUSH",
@@ -118,7 +143,8 @@ fn added(key: &[u8], content: Content<'_>) -> String {
             text.push_str(" ...");
             break;
         }
-        text.push_str(&format!(" {}", quoted(&word)));
+        let word = if content.kind() == Kind::List { list_value(&word) } else { &word[..] };
+        text.push_str(&format!(" {}", quoted(word)));
     }
     text
 }

@@ -200,9 +200,9 @@ pub(crate) fn put_placed(out: &mut Vec<u8>, position: &[u8], value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// The other way round: position and value.
+/// Splits an element of a CRDT list into its position and its value.
 #[inline]
-pub(crate) fn split_placed(element: &[u8]) -> (&[u8], &[u8]) {
+pub fn split_placed(element: &[u8]) -> (&[u8], &[u8]) {
     let mut rest = element;
     let len = checked_len(&mut rest).filter(|&len| len <= rest.len());
     len.map_or((&[], element), |len| rest.split_at(len))

@@ -17,7 +17,7 @@ mod tests;
 mod timed;
 mod tree;
 
-pub use element::Score;
+pub use element::{Score, split_placed};
 pub use large::{Content, Large, SharedLarge};
 pub use list::ListView;
 pub use rubble::LazyFreeCounts;
