@@ -317,7 +317,7 @@ def test_nodes_without_the_secret_are_turned_away(node):
     for secret in ({"peer_secret": "close sesame"}, {}):
         stranger = node(join=f"127.0.0.1:{leader.peer_port}", **secret)
         until(lambda: stranger.says("still trying to join the cluster"), "a complaint")
-    until(lambda: leader.says("it is not authenticated with this node's `peer-secret`"))
+    until(lambda: leader.says("rejected: the cluster secrets") and leader.says("rejected: this node has a cluster"))
     leader.one().set("k", 1)
     until(lambda: right.local().get("k") == b"1")
     assert len(leader.lag()) == 1

@@ -1,9 +1,10 @@
 //! Carries out what the core wants, and tells it what the node wants.
 
 use std::io;
+use std::sync::Arc;
 
 use trefoil_clock::{Epoch, Lsn};
-use trefoil_cluster::control::{Action, Event, LocalReport};
+use trefoil_cluster::control::{Action, ControlView, Event, LocalReport};
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Directive, Failover, ResignReason};
 use trefoil_replica::control_plane::Electable;
 use trefoil_replica::data_dir::SHARD;
@@ -67,18 +68,7 @@ impl ControlThread {
                     node.note_answer();
                 }
             }
-            Action::Published(view) => {
-                let managed = view.state.is_managed();
-                self.set_members(&view.state);
-                self.take_policy(&view.state);
-                if managed {
-                    self.gossiping.meet(uptime_ms(), &view);
-                    self.carry_out_gossip()?;
-                }
-                self.node.publish_view(view);
-                self.become_managed(managed);
-                self.node.note_answer();
-            }
+            Action::Published(view) => self.publish(view)?,
             Action::Event(event @ Event::Rejoining { .. }) => {
                 self.lease_until_ms = None;
                 self.direct(Directive::Fence { epoch: self.node.replication.epoch() });
@@ -97,6 +87,21 @@ impl ControlThread {
             }
             Action::Event(event) => self.tell(&event),
         }
+        Ok(())
+    }
+
+    /// Passes a new view to the network, gossip and the node's other threads.
+    fn publish(&mut self, view: Arc<ControlView>) -> io::Result<()> {
+        let managed = view.state.is_managed();
+        self.set_members(&view.state);
+        self.take_policy(&view.state);
+        if managed {
+            self.gossiping.meet(uptime_ms(), &view);
+            self.carry_out_gossip()?;
+        }
+        self.node.publish_view(view);
+        self.become_managed(managed);
+        self.node.note_answer();
         Ok(())
     }
 
