@@ -31,7 +31,8 @@ def test_servers_on_separate_machines_have_addresses_and_credentials():
     commands = [example.command for example in examples() if example.machine and "trefoil server" in example.command]
     assert commands
     for command in commands:
-        assert {"--bind", "--peer", "--peer-secret", "--requirepass", "--masterauth"} <= set(command.split())
+        credentials = {"--peer-secret-file", "--requirepass-file", "--masterauth-file"}
+        assert {"--bind", "--peer", *credentials} <= set(command.split())
 
 
 def test_each_local_cluster_has_its_own_directory():
