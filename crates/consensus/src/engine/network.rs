@@ -215,6 +215,16 @@ pub(super) async fn serve(
             }
         }
         Request::Snapshot(snapshot) => {
+            // If the log conflicts with the snapshot, openraft truncates back to its commit index,
+            // which can cut a committed membership and fail a debug assertion. An empty append
+            // first cuts the log at the conflict only.
+            let probe = AppendEntriesRequest {
+                vote: leader,
+                prev_log_id: Some(types::log_id(snapshot.position())),
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+            raft.append_entries(probe).await.ok()?;
             let install = raft.install_full_snapshot(leader, types::raft_snapshot(*snapshot));
             let vote = Box::pin(install).await.ok()?.vote;
             Some(if vote == leader {

@@ -6,7 +6,7 @@ use rand::seq::IteratorRandom;
 
 use super::*;
 use crate::action::Write;
-use crate::entry::{Entry, LogPosition, Payload};
+use crate::entry::{Entry, LogPosition, Payload, Snapshot};
 use crate::message::CallId;
 
 const NODES: usize = 5;
@@ -288,4 +288,33 @@ fn malformed_appends_are_dropped() {
         raft.last() > last
     });
     assert_eq!(appended, [false, false, false, false, true]);
+}
+
+#[test]
+fn a_snapshot_replaces_a_conflicting_log_with_unapplied_membership_changes() {
+    let mut start = Start::founding(id(0), Vec::new());
+    let entry = |index| Entry {
+        index: Index(index),
+        term: Term(1),
+        payload: Payload::Config(with_voters(&[0])),
+    };
+    start.entries = (2..=4).map(entry).collect();
+    let snapshot = Snapshot {
+        index: Index(4),
+        term: Term(2),
+        config: with_voters(&[0]),
+        config_at: entry(3).position(),
+        data: vec![1],
+    };
+    let mut raft = Raft::new(Options::new(id(1), 0), start.clone(), 0).expect("a valid log");
+    let body = Body::Request(Request::Snapshot(Box::new(snapshot.clone())));
+    let mut out = Vec::new();
+    raft.on_message(0, id(0), Message { call: CallId { term: Term(2), seq: 0 }, body }, &mut out);
+    while !out.is_empty() {
+        if let Action::Persist { ticket, write } = out.remove(0) {
+            start.apply(write);
+            raft.on_persisted(0, ticket, &mut out);
+        }
+    }
+    assert_eq!((start.snapshot, start.entries), (Some(snapshot), Vec::new()));
 }

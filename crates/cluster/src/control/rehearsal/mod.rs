@@ -80,7 +80,7 @@ fn a_grant_that_does_not_wait_for_the_lease_is_found() {
 
 #[test]
 fn a_lease_that_counts_from_the_answer_is_found() {
-    assert_found(Defect::LeaseFromAnswer, 110, judge::TWO_LEASES);
+    assert_found(Defect::LeaseFromAnswer, 249, judge::TWO_LEASES);
 }
 
 #[test]
@@ -95,5 +95,5 @@ fn a_revocation_by_the_view_of_one_voter_is_found() {
 
 #[test]
 fn an_electable_set_that_shrinks_before_that_is_agreed_is_found() {
-    assert_found(Defect::ElectableUnagreed, 75, judge::LACKS);
+    assert_found(Defect::ElectableUnagreed, 101, judge::LACKS);
 }
