@@ -12,7 +12,7 @@ use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 
 use crate::control::{Done, Region, Request, RequestError, RequestId};
 use crate::raft;
-use crate::state::{Member, PeerAddress, ResignReason};
+use crate::state::{Incarnation, Member, PeerAddress, ResignReason};
 
 /// The first byte of a datagram; another one is of another release.
 const VERSION: u8 = 2;
@@ -25,7 +25,7 @@ pub(crate) struct Datagram {
     /// The sender's cluster. Of a node that wants to join: the one that it gives up.
     pub(crate) cluster: ClusterId,
     /// That cluster's incarnation, once the sender knows it.
-    pub(crate) incarnation: Option<u64>,
+    pub(crate) incarnation: Option<Incarnation>,
     /// The sender.
     pub(crate) from: NodeId,
     /// The intended receiver, if the sender knows it. Another node may have taken over its address.

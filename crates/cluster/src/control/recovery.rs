@@ -4,6 +4,8 @@
 //! different incarnations never exchange Raft or lease messages, and a node that learns of a later
 //! incarnation stops for good.
 
+use std::cmp::Ordering;
+
 use thiserror::Error;
 use trefoil_clock::{Epoch, Identity, NodeId};
 use trefoil_replication::single_leader::Acks;
@@ -11,7 +13,7 @@ use trefoil_replication::single_leader::Acks;
 use super::{Action, Control, Event, snapshot};
 use crate::message::Message;
 use crate::raft::{Payload, Start};
-use crate::state::{Command, ControlState, Granted, MemberKind, Origin, PeerAddress};
+use crate::state::{Command, ControlState, Granted, Incarnation, MemberKind, Origin, PeerAddress};
 
 /// The survivor may have missed failovers. Skipping this many epochs avoids reusing their numbers.
 const EPOCH_GAP: u64 = 1_000;
@@ -54,8 +56,7 @@ impl Recovery {
             return Err(RecoveryError::NoData);
         }
         let mut after = before.clone();
-        // The time orders recoveries that do not know of each other.
-        after.incarnation = wall_ms.max(before.incarnation + 1);
+        after.incarnation = Incarnation { count: before.incarnation.count + 1, at_ms: wall_ms };
         after.members.retain(|&node, _| node == own.node);
         after.barred.clear();
         after.held.clear();
@@ -78,7 +79,7 @@ impl Recovery {
     #[must_use]
     pub fn is_recorded_in(log: &Start) -> bool {
         let state = log.snapshot.as_ref().and_then(|kept| snapshot::decode(&kept.data));
-        state.is_some_and(|state| state.incarnation > 0)
+        state.is_some_and(|state| state.incarnation.count > 0)
     }
 }
 
@@ -98,7 +99,7 @@ fn replay(log: &Start) -> Result<ControlState, RecoveryError> {
 
 impl Control {
     /// `None` until a joining node has received the cluster's state.
-    pub(super) fn incarnation(&self) -> Option<u64> {
+    pub(super) fn incarnation(&self) -> Option<Incarnation> {
         (!self.state.members.is_empty()).then_some(self.state.incarnation)
     }
 
@@ -107,13 +108,14 @@ impl Control {
         &mut self,
         from: NodeId,
         address: &PeerAddress,
-        incarnation: u64,
+        incarnation: Incarnation,
         out: &mut Vec<Action>,
     ) {
-        if incarnation < self.state.incarnation {
-            self.reply(from, address, Message::Fenced, out);
-        } else {
-            self.become_mute(Event::Fenced { by: address.clone() }, out);
+        match incarnation.count.cmp(&self.state.incarnation.count) {
+            Ordering::Less => self.reply(from, address, Message::Fenced, out),
+            Ordering::Greater => self.become_mute(Event::Fenced { by: address.clone() }, out),
+            // Recovering a second node by mistake must not take the first one's cluster down.
+            Ordering::Equal => {}
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What is agreed upon, as bytes: what consensus keeps instead of its oldest entries.
 
-use crate::state::ControlState;
+use crate::state::{ControlState, Incarnation};
 
 /// The first byte. Version 2 appends the incarnation to the state of version 1.
 const VERSION: u8 = 2;
@@ -15,7 +15,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<ControlState> {
     let (&version, rest) = bytes.split_first()?;
     let (state, rest) = postcard::take_from_bytes(rest).ok()?;
     let (incarnation, rest) = match version {
-        1 => (0, rest),
+        1 => (Incarnation::default(), rest),
         VERSION => postcard::take_from_bytes(rest).ok()?,
         _ => return None,
     };
@@ -30,7 +30,10 @@ mod tests {
 
     #[test]
     fn a_state_comes_back_and_another_release_is_refused() {
-        let state = ControlState { incarnation: 9, ..ControlState::new(ClusterId(7)) };
+        let state = ControlState {
+            incarnation: Incarnation { count: 1, at_ms: 9 },
+            ..ControlState::new(ClusterId(7))
+        };
         let mut bytes = encode(&state);
         assert_eq!(decode(&bytes), Some(state));
         bytes.push(0);

@@ -61,10 +61,18 @@ pub struct ControlState {
     /// Up to where members are known to have had this log on their disks: whoever comes with less is an old
     /// copy of itself.
     pub held: BTreeMap<NodeId, Index>,
-    /// Zero until the first disaster recovery; each one raises it. Snapshots store it separately,
-    /// so that the other fields keep the encoding of snapshot version 1.
+    /// Snapshots store this separately, so that the other fields keep the encoding of version 1.
     #[serde(skip)]
-    pub incarnation: u64,
+    pub incarnation: Incarnation,
+}
+
+/// Identifies the last disaster recovery in a cluster's history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Incarnation {
+    /// The number of recoveries so far.
+    pub count: u64,
+    /// The Unix time of the last one, which tells independent recoveries apart.
+    pub at_ms: u64,
 }
 
 impl ControlState {
@@ -79,14 +87,14 @@ impl ControlState {
             voters: VOTERS_WANTED,
             barred: BTreeSet::new(),
             held: BTreeMap::new(),
-            incarnation: 0,
+            incarnation: Incarnation::default(),
         }
     }
 
     /// Whether epochs are granted by consensus only: the cluster has several members or was recovered.
     #[must_use]
     pub fn is_managed(&self) -> bool {
-        self.members.len() > 1 || self.incarnation > 0
+        self.members.len() > 1 || self.incarnation.count > 0
     }
 
     /// Panics where an invariant of the module does not hold.

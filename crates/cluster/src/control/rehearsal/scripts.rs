@@ -3,9 +3,11 @@
 use trefoil_clock::{ClusterId, Identity, NodeId};
 use trefoil_replication::single_leader::Acks;
 
+use super::machine::address;
 use super::nemesis::Temper;
 use super::world::World;
-use crate::control::{Force, Recovery, Request};
+use crate::control::{Action, Force, Recovery, Request};
+use crate::message::Message;
 use crate::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, ResignReason};
 
 const LEADER: NodeId = NodeId(1);
@@ -255,4 +257,23 @@ fn a_recovered_follower_leads_and_fences_the_old_majority() {
         let fenced = "the cluster at 127.0.0.1:7003 was recovered without this node";
         assert_eq!(lines, ["holds no lease", fenced]);
     }
+}
+
+#[test]
+fn independent_recoveries_do_not_fence_each_other() {
+    let mut world = three();
+    let [mut first, second] = [2, 3].map(|id| {
+        let identity = Identity { node: NodeId(id.into()), cluster: ClusterId(1) };
+        let machine = world.machines.get_mut(&identity.node).expect("it exists");
+        machine.put_back(
+            Recovery::plan(identity, &machine.copy_of_disk(), id).expect("a data node").log,
+        );
+        world.start(identity.node).expect("nothing is broken");
+        world.machines.get_mut(&identity.node).and_then(|it| it.control.take()).expect("it runs")
+    });
+    let mut out = Vec::new();
+    second.send_to(&address(NodeId(2)), Message::Fenced, &mut out);
+    let Some(Action::Send { datagram, .. }) = out.pop() else { panic!("nothing was sent") };
+    first.receive(world.now_ms, &address(NodeId(3)), &datagram, &mut out);
+    assert!(out.is_empty() && !first.mute, "{out:?}");
 }
