@@ -53,11 +53,11 @@ def test_a_node_that_replicates_but_cannot_forward_is_not_ready(mode, tmp_path):
         key = world.remote("k")
         admins = [node.one() for node in world.nodes[:-1]]
         for admin in admins:
-            admin.config_set("maxclients", 1)
+            admin.config_set("requirepass", "secret")
         wait_not_ready(world.entry, "can't be forwarded")
         assert write(world.entry, key).startswith(b"-")
         for admin in admins:
-            admin.config_set("maxclients", 100)
+            admin.config_set("requirepass", "")
         wait_ready(world.entry)
         assert write(world.entry, key) == b"+OK\r\n"
 

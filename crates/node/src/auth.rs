@@ -1,6 +1,6 @@
 //! Logging in: clients with a password, and other nodes on behalf of their clients.
 //!
-//! A node that forwards a client's commands logs in to the target as that client's user, so the
+//! A node that forwards a client's commands names that client's user to the target, so the
 //! target enforces the user's rules itself, inside scripts as well.
 
 use std::sync::{Arc, PoisonError, RwLock};
@@ -14,7 +14,7 @@ use crate::acl::{Account, Source, hex, is_same};
 use crate::clients::DEFAULT_USER;
 use crate::node::Node;
 use crate::session::{Login, Restrictions, Session};
-use crate::worker::NodeCall;
+use crate::worker::{NodeCall, Worker};
 
 /// Refusal of a user or a password, without a hint which.
 const WRONGPASS: CommandError =
@@ -24,6 +24,31 @@ const WRONGPASS: CommandError =
 const UNKNOWN_USER: CommandError = CommandError::Other(
     "MASTERDOWN the client's user has been deleted, or has not reached this node yet",
 );
+
+const NOAUTH: CommandError = CommandError::Other(
+    "NOAUTH Authentication required. Set peer-secret and requirepass on every node, or masterauth.",
+);
+
+/// What a forwarding link's handshake has established about the other end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Trust {
+    /// Neither `peer-secret` nor peer TLS is configured, so it may be any process on this host.
+    Unverified,
+    /// It holds the cluster's secret or certificate.
+    Member,
+    /// The link is inside this process.
+    SameNode,
+}
+
+/// The evidence that a forwarding node may act as a user.
+pub enum Credential {
+    /// The link is authenticated, and the node has authenticated its client.
+    Link,
+    /// Derived from a stored user's forwarding key. It also tells a recreated user from the old one.
+    Proof(Vec<u8>),
+    /// The user's password, or nothing.
+    Password(Vec<u8>),
+}
 
 /// Logs the session in if the user is on and has this password.
 pub fn authenticate(
@@ -42,14 +67,14 @@ pub fn authenticate(
     Ok(())
 }
 
-/// Logs another node in as a user. This works for a user who is off, whose open connections stay.
+/// SESSION USER, with which a restarted follower logs in to ask its leader for the peer port.
 pub fn authenticate_node(
     call: &mut NodeCall<'_>,
     name: &[u8],
     offered: &[u8],
 ) -> Result<(), CommandError> {
     let (node, users) = (&call.worker.node, call.worker.node.users());
-    let is_proven = |account: &&Arc<Account>| matches!(account.source, Source::Catalog(key) if is_same(&proof(node, &key), offered));
+    let is_proven = |account: &&Arc<Account>| is_proof_of(node, account, offered);
     let Some(account) = users.get(name).filter(is_proven) else {
         record_failure(call, name);
         return Err(UNKNOWN_USER);
@@ -92,42 +117,71 @@ fn proof(node: &Node, forwarding_key: &[u8]) -> Vec<u8> {
     hex(hmac::sign(&key, &read(&node.settings.replication.peer_secret)).as_ref())
 }
 
-/// Encodes the command that logs a session's forwarding connection in, if it needs one.
-#[must_use]
-pub fn forwarding_login(node: &Node, session: &Session) -> Option<Vec<u8>> {
-    let (login, mut out) = (&session.login, Vec::new());
-    match login.account.as_ref().map(|account| account.source) {
-        Some(Source::Catalog(key)) => {
-            encode_command(&mut out, &[b"SESSION", b"USER", login.name(), &proof(node, &key)]);
-        }
-        Some(Source::File) => {
-            let password = login.password.as_deref().unwrap_or_default();
-            encode_command(&mut out, &[b"AUTH", login.name(), password]);
-        }
-        Some(Source::BuiltIn) | None => return masterauth_login(node),
-    }
-    Some(out)
+fn is_proof_of(node: &Node, account: &Account, offered: &[u8]) -> bool {
+    matches!(account.source, Source::Catalog(key) if is_same(&proof(node, &key), offered))
 }
 
-/// Encodes the login for a connection that this node opens for itself, if it needs one. It works
-/// when a stored default user is off.
+/// Chooses the credential for a stream that carries the commands of `login`.
+#[must_use]
+pub fn credential(node: &Node, login: &Login, trust: Trust) -> Credential {
+    let users = node.users();
+    let source = login.account.as_ref().unwrap_or(users.default_account()).source;
+    // A node that was started without a password must not open up one that has a password.
+    let is_anonymous = login.name() == DEFAULT_USER && !node.requires_auth();
+    match (source, trust) {
+        (Source::Catalog(key), _) => Credential::Proof(proof(node, &key)),
+        (_, Trust::SameNode) => Credential::Link,
+        (_, Trust::Member) if !is_anonymous => Credential::Link,
+        _ => {
+            let settings = &node.settings;
+            let client = login.password.as_deref().unwrap_or_default().to_vec();
+            let known =
+                [client, read(&settings.replication.masterauth), read(&settings.requirepass)];
+            Credential::Password(known.into_iter().find(|it| !it.is_empty()).unwrap_or_default())
+        }
+    }
+}
+
+/// Logs the session of a forwarded stream in. Except with a password, this works for a user who is
+/// off, whose open connections stay.
+pub fn authenticate_stream(
+    worker: &Worker,
+    session: &mut Session,
+    name: &[u8],
+    credential: &Credential,
+    trust: Trust,
+) -> Result<(), CommandError> {
+    let (node, users) = (&worker.node, worker.node.users());
+    let is_valid = |account: &&Arc<Account>| match credential {
+        Credential::Link => trust != Trust::Unverified,
+        Credential::Proof(offered) => is_proof_of(node, account, offered),
+        Credential::Password(password) => account.effective(&node.settings).accepts(password),
+    };
+    let Some(account) = users.get(name).filter(is_valid) else {
+        let error = match credential {
+            Credential::Password(password) if password.is_empty() => return Err(NOAUTH),
+            Credential::Password(_) => WRONGPASS,
+            Credential::Link if trust == Trust::Unverified => NOAUTH,
+            Credential::Link | Credential::Proof(_) => UNKNOWN_USER,
+        };
+        let event = Event::new(Cause::Auth, "toplevel", b"AUTH", name);
+        event.record(&node.acl.log, &node.settings, &session.record, worker.writer.now_ms);
+        return Err(error);
+    };
+    log_in(session, account);
+    session.login.is_delegated = !matches!(credential, Credential::Password(_));
+    Ok(())
+}
+
+/// Encodes SESSION USER for the default user, if that user is stored.
 #[must_use]
 pub fn node_login(node: &Node) -> Option<Vec<u8>> {
     let Source::Catalog(key) = node.users().default_account().source else {
-        return masterauth_login(node);
+        return None;
     };
     let mut out = Vec::new();
     encode_command(&mut out, &[b"SESSION", b"USER", DEFAULT_USER, &proof(node, &key)]);
     Some(out)
-}
-
-fn masterauth_login(node: &Node) -> Option<Vec<u8>> {
-    let settings = &node.settings.replication;
-    let (user, password) = (read(&settings.masteruser), read(&settings.masterauth));
-    let user = if user.is_empty() { DEFAULT_USER } else { &user };
-    let mut out = Vec::new();
-    encode_command(&mut out, &[b"AUTH", user, &password]);
-    (!password.is_empty()).then_some(out)
 }
 
 fn read(setting: &RwLock<Vec<u8>>) -> Vec<u8> {

@@ -26,8 +26,8 @@ pub struct Part {
 pub struct ScatterGather {
     /// Those that are yet to be sent.
     parts: VecDeque<Part>,
-    /// Keys of the part that is under way.
-    keys: Vec<usize>,
+    /// The keys of each part that awaits its reply, in the order of sending.
+    keys: VecDeque<Vec<usize>>,
     answers: Vec<(Vec<usize>, Value)>,
     merge: Merge,
 }
@@ -60,28 +60,25 @@ impl Merge {
 
 impl ScatterGather {
     pub(crate) fn new(parts: Vec<Part>, merge: Merge) -> ScatterGather {
-        ScatterGather { parts: parts.into(), keys: Vec::new(), answers: Vec::new(), merge }
+        ScatterGather { parts: parts.into(), keys: VecDeque::new(), answers: Vec::new(), merge }
     }
 
     /// The part that is next.
     pub fn next_part(&mut self) -> Option<Part> {
         let mut part = self.parts.pop_front()?;
-        self.keys = std::mem::take(&mut part.keys);
+        self.keys.push_back(std::mem::take(&mut part.keys));
         Some(part)
     }
 
-    /// Whether anything was sent.
+    /// Whether any part has been answered.
     #[must_use]
     pub fn has_begun(&self) -> bool {
         !self.answers.is_empty()
     }
 
-    /// The part that is under way was answered. One that has failed is the last.
+    /// Records the reply to the oldest unanswered part.
     pub fn on_answer(&mut self, answer: Value) {
-        if matches!(answer, Value::Error(_)) {
-            self.parts.clear();
-        }
-        self.answers.push((std::mem::take(&mut self.keys), answer));
+        self.answers.push((self.keys.pop_front().unwrap_or_default(), answer));
     }
 
     /// Writes the combined reply.

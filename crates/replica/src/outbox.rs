@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{Lsn, NodeId};
 
 /// Bytes of messages that may wait.
 const BYTES_MAX: usize = 32 << 20;
@@ -31,18 +31,21 @@ impl Posted {
     }
 }
 
+/// A message, and the follower on which it was published, which must not receive it again.
+pub type Queued = (Posted, Option<NodeId>);
+
 /// Published messages waiting to be sent to other nodes.
 #[derive(Default)]
 pub struct Outbox {
     /// Somebody takes them.
     wanted: AtomicBool,
-    waiting: Mutex<(VecDeque<Posted>, usize)>,
+    waiting: Mutex<(VecDeque<Queued>, usize)>,
     /// Messages that did not fit.
     pub dropped: AtomicU64,
 }
 
 impl Outbox {
-    fn lock(&self) -> MutexGuard<'_, (VecDeque<Posted>, usize)> {
+    fn lock(&self) -> MutexGuard<'_, (VecDeque<Queued>, usize)> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -61,8 +64,19 @@ impl Outbox {
         }
     }
 
+    /// Whether no message is waiting.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.lock().0.is_empty()
+    }
+
     /// Adds a message, unless too much waits.
     pub fn put(&self, posted: Posted) {
+        self.put_from(posted, None);
+    }
+
+    /// Like [`Outbox::put`], for a message that may have come from a follower.
+    pub fn put_from(&self, posted: Posted, origin: Option<NodeId>) {
         let mut waiting = self.lock();
         if waiting.1 + posted.bytes() > BYTES_MAX {
             drop(waiting);
@@ -70,15 +84,20 @@ impl Outbox {
             return;
         }
         waiting.1 += posted.bytes();
-        waiting.0.push_back(posted);
+        waiting.0.push_back((posted, origin));
     }
 
     /// Takes the oldest message, if it may be seen when `applied` is.
     pub fn take(&self, applied: Lsn) -> Option<Posted> {
+        self.take_with_origin(applied).map(|(posted, _)| posted)
+    }
+
+    /// Like [`Outbox::take`], and also returns the follower that the message came from.
+    pub fn take_with_origin(&self, applied: Lsn) -> Option<Queued> {
         let mut waiting = self.lock();
-        let posted = waiting.0.pop_front_if(|posted| posted.after <= applied)?;
+        let (posted, origin) = waiting.0.pop_front_if(|(posted, _)| posted.after <= applied)?;
         waiting.1 -= posted.bytes();
-        Some(posted)
+        Some((posted, origin))
     }
 }
 

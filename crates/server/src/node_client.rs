@@ -1,24 +1,42 @@
-//! A blocking RESP3 connection to another node's client port, for readiness probes and
-//! invalidation feeds. It uses the same address and handshake as forwarded commands do.
+//! A blocking RESP3 session on another node, for readiness probes and invalidation feeds. It has a
+//! forwarding link of its own, with one stream.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
-use std::time::Duration;
+use std::io::{self, ErrorKind};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
+use mio::{Events, Interest, Poll, Token};
+use trefoil_clock::NodeId;
 use trefoil_node::auth;
 use trefoil_node::node::Node;
-use trefoil_replica::regions::Home;
+use trefoil_node::session::Login;
+use trefoil_wire::mux::{Mux, StreamId};
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
-use crate::node_link;
+use crate::event_loop::Transport;
+use crate::transport::forward::{Purpose, StreamHeader, dial};
+use crate::transport::{Connector, write_some};
 
 const READ_BYTES: usize = 64 << 10;
 /// Larger than any batch of invalidations.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
-/// An open, authenticated connection.
+static CONNECTOR: OnceLock<Connector> = OnceLock::new();
+
+/// Sets the peer credentials of this process's node, before it serves clients.
+pub(crate) fn install(connector: &Connector) {
+    CONNECTOR.get_or_init(|| connector.clone());
+}
+
+/// An open session of the default user.
 pub(crate) struct NodeClient {
-    stream: TcpStream,
+    transport: Transport,
+    poll: Poll,
+    timeout: Duration,
+    mux: Mux,
+    stream: StreamId,
+    /// Commands for which the stream has no credit yet.
+    unsent: Vec<u8>,
     scratch: Vec<u8>,
     input: Vec<u8>,
     /// The bytes of `input` that were already decoded.
@@ -27,34 +45,35 @@ pub(crate) struct NodeClient {
 
 impl NodeClient {
     /// Connects to a node that accepts forwarded commands. `timeout` applies to each operation.
-    pub(crate) fn connect(node: &Node, to: &Home, timeout: Duration) -> io::Result<NodeClient> {
-        let mut stream = Err(io::Error::other("the host name has no address"));
-        for address in (to.host.as_str(), to.port).to_socket_addrs()? {
-            stream = stream.or_else(|_| TcpStream::connect_timeout(&address, timeout));
-        }
-        let mut stream = stream?;
-        node_link::tune(&stream);
-        stream.set_read_timeout(Some(timeout))?;
-        stream.set_write_timeout(Some(timeout))?;
-        let login = auth::node_login(node);
-        let replies = 2 + usize::from(login.is_some());
-        let mut handshake = login.unwrap_or_default();
-        encode_command(&mut handshake, &[b"SESSION", b"LEADER", to.node.to_string().as_bytes()]);
-        encode_command(&mut handshake, &[b"HELLO", b"3"]);
-        stream.write_all(&handshake)?;
-        let scratch = vec![0; READ_BYTES];
-        let mut client = NodeClient { stream, scratch, input: Vec::new(), consumed: 0 };
-        for _ in 0..replies {
-            client.receive()?;
-        }
+    pub(crate) fn connect(node: &Node, to: NodeId, timeout: Duration) -> io::Result<NodeClient> {
+        let connector = CONNECTOR.get().ok_or(ErrorKind::NotConnected)?;
+        let mut transport = dial(connector, node, to, timeout).map_err(io::Error::other)?.transport;
+        let poll = Poll::new()?;
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        poll.registry().register(transport.stream_mut(), Token(0), interest)?;
+        let (login, mut mux) = (Login::default(), Mux::dialer());
+        let credential = auth::credential(node, &login, connector.trust());
+        let header =
+            StreamHeader { purpose: Purpose::Commands, user: login.name().into(), credential };
+        let mut client = NodeClient {
+            transport,
+            poll,
+            timeout,
+            stream: mux.open(&header.encode(), 0),
+            mux,
+            unsent: Vec::new(),
+            scratch: vec![0; READ_BYTES],
+            input: Vec::new(),
+            consumed: 0,
+        };
+        client.call(&[b"HELLO", b"3"])?;
         Ok(client)
     }
 
     /// Sends a command and returns the next reply or push.
     pub(crate) fn call(&mut self, words: &[&[u8]]) -> io::Result<Value> {
-        let mut command = Vec::new();
-        encode_command(&mut command, words);
-        self.stream.write_all(&command)?;
+        encode_command(&mut self.unsent, words);
+        self.send()?;
         self.receive()
     }
 
@@ -74,14 +93,44 @@ impl NodeClient {
             if self.input.len() > REPLY_BYTES_MAX {
                 return Err(io::Error::other("the reply is too long"));
             }
-            match self.stream.read(&mut self.scratch) {
-                Ok(0) => return Err(io::Error::other("the connection was closed")),
-                Ok(len) => self.input.extend_from_slice(&self.scratch[..len]),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    return Err(ErrorKind::TimedOut.into());
-                }
+            match self.mux.take(self.stream) {
+                Ok(bytes) if bytes.is_empty() => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(bytes) => self.input.extend(bytes),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.exchange()?,
                 Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn send(&mut self) -> io::Result<()> {
+        // If the stream is closed, reading it reports the reason.
+        let queued = self.mux.write(self.stream, &self.unsent).unwrap_or(0);
+        self.unsent.drain(..queued);
+        let written = write_some(&mut self.transport, self.mux.unsent())?;
+        self.mux.advance(written);
+        Ok(())
+    }
+
+    /// Sends what it can, and waits for bytes from the socket.
+    fn exchange(&mut self) -> io::Result<()> {
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            self.send()?;
+            let waited = match self.transport.read(&mut self.scratch) {
+                Ok(0) => Err(io::Error::other("the connection was closed")),
+                Ok(len) => {
+                    let received = self.mux.receive(&self.scratch[..len], &mut Vec::new());
+                    return received.map_err(io::Error::other);
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    let left = deadline.checked_duration_since(Instant::now());
+                    self.poll
+                        .poll(&mut Events::with_capacity(1), Some(left.ok_or(ErrorKind::TimedOut)?))
+                }
+                Err(error) => Err(error),
+            };
+            if waited.as_ref().is_err_and(|error| error.kind() != ErrorKind::Interrupted) {
+                return waited;
             }
         }
     }

@@ -19,9 +19,6 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(924);
 /// Else the sender doubles its timer with each loss (RFC 6298, 5.5), and a link that was cut for some
 /// seconds stays silent for as long again once it is mended: writes that need its acknowledgements wait.
 /// Linux before 6.15 can't do that. Failures only cost time.
-///
-/// Both ends of a link between peers are tuned, but of a connection that forwards commands only the follower's:
-/// the leader's replies on it are sent again as any client's are.
 pub(crate) fn tune(stream: &impl AsFd) {
     let socket = SockRef::from(stream);
     let _ = socket.set_tcp_nodelay(true);

@@ -135,11 +135,12 @@ impl Threads {
                 ready_after: report.ready_after,
                 client_port: parts.client_port,
             };
-            let links = thread.open(peers, parts.connector)?;
+            let links = thread.open(peers, parts.connector.clone())?;
             spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
         let wal_receivers = WalReceivers::start(node, &baton, tls, parts.client_port)?;
-        let workers = start_workers(node, polls, &mailboxes)?;
+        mailboxes.accept_links(&parts.connector, parts.client_port);
+        let workers = start_workers(node, polls, &mailboxes, &parts.connector)?;
         Ok(Threads {
             mailboxes,
             peers_mailbox,
@@ -187,11 +188,13 @@ pub(crate) fn start_workers(
     node: &Arc<Node>,
     polls: Vec<Poll>,
     mailboxes: &Arc<Mailboxes>,
+    connector: &Connector,
 ) -> Result<Vec<JoinHandle<()>>> {
+    crate::node_client::install(connector);
     let mut workers = Vec::new();
     for (index, poll) in polls.into_iter().enumerate() {
         let worker = Worker::new(Arc::clone(node), index, rand::random());
-        let event_loop = EventLoop::new(worker, poll, Arc::clone(mailboxes));
+        let event_loop = EventLoop::new(worker, poll, Arc::clone(mailboxes), connector.clone());
         workers.push(spawn(format!("worker-{index}"), move || or_exit(event_loop.run()))?);
     }
     Ok(workers)

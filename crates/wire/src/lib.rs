@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+pub mod mux;
 pub mod peer;
 pub mod resp;
 

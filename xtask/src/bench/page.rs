@@ -32,10 +32,14 @@ first, as a percentage of the writes in between. Finally, at half load, a client
 the follower (`CONSISTENCY eventual`) until each appears. That lag counts from the leader's reply, or from the scheduled
 time of a delayed marker. The reported lag is `lag-ms` in `REPLICATION LAG`.";
 
+const TOPOLOGIES: &str = "\
+`redis-benchmark -c 50 -P 16 -d 64 -r 100000` against one node. All nodes and the load generator share two cores, so a
+share reflects the CPU cost of the whole cluster. Leaderless clusters use `r quorum` and `w quorum`.";
+
 const OTHER_TOOLS: &str = "\
 ## Other measurements
 
-This run does not cover failover time or the multi-leader and leaderless modes. These tools print their own results:
+This run does not cover failover time or the multi-leader mode. These tools print their own results:
 
 | Command | Measures |
 |---|---|
@@ -170,6 +174,7 @@ fn workload(section: Section, scale: &Scale, rate: f64) -> String {
         Section::Async => format!("{working} keys. The leader does not wait for its follower."),
         Section::FullSync => format!("{many} keys. {FULL_SYNC}"),
         Section::Apply => format!("{working} keys. {APPLY}"),
+        Section::Topologies => TOPOLOGIES.to_owned(),
     }
 }
 

@@ -136,6 +136,7 @@ pub(super) fn title(section: Section) -> &'static str {
         Section::Async => "Asynchronous replication",
         Section::FullSync => "Full sync under load",
         Section::Apply => "Apply rate and replication lag",
+        Section::Topologies => "Pipelines by topology",
     }
 }
 

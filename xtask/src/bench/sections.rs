@@ -7,6 +7,7 @@ mod disk;
 mod replication;
 mod scripts_streams;
 mod serving;
+mod topologies;
 mod types;
 
 use std::fmt;
@@ -55,6 +56,8 @@ pub(super) enum Section {
     FullSync,
     /// Apply rate and replication lag
     Apply,
+    /// Pipelines through one node of each topology, relative to a lone node
+    Topologies,
 }
 
 impl fmt::Display for Section {
@@ -142,7 +145,7 @@ const EVERY_SECOND: Durability = Durability::Log(Fsync::EverySecond);
 
 impl Section {
     /// In the order of the document.
-    pub(super) const ALL: [Section; 15] = [
+    pub(super) const ALL: [Section; 16] = [
         Section::Spine,
         Section::CrossCheck,
         Section::OpenLoop,
@@ -158,6 +161,7 @@ impl Section {
         Section::Async,
         Section::FullSync,
         Section::Apply,
+        Section::Topologies,
     ];
 
     /// Whether it compares with Valkey alone: kevy's snapshots are of another kind, and for the classic types and
@@ -207,6 +211,7 @@ impl Section {
             Section::Async => replication::asynchronous,
             Section::FullSync => replication::full_sync,
             Section::Apply => replication::apply,
+            Section::Topologies => topologies::measure,
         };
         for server in servers {
             each(plan, server, into).with_context(|| server.to_string())?;

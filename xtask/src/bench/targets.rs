@@ -27,7 +27,7 @@ const RECEIVED_SINGLY: &str = "SET, received (Valkey: separate WAIT), pipeline 1
 const FLUSHED_SINGLY: &str = "SET, flushed (Valkey: separate WAIT), pipeline 1: throughput";
 
 /// Row by row, the bound against Valkey; CPU rows are bound by kevy too, throughputs by Valkey.
-const TARGETS: [(Section, &str, Target); 28] = [
+const TARGETS: [(Section, &str, Target); 34] = [
     (Section::Spine, "GET, pipeline 1: server CPU", MostOf(Server::Valkey, 0.88)),
     (Section::Spine, "SET, pipeline 1: server CPU", MostOf(Server::Valkey, 0.88)),
     (Section::Spine, "GET, pipeline 16: server CPU", MostOf(Server::Valkey, 0.82)),
@@ -59,6 +59,12 @@ const TARGETS: [(Section, &str, Target); 28] = [
     (Section::Apply, "growth of the lag under full load", Most(1.0)),
     (Section::Apply, "lag that clients see at half load, p99", Most(5.0)),
     (Section::Apply, "lag that the server reports at half load, p99", Most(5.0)),
+    (Section::Topologies, "leader of 3: SET share", Least(0.42)),
+    (Section::Topologies, "leader of 3: GET share", Least(0.86)),
+    (Section::Topologies, "leaderless, 3 nodes: SET share", Least(0.25)),
+    (Section::Topologies, "leaderless, 3 nodes: GET share", Least(0.75)),
+    (Section::Topologies, "leaderless, 5 nodes, n=3: SET share", Least(0.12)),
+    (Section::Topologies, "leaderless, 5 nodes, n=3: GET share", Least(0.35)),
 ];
 
 impl fmt::Display for Target {

@@ -295,7 +295,7 @@ const USER: Command<NodeHandler> = Command::new(
         name: "user",
         arity: 4,
         flags: BASE.flags.with(Flags::SKIP_MONITOR).with(Flags::NO_AUTH).with(Flags::ALLOW_BUSY),
-        summary: "Internal: logs a forwarding node in as its client's ACL user.",
+        summary: "Internal: logs a follower in as a stored ACL user.",
         args: &[
             Arg::required("username", ArgKind::String),
             Arg::required("proof", ArgKind::String),
@@ -362,7 +362,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "SHARDS <bits>",
             "    Internal: restrict keyspace scans to these shards.",
             "USER <username> <proof>",
-            "    Internal: log a forwarding node in as its client's ACL user.",
+            "    Internal: log a follower in as a stored ACL user.",
             "HELP",
             "    Show this help.",
         ],

@@ -188,7 +188,11 @@ const SPUBLISH: Command<NodeHandler> = Command::new(
 );
 
 fn publish(call: &mut NodeCall<'_>, kind: Kind) -> Result<Flow, CommandError> {
-    let receivers = call.worker.publish_message(kind, call.args.get(1), call.args.get(2));
+    let (channel, payload) = (call.args.get(1), call.args.get(2));
+    let receivers = match call.session.relay() {
+        None => call.worker.publish_message(kind, channel, payload),
+        relay => call.worker.node.broadcast(kind, channel, payload, relay),
+    };
     call.reply().integer(receivers as i64);
     Ok(Flow::Continue)
 }

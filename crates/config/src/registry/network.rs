@@ -1,6 +1,6 @@
 //! Parameters for bootstrap, announced client addresses and secret files.
 
-use super::{Parameter, Place, Shape, parameter};
+use super::{Parameter, Place, Shape, YES_NO, parameter};
 
 pub(super) const DISCOVERY: &[Parameter] = &[
     parameter(
@@ -53,4 +53,12 @@ pub(super) const DISCOVERY: &[Parameter] = &[
         "File that contains `masterauth`. If neither is set, `TREFOIL_MASTERAUTH` is used.",
     )
     .at_start(),
+    parameter(
+        "publish-across-regions",
+        YES_NO,
+        Place::Flag(|s| &s.network.publish_across_regions),
+        "no",
+        "In multi-leader mode, also sends the messages that are published in this region to \
+         subscribers in the other regions.",
+    ),
 ];

@@ -1,9 +1,9 @@
 //! Settings for bootstrap, announced client addresses and secret files.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{OnceLock, RwLock};
 
-/// All of these are fixed at startup. Zero or empty means unset.
+/// All but `publish_across_regions` are fixed at startup. Zero or empty means unset.
 #[derive(Default, Debug)]
 pub struct NetworkSettings {
     /// The number of nodes that form a new cluster.
@@ -12,6 +12,8 @@ pub struct NetworkSettings {
     pub client_announce: RwLock<Vec<u8>>,
     /// The port announced to TLS clients.
     pub client_announce_tls_port: AtomicU64,
+    /// Sends published messages to the other regions of a multi-leader cluster.
+    pub publish_across_regions: AtomicBool,
     /// The parameters whose values came from a secret file or the environment.
     pub(crate) external_secrets: OnceLock<Vec<&'static str>>,
     pub(crate) peer_secret_file: RwLock<Vec<u8>>,

@@ -1,14 +1,16 @@
 //! The state that all workers share: the replica, and the registries of clients.
 
+mod broadcast;
 mod gossip;
 mod host;
 mod users;
 
 use std::sync::Arc;
 
-use trefoil_clock::{EpochTable, Identity};
+use trefoil_clock::{EpochTable, Identity, NodeId};
 use trefoil_config::settings::Settings;
 use trefoil_replica::Replica;
+use trefoil_replica::outbox::Outbox;
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::Keyspace;
 use trefoil_telemetry::client_counts::ClientCounts;
@@ -31,6 +33,8 @@ pub use users::load_users;
 pub struct Node {
     /// The store, the log and the replication state.
     pub replica: Arc<Replica>,
+    /// This node's id, which can be read without a lock.
+    pub(crate) id: NodeId,
     /// Users and the log of denials.
     pub acl: Acl,
     /// How many connections there are.
@@ -47,6 +51,8 @@ pub struct Node {
     pub run_id: String,
     /// Who listens to which channels.
     pub hub: Arc<Hub>,
+    /// Published messages on their way to this node's leader or peers.
+    pub broadcasts: Outbox,
     /// The subscribers on the Sentinel port.
     pub sentinel_hub: Arc<Hub>,
     /// The keys that clients may have cached.
@@ -89,6 +95,7 @@ impl Node {
             monitors: Arc::clone(&monitors),
         });
         Node {
+            id: history.0.node,
             acl: Acl::new(keyspace.catalog()),
             replica: Arc::new(Replica::new(keyspace, log, history, workers, settings, host)),
             client_counts: ClientCounts::new(workers),
@@ -97,6 +104,7 @@ impl Node {
             hub,
             sentinel_hub,
             monitors,
+            broadcasts: Outbox::default(),
             tracking: Arc::default(),
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),

@@ -31,7 +31,7 @@ impl Node {
             || (account.uses_requirepass && has_requirepass(&self.settings))
     }
 
-    /// Whether the default user comes from `aclfile`. Its commands are then forwarded with the client's
+    /// Whether the default user comes from `aclfile`. Unauthenticated links then need the client's
     /// own password, so the node may have no credentials to probe with.
     #[must_use]
     pub fn forwards_client_passwords(&self) -> bool {

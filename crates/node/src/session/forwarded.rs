@@ -6,7 +6,9 @@ use trefoil_clock::NodeId;
 use trefoil_replica::regions::Home;
 
 use crate::fan_out::ScatterGather;
+use crate::session::Session;
 use crate::session::transaction::Queue;
+use crate::table::TABLE;
 
 /// How a command goes to the leader, and what is done with its reply.
 pub struct ForwardedRequest {
@@ -28,4 +30,27 @@ pub struct ForwardedRequest {
     pub spread: Option<Box<ScatterGather>>,
     /// The database that is selected once this (EXEC) was carried out.
     pub selects: Option<u8>,
+}
+
+/// The source of the messages that a session relays from another node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Relay {
+    /// A follower of this node, which has already delivered them to its own subscribers.
+    Follower(NodeId),
+    /// Another leaderless node or region, which sends them to each of its peers itself.
+    Peer,
+}
+
+impl Session {
+    /// Set if the session carries messages that were published on another node.
+    #[must_use]
+    pub fn relay(&self) -> Option<Relay> {
+        self.routes.as_ref()?.relay
+    }
+
+    /// Whether the current command has this name in the table, whatever the client called it.
+    #[must_use]
+    pub fn is_running(&self, name: &str) -> bool {
+        TABLE.by_id(self.command).is_some_and(|entry| entry.full_name == name)
+    }
 }

@@ -27,7 +27,7 @@ pub struct Login {
     unrestricted_at: u64,
     /// Kept only for a user from `aclfile`, which has no forwarding key.
     pub(crate) password: Option<Box<[u8]>>,
-    /// Another node has logged in with the user's forwarding key.
+    /// A verified member of the cluster acts for the user.
     pub(crate) is_delegated: bool,
     /// An ACL change of this session may be on its way to the leader.
     pub(crate) changes_users: bool,

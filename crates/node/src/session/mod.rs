@@ -8,6 +8,7 @@ mod freshness;
 pub(crate) mod invalidation;
 mod login;
 mod retry;
+mod routes;
 mod sentinel;
 pub mod subscriptions;
 pub mod tracking;
@@ -30,9 +31,10 @@ use crate::session::tracking::ClientTracking;
 use crate::session::transaction::Transaction;
 use crate::waiters::Waiter;
 
-pub use forwarded::ForwardedRequest;
+pub use forwarded::{ForwardedRequest, Relay};
 pub use freshness::Freshness;
 pub use login::{Caller, Identity, Login};
+pub use routes::Routes;
 
 /// Why a session is not served the plain way. One branch tells whether any holds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -126,6 +128,7 @@ pub struct Session {
     pub tracking: Option<Box<ClientTracking>>,
     /// On a follower: how fresh its reads are to be, and what it has seen.
     pub freshness: Option<Box<Freshness>>,
+    routes: Option<Box<Routes>>,
 }
 
 /// A command that is run again until the time is up.
@@ -258,6 +261,7 @@ impl Session {
             subscriptions: None,
             tracking: None,
             freshness: None,
+            routes: None,
         }
     }
 

@@ -3,6 +3,8 @@
 //! Called only when the session is restricted in some way or the node is special (see
 //! [`crate::session::Restrictions`], [`crate::node::Node::special`]).
 
+mod pipeline;
+
 use std::sync::Arc;
 
 use trefoil_commands::{Flags, Group};
@@ -79,7 +81,7 @@ impl Worker {
         {
             return Some(self.reject(session, text, out));
         }
-        if let Some(ran) = self.admit_by_role(session, entry, args, out) {
+        if let Some(ran) = self.route(session, entry, args, out) {
             return Some(ran);
         }
         if session.restrictions.has(Restrictions::IN_MULTI)
@@ -122,6 +124,10 @@ impl Worker {
     /// Refuses what is no command, or has too few or too many arguments.
     #[cold]
     pub(super) fn reject(&mut self, session: &mut Session, text: &str, out: &mut ReplyBuf) -> Ran {
+        if session.restrictions.has(Restrictions::IN_FLIGHT) {
+            // The error must not overtake the replies to forwarded commands.
+            return Ran::independent(Flow::Retry);
+        }
         self.node.counters.on_error(text);
         session.break_transaction();
         match session.silence {

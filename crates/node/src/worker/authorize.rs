@@ -86,6 +86,7 @@ fn is_forwarding_protocol(session: &Session, entry: &Entry) -> bool {
         | "client|tracking"
         | "replication|promise"
         | "replication|peer" => session.login.is_delegated,
+        "publish" | "spublish" => session.login.is_delegated && session.relay().is_some(),
         _ => false,
     }
 }

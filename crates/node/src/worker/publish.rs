@@ -30,7 +30,7 @@ impl Worker {
             publications.push(Publication { kind, channel, payload, is_notification: false });
             return receivers;
         }
-        self.node.tell(kind, channel, payload)
+        self.node.broadcast(kind, channel, payload, None)
     }
 
     /// Drops the messages of a script that is restarted. Keys that it found expired stay deleted,
@@ -42,10 +42,13 @@ impl Worker {
     }
 
     pub(super) fn send_publications(&mut self) {
-        for Publication { kind, channel, payload, .. } in
+        for Publication { kind, channel, payload, is_notification } in
             self.publications.take().unwrap_or_default()
         {
-            self.node.tell(kind, &channel, &payload);
+            match is_notification {
+                true => self.node.tell(kind, &channel, &payload),
+                false => self.node.broadcast(kind, &channel, &payload, None),
+            };
         }
     }
 
@@ -80,6 +83,11 @@ impl Worker {
 
     fn send_notifications(&mut self, messages: &[(Vec<u8>, Vec<u8>)]) {
         for (channel, payload) in messages {
+            // Each replica raises its own notifications, so they are not broadcast.
+            if !self.is_in_exec() {
+                self.node.tell(Kind::Plain, channel, payload);
+                continue;
+            }
             self.publish_message(Kind::Plain, channel, payload);
             if let Some(held) = self.publications.as_mut().and_then(|held| held.last_mut()) {
                 held.is_notification = true;

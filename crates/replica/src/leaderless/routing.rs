@@ -22,12 +22,32 @@ impl Regions {
         lock(&self.homes).insert(peer, Arc::new(home));
     }
 
+    /// The client address of this node, or of a member that has been connected.
+    #[must_use]
+    pub fn member_home(&self, member: RegionId) -> Option<Arc<Home>> {
+        lock(&self.homes).get(&member).cloned()
+    }
+
     /// The reachable nodes that commands may be forwarded to. Empty unless the data is sharded.
     #[must_use]
     pub fn forwarding_targets(&self) -> Vec<Arc<Home>> {
         if self.map().copies().is_none() {
             return Vec::new();
         }
+        self.reachable_peers()
+    }
+
+    /// The peer addresses of the member that `node` belongs to.
+    #[must_use]
+    pub fn peer_addresses(&self, node: NodeId) -> Vec<(String, u16)> {
+        let homes = lock(&self.homes);
+        let members = homes.iter().filter(|(_, home)| home.node == node);
+        members.flat_map(|(member, _)| self.map().nodes(*member).to_vec()).collect()
+    }
+
+    /// The other members whose replication links are up.
+    #[must_use]
+    pub fn reachable_peers(&self) -> Vec<Arc<Home>> {
         let homes = lock(&self.homes).clone();
         let up = self.map().others().filter(|peer| self.link(*peer).is_up);
         up.filter_map(|peer| homes.get(&peer).cloned()).collect()

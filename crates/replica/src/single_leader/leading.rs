@@ -284,11 +284,14 @@ impl<D: Disk> Peers<D> {
         let Part::Leading(leading) = &self.part else { return };
         self.replica.outbox.set_wanted(!links.is_empty());
         let fence = leading.core.fence();
-        while let Some(posted) = self.replica.outbox.take(Lsn(u64::MAX)) {
+        while let Some((posted, origin)) = self.replica.outbox.take_with_origin(Lsn(u64::MAX)) {
             let (channel, payload) = (&*posted.channel, &*posted.payload);
             let sharded = posted.kind == Kind::Shard;
             let publish = Publish { after: posted.after, sharded, channel, payload };
-            for link in links {
+            let origin = origin.and_then(|node| {
+                leading.core.rows(self.now_ms).into_iter().find(|row| row.node == node)?.link
+            });
+            for link in links.iter().filter(|link| Some(**link) != origin) {
                 let Some(out) = self.outbound.get_mut(link) else { continue };
                 if out.unsent().len() < PUBLISHED_UNSENT_MAX {
                     out.put_large(&fence, &Message::Publish(publish));

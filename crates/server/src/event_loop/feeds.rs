@@ -65,7 +65,7 @@ fn run(node: &Node, home: &Home) {
 }
 
 fn follow(node: &Node, home: &Home) -> io::Result<()> {
-    let mut client = NodeClient::connect(node, home, HEARTBEAT)?;
+    let mut client = NodeClient::connect(node, home.node, HEARTBEAT)?;
     client.call(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST"])?;
     node.tracking.on_remote_all_changed();
     let mut needed_at = Instant::now();

@@ -3,8 +3,7 @@
 //! A loop that is awake looks into its mailbox at the end of each turn, so only one that sleeps is woken: a
 //! system call less for each message, and what a turn brings to its own connections leaves with its replies.
 
-use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mio::Waker;
@@ -15,6 +14,7 @@ use trefoil_replica::wal::Progress;
 use super::Transport;
 use crate::control::ControlMailbox;
 use crate::peers::PeersMailbox;
+use crate::transport::{Connector, LinkKind, PeerStream};
 
 /// What a loop is told.
 pub(crate) enum Message {
@@ -22,8 +22,10 @@ pub(crate) enum Message {
     Accepted(Transport),
     /// From another worker.
     Mail(Mail),
-    /// The address of the leader's host was looked up; None: nobody knows it.
-    Resolved(String, Option<IpAddr>),
+    /// The outcome of dialing the forwarding link with this id.
+    Dialed(usize, Result<Box<PeerStream>, String>),
+    /// Another node has opened a forwarding link. `client_port` is this node's.
+    Linked { stream: Box<PeerStream>, client_port: u16 },
     /// Stop.
     Stop,
 }
@@ -113,6 +115,15 @@ impl Mailboxes {
 
     pub(crate) fn of(&self, worker: usize) -> &Arc<Mailbox> {
         &self.workers[worker]
+    }
+
+    /// Distributes incoming forwarding links over the workers.
+    pub(crate) fn accept_links(&self, connector: &Connector, client_port: u16) {
+        let (workers, accepted) = (self.workers.clone(), AtomicUsize::new(0));
+        connector.on_accept(LinkKind::Forward, move |stream| {
+            let worker = accepted.fetch_add(1, Ordering::Relaxed) % workers.len();
+            workers[worker].send(Message::Linked { stream: Box::new(stream), client_port });
+        });
     }
 
     pub(crate) fn wake_all_but(&self, worker: usize) {

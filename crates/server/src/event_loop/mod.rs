@@ -38,6 +38,7 @@ use trefoil_node::worker::{Wake, Worker};
 use trefoil_telemetry::timing::Event as Slow;
 
 use crate::clock::wall_ms;
+use crate::transport::Connector;
 use connection::Connection;
 use feeds::Feeds;
 use heap::Heap;
@@ -46,7 +47,7 @@ use sleepers::Sleepers;
 use timers::Timers;
 pub(crate) use transport::Transport;
 use turn::Turn;
-use upstream::{UPSTREAM, Upstreams};
+use upstream::{Bus, LINK, Links, Upstreams};
 
 /// The mailbox's token; connections have their slab keys.
 const MAILBOX: Token = Token(usize::MAX);
@@ -85,8 +86,11 @@ pub(crate) struct EventLoop {
     heap: Heap,
     /// The reign in which what waits was done.
     role_generation: u64,
-    /// Connections to the leader.
+    /// Clients with forwarded commands.
     upstreams: Upstreams,
+    links: Links,
+    /// Used by the first worker only.
+    bus: Bus,
     /// Used by the first worker only.
     feeds: Feeds,
     /// A parked connection can go on without being woken.
@@ -100,8 +104,15 @@ pub(crate) struct EventLoop {
 
 impl EventLoop {
     /// A loop for a worker; `poll` has its mailbox's waker registered.
-    pub(crate) fn new(mut worker: Worker, poll: Poll, mailboxes: Arc<Mailboxes>) -> EventLoop {
+    pub(crate) fn new(
+        mut worker: Worker,
+        poll: Poll,
+        mailboxes: Arc<Mailboxes>,
+        connector: Connector,
+    ) -> EventLoop {
         EventLoop {
+            links: Links::new(connector, Arc::clone(mailboxes.of(worker.index))),
+            bus: Bus::default(),
             scripts: scripts::Scripts::new(&mut worker),
             worker,
             poll,
@@ -145,7 +156,7 @@ impl EventLoop {
                 true => Duration::ZERO,
                 false => {
                     let sleep = self.sleepers.patience(self.worker.writer.now_ms);
-                    let puts_off = self.worker.has_put_off();
+                    let puts_off = self.worker.has_put_off() || self.bus.is_waiting;
                     self.upstreams.patience(puts_off).unwrap_or(TICK).min(sleep.unwrap_or(TICK))
                 }
             };
@@ -158,7 +169,11 @@ impl EventLoop {
     /// Waits for events, unless there is mail, and notes them.
     fn wait(&mut self, events: &mut Events, patience: Duration) -> io::Result<()> {
         let mailbox = self.mailboxes.of(self.worker.index);
-        let patience = if mailbox.fall_asleep() { patience } else { Duration::ZERO };
+        let patience = if !self.links.has_input() && mailbox.fall_asleep() {
+            patience
+        } else {
+            Duration::ZERO
+        };
         let polled = self.poll.poll(events, Some(patience));
         mailbox.stay_awake();
         match polled {
@@ -168,6 +183,7 @@ impl EventLoop {
         for event in &*events {
             self.on_event(event);
         }
+        self.read_links();
         Ok(())
     }
 
@@ -179,7 +195,9 @@ impl EventLoop {
         let is_owed = |it: &Connection| it.is_waiting() || (managed && it.is_at_work());
         self.dismiss_peers();
         let owes = |(_, it): (usize, &Connection)| is_owed(it) && !it.is_write_blocked();
-        while self.connections.iter().any(owes) && begun.elapsed() < LAST_REPLIES_MAX {
+        while (self.connections.iter().any(owes) || self.links.has_output())
+            && begun.elapsed() < LAST_REPLIES_MAX
+        {
             self.wait(events, LAST_REPLIES_TICK)?;
             self.on_durable();
             self.run_turn();
@@ -208,28 +226,45 @@ impl EventLoop {
             return;
         }
         let key = event.token().0;
-        if key & UPSTREAM != 0 {
-            return self.on_upstream_event(key & !UPSTREAM, event);
+        if key & LINK != 0 {
+            return self.links.on_event(key & !LINK, event);
         }
-        let Some(connection) = self.connections.get_mut(key) else { return };
-        // What came before the end may be read in part; the socket will not tell again.
-        connection.peer_ended |= event.is_read_closed() || event.is_error();
-        connection.reads_on |= connection.peer_ended;
-        if event.is_writable() && connection.on_writable() {
+        if event.is_writable() {
+            self.on_writable(key);
+        }
+        if event.is_read_closed() || event.is_error() {
+            self.on_ended(key);
+        } else if event.is_readable() {
+            self.on_readable(key);
+        }
+    }
+
+    fn on_writable(&mut self, key: usize) {
+        if let Some(connection) = self.connections.get_mut(key)
+            && connection.on_writable()
+        {
             connection.enlist(key, &mut self.flush);
         }
-        if (event.is_readable() || event.is_read_closed() || event.is_error())
-            && !connection.in_ready_list
+    }
+
+    fn on_readable(&mut self, key: usize) {
+        if let Some(connection) = self.connections.get_mut(key)
+            && !std::mem::replace(&mut connection.in_ready_list, true)
         {
-            connection.in_ready_list = true;
             self.ready.push(key);
         }
-        if connection.peer_ended {
-            // Before any command of this turn can hand it an element.
-            connection.session.interrupt_wait();
-            connection.cancel_forwarded(wall_ms());
-            self.rouse(key);
-        }
+    }
+
+    /// The peer will send nothing more.
+    fn on_ended(&mut self, key: usize) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        // No further event will come, so the connection is read to its end.
+        (connection.peer_ended, connection.reads_on) = (true, true);
+        // Before any command of this turn can hand it an element.
+        connection.session.interrupt_wait();
+        connection.cancel_forwarded(wall_ms());
+        self.on_readable(key);
+        self.rouse(key);
     }
 
     fn run_turn(&mut self) {
@@ -360,9 +395,11 @@ impl EventLoop {
         self.sleepers.remove(key, &connection.session);
         self.worker.close(&mut connection.session);
         connection.transport.say_goodbye();
-        let _ = self.poll.registry().deregister(connection.transport.stream_mut());
         self.worker.node.clients.remove(connection.session.address.id);
-        self.worker.node.client_counts.on_close(self.worker.index);
+        if !connection.transport.is_forwarded() {
+            let _ = self.poll.registry().deregister(connection.transport.stream_mut());
+            self.worker.node.client_counts.on_close(self.worker.index);
+        }
     }
 
     /// Takes freed slots out of every list, before a new connection can take them.
@@ -383,7 +420,12 @@ impl EventLoop {
                 Message::Accepted(transport) => self.accept(transport),
                 Message::Stop => self.stopping = true,
                 Message::Mail(mail) => self.on_mail(mail),
-                Message::Resolved(host, ip) => self.on_resolved(host, ip),
+                Message::Dialed(id, result) => {
+                    self.links.on_connected(id, result, self.poll.registry())
+                }
+                Message::Linked { stream, client_port } => {
+                    self.links.on_accepted(stream, client_port, self.poll.registry())
+                }
             }
         }
     }

@@ -46,11 +46,12 @@ impl EventLoop {
             }
         }
         self.flush = flush;
+        self.links.write();
         self.count_traffic(sent_bytes);
         if self.freed {
             self.forget_freed();
         }
-        if !self.waiting.is_empty() || !self.parked.is_empty() {
+        if !self.waiting.is_empty() || !self.parked.is_empty() || self.bus.is_waiting {
             let mailbox = self.mailboxes.of(self.worker.index);
             mailbox.expect_durable();
             if released.is_outdated(&node)

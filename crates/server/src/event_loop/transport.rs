@@ -7,6 +7,7 @@
 //! when writing does, the socket will tell when it takes more.
 
 mod memcache;
+mod stream;
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
@@ -15,6 +16,7 @@ use rustls::Connection;
 use trefoil_memcache::Gateway;
 
 use memcache::Memcache;
+pub(super) use stream::{SharedMux, Stream};
 
 /// Plain bytes that TLS may hold back while the socket takes nothing.
 const TLS_BUFFER_BYTES: usize = 64 << 10;
@@ -27,6 +29,8 @@ pub(crate) enum Transport {
     Tls(Box<Tls>),
     /// memcached's protocols over one of the others.
     Memcache(Box<Memcache>),
+    /// A stream of a forwarding link. It has no socket of its own.
+    Forwarded(Box<Stream>),
 }
 
 /// TLS over a socket.
@@ -54,11 +58,16 @@ impl Transport {
         }
     }
 
+    pub(super) fn is_forwarded(&self) -> bool {
+        matches!(self, Transport::Forwarded(_))
+    }
+
     pub(crate) fn stream_mut(&mut self) -> &mut TcpStream {
         match self {
             Transport::Plain(stream) => stream,
             Transport::Tls(tls) => &mut tls.stream,
             Transport::Memcache(memcache) => memcache.inner.stream_mut(),
+            Transport::Forwarded(_) => unreachable!("a forwarded stream has no socket"),
         }
     }
 
@@ -68,13 +77,14 @@ impl Transport {
             Transport::Plain(stream) => stream,
             Transport::Tls(tls) => tls.stream,
             Transport::Memcache(memcache) => memcache.inner.into_stream(),
+            Transport::Forwarded(_) => unreachable!("a forwarded stream has no socket"),
         }
     }
 
     /// Whether a read that got less than it asked for says nothing about what is left.
     pub(super) fn reads_in_pieces(&self) -> bool {
         match self {
-            Transport::Plain(_) => false,
+            Transport::Plain(_) | Transport::Forwarded(_) => false,
             Transport::Tls(_) => true,
             Transport::Memcache(memcache) => memcache.inner.reads_in_pieces(),
         }
@@ -83,7 +93,7 @@ impl Transport {
     /// Whether the peer has still to prove that it speaks TLS.
     pub(crate) fn is_handshaking(&self) -> bool {
         match self {
-            Transport::Plain(_) => false,
+            Transport::Plain(_) | Transport::Forwarded(_) => false,
             Transport::Tls(tls) => tls.session.is_handshaking(),
             Transport::Memcache(memcache) => memcache.inner.is_handshaking(),
         }
@@ -92,7 +102,7 @@ impl Transport {
     /// Whether something was written that the socket has not taken.
     pub(crate) fn holds_back(&self) -> bool {
         match self {
-            Transport::Plain(_) => false,
+            Transport::Plain(_) | Transport::Forwarded(_) => false,
             Transport::Tls(tls) => tls.session.wants_write(),
             Transport::Memcache(memcache) => memcache.holds_back(),
         }
@@ -101,7 +111,7 @@ impl Transport {
     /// Hands the socket what is held back, as far as it takes it.
     pub(crate) fn push(&mut self) -> io::Result<()> {
         match self {
-            Transport::Plain(_) => Ok(()),
+            Transport::Plain(_) | Transport::Forwarded(_) => Ok(()),
             Transport::Tls(tls) => tls.push(),
             Transport::Memcache(memcache) => memcache.push(),
         }
@@ -124,6 +134,7 @@ impl Transport {
             Transport::Plain(stream) => stream.read(room),
             Transport::Tls(tls) => tls.read(room),
             Transport::Memcache(memcache) => memcache.read(room),
+            Transport::Forwarded(stream) => stream.read(room),
         }
     }
 
@@ -133,6 +144,7 @@ impl Transport {
             Transport::Plain(stream) => stream.write(bytes),
             Transport::Tls(tls) => tls.write(bytes),
             Transport::Memcache(memcache) => memcache.write(&[IoSlice::new(bytes)]),
+            Transport::Forwarded(stream) => stream.write(bytes),
         }
     }
 
@@ -140,9 +152,9 @@ impl Transport {
         match self {
             Transport::Plain(stream) => stream.write_vectored(slices),
             Transport::Memcache(memcache) => memcache.write(slices),
-            Transport::Tls(tls) => {
+            Transport::Tls(_) | Transport::Forwarded(_) => {
                 let first = slices.iter().find(|slice| !slice.is_empty());
-                first.map_or(Ok(0), |slice| tls.write(slice))
+                first.map_or(Ok(0), |slice| self.write(slice))
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Checks that forwarded commands would work, by connecting the way they do.
 //!
-//! A healthy replication link doesn't prove it: forwarding uses another port and another password,
-//! and the leader may be refusing writes.
+//! A healthy replication link doesn't prove it: the target may refuse new connections, this
+//! node's users, or writes.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -50,7 +50,7 @@ fn probe_leader(node: &Node) -> Result<(), String> {
     let leader = link.and_then(|it| Some(Home { node: it.node?, host: it.host, port: it.port }));
     let leader = leader.ok_or_else(|| NotReady::NoLeader.to_string())?;
     let failed = |error| failure(&leader, &error);
-    let mut client = NodeClient::connect(node, &leader, TIMEOUT).map_err(failed)?;
+    let mut client = NodeClient::connect(node, leader.node, TIMEOUT).map_err(failed)?;
     if node.settings.freshness.follower_writes() != FollowerWrites::Forward {
         return Ok(());
     }
@@ -66,7 +66,7 @@ fn probe_leader(node: &Node) -> Result<(), String> {
 fn probe_replicas(node: &Node) -> Result<(), String> {
     let mut result = Ok(());
     for home in node.regions.iter().flat_map(Regions::forwarding_targets).take(3) {
-        match NodeClient::connect(node, &home, TIMEOUT) {
+        match NodeClient::connect(node, home.node, TIMEOUT) {
             Ok(_) => return Ok(()),
             Err(error) => result = Err(failure(&home, &error)),
         }
@@ -76,8 +76,7 @@ fn probe_replicas(node: &Node) -> Result<(), String> {
 
 fn failure(to: &Home, error: &io::Error) -> String {
     format!(
-        "commands can't be forwarded to {}:{}: {error} (check that node, its client port and \
-         masterauth)",
+        "commands can't be forwarded to {}:{}: {error} (check that node and its peer port)",
         to.host, to.port
     )
 }

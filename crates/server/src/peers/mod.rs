@@ -226,6 +226,9 @@ impl Links {
                 }
             };
             let Some(link) = self.peers.on_dialled(&leader) else { continue };
+            if let Ok(address) = stream.peer_addr() {
+                self.connector.set_leader_address(&leader.host, address);
+            }
             let added = self
                 .connector
                 .wrap_dialed(stream, &leader.host)

@@ -18,6 +18,7 @@ use crate::clock::uptime_ms;
 use crate::front::Listener;
 use crate::http::Http;
 use crate::threads::{Wiring, join, run_long_calls, spawn, start_workers};
+use crate::transport::Connector;
 
 /// Runs the node until it is told to stop.
 pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
@@ -41,7 +42,8 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
 
     let shared = Arc::clone(&node);
     let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
-    let workers = start_workers(&node, wiring.polls, &wiring.mailboxes)?;
+    let connector = Connector::new(&node.settings, identity, None, None);
+    let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let (acceptor, stop_accepting) = open(&node, listeners, &http, &wiring.mailboxes)?;
     wait_for_stop(signals)?;

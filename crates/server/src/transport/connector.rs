@@ -10,6 +10,7 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use trefoil_clock::{Identity, NodeId};
 use trefoil_config::settings::Settings;
+use trefoil_node::auth::Trust;
 use trefoil_wire::peer::{ClusterSecret, Greeting, Hello, LinkKind, PEER_VERSIONS, SecretState};
 
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
@@ -36,10 +37,11 @@ struct Shared {
     tls: Option<PeerTls>,
     handlers: Mutex<BTreeMap<LinkKind, Handler<PeerStream>>>,
     replication: OnceLock<Handler<Arrival>>,
+    leader_address: Mutex<Option<(String, SocketAddr)>>,
 }
 
 impl Connector {
-    pub(super) fn new(
+    pub(crate) fn new(
         settings: &Settings,
         identity: Identity,
         address: Option<SocketAddr>,
@@ -55,6 +57,7 @@ impl Connector {
             tls,
             handlers: Mutex::default(),
             replication: OnceLock::new(),
+            leader_address: Mutex::default(),
         }))
     }
 
@@ -76,6 +79,21 @@ impl Connector {
     /// Whether peers must prove who they are. Otherwise only loopback peers are accepted.
     pub(super) fn authenticates(&self) -> bool {
         self.0.secret.is_some() || self.0.tls.is_some()
+    }
+
+    /// How far a link's handshake proves that the other end belongs to the cluster.
+    pub(crate) fn trust(&self) -> Trust {
+        if self.authenticates() { Trust::Member } else { Trust::Unverified }
+    }
+
+    /// The host name and peer address at which replication last reached a leader.
+    pub(super) fn leader_address(&self) -> Option<(String, SocketAddr)> {
+        self.0.leader_address.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_leader_address(&self, host: &str, address: SocketAddr) {
+        *self.0.leader_address.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((host.to_owned(), address));
     }
 
     pub(super) fn sealer(&self) -> &Sealer {
@@ -113,11 +131,22 @@ impl Connector {
         address: SocketAddr,
         kind: LinkKind,
     ) -> Result<PeerStream, LinkError> {
+        self.dial_within(host, address, kind, HANDSHAKE_TIMEOUT)
+    }
+
+    /// Like [`Connector::dial`]. Connecting and the handshake may each take up to `timeout`.
+    pub(super) fn dial_within(
+        &self,
+        host: &str,
+        address: SocketAddr,
+        kind: LinkKind,
+        timeout: Duration,
+    ) -> Result<PeerStream, LinkError> {
         if !self.authenticates() && !super::announce::is_local(address.ip()) {
             let text = "connections between hosts need peer-secret or peer-tls-cert-file";
             return Err(LinkError::Refused(text.into()));
         }
-        let stream = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+        let stream = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT.min(timeout))?;
         stream.set_nonblocking(true)?;
         node_link::tune(&stream);
         let mut stream = TcpStream::from_std(stream);
@@ -127,7 +156,7 @@ impl Connector {
         let mut hello = Vec::new();
         let greeting = Greeting::dial_for(kind, self.hello(), self.0.secret.clone(), &mut hello);
         let mut handshake = Handshake::new(transport, greeting, hello);
-        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        let deadline = Instant::now() + timeout;
         loop {
             if let Some(peer) = handshake.advance()? {
                 poll.registry().deregister(handshake.transport.stream_mut())?;

@@ -164,7 +164,7 @@ impl Handshake {
 }
 
 /// Writes until the socket would block, and returns the number of bytes written.
-pub(super) fn write_some(transport: &mut Transport, bytes: &[u8]) -> io::Result<usize> {
+pub(crate) fn write_some(transport: &mut Transport, bytes: &[u8]) -> io::Result<usize> {
     // Frees room in the TLS buffer, which otherwise refuses bytes although the socket is writable.
     transport.push()?;
     let mut written = 0;

@@ -8,6 +8,7 @@ pub(crate) mod announce;
 mod connector;
 mod dialer;
 mod discovery;
+pub(crate) mod forward;
 mod framed;
 mod handshake;
 mod links;
@@ -24,7 +25,7 @@ pub(crate) use trefoil_wire::peer::LinkKind;
 
 pub(crate) use connector::{Connector, secret};
 pub(crate) use discovery::Discovery;
-pub(crate) use handshake::{Arrival, PeerStream, TLS_ALERT};
+pub(crate) use handshake::{Arrival, PeerStream, TLS_ALERT, write_some};
 pub(crate) use links::{Introduction, Received, Rejection};
 pub(crate) use listener::PeerListener;
 pub(crate) use network::Network;

@@ -6,6 +6,7 @@ mod failover;
 mod keys;
 mod members;
 mod nodes;
+mod placement;
 mod refused;
 mod slots;
 mod state;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
+use super::placement::Placement;
 use super::{LAST_SLOT, TELLS, known, topology};
 use crate::topology::{Seat, Topology, long_id};
 
@@ -13,8 +14,9 @@ pub(super) const NODES: Command<NodeHandler> = Command::new(
     |call| {
         let (topology, now_ms) = (topology(call), call.worker.writer.now_ms);
         let mut text = String::new();
-        for seat in &topology.seats {
-            text.push_str(&line(&topology, seat, now_ms));
+        let placement = Placement::of(call);
+        for seat in placement.as_ref().map_or(&topology.seats, |it| &it.seats) {
+            text.push_str(&line(&topology, placement.as_ref(), seat, now_ms));
             text.push('\n');
         }
         call.reply().verbatim(*b"txt", text.as_bytes());
@@ -46,7 +48,7 @@ fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Err(CommandError::Other("ERR The specified node is not a master"));
     }
     let lines: Vec<String> =
-        topology.followers().map(|seat| line(&topology, seat, now_ms)).collect();
+        topology.followers().map(|seat| line(&topology, None, seat, now_ms)).collect();
     let mut reply = call.reply();
     if lines.is_empty() {
         reply.empty_array();
@@ -88,8 +90,8 @@ pub(super) const LINKS: Command<NodeHandler> = Command::new(
     },
 );
 
-fn line(topology: &Topology, seat: &Seat, now_ms: u64) -> String {
-    let leads = topology.leader == Some(seat.node);
+fn line(topology: &Topology, placement: Option<&Placement>, seat: &Seat, now_ms: u64) -> String {
+    let leads = placement.is_some() || topology.leader == Some(seat.node);
     let is_own = seat.node == topology.own;
     let host = if seat.host.contains(':') && !seat.host.starts_with('[') {
         format!("[{}]", seat.host)
@@ -112,7 +114,11 @@ fn line(topology: &Topology, seat: &Seat, now_ms: u64) -> String {
         seat.peer_port,
         topology.epoch.0,
     );
-    if leads {
+    if let Some(placement) = placement {
+        for slots in placement.slots_of(seat.node) {
+            let _infallible = write!(line, " {}-{}", slots.start(), slots.end());
+        }
+    } else if leads {
         let _infallible = write!(line, " 0-{LAST_SLOT}");
     }
     line

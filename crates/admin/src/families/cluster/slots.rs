@@ -1,11 +1,15 @@
-//! CLUSTER SLOTS and SHARDS: one shard that has all slots.
+//! CLUSTER SLOTS and SHARDS: the shards of a leaderless cluster with `n`, or else one shard with all slots.
 
+use std::ops::RangeInclusive;
+
+use trefoil_clock::NodeId;
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Reply;
 
+use super::placement::Placement;
 use super::{LAST_SLOT, TELLS, topology};
-use crate::topology::{Seat, Topology, long_id};
+use crate::topology::{Seat, long_id};
 
 pub(super) const SLOTS: Command<NodeHandler> = Command::new(
     Spec { name: "slots", summary: "Lists slot ranges and their nodes.", ..TELLS },
@@ -14,18 +18,34 @@ pub(super) const SLOTS: Command<NodeHandler> = Command::new(
 
 /// Whoever does not answer is no use to who asks; a leader that does not is shown until there is another.
 fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    if let Some(placement) = Placement::of(call) {
+        let mut reply = call.reply();
+        reply.array(placement.ranges.len());
+        for range in &placement.ranges {
+            // Clients give each node one role. A node that was listed as a replica of another range would
+            // be left out of commands for all masters, such as SCRIPT LOAD.
+            slot_range(&mut reply, &range.slots, &[&range.replicas[0]]);
+        }
+        return Ok(Flow::Continue);
+    }
     let topology = topology(call);
     let mut reply = call.reply();
     let Some(leader) = topology.leader() else {
         reply.empty_array();
         return Ok(Flow::Continue);
     };
-    let replicas: Vec<&Seat> = topology.followers().filter(|seat| !seat.is_down).collect();
+    let replicas = topology.followers().filter(|seat| !seat.is_down);
+    let seats: Vec<&Seat> = std::iter::once(leader).chain(replicas).collect();
     reply.array(1);
-    reply.array(3 + replicas.len());
-    reply.integer(0);
-    reply.integer(i64::from(LAST_SLOT));
-    for seat in std::iter::once(leader).chain(replicas) {
+    slot_range(&mut reply, &(0..=LAST_SLOT), &seats);
+    Ok(Flow::Continue)
+}
+
+fn slot_range(reply: &mut Reply<'_>, slots: &RangeInclusive<u16>, seats: &[&Seat]) {
+    reply.array(2 + seats.len());
+    reply.integer(i64::from(*slots.start()));
+    reply.integer(i64::from(*slots.end()));
+    for seat in seats {
         reply.array(4);
         reply.bulk(seat.host.as_bytes());
         reply.integer(i64::from(seat.port));
@@ -33,7 +53,6 @@ fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         // What else could be known of its addresses.
         reply.map(0);
     }
-    Ok(Flow::Continue)
 }
 
 pub(super) const SHARDS: Command<NodeHandler> = Command::new(
@@ -44,6 +63,10 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         ..TELLS
     },
     |call| {
+        if let Some(placement) = Placement::of(call) {
+            placed_shards(&mut call.reply(), &placement);
+            return Ok(Flow::Continue);
+        }
         let is_tls = call.worker.node.is_tls_client(call.session.record.local);
         let topology = topology(call);
         let mut reply = call.reply();
@@ -60,14 +83,30 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
         reply.bulk(b"nodes");
         reply.array(topology.seats.len());
         for seat in &topology.seats {
-            shard_node(&mut reply, &topology, seat, is_tls.then_some(seat.port));
+            shard_node(&mut reply, topology.leader, seat, is_tls.then_some(seat.port));
         }
         Ok(Flow::Continue)
     },
 );
 
-fn shard_node(reply: &mut Reply<'_>, topology: &Topology, seat: &Seat, tls_port: Option<u16>) {
-    let leads = topology.leader == Some(seat.node);
+fn placed_shards(reply: &mut Reply<'_>, placement: &Placement) {
+    reply.array(placement.ranges.len());
+    for range in &placement.ranges {
+        reply.map(2);
+        reply.bulk(b"slots");
+        reply.array(2);
+        reply.integer(i64::from(*range.slots.start()));
+        reply.integer(i64::from(*range.slots.end()));
+        reply.bulk(b"nodes");
+        reply.array(range.replicas.len());
+        for seat in &range.replicas {
+            shard_node(reply, Some(range.replicas[0].node), seat, None);
+        }
+    }
+}
+
+fn shard_node(reply: &mut Reply<'_>, master: Option<NodeId>, seat: &Seat, tls_port: Option<u16>) {
+    let leads = master == Some(seat.node);
     reply.map(7 + usize::from(tls_port.is_some()));
     reply.bulk(b"id");
     reply.bulk(long_id(seat.node).as_bytes());

@@ -7,6 +7,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::data_dir::SHARD;
 use trefoil_store::slot::SLOTS;
 
+use super::placement::Placement;
 use super::{CHANGES, TELLS, topology};
 use crate::topology::long_id;
 
@@ -21,7 +22,16 @@ pub(super) const INFO: Command<NodeHandler> = Command::new(
 );
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let topology = topology(call);
+    let mut topology = topology(call);
+    let mut masters = usize::from(topology.leader().is_some());
+    if let Some(placement) = Placement::of(call) {
+        masters = placement
+            .seats
+            .iter()
+            .filter(|it| placement.slots_of(it.node).next().is_some())
+            .count();
+        topology.seats = placement.seats;
+    }
     let assigned = if topology.leader().is_some() { SLOTS } else { 0 };
     let well = if topology.is_well() { assigned } else { 0 };
     let down = topology.seats.iter().filter(|seat| seat.is_down).count();
@@ -39,7 +49,7 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     line("cluster_voting_nodes_pfail", 0);
     line("cluster_voting_nodes_fail", leaders_down as u64);
     line("cluster_known_nodes", topology.seats.len() as u64);
-    line("cluster_size", u64::from(assigned > 0));
+    line("cluster_size", masters as u64);
     line("cluster_current_epoch", topology.epoch.0);
     line("cluster_my_epoch", topology.epoch.0);
     line("cluster_stats_messages_sent", 0);

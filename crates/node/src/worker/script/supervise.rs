@@ -108,6 +108,7 @@ impl Worker {
         if self.node.special.load(Relaxed) & Replica::BUSY == 0
             || entry.spec.flags.has(Flags::ALLOW_BUSY)
             || session.is_peer()
+            || session.relay().is_some()
             || entry.full_name == "session|leader"
         {
             return None;

@@ -1,11 +1,9 @@
 //! Cancels a forwarded blocking command when its client disconnects or CLIENT UNBLOCK names it.
 //!
-//! The forwarding connection is half-closed. The other node then ends the wait as if it had timed
+//! The forwarding stream is half-closed. The other node then ends the wait as if it had timed
 //! out, and still replies. So an element that was popped just before is delivered, not lost.
 //!
 //! Invariant: no command is forwarded after a blocking one until that one has been answered.
-
-use std::net::Shutdown;
 
 use trefoil_node::clients::Wait;
 use trefoil_node::session::{ForwardedRequest, Session, Waiting};
@@ -13,7 +11,7 @@ use trefoil_wire::resp::Reply;
 
 use super::super::connection::Connection;
 use super::scan::Outcome;
-use super::{State, Upstream, What};
+use super::{Upstream, What};
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -27,7 +25,8 @@ pub(super) struct Blocked {
     _guard: Waiting,
     /// Why it was cancelled and when, in Unix milliseconds.
     cancelled: Option<(Cancel, u64)>,
-    is_half_closed: bool,
+    /// The lane, once it has been half-closed.
+    half_closed: Option<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +40,7 @@ pub(super) enum Cancel {
 
 impl Blocked {
     pub(super) fn new(guard: Waiting) -> Blocked {
-        Blocked { _guard: guard, cancelled: None, is_half_closed: false }
+        Blocked { _guard: guard, cancelled: None, half_closed: None }
     }
 }
 
@@ -53,7 +52,8 @@ impl Upstream {
     /// Whether a cancelled command is stuck behind a connection that doesn't come up.
     pub(super) fn is_cancel_overdue(&self, now_ms: u64) -> bool {
         let cancelled = self.blocked.as_ref().and_then(|blocked| blocked.cancelled);
-        self.state != State::Up && cancelled.is_some_and(|(_, at)| now_ms >= at + UNSENT_MS_MAX)
+        self.expected.front().is_some_and(|first| self.lanes[first.lane].written == 0)
+            && cancelled.is_some_and(|(_, at)| now_ms >= at + UNSENT_MS_MAX)
     }
 
     /// Handles a reply that arrived in one piece. Returns true if it only reports the cancellation
@@ -77,9 +77,10 @@ impl Upstream {
 
     /// Unblocks the client once all replies have arrived. A half-closed connection is dropped.
     pub(super) fn end_blocking(&mut self, session: &mut Session) {
-        if self.expected.is_empty() && self.blocked.take().is_some_and(|it| it.is_half_closed) {
-            self.disconnect();
-            session.on_leader_lost();
+        if self.expected.is_empty()
+            && let Some(lane) = self.blocked.take().and_then(|it| it.half_closed)
+        {
+            self.reset_lane(lane, session);
         }
     }
 }
@@ -100,12 +101,12 @@ impl Connection {
             // The forwarding timeout applies from now on.
             upstream.expected.iter_mut().for_each(|expected| expected.since_ms = now_ms);
         }
-        let is_sent = upstream.state == State::Up && upstream.head == upstream.output.len();
-        if let Some(stream) = upstream.stream.as_ref().filter(|_| is_sent)
-            && !std::mem::replace(&mut blocked.is_half_closed, true)
+        let Some(last) = upstream.expected.back() else { return };
+        let lane = &upstream.lanes[last.lane];
+        if let Some(stream) = lane.stream.as_ref().filter(|_| lane.written == lane.end())
+            && blocked.half_closed.replace(last.lane).is_none()
         {
-            // If this fails, the connection is broken, which the next read reports.
-            let _ = stream.shutdown(Shutdown::Write);
+            stream.finish();
         }
     }
 

@@ -1,16 +1,17 @@
-//! What becomes of commands at the leader when the connection to it is of no use any more.
+//! Settles the commands of a lane that has failed.
 //!
-//! Invariants: each is answered exactly once, or is run again; what may have changed data is never run
-//! again; replies keep the order of the commands, so that what is run again comes last.
+//! Invariants: each command is answered once or run again; a command that may have changed data is
+//! never run again; neither is an earlier command of its lane, which could then see that change.
 
-use trefoil_clock::Position;
+use trefoil_clock::{Position, Shards};
 use trefoil_node::node::Node;
-use trefoil_node::session::{ForwardedRequest, Silence};
+use trefoil_node::session::{ForwardedRequest, Session, Silence};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Parser, Reply};
 
 use super::super::connection::Connection;
-use super::{Expected, Running, State, Upstream, What};
+use super::cancel::Cancel;
+use super::{Expected, Incoming, Split, Target, Upstream, What};
 
 const UNKNOWN: &str = "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been \
      executed";
@@ -63,6 +64,23 @@ fn fates(commands: &[(Stage, bool)], tries_again: bool) -> Vec<Disposition> {
 }
 
 impl Loss {
+    /// Classifies the reason for which a stream was closed. Wrong credentials stay wrong.
+    pub(super) fn of_close(reason: String) -> Loss {
+        let is_final = ["NOAUTH", "WRONGPASS", "ERR"].iter().any(|code| reason.starts_with(code));
+        if is_final { Loss::Hopeless(reason) } else { Loss::Gone(reason) }
+    }
+
+    /// The error for a command that has not run and is not retried.
+    fn error(&self, forwarded: &ForwardedRequest) -> String {
+        let abort = if forwarded.queue.is_some() {
+            "EXECABORT Transaction discarded because of: "
+        } else {
+            ""
+        };
+        let whom = if forwarded.home.is_some() { "replica" } else { "leader" };
+        format!("{abort}MASTERDOWN cannot forward to the {whom}: {}", self.why())
+    }
+
     fn is_refusal(&self) -> bool {
         matches!(self, Loss::Refused(_))
     }
@@ -86,100 +104,147 @@ pub(in crate::event_loop) struct GivenUp {
 }
 
 impl Upstream {
+    /// How far an unanswered command has come, given that the oldest one's lane has failed.
     fn stage(&self, expected: &Expected, loss: &Loss) -> Stage {
-        if loss.is_refusal() || expected.end > self.written() { Stage::Undone } else { Stage::Sent }
+        let is_refused = loss.is_refusal() && expected.lane == self.expected[0].lane;
+        let is_unsent = expected.range.end > self.lanes[expected.lane].written;
+        if is_refused || is_unsent { Stage::Undone } else { Stage::Sent }
     }
 
-    /// The commands of the client that are not settled, each with how far it has come and its frame.
-    fn unsettled(&mut self, loss: &Loss) -> Vec<(Stage, ForwardedRequest, Vec<u8>)> {
-        let answered = std::mem::take(&mut self.answered);
-        let expected = std::mem::take(&mut self.expected);
-        let stages: Vec<Stage> = answered
-            .iter()
-            .map(|_| Stage::Answered)
-            .chain(expected.iter().map(|expected| self.stage(expected, loss)))
-            .collect();
+    /// Removes all unsettled commands and resets their lanes.
+    fn take_unsettled(
+        &mut self,
+        loss: &Loss,
+        session: &mut Session,
+    ) -> Vec<(Stage, ForwardedRequest, Vec<u8>)> {
+        let mut stages = vec![Stage::Answered; self.answered.len()];
+        stages.extend(self.expected.iter().map(|expected| self.stage(expected, loss)));
         let mut commands = Vec::new();
-        for (stage, expected) in stages.into_iter().zip(answered.into_iter().chain(expected)) {
-            let (start, end) = (expected.start - self.base, expected.end - self.base);
+        if let Some(Split { gather, forwarded, frame }) = self.split.take().map(|it| *it) {
+            let is_undone = !gather.has_begun() && !stages.contains(&Stage::Sent);
+            commands.push((if is_undone { Stage::Undone } else { Stage::Sent }, forwarded, frame));
+        }
+        for (stage, expected) in
+            stages.into_iter().zip(self.answered.drain(..).chain(self.expected.drain(..)))
+        {
             if let What::Reply(forwarded) = expected.what {
                 commands.push((
                     stage,
                     forwarded,
-                    self.output[start as usize..end as usize].to_vec(),
+                    self.lanes[expected.lane].bytes(&expected.range).to_vec(),
                 ));
             }
         }
-        if let Some(Running { spread, forwarded, frame }) = self.running.take() {
-            let is_undone = !spread.has_begun() && (loss.is_refusal() || self.head == 0);
-            commands.push((if is_undone { Stage::Undone } else { Stage::Sent }, forwarded, frame));
+        for at in 0..self.lanes.len() {
+            if !self.lanes[at].is_idle() {
+                self.reset_lane(at, session);
+            }
         }
+        (self.held, self.blocked, self.unasked) = (None, None, 0);
         commands
+    }
+
+    /// Other lanes have later commands, so the failed lane's can't go back into the client's input.
+    /// They keep their places, and a session on this node routes them again. Returns the number of
+    /// unknown outcomes.
+    fn reroute(&mut self, at: usize, loss: &Loss, tries_again: bool, session: &mut Session) -> u64 {
+        let stage = |expected: &Expected| match &expected.what {
+            What::Reply(forwarded) if expected.lane == at => {
+                Some((self.stage(expected, loss), forwarded.writes))
+            }
+            _ => None,
+        };
+        let stages: Vec<_> = self.expected.iter().filter_map(stage).collect();
+        let failed = self.reset_lane(at, session);
+        let mut fates =
+            fates(&stages, tries_again && failed.target != Target::Rerouted).into_iter();
+        self.lanes[at].target = Target::Rerouted;
+        self.is_draining = true;
+        let mut unknown = 0;
+        for expected in std::mem::take(&mut self.expected) {
+            if expected.lane != at || matches!(expected.what, What::Lost(_)) {
+                self.expected.push_back(expected);
+                continue;
+            }
+            let What::Reply(forwarded) = expected.what else { continue };
+            let fate = fates.next();
+            unknown += u64::from(fate == Some(Disposition::Unknown));
+            if fate == Some(Disposition::Again) {
+                self.set_context(at, session, Shards::NONE);
+                self.put(at, What::Reply(forwarded), |out| {
+                    out.extend_from_slice(failed.bytes(&expected.range))
+                });
+            } else if forwarded.heard {
+                let text = if fate == Some(Disposition::Failed) {
+                    loss.error(&forwarded)
+                } else {
+                    UNKNOWN.into()
+                };
+                self.expected.push_back(Expected { what: What::Lost(text), ..expected });
+            }
+        }
+        unknown
     }
 }
 
 impl Connection {
-    /// The connection to the leader is of no use any more: what waits for answers is told so, or put
-    /// back to be run again. Who has been shown half a reply is closed.
-    pub(in crate::event_loop) fn give_leader_up(
+    /// Gives up the lane of the oldest outstanding reply. A client that has already received part
+    /// of that reply is disconnected.
+    pub(super) fn on_lane_lost(
         &mut self,
+        upstream: &mut Upstream,
         loss: &Loss,
         node: &Node,
         now_ms: u64,
     ) -> GivenUp {
-        let Some(mut upstream) = self.upstream.take() else { return GivenUp::default() };
-        if let Loss::Refused(Some(position)) = loss
-            && upstream.home.is_none()
-        {
+        let Some(at) = upstream.expected.front().map(|first| first.lane) else {
+            return GivenUp::default();
+        };
+        if let (Loss::Refused(Some(position)), Target::Leader) = (loss, upstream.lanes[at].target) {
             self.session.on_leader_position(node, *position);
             upstream.settle();
         }
-        let begun_at = upstream.held.as_ref().map(|held| held.start).or(upstream.begun_at);
-        if let Some(start) = begun_at {
-            if self.out.sent() > start {
-                self.abort();
-            } else {
-                self.discard_output(start);
-            }
+        match upstream.held.as_ref().map(|held| held.start).or(upstream.reply.begun_at) {
+            Some(start) if self.out.sent() > start => self.abort(),
+            Some(start) => self.discard_output(start),
+            None => {}
         }
+        (upstream.reply, upstream.progress_ms) = (Incoming::default(), now_ms);
         if upstream.expected.iter().any(|it| matches!(it.what, What::Reads(_))) {
             self.session.on_untracked_read(None);
         }
-        let commands = upstream.unsettled(loss);
-        self.session.on_forwarded_lost(commands.len());
-        self.session.set_in_flight(0, 0);
-        self.session.on_leader_lost();
-        if commands.is_empty() {
-            return GivenUp::default();
-        }
-        if upstream.state != State::Up {
+        if upstream.lanes[at].written == 0 {
             self.session.on_connect_failed(now_ms.saturating_sub(upstream.used_ms));
         }
+        let cancel = upstream.cancelled();
         let tries_again = !matches!(loss, Loss::Hopeless(_))
             && !self.closing
-            && upstream.cancelled().is_none()
-            && upstream.to.is_none_or(|to| self.session.put_off(node, to, now_ms));
-        self.answer_or_retry(&upstream, commands, loss, tries_again)
+            && cancel.is_none()
+            && self.session.put_off(node, upstream.lanes[at].to, now_ms);
+        let is_interleaved =
+            upstream.split.is_none() && upstream.expected.iter().any(|it| it.lane != at);
+        if is_interleaved || upstream.is_draining {
+            let unknown = upstream.reroute(at, loss, tries_again, &mut self.session);
+            return GivenUp { unknown, again: false };
+        }
+        let commands = upstream.take_unsettled(loss, &mut self.session);
+        self.session.on_forwarded_lost(commands.len());
+        self.answer_or_retry(cancel, commands, loss, tries_again)
     }
 
     /// Answers each unsettled command with an error, or puts it back into the input.
     fn answer_or_retry(
         &mut self,
-        upstream: &Upstream,
+        cancel: Option<Cancel>,
         commands: Vec<(Stage, ForwardedRequest, Vec<u8>)>,
         loss: &Loss,
         tries_again: bool,
     ) -> GivenUp {
         let stages: Vec<_> =
             commands.iter().map(|(stage, forwarded, _)| (*stage, forwarded.writes)).collect();
-        let whom = match upstream.home {
-            None => "the leader",
-            Some(_) => "the replica",
-        };
         let (mut given_up, mut frames) = (GivenUp::default(), Vec::new());
         for (fate, (_, forwarded, frame)) in fates(&stages, tries_again).into_iter().zip(commands) {
-            let cancel =
-                upstream.cancelled().filter(|_| forwarded.patient && fate != Disposition::Unknown);
+            let cancel = cancel.filter(|_| forwarded.patient && fate != Disposition::Unknown);
             if let Some(cancel) = cancel {
                 self.answer_cancelled(&forwarded, cancel);
                 continue;
@@ -190,15 +255,7 @@ impl Connection {
                     given_up.unknown += 1;
                     self.tell_lost(&forwarded, UNKNOWN);
                 }
-                Disposition::Failed => {
-                    let code = if forwarded.queue.is_some() {
-                        "EXECABORT Transaction discarded because of: MASTERDOWN"
-                    } else {
-                        "MASTERDOWN"
-                    };
-                    let text = format!("{code} cannot forward to {whom}: {}", loss.why());
-                    self.tell_lost(&forwarded, &text);
-                }
+                Disposition::Failed => self.tell_lost(&forwarded, &loss.error(&forwarded)),
             }
         }
         if !frames.is_empty() {
@@ -214,6 +271,7 @@ impl Connection {
     fn tell_lost(&mut self, forwarded: &ForwardedRequest, text: &str) {
         if forwarded.heard {
             Reply::new(&mut self.out, self.session.protocol).error(text);
+            self.count_reply();
         }
     }
 

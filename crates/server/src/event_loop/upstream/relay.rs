@@ -1,4 +1,4 @@
-//! Replies of the leader on their way to the client.
+//! Passes the replies to forwarded commands on to the client, in request order.
 
 use trefoil_node::clients::Mark;
 use trefoil_node::node::Node;
@@ -10,8 +10,7 @@ use trefoil_wire::resp::client::{Value, decode};
 use super::super::connection::Connection;
 use super::loss::Loss;
 use super::scan::Outcome;
-use super::{Held, Running, State, Upstream, What};
-use crate::clock::wall_ms;
+use super::{Expected, Held, Split, Target, Upstream, What};
 
 /// The longest reply to a command that this node sends for itself.
 const OWN_BYTES_MAX: usize = 64 << 10;
@@ -20,43 +19,70 @@ const OWN_BYTES_MAX: usize = 64 << 10;
 const BUFFERED_BYTES_MAX: usize = 512 << 20;
 
 impl Upstream {
-    /// Takes bytes that came from the leader. An error: why it can't go on.
+    /// Relays replies until the oldest one is missing or the client is too slow. An error concerns
+    /// the lane of the oldest reply.
     pub(super) fn receive(
+        &mut self,
+        client: &mut Connection,
+        node: &Node,
+        now_ms: u64,
+    ) -> Result<(), Loss> {
+        while let Some(first) = self.expected.front().filter(|_| !self.is_paused(client)) {
+            if let What::Lost(text) = &first.what {
+                Reply::new(&mut client.out, client.session.protocol).error(text);
+                client.count_reply();
+                self.expected.pop_front();
+                continue;
+            }
+            let at = first.lane;
+            let Some(input) = self.lanes[at].take_input()? else { break };
+            self.progress_ms = now_ms;
+            let used = self.on_bytes(&input[self.lanes[at].consumed..], client, node)?;
+            let lane = &mut self.lanes[at];
+            lane.consumed += used;
+            if lane.consumed < input.len() {
+                lane.input = input;
+            }
+        }
+        if self.answered.is_empty() {
+            self.settle();
+        }
+        self.end_blocking(&mut client.session);
+        for at in 0..self.lanes.len() {
+            if self.lanes[at].is_idle() && !self.lanes[at].is_reusable() {
+                self.reset_lane(at, &mut client.session);
+            }
+        }
+        self.report(&mut client.session);
+        Ok(())
+    }
+
+    /// Whether the client must read first. Held replies can't drain until more has been received.
+    pub(super) fn is_paused(&self, client: &Connection) -> bool {
+        client.is_behind() && self.held.is_none()
+    }
+
+    /// Consumes bytes of the oldest reply, and returns their number.
+    fn on_bytes(
         &mut self,
         bytes: &[u8],
         client: &mut Connection,
         node: &Node,
-    ) -> Result<(), Loss> {
-        let mut rest = bytes;
-        while !rest.is_empty() {
-            let (used, outcome) = self.scan.feed(rest).map_err(|_| hopeless(MALFORMED))?;
-            let (piece, behind) = rest.split_at(used);
-            rest = behind;
-            let begins = !std::mem::replace(&mut self.within_reply, outcome.is_none());
-            let heard = match self.expected.front().map(|expected| &expected.what) {
-                Some(What::Reply(forwarded)) => Some(forwarded.heard),
-                Some(What::Queued | What::Token | What::Own | What::Part | What::Reads(_)) => None,
-                None if self.state == State::Up => {
-                    return Err(hopeless("it sent an unexpected reply"));
-                }
-                None => None,
-            };
-            match (self.state, heard) {
-                (State::Greeting(left), _) => self.on_greeting(left, piece, outcome)?,
-                (State::Up, Some(heard)) => {
-                    self.on_piece(piece, (begins, outcome), heard, client)?;
-                }
-                (State::Up, None) => {
-                    if let Some(value) = self.take_own(piece, outcome)? {
-                        self.on_own(value, client, node)?;
-                    }
-                }
-                _ => return Err(hopeless("it sent an unexpected reply")),
-            }
+    ) -> Result<usize, Loss> {
+        let (used, outcome) = self.reply.scan.feed(bytes).map_err(|_| hopeless(MALFORMED))?;
+        let begins = !std::mem::replace(&mut self.reply.has_begun, outcome.is_none());
+        if let What::Reply(forwarded) = &self.expected[0].what {
+            self.on_piece(&bytes[..used], (begins, outcome), forwarded.heard, client)?;
+        } else if let Some(value) = self.take_own(&bytes[..used], outcome)? {
+            self.on_own(value, client, node)?;
         }
-        self.end_blocking(&mut client.session);
-        self.tell(&mut client.session);
-        Ok(())
+        Ok(used)
+    }
+
+    fn pop_answered(&mut self) -> Option<Expected> {
+        let expected = self.expected.pop_front()?;
+        self.lanes[expected.lane].answered = expected.range.end;
+        Some(expected)
     }
 
     /// A piece of a reply for the client. An error may be for us: that nothing was done.
@@ -67,12 +93,12 @@ impl Upstream {
         heard: bool,
         client: &mut Connection,
     ) -> Result<(), Loss> {
-        if !self.own.is_empty() || (begins && piece.first() == Some(&b'-')) {
+        if !self.reply.own.is_empty() || (begins && piece.first() == Some(&b'-')) {
             self.collect(piece, BUFFERED_BYTES_MAX)?;
             if outcome.is_none() {
                 return Ok(());
             }
-            let whole = std::mem::take(&mut self.own);
+            let whole = std::mem::take(&mut self.reply.own);
             if let Some(refused) = refusal(&whole[1..]) {
                 return Err(refused);
             }
@@ -92,57 +118,35 @@ impl Upstream {
 
     fn on_replied(&mut self, outcome: Outcome, client: &mut Connection) {
         client.session.on_forward_succeeded();
-        let Some(expected) = self.expected.pop_front() else { return };
-        if let Some(next) = self.expected.front_mut().filter(|_| expected.since_ms == u64::MAX) {
-            // The time spent blocking doesn't count against the forwarding timeout.
-            next.since_ms = wall_ms();
-        }
+        let Some(expected) = self.pop_answered() else { return };
         let What::Reply(forwarded) = &expected.what else { return };
         if let (Outcome::Value, Some(db)) = (outcome, forwarded.selects) {
             client.session.select(db);
-            self.like.db = db;
+            self.lanes[expected.lane].context.db = db;
         }
-        if self.home.is_some() {
-            self.forget_settled();
-        } else if forwarded.heard && self.held.is_some() {
+        if forwarded.heard && self.held.is_some() {
             self.answered.push_back(expected);
         }
     }
 
-    fn on_greeting(
-        &mut self,
-        left: u8,
-        piece: &[u8],
-        outcome: Option<Outcome>,
-    ) -> Result<(), Loss> {
-        match self.take_own(piece, outcome)? {
-            None => {}
-            Some(Value::Error(text)) => {
-                let why = String::from_utf8_lossy(&text).into_owned();
-                // It may lead soon, or somebody else does; a wrong password stays wrong.
-                let passes = why.starts_with("MASTERDOWN") || why.starts_with("LOADING");
-                return Err(if passes { Loss::Gone(why) } else { Loss::Hopeless(why) });
-            }
-            Some(_) if left > 1 => self.state = State::Greeting(left - 1),
-            Some(_) => self.state = State::Up,
-        }
-        Ok(())
-    }
-
     fn collect(&mut self, piece: &[u8], bytes_max: usize) -> Result<(), Loss> {
-        self.own.extend_from_slice(piece);
-        if self.own.len() > bytes_max { Err(hopeless("its reply is too long")) } else { Ok(()) }
+        self.reply.own.extend_from_slice(piece);
+        if self.reply.own.len() > bytes_max {
+            Err(hopeless("its reply is too long"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Collects a reply for ourselves; returns it once it is whole.
     fn take_own(&mut self, piece: &[u8], end: Option<Outcome>) -> Result<Option<Value>, Loss> {
-        let is_part = self.running.is_some() && self.state == State::Up;
+        let is_part = self.split.is_some();
         self.collect(piece, if is_part { BUFFERED_BYTES_MAX } else { OWN_BYTES_MAX })?;
         if end.is_none() {
             return Ok(None);
         }
-        let decoded = decode(&self.own);
-        self.own.clear();
+        let decoded = decode(&self.reply.own);
+        self.reply.own.clear();
         match decoded {
             Ok(Some((value, _))) => Ok(Some(value)),
             _ => Err(hopeless(MALFORMED)),
@@ -155,16 +159,15 @@ impl Upstream {
         {
             return Err(refused);
         }
-        let what = self.expected.pop_front().map(|expected| expected.what);
-        if let (Some(What::Part), Some(running)) = (&what, &mut self.running) {
-            running.spread.on_answer(value);
-            self.forget_settled();
-            if !self.go_on(&mut client.session, self.used_ms) {
-                self.end_running(client);
+        if let (What::Part, Some(split)) = (&self.expected[0].what, &mut self.split) {
+            split.gather.on_answer(value);
+            self.pop_answered();
+            if self.expected.is_empty() {
+                self.end_split(client);
             }
             return Ok(());
         }
-        match (what, &value) {
+        match (self.expected.front().map(|expected| &expected.what), &value) {
             // EXEC says so itself.
             (Some(What::Queued), _) => {}
             (_, Value::Error(text)) => return Err(hopeless(&String::from_utf8_lossy(text))),
@@ -184,15 +187,16 @@ impl Upstream {
             }
             _ => {}
         }
+        self.pop_answered();
         Ok(())
     }
 
     /// All parts of a command were answered.
-    fn end_running(&mut self, client: &mut Connection) {
-        let Some(Running { spread, forwarded, .. }) = self.running.take() else { return };
+    fn end_split(&mut self, client: &mut Connection) {
+        let Some(Split { gather, forwarded, .. }) = self.split.take().map(|it| *it) else { return };
         client.session.on_forward_succeeded();
         if forwarded.heard {
-            spread.reply(&mut Reply::new(&mut client.out, client.session.protocol));
+            gather.reply(&mut Reply::new(&mut client.out, client.session.protocol));
             client.count_reply();
         }
     }
@@ -202,9 +206,9 @@ impl Upstream {
     fn pass_on(&mut self, piece: &[u8], is_end: bool, client: &mut Connection) {
         // Between the pieces of a reply there must be no message.
         if client.session.record.is_marked(Mark::PUBSUB) {
-            self.partial.extend_from_slice(piece);
+            self.reply.partial.extend_from_slice(piece);
             if is_end {
-                let whole = std::mem::take(&mut self.partial);
+                let whole = std::mem::take(&mut self.reply.partial);
                 self.append(&whole, is_end, client);
             }
             return;
@@ -214,17 +218,17 @@ impl Upstream {
 
     fn append(&mut self, piece: &[u8], is_end: bool, client: &mut Connection) {
         let from = client.out.position();
-        let start = *self.begun_at.get_or_insert(from);
+        let start = *self.reply.begun_at.get_or_insert(from);
         client.out.extend(piece);
         if !is_end {
             return;
         }
-        self.begun_at = None;
-        if !self.pushes.is_empty() {
-            client.out.extend(&std::mem::take(&mut self.pushes).into_bytes());
+        self.reply.begun_at = None;
+        if !self.reply.pushes.is_empty() {
+            client.out.extend(&std::mem::take(&mut self.reply.pushes).into_bytes());
         }
         client.count_reply();
-        if self.home.is_none() {
+        if self.lanes[self.expected[0].lane].target == Target::Leader {
             self.held.get_or_insert(Held { from, start });
         }
     }

@@ -35,6 +35,12 @@ pub(super) enum Outcome {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Malformed;
 
+impl Default for ReplyScan {
+    fn default() -> ReplyScan {
+        ReplyScan::new()
+    }
+}
+
 impl ReplyScan {
     pub(super) fn new() -> ReplyScan {
         ReplyScan { left: 1, at: At::Type, outcome: None }

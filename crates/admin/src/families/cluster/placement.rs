@@ -1,0 +1,87 @@
+//! The slot ranges of a leaderless cluster with `n`, as reported to cluster clients.
+
+use std::ops::RangeInclusive;
+
+use trefoil_clock::{Lsn, NodeId, RegionId, ShardId};
+use trefoil_node::worker::NodeCall;
+use trefoil_replica::regions::Regions;
+use trefoil_store::key::shard_of_slot;
+use trefoil_store::slot::SLOTS;
+
+use super::topology;
+use crate::topology::Seat;
+
+/// One shard's slots and replicas.
+pub(super) struct SlotRange {
+    pub(super) slots: RangeInclusive<u16>,
+    /// Never empty. Clients should use the first, which is reachable if any is.
+    pub(super) replicas: Vec<Seat>,
+}
+
+/// The members that this node has been connected to, and their shards.
+pub(super) struct Placement {
+    pub(super) seats: Vec<Seat>,
+    pub(super) ranges: Vec<SlotRange>,
+}
+
+impl Placement {
+    /// `None` if the data is not sharded. Also for a TLS client, because the other members' TLS
+    /// ports are unknown; this node then claims all slots and forwards.
+    pub(super) fn of(call: &NodeCall<'_>) -> Option<Placement> {
+        let node = &call.worker.node;
+        let regions = node.regions.as_ref().filter(|it| it.map().copies().is_some())?;
+        if node.is_tls_client(call.session.record.local) || !node.replication.is_leading() {
+            return None;
+        }
+        let topology = topology(call);
+        let own = topology.seat(topology.own)?;
+        let seat = |member| match member == regions.map().own() {
+            true => Some(own.clone()),
+            false => peer_seat(regions, member),
+        };
+        let range = |slots: &[u16]| {
+            let mut replicas: Vec<Seat> =
+                replicas_of(regions, shard_of_slot(slots[0])).filter_map(seat).collect();
+            replicas.sort_by_key(|seat| seat.is_down);
+            if replicas.is_empty() {
+                // Clients refuse a map with gaps, so this node answers for the shard.
+                replicas.push(own.clone());
+            }
+            SlotRange { slots: slots[0]..=slots[slots.len() - 1], replicas }
+        };
+        let slots: Vec<u16> = (0..SLOTS).collect();
+        let ranges =
+            slots.chunk_by(|a, b| shard_of_slot(*a) == shard_of_slot(*b)).map(range).collect();
+        let members = regions.map().all().filter(|member| !regions.map().is_gone(*member));
+        Some(Placement { seats: members.filter_map(seat).collect(), ranges })
+    }
+
+    /// The ranges for which clients should use `node`.
+    pub(super) fn slots_of(&self, node: NodeId) -> impl Iterator<Item = &RangeInclusive<u16>> {
+        self.ranges
+            .iter()
+            .filter(move |range| range.replicas[0].node == node)
+            .map(|range| &range.slots)
+    }
+}
+
+/// The members that serve a shard now, in the order of its preference list.
+fn replicas_of(regions: &Regions, shard: ShardId) -> impl Iterator<Item = RegionId> {
+    regions.map().order_of(shard).filter(move |&member| match member == regions.map().own() {
+        true => regions.quorum.served().has(shard),
+        false => regions.quorum.served_by(member).has(shard),
+    })
+}
+
+fn peer_seat(regions: &Regions, member: RegionId) -> Option<Seat> {
+    let home = regions.member_home(member)?;
+    Some(Seat {
+        node: home.node,
+        host: home.host.clone(),
+        port: home.port,
+        peer_port: regions.map().nodes(member).first().map_or(0, |(_, port)| *port),
+        is_down: !regions.link(member).is_up,
+        silent_ms: 0,
+        offset: Lsn::ZERO,
+    })
+}

@@ -1,0 +1,53 @@
+//! Decides which other nodes receive a published message.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_replica::outbox::{Kind, Posted};
+
+use crate::mail::Mail;
+use crate::node::Node;
+use crate::session::Relay;
+
+impl Node {
+    /// Delivers a client's message here and queues it for the rest of the cluster. `relay` is set if
+    /// the client is on another node. Returns the number of subscribers on this node.
+    pub fn broadcast(
+        &self,
+        kind: Kind,
+        channel: &[u8],
+        payload: &[u8],
+        relay: Option<Relay>,
+    ) -> usize {
+        let after = self.keyspace.sequencer().last_lsn();
+        let origin = match relay {
+            Some(Relay::Follower(node)) => Some(node),
+            Some(Relay::Peer) | None => None,
+        };
+        let posted = || Posted { kind, channel: channel.into(), payload: payload.into(), after };
+        if self.outbox.is_wanted() {
+            self.outbox.put_from(posted(), origin);
+            self.post.wake_peers();
+        }
+        let travels_on = match self.replication.is_leading() {
+            true => relay != Some(Relay::Peer) && self.publishes_to_peers(),
+            false => relay.is_none(),
+        };
+        if travels_on {
+            self.broadcasts.put(posted());
+            self.post.post(0, Mail::Wake);
+        }
+        self.hub.publish(&*self.post, kind, (channel, payload), after)
+    }
+
+    /// Whether messages go to the other members: always in leaderless mode, and between regions with
+    /// `publish-across-regions`.
+    #[must_use]
+    pub fn publishes_to_peers(&self) -> bool {
+        self.regions.as_ref().is_some_and(|regions| {
+            let quorums = self.quorums();
+            quorums.reads.max(quorums.writes) > 1
+                || regions.map().copies().is_some()
+                || self.settings.network.publish_across_regions.load(Relaxed)
+        })
+    }
+}

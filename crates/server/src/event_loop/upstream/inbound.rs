@@ -1,0 +1,95 @@
+//! The target's side: each accepted stream is a connection with a session of its own.
+//!
+//! Such connections use no descriptor and don't count against `maxclients`.
+
+use trefoil_clock::NodeId;
+use trefoil_node::auth::{self, Trust};
+use trefoil_node::session::{Relay, Restrictions, Session};
+use trefoil_wire::mux::Event;
+
+use super::links::{Activity, Origin};
+use crate::clock::wall_ms;
+use crate::event_loop::connection::Connection;
+use crate::event_loop::transport::Stream;
+use crate::event_loop::{EventLoop, Transport};
+use crate::transport::forward::{Purpose, StreamHeader};
+
+impl EventLoop {
+    /// Reads the links, and treats their streams' events like those of sockets.
+    pub(in crate::event_loop) fn read_links(&mut self) {
+        for Activity { mux, origin, events } in self.links.read() {
+            for event in events {
+                match (origin, event) {
+                    (None, event) => self.on_lane_event(&event),
+                    (Some(origin), Event::Opened(id, header)) => {
+                        self.accept_stream(mux.stream(id), origin, &header)
+                    }
+                    (Some(_), Event::Readable(key)) => self.on_readable(key),
+                    (Some(_), Event::Writable(key)) => self.on_writable(key),
+                    (Some(_), Event::Ended(key)) => {
+                        // Replies that were waiting for credit can now fail.
+                        self.on_writable(key);
+                        self.on_ended(key);
+                    }
+                }
+            }
+        }
+    }
+
+    fn accept_stream(&mut self, stream: Stream, origin: Origin, header: &[u8]) {
+        if !stream.is_quiet() {
+            return;
+        }
+        let (key, clients) = (self.connections.vacant_key(), &self.worker.node.clients);
+        let place = (self.worker.index as u32, key as u32);
+        let record = clients.register(place, origin.peer, origin.local, wall_ms());
+        let mut session = Session::new(record, Restrictions::default());
+        if let Err(reason) = self.start_session(&mut session, origin, header) {
+            clients.remove(session.address.id);
+            return stream.refuse(&reason);
+        }
+        stream.accept(key);
+        let transport = Transport::Forwarded(Box::new(stream));
+        self.connections.insert(Connection::new(transport, session, self.timers.now_s));
+    }
+
+    fn start_session(
+        &self,
+        session: &mut Session,
+        origin: Origin,
+        header: &[u8],
+    ) -> Result<(), String> {
+        const INVALID: &str = "ERR invalid stream header";
+        let node = &self.worker.node;
+        let header: StreamHeader = postcard::from_bytes(header).map_err(|_| INVALID)?;
+        auth::authenticate_stream(
+            &self.worker,
+            session,
+            &header.user,
+            &header.credential,
+            origin.trust,
+        )
+        .map_err(|error| error.text().to_string())?;
+        if self.stopping {
+            return Err("it is shutting down".into());
+        }
+        let role_generation = node.replication.role_generation();
+        let freshness = session.freshness.get_or_insert_default();
+        match header.purpose {
+            Purpose::Commands if self.worker.serves_peers() => {
+                freshness.peer_generation = Some(role_generation)
+            }
+            Purpose::Commands => return Err("it is not the leader".into()),
+            Purpose::MessagesFromFollower => {
+                session.routes().relay = Some(Relay::Follower(origin.node))
+            }
+            Purpose::MessagesFromPeer => session.routes().relay = Some(Relay::Peer),
+            Purpose::Reroute(failed) if origin.trust == Trust::SameNode => {
+                session.routes().is_sequential = true;
+                session.put_off(node, NodeId(failed), wall_ms());
+            }
+            Purpose::Reroute(_) => return Err(INVALID.into()),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! One client's stream to one node, with the commands that may have to be sent again.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+
+use trefoil_clock::{NodeId, Shards};
+use trefoil_wire::resp::Protocol;
+
+use super::loss::Loss;
+use crate::event_loop::transport::Stream;
+
+/// Settled bytes are removed from the buffer once there are this many.
+const COMPACT_BYTES: usize = 64 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Target {
+    /// This follower's leader, whose log position advances the client's session.
+    Leader,
+    /// A leaderless replica, which may be this node.
+    Replica,
+    /// A session on this node that finds other replicas for the commands of a failed lane.
+    Rerouted,
+}
+
+/// The settings that the remote session shares with the client's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Context {
+    pub(super) db: u8,
+    pub(super) protocol: Protocol,
+    /// CONSISTENCY R and W.
+    pub(super) quorums: [Option<&'static str>; 2],
+    /// Restricts keyspace scans, unless it is empty.
+    pub(super) within: Shards,
+}
+
+pub(super) struct Lane {
+    pub(super) to: NodeId,
+    pub(super) target: Target,
+    /// Opened when there is something to send.
+    pub(super) stream: Option<Stream>,
+    pub(super) context: Context,
+    /// Commands from offset `base` of the stream on.
+    pub(super) output: Vec<u8>,
+    base: u64,
+    /// The offset up to which the link has taken the commands. 0 until the stream is accepted.
+    pub(super) written: u64,
+    /// The offset up to which the commands have been answered.
+    pub(super) answered: u64,
+    /// Replies, of which the first `consumed` bytes have been relayed.
+    pub(super) input: Vec<u8>,
+    pub(super) consumed: usize,
+}
+
+impl Lane {
+    pub(super) fn new(to: NodeId, target: Target) -> Lane {
+        let context =
+            Context { db: 0, protocol: Protocol::Resp2, quorums: [None; 2], within: Shards::NONE };
+        Lane {
+            to,
+            target,
+            stream: None,
+            context,
+            output: Vec::new(),
+            base: 0,
+            written: 0,
+            answered: 0,
+            input: Vec::new(),
+            consumed: 0,
+        }
+    }
+
+    /// The offset after the last command.
+    pub(super) fn end(&self) -> u64 {
+        self.base + self.output.len() as u64
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.answered == self.end()
+    }
+
+    /// Whether an idle lane can take more commands.
+    pub(super) fn is_reusable(&self) -> bool {
+        self.target != Target::Rerouted
+            && self.input.is_empty()
+            && self.stream.as_ref().is_none_or(Stream::is_quiet)
+    }
+
+    pub(super) fn bytes(&self, range: &Range<u64>) -> &[u8] {
+        &self.output[(range.start - self.base) as usize..(range.end - self.base) as usize]
+    }
+
+    /// Drops the commands that have been answered.
+    pub(super) fn compact(&mut self) {
+        let len = (self.answered.min(self.written) - self.base) as usize;
+        if len == self.output.len() || len >= COMPACT_BYTES {
+            self.output.drain(..len);
+            self.base += len as u64;
+        }
+        if self.output.is_empty() && self.output.capacity() > COMPACT_BYTES {
+            self.output = Vec::new();
+        }
+    }
+
+    /// Sends as much as the stream has credit for. A failure shows when the lane is read.
+    pub(super) fn write(&mut self) {
+        if let Some(stream) = &self.stream {
+            self.written +=
+                stream.write(self.bytes(&(self.written..self.end()))).unwrap_or(0) as u64;
+        }
+    }
+
+    /// Takes the reply bytes that have arrived, if any. The caller puts back what it doesn't use.
+    pub(super) fn take_input(&mut self) -> Result<Option<Vec<u8>>, Loss> {
+        if !self.input.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.input)));
+        }
+        self.consumed = 0;
+        match self.stream.as_ref().map(Stream::take).transpose() {
+            Ok(Some(bytes)) if bytes.is_empty() => {
+                Err(Loss::Gone("it has ended the stream".into()))
+            }
+            Ok(bytes) => Ok(bytes),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(Loss::of_close(error.to_string())),
+        }
+    }
+}

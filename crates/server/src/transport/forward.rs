@@ -1,0 +1,77 @@
+//! Opens forwarding links, and defines the header of their streams (docs/formats/forward.md).
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::NodeId;
+use trefoil_node::auth::Credential;
+use trefoil_node::node::Node;
+
+use super::{Connector, LinkKind, PeerStream};
+
+/// The kind of session that a stream starts on the target node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// Runs commands on the target, or refuses them with NOTDONE.
+    Commands,
+    /// Carries messages that were published on a follower of the target.
+    MessagesFromFollower,
+    /// Carries messages that were published on another leaderless node or in another region.
+    MessagesFromPeer,
+    /// Routes commands again that the node with this id did not run. Loopback only.
+    Reroute(u128),
+}
+
+/// The first frame of a stream.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StreamHeader {
+    pub(crate) purpose: Purpose,
+    pub(crate) user: Vec<u8>,
+    #[serde(with = "CredentialFormat")]
+    pub(crate) credential: Credential,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Credential")]
+enum CredentialFormat {
+    Link,
+    Proof(Vec<u8>),
+    Password(Vec<u8>),
+}
+
+impl StreamHeader {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, Vec::new()).expect("a vector takes any header")
+    }
+}
+
+/// Connects to the peer port at which replication reaches node `to`. Blocks.
+pub(crate) fn dial(
+    connector: &Connector,
+    node: &Node,
+    to: NodeId,
+    timeout: Duration,
+) -> Result<PeerStream, String> {
+    let mut failure = "its peer address is not known".to_owned();
+    for (host, address) in addresses(connector, node, to) {
+        failure = match connector.dial_within(&host, address, LinkKind::Forward, timeout) {
+            Ok(stream) if stream.peer.node == to => return Ok(stream),
+            Ok(_) => format!("{address} belongs to another node"),
+            Err(error) => format!("{address}: {error}"),
+        };
+    }
+    Err(failure)
+}
+
+fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, SocketAddr)> {
+    if node.replication.leader().is_some_and(|leader| leader.node == Some(to)) {
+        return connector.leader_address().into_iter().collect();
+    }
+    let names = node.regions.iter().flat_map(|regions| regions.peer_addresses(to));
+    let resolve = |(host, port): (String, u16)| {
+        let found = (host.as_str(), port).to_socket_addrs().unwrap_or_default();
+        found.map(move |address| (host.clone(), address))
+    };
+    names.flat_map(resolve).collect()
+}

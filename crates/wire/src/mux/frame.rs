@@ -1,0 +1,49 @@
+//! The frame format, which docs/formats/forward.md describes.
+
+use super::{ProtocolError, StreamId};
+
+pub(super) const PAYLOAD_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    Open = 1,
+    Data = 2,
+    Credit = 3,
+    Finish = 4,
+    Close = 5,
+}
+
+pub(super) struct Frame<'a> {
+    pub(super) kind: Kind,
+    pub(super) id: StreamId,
+    pub(super) payload: &'a [u8],
+}
+
+/// Appends a frame. The payload is cut off at the limit.
+pub(super) fn encode(out: &mut Vec<u8>, kind: Kind, id: StreamId, payload: &[u8]) {
+    let payload = &payload[..payload.len().min(PAYLOAD_BYTES_MAX)];
+    out.push(kind as u8);
+    out.extend_from_slice(&id.0.to_le_bytes());
+    out.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+    out.extend_from_slice(payload);
+}
+
+/// Returns the first frame and the bytes after it, or `None` if it is incomplete.
+pub(super) fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, &[u8])>, ProtocolError> {
+    let Some((kind, rest)) = bytes.split_first() else { return Ok(None) };
+    let kind = match kind {
+        1 => Kind::Open,
+        2 => Kind::Data,
+        3 => Kind::Credit,
+        4 => Kind::Finish,
+        5 => Kind::Close,
+        _ => return Err(ProtocolError("unknown frame type")),
+    };
+    let Some((id, rest)) = rest.split_first_chunk() else { return Ok(None) };
+    let Some((len, rest)) = rest.split_first_chunk() else { return Ok(None) };
+    let (id, len) = (StreamId(u64::from_le_bytes(*id)), u32::from_le_bytes(*len) as usize);
+    if len > PAYLOAD_BYTES_MAX {
+        return Err(ProtocolError("a frame exceeds 64 KiB"));
+    }
+    Ok(rest.split_at_checked(len).map(|(payload, rest)| (Frame { kind, id, payload }, rest)))
+}

@@ -1,0 +1,70 @@
+//! Two ends, connected in memory.
+
+use super::*;
+
+fn deliver(from: &mut Mux, to: &mut Mux, piece_len: usize) -> Vec<Event> {
+    let mut events = Vec::new();
+    for piece in from.unsent().chunks(piece_len) {
+        to.receive(piece, &mut events).expect("valid frames");
+    }
+    from.advance(from.unsent().len());
+    events
+}
+
+fn connect(dialer: &mut Mux, listener: &mut Mux, token: usize) -> StreamId {
+    let id = dialer.open(b"header", token);
+    assert_eq!(dialer.write(id, b"x").map_err(|it| it.kind()), Err(ErrorKind::WouldBlock));
+    assert_eq!(deliver(dialer, listener, 1), [Event::Opened(id, b"header".to_vec())]);
+    listener.accept(id, token);
+    assert_eq!(deliver(listener, dialer, 1), [Event::Writable(token)]);
+    id
+}
+
+#[test]
+fn a_stalled_stream_does_not_delay_another_however_the_bytes_are_split() {
+    let data: Vec<u8> = (0..3 * WINDOW_BYTES).map(|at| (at % 251) as u8).collect();
+    for piece_len in [7, 13, 4_099, 65_549, usize::MAX] {
+        let (mut dialer, mut listener) = (Mux::dialer(), Mux::listener());
+        let [stalled, busy] = [0, 1].map(|token| connect(&mut dialer, &mut listener, token));
+        assert_eq!(dialer.write(stalled, &data).ok(), Some(WINDOW_BYTES));
+        let (mut sent, mut received, mut room) = (0, Vec::new(), vec![0; 50_001]);
+        while received.len() < data.len() {
+            sent += dialer.write(busy, &data[sent..]).unwrap_or(0);
+            deliver(&mut dialer, &mut listener, piece_len);
+            let len = listener.read(busy, &mut room).expect("progress");
+            received.extend_from_slice(&room[..len]);
+            deliver(&mut listener, &mut dialer, piece_len);
+        }
+        assert!(received == data && dialer.write(stalled, b"x").is_err());
+    }
+}
+
+#[test]
+fn a_half_closed_stream_gets_its_reply_and_then_the_reason() {
+    let (mut dialer, mut listener) = (Mux::dialer(), Mux::listener());
+    let id = connect(&mut dialer, &mut listener, 7);
+    dialer.finish(id);
+    assert_eq!(deliver(&mut dialer, &mut listener, 5), [Event::Ended(7)]);
+    assert_eq!(listener.read(id, &mut [0]).ok(), Some(0));
+    listener.write(id, b"reply").expect("still writable");
+    listener.close(id, "done");
+    deliver(&mut listener, &mut dialer, 5);
+    dialer.fail("lost", &mut Vec::new());
+    assert_eq!(dialer.take(id).expect("buffered"), b"reply");
+    assert_eq!(dialer.take(id).expect_err("closed").to_string(), "done");
+}
+
+#[test]
+fn protocol_violations_are_refused() {
+    let cases = [(Kind::Open, &b""[..]), (Kind::Data, b"early"), (Kind::Credit, &[1, 0, 0, 0])];
+    for (kind, payload) in cases {
+        let mut bytes = Vec::new();
+        encode(&mut bytes, Kind::Open, StreamId(1), b"");
+        assert!(Mux::dialer().receive(&bytes, &mut Vec::new()).is_err());
+        encode(&mut bytes, kind, StreamId(1), payload);
+        assert!(Mux::listener().receive(&bytes, &mut Vec::new()).is_err(), "{kind:?}");
+    }
+    for bytes in [&[9][..], &[2; 13]] {
+        assert!(Mux::listener().receive(bytes, &mut Vec::new()).is_err());
+    }
+}

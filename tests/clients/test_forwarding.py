@@ -1,0 +1,234 @@
+"""Forwarding over peer links: connection counts, isolation, fan-out, credentials, pub/sub and slot maps."""
+
+import contextlib
+import os
+import random
+import resource
+
+import pytest
+import redis
+from clusters import until
+from deployments import call, deploy, send, wait_ready
+from raw_resp import RawConnection
+
+pytestmark = pytest.mark.trefoil
+
+OK = b"+OK\r\n"
+
+
+@pytest.fixture(scope="module")
+def sharded(tmp_path_factory):
+    with deploy("sharded", tmp_path_factory.mktemp("sharded"), forward_timeout=30_000) as world:
+        yield world
+
+
+def descriptors(node):
+    return len(os.listdir(f"/proc/{node.process.pid}/fd"))
+
+
+def placement(node):
+    """CLUSTER SHARDS as (slots, client ports of the replicas)."""
+    with contextlib.closing(node.one(protocol=2)) as client:
+        shards = client.execute_command("CLUSTER", "SHARDS")
+    return [(range(slots[0], slots[1] + 1), [seat[3] for seat in seats]) for _, slots, _, seats in shards]
+
+
+def ports_of(shards, key):
+    return next(ports for slots, ports in shards if redis.crc.key_slot(key.encode()) in slots)
+
+
+def test_5000_clients_share_a_few_links_and_do_not_delay_each_other(tmp_path):
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 8192), hard))
+    with deploy("alone", tmp_path, threads=2, forward_timeout=30_000) as world, contextlib.ExitStack() as stack:
+        world.add_followers(world.origin, 1)
+        leader, follower = world.nodes
+        value = b"v" * (1 << 20)
+        until(lambda: follower.ask("SET", "big", value))
+        before = [descriptors(node) for node in world.nodes]
+        slow, blocked, *clients = (stack.enter_context(RawConnection(follower.port)) for _ in range(5002))
+        send(slow, "CONSISTENCY linearizable", *["GET big"] * 64)
+        send(blocked, "BLPOP queue 0")
+        until(world.blocked, "a blocked client")
+        for client in clients:
+            send(client, "INCR counter")
+        assert sorted(int(client.reply()[1:]) for client in clients) == list(range(1, 5001))
+        assert descriptors(leader) - before[0] < 20
+        assert descriptors(follower) - before[1] < 5002 + 20
+        assert call(clients[0], "RPUSH queue job") == b":1\r\n" and b"job" in blocked.reply()
+        assert slow.reply() == OK and all(value in slow.reply() for _ in range(64))
+        stack.close()
+        until(lambda: len(leader.one().client_list()) < 20, "the end of the forwarded sessions")
+
+
+def test_a_pipeline_keeps_its_order_per_key_and_in_its_replies(sharded):
+    rng, counts, lines, expected = random.Random(1), {}, [], []
+    for _ in range(1500):
+        key, other = (f"order{number}" for number in rng.sample(range(40), 2))
+        line, reply = rng.choice(
+            [
+                (f"EXISTS {key} {other}", f":{(key in counts) + (other in counts)}\r"),
+                (f"LPOP {key}", "$1" if key in counts else "$-1"),
+                ("NONSENSE", "-ERR"),
+                ("RENAME", "-ERR"),
+                *[(f"LLEN {key}", f":{counts.get(key, 0)}\r")] * 10,
+                *[(f"RPUSH {key} x", f":{counts.get(key, 0) + 1}\r")] * 20,
+            ]
+        )
+        counts[key] = counts.get(key, 0) + line.startswith("RPUSH") - (reply == "$1")
+        counts = {name: count for name, count in counts.items() if count}
+        lines.append(line)
+        expected.append(reply.encode())
+    with RawConnection(sharded.entry.port) as client:
+        send(client, *lines)
+        assert [client.reply()[: len(reply)] for reply in expected] == expected
+
+
+def test_a_forwarded_pop_sees_the_local_push_before_it(tmp_path):
+    with deploy("leaderless", tmp_path) as world:
+        for node in world.nodes:
+            with RawConnection(node.port) as client:
+                send(client, *["RPUSH q x", "LPOP q"] * 20)
+                assert [client.reply() for _ in range(40)] == [b":1\r\n", b"$1\r\nx\r\n"] * 20
+
+
+def test_a_pipeline_reaches_other_nodes_while_its_first_command_waits(sharded):
+    shards, entry = placement(sharded.entry), sharded.entry
+    first = sharded.remote("first")
+    paused = [node for node in sharded.nodes if node.port in ports_of(shards, first)]
+    keys = [f"later{at}" for at in range(100)]
+    local = next(key for key in keys if entry.port in ports_of(shards, key))
+    with RawConnection(entry.port) as client:
+        for node in paused:
+            node.ask("CLIENT", "PAUSE", 60_000, "WRITE")
+        try:
+            send(client, "CONSISTENCY R 1 W 1", f"INCRBY {first} 1", f"INCRBY {local} 2")
+            with RawConnection(entry.port) as observer:
+                call(observer, "CONSISTENCY R 1 W 1")
+                until(lambda: call(observer, f"EXISTS {local}") == b":1\r\n", "the second command")
+        finally:
+            for node in paused:
+                node.ask("CLIENT", "UNPAUSE")
+        assert [client.reply() for _ in range(3)] == [OK, b":1\r\n", b":2\r\n"]
+
+
+def test_a_node_that_dies_in_mid_pipeline_costs_only_the_writes_that_it_had(tmp_path):
+    with deploy("sharded", tmp_path) as world, contextlib.ExitStack() as stack:
+        keys = [f"k{at}" for at in range(100)]
+        world.entry.one().mset({key: key for key in keys})
+        reader, writer, fresh = (stack.enter_context(RawConnection(world.entry.port)) for _ in range(3))
+        for client in (reader, writer, fresh):
+            assert call(client, "CONSISTENCY R 1 W 1") == OK
+        # Opens the writer's streams, so that its commands are sent to the frozen node.
+        for _ in range(2):
+            before = [node.info("stats")["keyspace_hits"] for node in world.nodes[:-1]]
+            writer.ask([[b"GET", key.encode()] for key in keys], at_once=100)
+        hits = [node.info("stats")["keyspace_hits"] - old for node, old in zip(world.nodes, before, strict=False)]
+        victim = world.nodes[hits.index(max(hits))]
+        victim.freeze()
+        until(victim.stands_still)
+        send(reader, *[f"GET {key}" for key in keys])
+        send(writer, *[f"INCR w{{{key}}}" for key in keys])
+        send(fresh, *[f"INCR f{{{key}}}" for key in keys * 2])
+        until(
+            lambda: (
+                sum(
+                    it["cmd"] == "incr" and it["laddr"].endswith(f":{world.entry.port}")
+                    for it in world.entry.one().client_list()
+                )
+                == 2
+            )
+        )
+        victim.kill()
+        assert [reader.reply().split()[1].decode() for _ in keys] == keys
+        assert {writer.reply().split()[0] for _ in keys} == {b":1", b"-UNKNOWN"}
+        assert all(fresh.reply() == b":1\r\n" for _ in keys), "unsent writes run once, on another replica"
+        assert all(fresh.reply() in (b":1\r\n", b":2\r\n") for _ in keys)
+        until(lambda: victim.port not in [ports[0] for _, ports in placement(world.entry)], "a new slot map")
+
+
+def test_forwarding_needs_neither_the_client_port_nor_its_passwords(tmp_path):
+    with deploy("alone", tmp_path, peer_secret="cluster", requirepass="first") as world:
+        follower = world.add(join=f"127.0.0.1:{world.origin.peer_port}", requirepass="second")
+        admin = world.origin.one()
+        admin.config_set("maxclients", 1)
+        wait_ready(follower)
+        assert follower.ask("INCR", "k") == 1 and admin.get("k") == b"1"
+
+
+@pytest.mark.parametrize(
+    ("shared", "own", "error"),
+    [({}, {}, "NOAUTH"), ({}, {"requirepass": "guess"}, "WRONGPASS"), ({"peer_secret": "cluster"}, {}, "NOAUTH")],
+)
+def test_joining_through_the_peer_port_does_not_bypass_requirepass(tmp_path, shared, own, error):
+    with deploy("alone", tmp_path, **shared) as world:
+        admin = world.origin.one()
+        admin.config_set("requirepass", "secret")
+        messages = world.origin.client(password="secret").pubsub()
+        messages.subscribe("c")
+        assert messages.get_message(timeout=20)["type"] == "subscribe"
+        stranger = world.add(join=f"127.0.0.1:{world.origin.peer_port}", **own)
+        until(lambda: stranger.info().get("master_link_status") == "up")
+        with pytest.raises(redis.RedisError, match=error):
+            stranger.ask("SET", "k", "v")
+        stranger.ask("PUBLISH", "c", "forged")
+        until(lambda: stranger.says("Published messages may not have reached"))
+        admin.publish("c", "real")
+        assert messages.get_message(timeout=20)["data"] == b"real" and admin.dbsize() == 0
+
+
+@contextlib.contextmanager
+def subscribers(nodes):
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(RawConnection(node.port)) for node in nodes]
+        for connection in connections:
+            call(connection, "PSUBSCRIBE news*")
+            call(connection, "SSUBSCRIBE news")
+        yield connections
+
+
+def assert_received(connections, *payloads):
+    for connection in connections:
+        assert tuple(connection.reply().split()[-1].decode() for _ in payloads) == payloads
+
+
+@pytest.mark.parametrize("mode", ["follower", "leaderless", "sharded", "region-follower"])
+def test_a_message_from_any_node_reaches_every_node_once_and_in_order(mode, tmp_path):
+    options = {"publish_across_regions": "yes"} if "region" in mode else {}
+    with deploy(mode, tmp_path, **options) as world, subscribers(world.nodes) as listening:
+        for node in world.nodes:
+            client, payloads = node.one(), [f"{node.port}-{at}" for at in range(20)]
+            assert [client.publish("news", payload) for payload in payloads] == [1] * 20
+            assert client.spublish("news", "shard") == 1
+            assert_received(listening, *payloads, "shard")
+            client.pipeline().set("k", 1).publish("news", "multi").execute()
+            assert_received(listening, "multi")
+            client.eval("redis.call('PUBLISH', 'news', 'script')", 1, "k")
+            assert_received(listening, "script")
+
+
+def test_messages_stay_in_their_region_by_default(tmp_path):
+    with deploy("regions", tmp_path) as world, subscribers(world.nodes) as (here, there):
+        world.origin.ask("PUBLISH", "news", "local")
+        world.origin.ask("CONFIG", "SET", "publish-across-regions", "yes")
+        world.origin.ask("PUBLISH", "news", "global")
+        assert_received([here], "local", "global")
+        assert_received([there], "global")
+
+
+def test_a_cluster_client_goes_straight_to_a_replica(sharded):
+    shards = placement(sharded.entry)
+    assert all(placement(node) == shards for node in sharded.nodes)
+    assert [slot for slots, _ in shards for slot in slots] == list(range(16384))
+    assert all(len(set(ports)) == 2 for _, ports in shards)
+    with redis.RedisCluster("127.0.0.1", sharded.entry.port) as client:
+        assert len(client.get_primaries()) == len(client.cluster_nodes()) == 4
+        client.config_set("follower-writes", "moved", target_nodes=client.PRIMARIES)
+        try:
+            for key in (f"direct{at}" for at in range(40)):
+                assert client.get_node_from_key(key).port == ports_of(shards, key)[0] and client.set(key, 1)
+                for node in sharded.nodes:
+                    with RawConnection(node.port) as raw:
+                        assert call(raw, f"GET {key}").startswith(b"-MOVED") != (node.port in ports_of(shards, key))
+        finally:
+            client.config_set("follower-writes", "forward", target_nodes=client.PRIMARIES)
