@@ -187,3 +187,32 @@ pub fn node_login(node: &Node) -> Option<Vec<u8>> {
 fn read(setting: &RwLock<Vec<u8>>) -> Vec<u8> {
     setting.read().unwrap_or_else(PoisonError::into_inner).clone()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestNode;
+
+    #[test]
+    fn an_unverified_link_needs_the_users_password() {
+        crate::worker::install_commands(std::iter::empty(), &[]);
+        let mut test = TestNode::with_workers(1);
+        let mut client = test.client();
+        *test.node.settings.requirepass.write().expect("not poisoned") = b"secret".to_vec();
+        let mut accepts = |credential, trust| {
+            authenticate_stream(
+                &test.workers[0],
+                &mut client.session,
+                DEFAULT_USER,
+                &credential,
+                trust,
+            )
+            .is_ok()
+        };
+        assert!(!accepts(Credential::Link, Trust::Unverified));
+        assert!(!accepts(Credential::Proof(Vec::new()), Trust::Unverified));
+        assert!(!accepts(Credential::Password(Vec::new()), Trust::Member));
+        assert!(accepts(Credential::Password(b"secret".to_vec()), Trust::Unverified));
+        assert!(accepts(Credential::Link, Trust::Member));
+    }
+}

@@ -2,11 +2,20 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::NodeId;
 use trefoil_replica::outbox::{Kind, Posted};
 
 use crate::mail::Mail;
 use crate::node::Node;
-use crate::session::Relay;
+
+/// The source of the messages that a session relays from another node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Relay {
+    /// A follower of this node, which has already delivered them to its own subscribers.
+    Follower(NodeId),
+    /// Another leaderless node or region, which sends them to each of its peers itself.
+    Peer,
+}
 
 impl Node {
     /// Delivers a client's message here and queues it for the rest of the cluster. `relay` is set if

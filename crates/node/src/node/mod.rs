@@ -27,6 +27,7 @@ use crate::table::TABLE;
 use crate::tracking::Tracking;
 use crate::waiters::Waiters;
 
+pub use broadcast::Relay;
 pub use users::load_users;
 
 /// A replica that serves clients. It dereferences to its [`Replica`].

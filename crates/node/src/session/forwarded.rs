@@ -6,6 +6,7 @@ use trefoil_clock::NodeId;
 use trefoil_replica::regions::Home;
 
 use crate::fan_out::ScatterGather;
+use crate::node::Relay;
 use crate::session::Session;
 use crate::session::transaction::Queue;
 use crate::table::TABLE;
@@ -30,15 +31,6 @@ pub struct ForwardedRequest {
     pub spread: Option<Box<ScatterGather>>,
     /// The database that is selected once this (EXEC) was carried out.
     pub selects: Option<u8>,
-}
-
-/// The source of the messages that a session relays from another node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Relay {
-    /// A follower of this node, which has already delivered them to its own subscribers.
-    Follower(NodeId),
-    /// Another leaderless node or region, which sends them to each of its peers itself.
-    Peer,
 }
 
 impl Session {

@@ -31,7 +31,7 @@ use crate::session::tracking::ClientTracking;
 use crate::session::transaction::Transaction;
 use crate::waiters::Waiter;
 
-pub use forwarded::{ForwardedRequest, Relay};
+pub use forwarded::ForwardedRequest;
 pub use freshness::Freshness;
 pub use login::{Caller, Identity, Login};
 pub use routes::Routes;

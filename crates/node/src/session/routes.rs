@@ -4,7 +4,8 @@
 
 use trefoil_clock::{NodeId, Shards};
 
-use super::{Relay, Session};
+use super::Session;
+use crate::node::Relay;
 
 /// The nodes that a session has used since it last had nothing in flight.
 #[derive(Default)]

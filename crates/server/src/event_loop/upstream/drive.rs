@@ -173,8 +173,10 @@ impl EventLoop {
             }
             let lane = &upstream.lanes[first.lane];
             let due_ms = first.since_ms.max(upstream.progress_ms).saturating_add(timeout_ms);
-            // A rerouting session has timeouts of its own.
-            let is_due = timeout_ms != 0 && now_ms >= due_ms && lane.target != Target::Rerouted;
+            // Once a rerouting session has the commands, its own timeouts apply.
+            let is_due = timeout_ms != 0
+                && now_ms >= due_ms
+                && (lane.target != Target::Rerouted || lane.written == 0);
             let is_former = lane.target == Target::Leader && leads.is_some_and(|it| it != lane.to);
             if is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX) {
                 self.relay_to(key, Some(Loss::Gone("the leader changed".into())));

@@ -4,7 +4,8 @@
 
 use trefoil_clock::NodeId;
 use trefoil_node::auth::{self, Trust};
-use trefoil_node::session::{Relay, Restrictions, Session};
+use trefoil_node::node::Relay;
+use trefoil_node::session::{Restrictions, Session};
 use trefoil_wire::mux::Event;
 
 use super::links::{Activity, Origin};
