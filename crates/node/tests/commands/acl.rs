@@ -21,6 +21,7 @@ proptest! {
             1..12,
         ),
     ) {
+        trefoil_admin::install_commands();
         let mut user = User::new(NewChannels::All);
         for rules in calls {
             let rules: Vec<&[u8]> = rules.into_iter().map(str::as_bytes).collect();
