@@ -10,8 +10,8 @@ use crate::workspace;
 /// Options of `cargo xtask sim`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// System to simulate: `cluster` (single-leader), `regions` (multi-leader), `leaderless` or
-    /// `durability` (one node and its disk)
+    /// System to simulate: `cluster` (single-leader), `regions` (multi-leader), `leaderless`,
+    /// `races` (leaderless locks and queues) or `durability` (one node and its disk)
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// Failover method: `by-hand` (manual), `healing` (automatic) or `both`

@@ -48,6 +48,10 @@ pub enum Action {
     Pop,
     /// Bring the first value of a queue behind its last one.
     Rotate,
+    /// Set an absent key, as when acquiring a lock. The reply is 1 if it was set.
+    SetIfAbsent(String),
+    /// Remove the key if it has this value, as when releasing a lock. The reply is 1 if it did.
+    DeleteIfEqual(String),
 }
 
 /// The value of what is only there or not there.
@@ -147,6 +151,8 @@ impl fmt::Display for Operation {
             Action::Append(value) => write!(f, "APPEND {} {value}", self.key)?,
             Action::Insert => write!(f, "SADD {}", self.key)?,
             Action::Push(value) => write!(f, "RPUSH {} {value}", self.key)?,
+            Action::SetIfAbsent(value) => write!(f, "SETNX {} {value}", self.key)?,
+            Action::DeleteIfEqual(value) => write!(f, "DELIFEQ {} {value}", self.key)?,
             Action::Pop => write!(f, "LPOP {}", self.key)?,
             Action::Rotate => write!(f, "LMOVE {0} {0} LEFT RIGHT", self.key)?,
         }

@@ -237,6 +237,9 @@ impl WalReceiver {
                 tracing::info!("replication link to \"{name}\" is up");
             }
             self.baton.carry(|| self.regions().on_delivered(&self.node, inbound, epoch, message));
+            if self.regions().quorum_core().primaries.is_electing() {
+                self.tick();
+            }
         }
         Ok(is_delivered)
     }

@@ -5,12 +5,14 @@
 mod report;
 mod sweep;
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
+use trefoil_check::linearizable::{Limits, check};
 use trefoil_sim::cluster::{self, Defect, Family, Keep};
 use trefoil_sim::{Failure, Sabotage, regions, run};
 
@@ -38,6 +40,9 @@ struct Options {
     /// Number of parallel runs; defaults to the number of cores.
     #[arg(long)]
     threads: Option<usize>,
+    /// Instead of simulating, check that a history of real clients (JSON) is linearizable.
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
     /// Continue after a failure.
     #[arg(long)]
     keep_going: bool,
@@ -57,6 +62,8 @@ enum Mode {
     Regions,
     /// Five to nine leaderless replicas with quorum reads and writes.
     Leaderless,
+    /// Leaderless nodes whose clients race for a lock and for jobs.
+    Races,
 }
 
 /// See [`Options::family`].
@@ -98,6 +105,11 @@ impl Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
+    if let Some(path) = &options.history {
+        return check_history(path)
+            .inspect_err(|error| eprintln!("{}: {error}", path.display()))
+            .unwrap_or(ExitCode::FAILURE);
+    }
     match options.mode {
         Mode::Cluster if options.trace => show(&options),
         Mode::Cluster => sweep::run(&options),
@@ -107,10 +119,21 @@ fn main() -> ExitCode {
         Mode::Regions => run_each(&options, "--mode regions", |seed| {
             regions::run(seed, regions::Defect::None).map(drop)
         }),
+        Mode::Races => run_each(&options, "--mode races", |seed| {
+            regions::run_races(seed, regions::Defect::None).map(drop)
+        }),
         Mode::Leaderless => {
             run_each(&options, "--mode leaderless", |seed| regions::run_leaderless(seed).map(drop))
         }
     }
+}
+
+fn check_history(path: &Path) -> std::io::Result<ExitCode> {
+    let history: Vec<_> = serde_json::from_slice(&std::fs::read(path)?)?;
+    let findings = check(&history, Limits::default());
+    let problem = findings.violations.first().map(|it| &it.text).or(findings.undecided.first());
+    println!("{}", problem.map_or("linearizable", String::as_str));
+    Ok(ExitCode::from(u8::from(problem.is_some())))
 }
 
 /// Prints the trace of a seed.

@@ -4,7 +4,7 @@ mod sweep;
 
 use std::thread;
 
-use trefoil_sim::regions::{Defect, Met, run};
+use trefoil_sim::regions::{Defect, Met, run, run_races};
 
 #[test]
 fn regions_end_with_the_same_and_nothing_is_lost() {
@@ -20,6 +20,15 @@ fn regions_end_with_the_same_and_nothing_is_lost() {
     let often = [records / 100, reads / 10, leased, states, crashes, cuts, 10 * stuck, snapshots];
     let rarest = often.into_iter().chain([came, lost, parted]).min();
     assert!(rarest > Some(5), "the runs hardly meet what they are for: {met:?}");
+}
+
+#[test]
+fn raced_locks_and_pops_are_linearizable() {
+    let mut met = Met::default();
+    for seed in 0..sweep::seeds(24) {
+        met.add(&run_races(seed, Defect::None).unwrap_or_else(|failure| panic!("{failure}")));
+    }
+    assert!(met.raced > 500 && met.crashes > 10 && met.parted > 10, "too few races: {met:?}");
 }
 
 /// Where the search for a rare defect starts. This only saves time: when the workload changes, copy

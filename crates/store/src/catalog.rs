@@ -28,11 +28,18 @@ pub enum Namespace {
     Policies = 2,
     /// The Redis server that the cluster follows, and the position in its replication stream.
     RedisSource = 3,
+    /// The claims of shard primaries in leaderless mode.
+    Primaries = 4,
 }
 
 impl Namespace {
-    pub(crate) const ALL: [Namespace; 4] =
-        [Namespace::Users, Namespace::Functions, Namespace::Policies, Namespace::RedisSource];
+    pub(crate) const ALL: [Namespace; 5] = [
+        Namespace::Users,
+        Namespace::Functions,
+        Namespace::Policies,
+        Namespace::RedisSource,
+        Namespace::Primaries,
+    ];
 }
 
 /// A requested change to one entry.

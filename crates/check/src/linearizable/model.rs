@@ -20,6 +20,11 @@ pub(super) fn step(value: &Value, action: &Action, reply: Option<&Reply>) -> Opt
             return fits.then(|| value.clone());
         }
         Action::Delete => (None, Reply::Number(i64::from(value.is_some()))),
+        Action::SetIfAbsent(new) if value.is_none() => {
+            (Some(Rc::from(new.as_str())), Reply::Number(1))
+        }
+        Action::DeleteIfEqual(old) if value.as_deref() == Some(old) => (None, Reply::Number(1)),
+        Action::SetIfAbsent(_) | Action::DeleteIfEqual(_) => (value.clone(), Reply::Number(0)),
         Action::Add(amount) => {
             let now: i64 = value.as_deref().unwrap_or("0").parse().ok()?;
             let sum = now.checked_add(*amount)?;
@@ -34,7 +39,10 @@ pub(super) fn step(value: &Value, action: &Action, reply: Option<&Reply>) -> Opt
         Action::Push(new) => {
             let queue = value.as_deref().map_or(new.clone(), |queue| format!("{queue} {new}"));
             let length = i64::try_from(queue.split(' ').count()).ok()?;
-            (Some(Rc::from(queue)), Reply::Number(length))
+            // Histories of leaderless pushes omit the length, which ignores concurrent pushes.
+            let answer =
+                if reply == Some(&Reply::Done) { Reply::Done } else { Reply::Number(length) };
+            (Some(Rc::from(queue)), answer)
         }
         Action::Pop | Action::Rotate => {
             let queue = value.as_deref().map(|queue| queue.split_once(' ').unwrap_or((queue, "")));

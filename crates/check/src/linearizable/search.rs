@@ -166,7 +166,12 @@ impl<'a> Search<'a> {
             // With the same answer these change nothing at any other moment either.
             let idle = matches!(
                 operation.action,
-                Action::Get | Action::Delete | Action::Insert | Action::Pop
+                Action::Get
+                    | Action::Delete
+                    | Action::Insert
+                    | Action::Pop
+                    | Action::SetIfAbsent(_)
+                    | Action::DeleteIfEqual(_)
             );
             let same = |next: Value| next == configuration.value;
             if idle && step(&configuration.value, &operation.action, Some(reply)).is_some_and(same)

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, NodeId, Position, Shards};
+use trefoil_clock::{Lsn, NodeId, Position, RegionId, ShardId, Shards};
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
 use trefoil_replica::WriteQuorum;
 use trefoil_replica::follower_view::FollowerView;
 use trefoil_replica::sessions::{Clock, Key, ProbeState, ProbeTicket, Probes};
+use trefoil_replication::leaderless::Term;
 use trefoil_replication::single_leader::Consistency;
 
 use super::forwarded::ForwardedRequest;
@@ -52,6 +53,10 @@ pub struct Freshness {
     pub quorums: [Option<u8>; 2],
     /// The shards that the last command touched, under partial replication.
     pub(crate) shards: Option<Shards>,
+    /// The term in which the last command ran, if it was conditional and this node its primary.
+    pub(crate) term: Option<Term>,
+    /// The shard of the last WATCH in leaderless mode, and the primary that ran it.
+    pub(crate) watched_shard: Option<(ShardId, RegionId)>,
     /// Restricts keyspace scans to these shards, for another node's scatter-gather.
     pub within: Option<Shards>,
     /// The read barrier that covers all commands received so far, or 0.
@@ -104,6 +109,15 @@ impl Freshness {
 }
 
 impl Session {
+    pub(crate) fn term(&self) -> Option<Term> {
+        self.freshness.as_ref()?.term
+    }
+
+    /// The shard and its primary, while the session watches keys in leaderless mode.
+    pub(crate) fn watched_shard(&self) -> Option<(ShardId, RegionId)> {
+        self.freshness.as_ref()?.watched_shard.filter(|_| self.needs_leader() || self.watched() > 0)
+    }
+
     /// How fresh its reads are to be.
     pub fn consistency(&self, settings: &Settings) -> Consistency {
         let chosen = self.freshness.as_ref().and_then(|freshness| freshness.consistency);
@@ -123,16 +137,16 @@ impl Session {
     /// The write quorum for the last command's reply, or `None` for the keyspace's default.
     #[must_use]
     pub fn write_quorum(&self) -> Option<WriteQuorum> {
-        let Freshness { quorums: [_, word], shards, .. } = **self.freshness.as_ref()?;
-        let is_usual = word.is_none() && shards.is_none();
-        (!is_usual).then_some(WriteQuorum { word, shards })
+        let Freshness { quorums: [_, word], shards, term, .. } = **self.freshness.as_ref()?;
+        let is_usual = word.is_none() && shards.is_none() && term.is_none();
+        (!is_usual).then_some(WriteQuorum { word, shards, term })
     }
 
     /// The write quorum for output that may depend on any shard.
     #[must_use]
     pub fn write_quorum_of_all(&self) -> Option<WriteQuorum> {
         let word = self.freshness.as_ref()?.quorums[1]?;
-        Some(WriteQuorum { word: Some(word), shards: None })
+        Some(WriteQuorum { word: Some(word), shards: None, term: None })
     }
 
     /// The values set with CONSISTENCY R and W.
@@ -255,7 +269,9 @@ impl Session {
 
     /// Starts a backoff after node `by` did not execute a command. Returns whether to retry.
     pub fn put_off(&mut self, node: &Node, by: NodeId, now_ms: u64) -> bool {
-        let is_placed = node.regions.as_ref().is_some_and(|it| it.map().copies().is_some());
+        let is_placed = node.regions.as_ref().is_some_and(|it| {
+            it.map().copies().is_some() || it.serializes(node, self.quorums(node))
+        });
         if !node.control_plane.is_managed() && !is_placed {
             return false;
         }

@@ -100,6 +100,22 @@ impl Waiters {
         queue.iter().find(|waiter| waits(waiter) && waiter.waits_for(db, kind)).cloned()
     }
 
+    /// The clients blocked on a key, in any database.
+    pub(crate) fn on_key(&self, key: &[u8]) -> Vec<Arc<Waiter>> {
+        self.lock(key).get(key).into_iter().flatten().cloned().collect()
+    }
+
+    /// All blocked clients, once for each of their keys.
+    pub(crate) fn all(&self) -> Vec<Arc<Waiter>> {
+        let mut all = Vec::new();
+        for shard in &self.shards {
+            all.extend(
+                shard.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().cloned(),
+            );
+        }
+        all
+    }
+
     /// The clients blocked on a stream, longest waiting first.
     pub(crate) fn stream_readers(&self, db: u8, key: &[u8]) -> Vec<Arc<Waiter>> {
         let queues = self.lock(key);

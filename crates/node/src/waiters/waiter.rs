@@ -4,6 +4,7 @@ use std::sync::PoisonError;
 
 use trefoil_clock::Lsn;
 use trefoil_commands::{Wait, pin_stream_read};
+use trefoil_replication::leaderless::Term;
 use trefoil_store::Kind;
 use trefoil_store::txn::Txn;
 use trefoil_wire::resp::Protocol;
@@ -21,6 +22,8 @@ pub struct Waiter {
     pub(crate) db: u8,
     pub(crate) protocol: Protocol,
     pub(crate) request: Request,
+    /// The term in which a conditional command blocked on its shard's primary.
+    pub(crate) term: Option<Term>,
     kind: Kind,
     state: AtomicU8,
     /// Set once, after the record that it depends on was handed to the log.
@@ -109,6 +112,7 @@ impl Waiter {
             db,
             protocol,
             request,
+            term: None,
             kind: wait.kind,
             state: AtomicU8::new(State::Waiting as u8),
             answer: Mutex::new(None),

@@ -11,6 +11,7 @@
 mod admission;
 mod authorize;
 mod catalog;
+mod conditional;
 mod dispatch;
 mod errors;
 pub mod exec;
@@ -25,6 +26,7 @@ mod notice;
 mod overlong;
 mod place;
 mod policy;
+mod primary;
 mod publish;
 mod quorum;
 mod role;
@@ -96,6 +98,8 @@ pub struct Worker {
     changes_before: u64,
     /// A command of this turn is to be tried again in a moment, whatever happens meanwhile.
     puts_off: bool,
+    /// The step-downs as shard primary for which blocked clients have been rerouted.
+    step_downs: u64,
     /// Bytes of data that other workers count, if it was asked for in this turn.
     others_bytes: Option<i64>,
     /// Bytes of records that notifications have told of, of those that wait to be published.
@@ -172,6 +176,7 @@ impl Worker {
             changes_seen: None,
             changes_before: 0,
             puts_off: false,
+            step_downs: 0,
             others_bytes: None,
             told_len: 0,
             pool: Pool::default(),

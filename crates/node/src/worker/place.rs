@@ -28,7 +28,7 @@ use crate::worker::Flow;
 
 const APART: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
      use separate commands";
-const AWAY: &str = "NOQUORUM no replica of this key is reachable; nothing was done";
+pub(super) const AWAY: &str = "NOQUORUM no replica of this key is reachable; nothing was done";
 
 impl Worker {
     /// What came of the command already, if it can't be run here or not yet.
@@ -54,6 +54,7 @@ impl Worker {
             Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
             Kind::Read | Kind::Write | Kind::Scan => (shards_of(entry, args), false),
             Kind::End if entry.spec.name == "exec" => shards_of_queue(session),
+            Kind::Watch if session.term().is_some() => (shards_of(entry, args), false),
             Kind::Watch => return Some(self.reject(session, WATCH, out)),
             _ => {
                 session.freshness.iter_mut().for_each(|freshness| freshness.shards = None);
@@ -180,7 +181,7 @@ fn part(args: Args<'_>, keys: &[usize], (home, within): (Arc<Home>, Shards)) -> 
 }
 
 /// What a transaction is about, and whether some of it may be about anything that is here.
-fn shards_of_queue(session: &Session) -> (Shards, bool) {
+pub(super) fn shards_of_queue(session: &Session) -> (Shards, bool) {
     let calls = session.queue().into_iter().flat_map(|queue| queue.calls());
     calls.fold((Shards::NONE, false), |(all, shows_all), call| {
         let shards = shards_of(call.entry, call.args);
@@ -190,7 +191,7 @@ fn shards_of_queue(session: &Session) -> (Shards, bool) {
 }
 
 /// What a command is about. Nothing: it has no keys.
-fn shards_of(entry: &Entry, args: Args<'_>) -> Shards {
+pub(super) fn shards_of(entry: &Entry, args: Args<'_>) -> Shards {
     if Kind::of(entry) == Kind::Scan {
         return parse_u64(args.get(1)).map_or(Shards::NONE, |it| shard_of_cursor(it).into());
     }

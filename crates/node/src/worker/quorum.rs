@@ -16,7 +16,7 @@ use crate::worker::Flow;
 use crate::worker::follower_read::ReadRoute;
 
 pub(super) const WATCH: &str =
-    "ERR WATCH is not supported in leaderless mode; use a single-leader cluster for check-and-set";
+    "ERR WATCH in leaderless mode needs majority read and write quorums and sloppy no";
 
 impl Worker {
     /// What came of the command already, if other replicas have a say in it.
@@ -35,6 +35,7 @@ impl Worker {
         let is_write = match kind {
             Kind::Write => true,
             Kind::Read | Kind::Scan => false,
+            Kind::Watch if session.term().is_some() => false,
             Kind::Watch => return Some(self.reject(session, WATCH, out)),
             Kind::End if entry.spec.name == "exec" => {
                 session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE))
@@ -116,7 +117,7 @@ impl Worker {
     }
 
     /// Whether the command is to be tried again when others have told more: not for ever.
-    fn waits_for_others(&mut self, session: &mut Session) -> bool {
+    pub(super) fn waits_for_others(&mut self, session: &mut Session) -> bool {
         let patience_ms = match self.node.settings.freshness.ack_timeout_ms.load(Relaxed) {
             0 => u64::MAX,
             millis => millis,

@@ -88,7 +88,8 @@ impl Worker {
         }
         match role {
             Role::Leading => self
-                .admit_by_place(session, entry, args, out)
+                .admit_by_primary(session, entry, args, out)
+                .or_else(|| self.admit_by_place(session, entry, args, out))
                 .or_else(|| self.admit_leading(session, entry, out)),
             Role::Following => self.admit_following(session, entry, args, out),
             Role::Loading if self.node.replication.leader().is_some() => {
@@ -190,7 +191,9 @@ impl Worker {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             return Some(Ran::independent(Flow::Retry));
         }
-        session.abandon_leader();
+        if session.watched_shard().is_none() {
+            session.abandon_leader();
+        }
         if self.node.control_plane.lease.expired_for_ms().is_some() && needs_leader(session, entry)
         {
             if self.may_wait_for_leader() {

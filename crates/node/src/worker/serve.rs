@@ -18,6 +18,7 @@ use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Worker;
+use super::primary::withdraw_if_deposed;
 use crate::long_calls::PANICKED;
 use crate::mail::Mail;
 use crate::node::Node;
@@ -72,6 +73,9 @@ fn serve_key(
     (db, key): (u8, &[u8]),
     served: &mut Vec<Served>,
 ) -> bool {
+    if node.regions.is_some() {
+        node.waiters.on_key(key).iter().for_each(|waiter| withdraw_if_deposed(node, waiter));
+    }
     let place = node.keyspace.key(key);
     if !txn.try_reach(db, &place) {
         return false;

@@ -54,6 +54,7 @@ impl Chores {
 impl Worker {
     /// A tick, about ten times a second.
     pub fn on_tick(&mut self) {
+        self.reroute_blocked_clients();
         if self.index == 0 {
             self.sync_policies();
         }

@@ -34,8 +34,9 @@ pub(super) fn begin_to_wait(
     now_ms: u64,
 ) {
     let until_ms = wait.timeout_ms.map_or(u64::MAX, |timeout_ms| now_ms.saturating_add(timeout_ms));
-    let waiter =
-        Arc::new(Waiter::new((session.address, session.db, session.protocol), request, wait));
+    let mut waiter = Waiter::new((session.address, session.db, session.protocol), request, wait);
+    waiter.term = session.term();
+    let waiter = Arc::new(waiter);
     node.keyspace.begin_to_wait();
     node.waiters.add(&waiter);
     let mut waiting = Waiting::new(until_ms, Lsn::ZERO, &node.counters.waiting);

@@ -315,6 +315,7 @@ impl Merger {
 
     /// Queues the merged records for the log, and notifies subscribers and blocked clients.
     pub(super) fn publish(&mut self, replica: &Replica) {
+        replica.regions.iter().for_each(|regions| regions.load_claims(replica));
         if !self.writer.log.is_empty() {
             let classes = replica.settings.notify.load(Relaxed);
             let events = match event_classes::is_on(classes) {

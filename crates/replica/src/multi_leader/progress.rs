@@ -72,7 +72,10 @@ impl Regions {
         let mut merger = self.merger();
         // The second case is a wall clock that was set back.
         let is_due = wall_ms >= merger.tick_at_ms || wall_ms + TICK_MS < merger.tick_at_ms;
-        if !(is_due || merger.unowned_keys.is_due(wall_ms)) || merger.reserved_by.is_some() {
+        let is_electing = self.quorum_core().primaries.is_electing();
+        if !(is_due || is_electing || merger.unowned_keys.is_due(wall_ms))
+            || merger.reserved_by.is_some()
+        {
             return;
         }
         merger.gate.begin(&replica.exclusive);
@@ -80,6 +83,7 @@ impl Regions {
         if may_write && replica.replication.is_leading() && !replica.log.is_behind() {
             let Merger { unowned_keys, writer, .. } = &mut *merger;
             unowned_keys.clear(&replica.keyspace, writer, wall_ms);
+            self.run_elections(replica, &mut merger, wall_ms);
             if is_due {
                 self.run_timers(replica, &mut merger, wall_ms);
             }

@@ -2,6 +2,7 @@
 
 use trefoil_clock::{Lsn, Shards};
 use trefoil_config::settings::{Fsync, Quorums};
+use trefoil_replication::leaderless::Term;
 
 use super::Replica;
 
@@ -12,9 +13,26 @@ pub struct WriteQuorum {
     pub word: Option<u8>,
     /// The shards that each need a quorum, or `None` for all local shards.
     pub shards: Option<Shards>,
+    /// The term in which a conditional command ran on its shard's primary.
+    pub term: Option<Term>,
 }
 
 impl Replica {
+    /// The bound that fencing puts on a conditional command's reply; `None` once `term` is over.
+    fn confirmed(&self, term: Term) -> Option<Lsn> {
+        let regions = self.regions.as_ref()?;
+        let written = self.keyspace.written().of(term.shard);
+        let confirmed = regions.quorum_core().primaries.confirmed(&regions.quorum, term)?;
+        // Only local writes need the fence. The ordinary quorum covers merged ones.
+        Some(if confirmed >= written { Lsn(u64::MAX) } else { confirmed })
+    }
+
+    /// Whether a reply can never be released, because its shard has a new primary.
+    #[must_use]
+    pub fn is_deposed(&self, quorum: WriteQuorum) -> bool {
+        quorum.term.is_some_and(|term| self.confirmed(term).is_none())
+    }
+
     /// The last record that this node's log answers for: it is written, and on disk if `fsync` is `always`.
     #[inline]
     #[must_use]
@@ -56,6 +74,9 @@ impl Replica {
             let shards = holders.and_then(|holders| holders.shards);
             let shards = shards.unwrap_or_else(|| regions.quorum.served());
             let replicas = said.unwrap_or_else(|| self.quorums().writes);
+            let remote = holders
+                .and_then(|it| it.term)
+                .map_or(remote, |term| remote.min(self.confirmed(term).unwrap_or(Lsn::ZERO)));
             remote.min(regions.quorum.released(replicas.into(), shards, || self.keyspace.written()))
         });
         // What a leader that others can follow acknowledges is in its log: if its process dies, the archive
@@ -73,7 +94,7 @@ impl Replica {
     #[must_use]
     pub fn lets_go(&self, before: Lsn) -> bool {
         let Some(regions) = &self.regions else { return self.released() > before };
-        let holders = |word| WriteQuorum { word: Some(word), shards: None };
+        let holders = |word| WriteQuorum { word: Some(word), shards: None, term: None };
         let fewest = regions.quorum.weakest_write_level().map(holders);
         fewest.is_none_or(|fewest| self.released_by(Some(fewest)) > before)
     }

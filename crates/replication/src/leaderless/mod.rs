@@ -5,6 +5,7 @@
 //! acknowledge its LSN, and a read waits for a read barrier through which it catches up with `r`
 //! replicas. [`Quorum`] runs that protocol and publishes [`Watermarks`], which workers read without
 //! a lock. With `n` set, [`Placement`] assigns shards to nodes and the [`Rebalancer`] moves them.
+//! Conditional commands need one winner, so [`Primaries`] elects a replica per shard to run them.
 
 mod hedging;
 mod hints;
@@ -14,6 +15,7 @@ mod outbound;
 mod ownership;
 mod participants;
 mod placement;
+mod primary;
 mod quorum;
 mod read_barrier;
 mod read_lease;
@@ -28,6 +30,7 @@ pub use outbound::{Outbound, SendPosition};
 pub use ownership::PeerShards;
 pub use participants::{Requirement, Unavailable};
 pub use placement::Placement;
+pub use primary::{Claim, Primaries, PrimaryAction, PrimaryRoute, PrimaryView, Term};
 pub use quorum::{Delivered, Header, LocalLog, Quorum, QuorumAction};
 pub use rebalance::{RebalanceAction, RebalanceView, Rebalancer};
 pub use round::{Demand, Hedges, Round, RoundInput};

@@ -21,7 +21,7 @@ use trefoil_wire::peer::Tell;
 use super::level::{Quorums, bit, numbers};
 use super::read_lease::LeaseRequests;
 use super::staleness::Staleness;
-use super::{Membership, Watermarks};
+use super::{Membership, Primaries, Watermarks};
 
 /// The length of each per-peer queue. Beyond it, a new entry replaces the last, which it implies.
 const QUEUE_MAX: usize = 64;
@@ -81,15 +81,27 @@ pub struct Header {
     pub answers: u64,
     /// The read leases granted with that response.
     pub leases: Shards,
+    /// The digest of the primaries' claims that the sender knows.
+    pub claims: u64,
 }
 
 impl Header {
     /// A message with this header and no records.
     #[must_use]
     pub fn to_message(self) -> Tell<'static> {
-        let Header { shards, holds, waits, asks, wants_leases, answers, leases } = self;
+        let Header { shards, holds, waits, asks, wants_leases, answers, leases, claims } = self;
         let [shards, wants_leases, leases] = [shards, wants_leases, leases].map(Shards::bits);
-        Tell { shards, holds, waits, asks, wants_leases, answers, leases, ..Tell::default() }
+        Tell {
+            shards,
+            holds,
+            waits,
+            asks,
+            wants_leases,
+            answers,
+            leases,
+            claims,
+            ..Tell::default()
+        }
     }
 }
 
@@ -103,6 +115,8 @@ pub struct Quorum {
     /// Barriers go to all peers, because a shard import is waiting for one.
     pub broadcasts_barriers: bool,
     staleness: Staleness,
+    /// The elections for conditional commands.
+    pub primaries: Primaries,
 }
 
 #[derive(Default)]
@@ -156,6 +170,7 @@ impl Quorum {
             has_received: false,
             broadcasts_barriers: false,
             staleness: Staleness::default(),
+            primaries: Primaries::default(),
         };
         quorum.on_membership(members);
         quorum.set_newcomer(None);
@@ -198,6 +213,7 @@ impl Quorum {
     pub fn begin_epoch(&mut self, wall_ms: u64) {
         let skipped = self.barriers.begin_epoch(wall_ms);
         self.has_received = false;
+        self.primaries.step_down(Shards::ALL);
         self.lease_requests.void(&self.marks);
         for marks in self.peers() {
             marks.match_lsn.store(0, Release);
@@ -294,11 +310,12 @@ impl Quorum {
         }
         let Position { epoch, lsn } = message.holds;
         let has_advanced = epoch == log.epoch && marks.match_lsn.fetch_max(lsn.0, AcqRel) < lsn.0;
-        if has_advanced
+        let may_confirm = self.primaries.on_message(log.steady_ms, id, message.claims);
+        let may_commit = has_advanced
             && all.waits_for_acks()
             && (before.is_none_or(|sum| sum != self.commit_sum())
-                || all.has_granted(Shards::COMMON))
-        {
+                || all.has_granted(Shards::COMMON));
+        if may_commit || may_confirm {
             all.releases.fetch_add(1, SeqCst);
             out.push(QuorumAction::ReleaseReplies);
         }
@@ -381,6 +398,7 @@ impl Quorum {
         Header {
             shards: peer.subscribed,
             holds: link.acknowledged,
+            claims: self.primaries.digest(),
             answers: barrier.number,
             leases: if peer.has_same_members { barrier.leases } else { Shards::NONE },
             ..Header::default()
@@ -414,6 +432,7 @@ impl Quorum {
 
     /// Panics if an invariant does not hold; for tests and simulations.
     pub fn validate(&self) {
+        self.primaries.validate(self.own);
         assert!(self.peers.keys().eq(self.peers().map(|it| &it.id)), "all peers are published");
         for (Peer { link, .. }, marks) in self.peers.values().zip(self.peers()) {
             assert!(

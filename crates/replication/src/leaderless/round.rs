@@ -104,7 +104,9 @@ impl Round {
         Round {
             barrier,
             scope,
-            broadcasts_barrier: hedges_barrier || quorum.broadcasts_barriers,
+            broadcasts_barrier: hedges_barrier
+                || quorum.broadcasts_barriers
+                || quorum.primaries.is_electing(),
             wants_leases,
             awaited,
             reads,

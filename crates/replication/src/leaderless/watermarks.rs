@@ -161,6 +161,11 @@ impl Watermarks {
     /// A shard was handed over, so replies no longer wait for acknowledgements in it.
     pub fn on_dropped(&self, shard: ShardId) {
         self.dropped.add(shard.into());
+        self.note_release();
+    }
+
+    /// Makes the workers check their waiting replies again.
+    pub fn note_release(&self) {
         self.releases.fetch_add(1, Ordering::SeqCst);
     }
 
@@ -182,7 +187,7 @@ impl Watermarks {
     }
 
     /// The highest value that a quorum of `replicas` has reached in every one of `shards`.
-    fn quorum_value(
+    pub(super) fn quorum_value(
         &self,
         replicas: usize,
         shards: Shards,

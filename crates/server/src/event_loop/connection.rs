@@ -220,7 +220,11 @@ impl Connection {
             return 0;
         }
         self.forget_released(released);
-        let is_late = |wait: &Wait| wait.replies > 0 && wait.since_ms <= before_ms;
+        let is_deposed = |wait: &Wait| {
+            released.node.zip(wait.holders).is_some_and(|((node, _), it)| node.is_deposed(it))
+        };
+        let is_late =
+            |wait: &Wait| wait.replies > 0 && (wait.since_ms <= before_ms || is_deposed(wait));
         let Some(first) = self.waits.iter().position(is_late) else { return 0 };
         self.discard_output(self.waits[first].position);
         let unknown = self.waits.drain(first..).map(|wait| u64::from(wait.replies)).sum();

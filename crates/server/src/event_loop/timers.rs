@@ -100,7 +100,9 @@ impl EventLoop {
     /// Replies that have waited for acknowledgements for too long are unknown.
     fn give_replies_up(&mut self, now_ms: u64) {
         let timeout_ms = self.worker.node.settings.freshness.ack_timeout_ms.load(Relaxed);
-        if timeout_ms == 0 || self.waiting.is_empty() {
+        // Even without a timeout, the replies of a deposed shard primary are given up.
+        let timeout_ms = if timeout_ms == 0 { u64::MAX } else { timeout_ms };
+        if self.waiting.is_empty() {
             return;
         }
         let released = self.released();

@@ -9,6 +9,7 @@
 mod checks;
 mod link;
 mod quorums;
+mod races;
 mod region;
 mod sabotage;
 
@@ -24,6 +25,7 @@ use crate::world::Failure;
 use checks::Ledger;
 use link::Link;
 use quorums::Quorums;
+use races::Races;
 use region::Region;
 pub use sabotage::Defect;
 
@@ -32,6 +34,7 @@ const START_MS: u64 = 1_000_000;
 /// Rounds within which all have to agree once everything is well: many states may have to go around by then.
 const ROUNDS_MAX: u64 = 6_000;
 const ROUND_MS: u64 = 60;
+const RACES: &str = "races";
 /// So much clocks differ that nobody looks after, milliseconds.
 const BAD_CLOCK_MS: u64 = 8_000;
 
@@ -62,6 +65,8 @@ pub struct Met {
     pub lost: u64,
     /// Partitions: two groups that could not hear each other.
     pub parted: u64,
+    /// Raced lock and queue commands that were answered.
+    pub raced: u64,
 }
 
 impl Met {
@@ -79,6 +84,7 @@ impl Met {
         self.came += other.came;
         self.lost += other.lost;
         self.parted += other.parted;
+        self.raced += other.raced;
     }
 }
 
@@ -93,6 +99,7 @@ struct World {
     ledger: Ledger,
     /// Then no handler is set, and who acknowledges does not forget.
     quorums: Option<Quorums>,
+    races: Races,
     met: Met,
     now_ms: u64,
     /// So many regions there are to be, with those that are gone.
@@ -111,6 +118,9 @@ struct World {
 /// # Errors
 /// A promise was broken.
 pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
+    if matches!(defect, Defect::NoPrimary | Defect::UnfencedPrimary) {
+        return run_races(seed, defect);
+    }
     let mut dice = Dice::new(seed);
     let has_quorums = defect.is_of_quorums() || dice.one_in(2);
     let fsync = match has_quorums {
@@ -140,6 +150,20 @@ pub fn run_leaderless(seed: u64) -> Result<Met, Failure> {
     let place = draw_place(5 + dice.below(5), &mut dice);
     let plan = Plan { place, fsync: Fsync::Always, has_quorums: true };
     run_in(("leaderless", seed), Defect::None, plan, dice)
+}
+
+/// Runs a seed in which clients race for a lock and for jobs on three to five leaderless nodes.
+///
+/// # Errors
+/// The history is not linearizable, or another guarantee was broken.
+pub fn run_races(seed: u64, defect: Defect) -> Result<Met, Failure> {
+    let (count, copies) = [(3, None), (4, Some(3)), (3, None), (5, None)][seed as usize % 4];
+    let plan = Plan {
+        place: Place { count, copies, ..Place::default() },
+        fsync: Fsync::Always,
+        has_quorums: true,
+    };
+    run_in((RACES, seed), defect, plan, Dice::new(seed))
 }
 
 /// What a run begins with.
@@ -179,6 +203,7 @@ fn run_in(
         links,
         ledger,
         quorums,
+        races: Races::default(),
         met,
         now_ms,
         count,
@@ -215,9 +240,10 @@ impl World {
             // Answers have to come soon to last.
             let ms = self.dice.below(if self.has_writer { 3 } else { 12 });
             self.pass(ms);
-            self.step()?;
+            if self.mode == RACES { self.race()? } else { self.step()? }
         }
         self.heal()?;
+        self.met.raced = self.races.check().or_else(|what| self.fail(what))?;
         self.ledger.check(&self.regions).or_else(|what| self.fail(what))?;
         // What was logged says the same.
         for at in self.members() {
@@ -335,16 +361,51 @@ impl World {
     fn on_end(&mut self, at: usize, kept: Option<Lsn>) {
         let Some(kept) = kept else { return };
         self.ledger.on_crash(at, kept);
+        self.races.on_crash(at);
         self.quorums.iter_mut().for_each(|quorums| quorums.on_crash(at));
         self.links.iter_mut().filter(|link| link.is_of(at)).for_each(Link::cut);
     }
 
     /// Serves clients that have waited for others.
     fn serve(&mut self) -> Result<(), Failure> {
+        self.races.advance(&mut self.regions, self.defect, &mut self.dice);
         let Some(quorums) = &mut self.quorums else { return Ok(()) };
         let served = quorums.go_on(&mut self.regions, &mut self.dice);
         (self.met.reads, self.met.leased) = (quorums.reads, quorums.leased);
         served.or_else(|what| self.fail(what))
+    }
+
+    /// One step of a race. Faults are rare enough for elections to finish between them.
+    fn race(&mut self) -> Result<(), Failure> {
+        self.pass(15);
+        self.serve()?;
+        let at = self.dice.below(self.regions.len() as u64) as usize;
+        match self.dice.below(200) {
+            _ if self.regions[at].life.is_none() => {
+                if self.dice.one_in(20) {
+                    self.start(at)?;
+                }
+            }
+            0 => {
+                let loses_power = self.dice.one_in(2);
+                self.met.crashes += 1;
+                self.crash(at, loses_power);
+            }
+            1 => self.part(),
+            2 => {
+                let cut = self.dice.below(self.links.len() as u64) as usize;
+                self.links[cut].sever(self.now_ms + self.dice.below(4_000));
+            }
+            3..=6 if self.regions[0].place.copies.is_some() => {
+                self.count = 5;
+                if self.is_changing() {
+                    self.go_on_changing()?;
+                }
+            }
+            7..=99 => self.races.begin(&self.regions[at], &mut self.dice),
+            _ => self.go_round(0)?,
+        }
+        Ok(())
     }
 
     /// One thing happens.
@@ -516,7 +577,8 @@ impl World {
             self.pass(ROUND_MS);
             self.go_round(3_000)?;
             self.serve()?;
-            let is_served = self.quorums.as_ref().is_none_or(Quorums::is_done);
+            let is_served =
+                self.quorums.as_ref().is_none_or(Quorums::is_done) && self.races.is_done();
             if is_served && self.agree() {
                 for at in self.members() {
                     for other in self.members().into_iter().filter(|other| *other != at) {

@@ -132,7 +132,11 @@ impl Quorums {
         let shards = region.shard_of(REGISTER);
         let held = match self.defect {
             Defect::CountsOneSet => region.regions().quorum.held(self.needed(region), shards),
-            _ => region.node().released_by(Some(WriteQuorum { word: None, shards: Some(shards) })),
+            _ => region.node().released_by(Some(WriteQuorum {
+                word: None,
+                shards: Some(shards),
+                term: None,
+            })),
         };
         held >= written.lsn
     }

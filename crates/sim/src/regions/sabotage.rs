@@ -47,11 +47,15 @@ pub enum Defect {
     LeasesUnpromised,
     /// Who was promised that nothing is shown that he lacks is not waited for where others wrote it.
     MergedUnowed,
+    /// Conditional commands run on any replica.
+    NoPrimary,
+    /// A primary counts acknowledgements from replicas that know of its successor.
+    UnfencedPrimary,
 }
 
 impl Defect {
     /// All that are defects.
-    pub const ALL: [Defect; 17] = [
+    pub const ALL: [Defect; 19] = [
         Defect::SeesNothing,
         Defect::SeesAll,
         Defect::Overtakes,
@@ -69,6 +73,8 @@ impl Defect {
         Defect::CountsOneSet,
         Defect::LeasesUnpromised,
         Defect::MergedUnowed,
+        Defect::NoPrimary,
+        Defect::UnfencedPrimary,
     ];
 
     /// Whether only clients notice that need several replicas.

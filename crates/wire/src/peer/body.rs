@@ -115,7 +115,10 @@ fn put_tell(out: &mut Vec<u8>, tell: &Tell<'_>) {
     put_u64(out, tell.shards);
     put_u64(out, tell.end.0);
     put_position(out, tell.holds);
-    out.push(tell.waits.into());
+    out.push(u8::from(tell.waits) | u8::from(tell.claims != 0) << 1);
+    if tell.claims != 0 {
+        put_u64(out, tell.claims);
+    }
     for field in [tell.asks, tell.wants_leases, tell.answers, tell.leases, tell.len] {
         put_u64(out, field);
     }
@@ -253,7 +256,9 @@ fn read_listen<'a>(input: &mut Input<'a>) -> Option<Listen<'a>> {
 fn read_tell<'a>(input: &mut Input<'a>) -> Option<Tell<'a>> {
     let (sent_ms, ahead_ms) = (input.u64()?, input.u64()?.cast_signed());
     let (shards, end) = (input.u64()?, input.lsn()?);
-    let (holds, waits) = (input.position()?, input.flag()?);
+    let (holds, flags) = (input.position()?, input.u8().filter(|flags| *flags < 4)?);
+    let waits = flags & 1 != 0;
+    let claims = if flags & 2 == 0 { 0 } else { input.u64().filter(|digest| *digest != 0)? };
     let (asks, wants_leases) = (input.u64()?, input.u64()?);
     let (answers, leases, len) = (input.u64()?, input.u64()?, input.u64()?);
     let bytes = input.rest();
@@ -268,6 +273,7 @@ fn read_tell<'a>(input: &mut Input<'a>) -> Option<Tell<'a>> {
         wants_leases,
         answers,
         leases,
+        claims,
         len,
         bytes,
     })

@@ -271,6 +271,8 @@ pub struct Tell<'a> {
     pub answers: u64,
     /// Of these shards the sender shows nothing for a while that the listener lacks, from when that question came.
     pub leases: u64,
+    /// A digest of the shard primaries' claims that the sender knows; 0 if there are none.
+    pub claims: u64,
     /// How many bytes of effects these are if they were made shorter; 0: they were not.
     pub len: u64,
     /// Effects, encoded.

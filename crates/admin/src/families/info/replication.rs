@@ -158,6 +158,7 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("quorum_r", regions.quorum.need(reads).needed);
     lines.field("quorum_w", regions.quorum.need(writes).needed);
     lines.field("replicas", regions.quorum.replicas());
+    lines.field("primary_shards", regions.quorum_core().primaries.active().len());
     lines.field("replicas_reachable", regions.quorum.reachable(regions.quorum.served()));
     if let (Some(holdings), true) = (node.keyspace.holdings(), map.copies().is_some()) {
         let belong = map.shards_of(map.own()).among(Shards::DATA);

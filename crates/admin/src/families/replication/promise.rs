@@ -152,7 +152,8 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
     if node.regions.is_some() {
         sentences.push(
             "other regions receive writes asynchronously: losing this whole region loses the \
-             writes that they haven't received"
+             writes that they haven't received, and a conditional command such as SET NX can \
+             succeed in several regions"
                 .into(),
         );
     }
@@ -184,6 +185,10 @@ fn of_quorums(node: &Node, regions: &Regions) -> Vec<String> {
             "r + w does not exceed the {replicas} replicas: a read on another replica may miss an acknowledged write until it is replicated there"
         )
     });
+    sentences.push(match regions.serializes(node, node.quorums()) {
+true => "P17: conditional commands (SET NX, pops, scripts, WATCH) on keys of one shard have one winner",
+false => "conditional commands (SET NX, pops, scripts) can have several winners, because r and w are not both strict majorities",
+}.into());
     sentences
 }
 

@@ -1,0 +1,97 @@
+//! Drives the election of shard primaries, whose claims are stored in the catalog.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{RegionId, ShardId};
+use trefoil_replication::leaderless::{
+    Claim, LOCAL, PrimaryAction, PrimaryRoute, PrimaryView, Quorums, majority,
+};
+use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::txn::change_catalog;
+
+use crate::regions::{Merger, Regions};
+use crate::replica::Replica;
+
+impl Regions {
+    /// Whether conditional commands with these quorums have one winner: both are strict majorities.
+    #[must_use]
+    pub fn serializes(&self, replica: &Replica, quorums: Quorums) -> bool {
+        let majorities = majority(self.quorum.replicas()).max(2) as u8..LOCAL;
+        let is_sloppy = replica.settings.replication.sloppy.load(Relaxed)
+            && self.quorum.replication_factor().is_some();
+        majorities.contains(&quorums.reads) && majorities.contains(&quorums.writes) && !is_sloppy
+    }
+
+    /// Finds the node that runs conditional commands on `shard`, electing this one if necessary.
+    pub fn route_conditional(&self, replica: &Replica, shard: ShardId) -> PrimaryRoute {
+        let mut actions = Vec::new();
+        let route = self.quorum_core().primaries.on_command(
+            self.primary_view(replica),
+            shard,
+            &mut actions,
+        );
+        if actions.contains(&PrimaryAction::Send) {
+            replica.host.wake_peers();
+        }
+        route
+    }
+
+    fn primary_view(&self, replica: &Replica) -> PrimaryView<'_> {
+        PrimaryView {
+            members: self.map(),
+            marks: &self.quorum,
+            steady_ms: replica.control_plane.lease.now_ms(),
+        }
+    }
+
+    /// Advances the elections. The caller may write, and publishes the merger's records afterwards.
+    pub(crate) fn run_elections(&self, replica: &Replica, merger: &mut Merger, wall_ms: u64) {
+        let mut actions = Vec::new();
+        self.quorum_core().primaries.on_timeout(self.primary_view(replica), &mut actions);
+        for action in actions {
+            match action {
+                PrimaryAction::Claim(shard) => self.claim(replica, merger, shard, wall_ms),
+                PrimaryAction::Send => replica.host.wake_peers(),
+                PrimaryAction::Resume => replica.resume_reads(),
+            }
+        }
+    }
+
+    fn claim(&self, replica: &Replica, merger: &mut Merger, shard: ShardId, wall_ms: u64) {
+        // The hybrid clock is past every earlier claim's record, even after a restart.
+        let nonce = replica.keyspace.sequencer().last().hlc.0;
+        let value = [&self.map().own().0.to_le_bytes()[..], &nonce.to_le_bytes()].concat();
+        let change = Change { name: vec![shard.0 as u8], value: Some(value) };
+        merger.writer.now_ms = wall_ms;
+        let outcome =
+            change_catalog(&replica.keyspace, &mut merger.writer, Namespace::Primaries, &[change]);
+        self.load_claims(replica);
+        self.quorum_core()
+            .primaries
+            .on_claimed(shard, outcome.written.expect("a change is logged"));
+    }
+
+    /// Passes changed claims to the core. The caller holds the merge lock, so their records can't
+    /// be acknowledged first.
+    pub(crate) fn load_claims(&self, replica: &Replica) {
+        let catalog = replica.keyspace.catalog();
+        let version = catalog.version(Namespace::Primaries);
+        if version == 0 || version == self.quorum_core().primaries.version() {
+            return;
+        }
+        let claims =
+            catalog.entries(Namespace::Primaries).into_iter().filter_map(|(name, value)| {
+                let (node, nonce) = value.split_first_chunk()?;
+                let claim = Claim {
+                    node: RegionId(u32::from_le_bytes(*node)),
+                    nonce: u64::from_le_bytes(nonce.try_into().ok()?),
+                };
+                Some((ShardId((*name.first()?).into()), claim))
+            });
+        self.quorum_core().primaries.on_claims(version, claims.collect());
+        self.quorum.note_release();
+        replica.host.wake_waiting();
+        replica.host.wake_peers();
+        replica.resume_reads();
+    }
+}

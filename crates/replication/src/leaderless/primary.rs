@@ -1,0 +1,314 @@
+//! Elects a primary for each shard, which runs the shard's conditional commands.
+//!
+//! This is Multi-Paxos on top of the existing quorums. A *claim* is a last-writer-wins entry in the
+//! replicated catalog, and plays the part of a ballot:
+//!
+//! 1. A candidate logs its claim. Each peer that acknowledges it is then sent a read barrier. The
+//!    candidate's term begins once a majority has answered (phase 1).
+//! 2. Every message carries a digest of its sender's claims. A conditional write counts only the
+//!    acknowledgements whose digest equals the primary's own (phase 2).
+//!
+//! Invariant: a term begins with all writes confirmed in earlier terms. The two majorities share a
+//! replica, which either acknowledged the write before the claim, and so includes it in its barrier
+//! response, or afterwards, with a digest that doesn't count. No timeout affects this.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
+
+use super::{Membership, Watermarks, majority};
+use crate::multi_leader::SKEW_MS_MAX;
+
+/// A primary that has missed two heartbeats is replaced, even if its link is still open.
+const SILENT_MS: u64 = 2_500;
+/// A candidate gives the previous primary this long to reconnect, or to finish its commands.
+const GRACE_MS: u64 = 300;
+
+/// A node's claim to be a shard's primary.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Claim {
+    /// The claiming node.
+    pub node: RegionId,
+    /// Distinguishes the node's claims on one shard.
+    pub nonce: u64,
+}
+
+/// One uninterrupted period in which this node is a shard's primary.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Term {
+    /// The shard.
+    pub shard: ShardId,
+    number: u32,
+}
+
+/// Where a conditional command runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PrimaryRoute {
+    /// On this node. Its reply waits for [`Primaries::confirmed`].
+    Local(Term),
+    /// On this node, once its election has finished.
+    Electing,
+    /// On this peer, which is the primary or the next candidate.
+    Remote(RegionId),
+    /// No replica of the shard is reachable.
+    Unreachable,
+}
+
+/// What the driver does after [`Primaries::on_timeout`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PrimaryAction {
+    /// Log a claim, then call [`Primaries::on_claims`] and [`Primaries::on_claimed`].
+    Claim(ShardId),
+    /// Run the sender, because a read barrier was requested.
+    Send,
+    /// Retry the waiting commands, because an election has ended.
+    Resume,
+}
+
+/// The inputs that decide which node should be primary.
+#[derive(Clone, Copy)]
+pub struct PrimaryView<'v> {
+    /// The member table.
+    pub members: &'v Membership,
+    /// The peers' progress.
+    pub marks: &'v Watermarks,
+    /// The monotonic clock.
+    pub steady_ms: u64,
+}
+
+enum Election {
+    /// Like Raft's pre-vote: a stale or isolated node must not depose a working primary.
+    Probing { barrier: u64, until_ms: u64 },
+    /// Waiting for a majority to acknowledge the claim.
+    Claimed { lsn: Lsn },
+    /// From `from_ms` on, each peer that has the claim gets a barrier.
+    CatchingUp { lsn: Lsn, from_ms: u64, barriers: BTreeMap<RegionId, u64> },
+}
+
+#[derive(Clone, Copy)]
+struct LastMessage {
+    digest: u64,
+    at_ms: u64,
+}
+
+/// One node's view of all shards' primaries, and its own elections and terms.
+#[derive(Default)]
+pub struct Primaries {
+    claims: BTreeMap<ShardId, Claim>,
+    /// The catalog version of `claims`.
+    version: u64,
+    digest: u64,
+    peers: BTreeMap<RegionId, LastMessage>,
+    elections: BTreeMap<ShardId, Election>,
+    /// The shards whose election replaces an earlier claim.
+    takeovers: Shards,
+    terms: BTreeMap<ShardId, Term>,
+    terms_begun: u32,
+    /// The shards with a term that are not moving away.
+    active: Shards,
+    step_downs: u64,
+}
+
+impl Primaries {
+    /// The catalog version last passed to [`Primaries::on_claims`].
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// Adopts the catalog's claims. This must precede any acknowledgement of their records.
+    pub fn on_claims(&mut self, version: u64, claims: BTreeMap<ShardId, Claim>) {
+        self.step_down(
+            Shards::ALL.iter().filter(|it| claims.get(it) != self.claims.get(it)).collect(),
+        );
+        let words =
+            claims.iter().flat_map(|(shard, it)| [shard.0.into(), it.node.0.into(), it.nonce]);
+        // Each step is a bijection, so tables that differ in one word never collide.
+        self.digest = words.fold(0, |digest: u64, word| {
+            (digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
+        });
+        self.version = version;
+        self.claims = claims;
+    }
+
+    /// This node's claim was logged at `lsn`.
+    pub fn on_claimed(&mut self, shard: ShardId, lsn: Lsn) {
+        self.elections.insert(shard, Election::Claimed { lsn });
+    }
+
+    pub(super) fn step_down(&mut self, shards: Shards) {
+        self.elections.retain(|shard, _| !shards.has(*shard));
+        self.terms.retain(|shard, _| !shards.has(*shard));
+        self.set_active(self.active.without(shards));
+    }
+
+    fn set_active(&mut self, active: Shards) {
+        self.step_downs += u64::from(!active.includes(self.active));
+        self.active = active;
+    }
+
+    /// Records a message's digest. Returns whether it may confirm writes even if it does not
+    /// advance the ordinary write quorum.
+    pub(super) fn on_message(&mut self, steady_ms: u64, peer: RegionId, digest: u64) -> bool {
+        let had_dissent = self.peers.values().any(|last| last.digest != self.digest);
+        self.peers.insert(peer, LastMessage { digest, at_ms: steady_ms });
+        had_dissent && !self.terms.is_empty()
+    }
+
+    /// Routes a conditional command, and starts an election if this node is the candidate.
+    pub fn on_command(
+        &mut self,
+        view: PrimaryView<'_>,
+        shard: ShardId,
+        out: &mut Vec<PrimaryAction>,
+    ) -> PrimaryRoute {
+        match self.candidate(view, shard) {
+            None => return PrimaryRoute::Unreachable,
+            Some(peer) if peer != view.members.own() => return PrimaryRoute::Remote(peer),
+            Some(_) => {}
+        }
+        if let Some(term) = self.terms.get(&shard) {
+            return PrimaryRoute::Local(*term);
+        }
+        self.elections.entry(shard).or_insert_with(|| {
+            let mut until_ms = view.steady_ms;
+            if self.claims.contains_key(&shard) {
+                self.takeovers = self.takeovers.with(shard.into());
+                until_ms = until_ms.saturating_add(GRACE_MS);
+            }
+            Election::Probing { barrier: request_barrier(view.marks, shard, out), until_ms }
+        });
+        PrimaryRoute::Electing
+    }
+
+    /// The claimant while it is usable, or else the first usable node in order of preference.
+    fn candidate(&self, view: PrimaryView<'_>, shard: ShardId) -> Option<RegionId> {
+        let PrimaryView { members, marks, steady_ms } = view;
+        let serves = |node| match node == members.own() {
+            true => marks.served().has(shard),
+            false => marks.served_by(node).has(shard),
+        };
+        let is_alive = |node| {
+            let is_recent = |last: &LastMessage| steady_ms.saturating_sub(last.at_ms) < SILENT_MS;
+            marks.peer(node).is_some_and(|it| it.is_up())
+                && self.peers.get(&node).is_some_and(is_recent)
+        };
+        let is_leaving =
+            |node| !members.shards_of(node).has(shard) && members.homes_of(shard).all(serves);
+        let claimant = self.claims.get(&shard).map(|claim| claim.node);
+        let mut nodes = claimant.into_iter().chain(members.order_of(shard)).chain(members.all());
+        nodes.find(|&node| {
+            serves(node) && !is_leaving(node) && (node == members.own() || is_alive(node))
+        })
+    }
+
+    /// Whether an election is running. Barriers then go to all peers.
+    #[must_use]
+    pub fn is_electing(&self) -> bool {
+        !self.elections.is_empty()
+    }
+
+    /// Advances the elections. Called periodically, and after each message during an election.
+    pub fn on_timeout(&mut self, view: PrimaryView<'_>, out: &mut Vec<PrimaryAction>) {
+        let own = Some(view.members.own());
+        for (shard, mut election) in std::mem::take(&mut self.elections) {
+            if self.candidate(view, shard) != own {
+                out.push(PrimaryAction::Resume);
+            } else if self.advance(view, shard, &mut election, out) {
+                self.terms_begun += 1;
+                self.terms.insert(shard, Term { shard, number: self.terms_begun });
+                out.push(PrimaryAction::Resume);
+            } else {
+                self.elections.insert(shard, election);
+            }
+        }
+        self.set_active(
+            self.terms.keys().copied().filter(|it| self.candidate(view, *it) == own).collect(),
+        );
+    }
+
+    /// Returns whether the election is won.
+    fn advance(
+        &self,
+        view: PrimaryView<'_>,
+        shard: ShardId,
+        election: &mut Election,
+        out: &mut Vec<PrimaryAction>,
+    ) -> bool {
+        let PrimaryView { marks, steady_ms, .. } = view;
+        let size = majority(marks.replicas());
+        if let Election::Probing { barrier, until_ms } = *election
+            && steady_ms >= until_ms
+            && marks.answered(size, shard.into()) >= barrier
+        {
+            out.push(PrimaryAction::Claim(shard));
+        }
+        if let Election::Claimed { lsn } = *election
+            && marks.held(size, shard.into()) >= lsn
+        {
+            // The old primary's unconfirmed writes may still arrive. Waiting out the clock skew
+            // makes them lose every conflict with the new term's writes.
+            let delay_ms = if self.takeovers.has(shard) { SKEW_MS_MAX } else { 0 };
+            let from_ms = steady_ms.saturating_add(delay_ms);
+            *election = Election::CatchingUp { lsn, from_ms, barriers: BTreeMap::new() };
+        }
+        let Election::CatchingUp { lsn, from_ms, barriers } = election else { return false };
+        if steady_ms < *from_ms {
+            return false;
+        }
+        for peer in marks.peers().filter(|peer| peer.held(shard) >= Some(lsn.0)) {
+            barriers.entry(peer.id).or_insert_with(|| request_barrier(marks, shard, out));
+        }
+        let has_answered =
+            |peer| barriers.get(&peer).is_some_and(|it| marks.answered_by(peer) >= *it);
+        marks.quorum_value(size, shard.into(), |peer, _| Some(has_answered(peer.id).into())) > 0
+    }
+
+    /// The LSN that a majority has acknowledged without knowing a later claim. `None` once the term
+    /// is over: the outcome of its waiting commands is then unknown.
+    #[must_use]
+    pub fn confirmed(&self, marks: &Watermarks, term: Term) -> Option<Lsn> {
+        self.terms.get(&term.shard).filter(|current| **current == term)?;
+        let agrees = |peer| self.peers.get(&peer).is_some_and(|last| last.digest == self.digest);
+        Some(Lsn(marks.quorum_value(
+            majority(marks.replicas()),
+            term.shard.into(),
+            |peer, shard| peer.held(shard).filter(|_| agrees(peer.id)),
+        )))
+    }
+
+    /// Whether clients that blocked during `term` may still be served here.
+    #[must_use]
+    pub fn is_active(&self, term: Term) -> bool {
+        self.active.has(term.shard) && self.terms.get(&term.shard) == Some(&term)
+    }
+
+    /// The shards of which this node is the primary.
+    #[must_use]
+    pub fn active(&self) -> Shards {
+        self.active
+    }
+
+    /// A counter that changes whenever a term stops being active.
+    #[must_use]
+    pub fn step_downs(&self) -> u64 {
+        self.step_downs
+    }
+
+    pub(super) fn validate(&self, own: RegionId) {
+        for shard in self.terms.keys() {
+            assert_eq!(self.claims.get(shard).map(|it| it.node), Some(own), "a term has a claim");
+            assert!(!self.elections.contains_key(shard), "a primary is not a candidate");
+        }
+        assert!(self.active.iter().all(|it| self.terms.contains_key(&it)), "only terms are active");
+    }
+}
+
+fn request_barrier(marks: &Watermarks, shard: ShardId, out: &mut Vec<PrimaryAction>) -> u64 {
+    out.push(PrimaryAction::Send);
+    marks.barriers.request(majority(marks.replicas()) as u8, shard.into()).0
+}

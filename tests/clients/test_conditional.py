@@ -1,0 +1,215 @@
+"""Conditional commands in leaderless mode have one winner, whichever nodes their clients use."""
+
+import itertools
+import json
+import pathlib
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+from clusters import SlowLink, node, until
+from conftest import free_port
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from test_job_queues import launch
+from test_quorums import replicas
+
+__all__ = ["launch", "node", "replicas"]
+
+pytestmark = pytest.mark.trefoil
+
+CHECKER = pathlib.Path(__file__).parents[2] / "target/debug/trefoil-sim"
+CLAIM = "if redis.call('get', KEYS[1]) then return false end return redis.call('set', KEYS[1], 1)"
+
+
+def race(clients, command):
+    start = threading.Barrier(len(clients))
+
+    def run(client):
+        start.wait()
+        return command(client)
+
+    with ThreadPoolExecutor(len(clients)) as pool:
+        return list(pool.map(run, clients))
+
+
+def primary_of(nodes):
+    def only():
+        primaries = [it for it in nodes if it.info()["primary_shards"]]
+        return len(primaries) == 1 and primaries[0]
+
+    return until(only, "one primary")
+
+
+def increment_watched(pipe):
+    value = int(pipe.get("watched") or 0)
+    pipe.multi()
+    pipe.set("watched", value + 1)
+
+
+def increment_locked(client):
+    with client.lock("lock", timeout=600, sleep=0.01, blocking_timeout=60):
+        client.set("locked", int(client.get("locked") or 0) + 1)
+
+
+@pytest.mark.parametrize("shape", [{"count": 3}, {"count": 4, "n": 3}], ids=["whole", "sharded"])
+def test_races_have_one_winner(replicas, shape):
+    clients = replicas(**shape).clients()
+    contests = {
+        "set": (["DEL", "k"], lambda it: it.set("k", 1, nx=True)),
+        "hsetnx": (["DEL", "k"], lambda it: it.hsetnx("k", "f", 1)),
+        "script": (["DEL", "k"], lambda it: it.eval(CLAIM, 1, "k")),
+        "multi": (["DEL", "k"], lambda it: it.pipeline().setnx("k", 1).execute()[0]),
+        "getdel": (["SET", "k", 1], lambda it: it.getdel("k")),
+        "lpop": (["RPUSH", "k", 1], lambda it: it.lpop("k")),
+        "spop": (["SADD", "k", 1], lambda it: it.spop("k")),
+        "group": (["XADD", "s", "*", "f", 1], lambda it: it.xreadgroup("g", "c", {"s": ">"})),
+    }
+    clients[0].xgroup_create("s", "g", mkstream=True)
+    for writer in clients * 2:
+        for name, (setup, command) in contests.items():
+            writer.execute_command(*setup)
+            assert sum(map(bool, race(clients, command))) == 1, name
+        race(clients, increment_locked)
+        race(clients, lambda it: it.transaction(increment_watched, "watched"))
+    assert clients[0].mget("locked", "watched") == [str(2 * len(clients) ** 2)] * 2
+
+    for client, other in itertools.pairwise(clients):
+        with client.pipeline() as pipe:
+            pipe.watch("watched")
+            increment_watched(pipe)
+            other.set("watched", 0)
+            with pytest.raises(redis.WatchError):
+                pipe.execute()
+    if "n" in shape:
+        with pytest.raises(redis.RedisError, match="keys of one shard"):
+            clients[0].execute_command("WATCH", "a", "b")
+
+
+def test_the_guarantee_needs_majorities(replicas):
+    client = replicas().clients()[1]
+    assert "have one winner" in str(client.execute_command("REPLICATION", "PROMISE"))
+    client.config_set("r", 1)
+    assert "can have several winners" in str(client.execute_command("REPLICATION", "PROMISE"))
+    with pytest.raises(redis.ResponseError, match="needs majority"):
+        client.execute_command("WATCH", "k")
+
+
+def test_blocked_and_watching_clients_follow_a_new_primary(replicas):
+    world = replicas()
+    assert world.clients()[0].set("lock", 1, nx=True)
+    old = primary_of(world.nodes)
+    other = next(it for it in world.nodes if it is not old)
+    with ThreadPoolExecutor() as pool, old.one().pipeline() as pipe:
+        pipe.watch("watched")
+        increment_watched(pipe)
+        popped = pool.submit(old.one(socket_timeout=60).blpop, "jobs", 50)
+        until(lambda: old.one().info("clients")["blocked_clients"], "a blocked client")
+        with old.frozen():
+            until(lambda: other.one(socket_timeout=1).set("lock", 2, nx=True) is None, "a new primary")
+            other.ask("RPUSH", "jobs", "job")
+        assert list(popped.result()) == [b"jobs", b"job"]
+        with pytest.raises(redis.WatchError):
+            pipe.execute()
+
+
+class Racer:
+    """A client of one node that takes a lock, releases it and pops jobs, and records all that."""
+
+    def __init__(self, number, server):
+        self.number, self.history, self.wins, self.rounds = number, [], 0, 0
+        self.client = server.client(decode_responses=True, socket_timeout=2, retry=Retry(NoBackoff(), 0))
+
+    def call(self, action, name, key, *arguments):
+        invoked, reply, end = time.monotonic_ns() // 1000, None, "Unknown"
+        try:
+            reply = self.client.execute_command(name, key, *arguments)
+            value = {"Value": reply} if action == "Pop" else {"Number": int(reply)}
+            end = {"Returned": {"at_us": time.monotonic_ns() // 1000, "reply": value}}
+        except redis.RedisError as error:
+            if "nothing was done" in str(error):
+                end = "Refused"
+            raise
+        finally:
+            ids = {"client": self.number, "node": self.number}
+            self.history.append({**ids, "key": key, "action": action, "invoked_us": invoked, "end": end})
+        return reply
+
+    def run(self, stop):
+        while not stop.wait(0.02):
+            token = f"{self.number}-{len(self.history)}"
+            try:
+                # Also frees a lock whose owner never got its reply.
+                if owner := self.client.get("lock"):
+                    self.call({"DeleteIfEqual": owner}, "DELIFEQ", "lock", owner)
+                self.wins += self.call({"SetIfAbsent": token}, "SETNX", "lock", token)
+                self.call("Pop", "LPOP", "jobs")
+                self.rounds += 1
+            except redis.RedisError:
+                stop.wait(0.2)
+
+
+def test_histories_are_linearizable_under_kills_and_partitions(node, tmp_path, request):
+    ports = [free_port() for _ in range(3)]
+    links = {pair: SlowLink(0) for pair in itertools.permutations(range(3), 2)}
+    for (_, to), link in links.items():
+        link.target = ports[to]
+        request.addfinalizer(link.close)
+    nodes = []
+    for at, port in enumerate(ports):
+        members = ",".join(f"n{to}=127.0.0.1:{port if to == at else links[at, to].port}" for to in range(3))
+        nodes.append(node(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", r=2, w=2))
+    until(lambda: all(row["state"] == "streaming" for it in nodes for row in it.lag()), "links")
+    jobs = [str(job) for job in range(1_000)]
+    nodes[0].ask("RPUSH", "jobs", *jobs)
+    racers, stop = [Racer(at, it) for at, it in enumerate(nodes)], threading.Event()
+
+    def await_progress(absent=None):
+        goals = {racer: racer.rounds + 10 for racer in racers if racer.number != absent}
+        until(lambda: all(racer.rounds >= goal for racer, goal in goals.items()), "progress", 60)
+
+    with ThreadPoolExecutor() as pool:
+        runs = [pool.submit(racer.run, stop) for racer in racers]
+        try:
+            await_progress()
+            for fault in ["partition", "kill", "freeze", "partition"]:
+                at = nodes.index(primary_of(nodes))
+                cut = [link for pair, link in links.items() if at in pair]
+                begin, end = {
+                    "partition": ([link.sever for link in cut], [link.mend for link in cut]),
+                    "kill": ([nodes[at].kill], [nodes[at].start]),
+                    "freeze": ([nodes[at].freeze], [nodes[at].thaw]),
+                }[fault]
+                for steps, absent in [(begin, at), (end, None)]:
+                    for step in steps:
+                        step()
+                    await_progress(absent)
+        finally:
+            stop.set()
+    for run in runs:
+        run.result()
+
+    filled = {"client": 0, "node": 0, "key": "jobs", "action": {"Set": " ".join(jobs)}, "invoked_us": 0}
+    history = [{**filled, "end": {"Returned": {"at_us": 1, "reply": "Done"}}}]
+    history += [operation for racer in racers for operation in racer.history]
+    (tmp_path / "history.json").write_text(json.dumps(history))
+    checked = subprocess.run([CHECKER, "--history", tmp_path / "history.json"], capture_output=True, text=True)
+    assert checked.stdout == "linearizable\n", checked.stdout + checked.stderr
+    assert sum(racer.wins for racer in racers) > 20
+
+
+def test_celery_runs_each_task_once(replicas, launch):
+    world = replicas()
+    for at, server in enumerate(world.nodes):
+        worker = ["worker", "--pool=solo", "--without-mingle", "--without-gossip", "-n", f"w{at}"]
+        launch(server, sys.executable, "-m", "celery", "-A", "celery_once", *worker)
+    clients = world.clients()
+    until(lambda: sum(it.info("clients")["blocked_clients"] for it in clients) >= 3, "three workers", 120)
+    assert launch(world.nodes[1], sys.executable, "celery_once.py", 60).wait(120) == 0
+    until(lambda: clients[2].hlen("runs") == 60 and not clients[2].exists("celery", "unacked"), "all tasks", 120)
+    assert clients[2].hvals("runs") == ["1"] * 60
+    assert clients[2].scard("brokers") == 3
