@@ -38,6 +38,7 @@ fn first_seed(defect: Defect) -> u64 {
         Defect::AnswersUnasked => 391,
         Defect::LeasesUnpromised => 25,
         Defect::MergedUnowed | Defect::OriginReused => 21,
+        Defect::UnfencedPrimary => 22,
         _ => 0,
     }
 }
