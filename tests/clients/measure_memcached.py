@@ -70,7 +70,7 @@ def started(command: list[str], keys: list[bytes]) -> Iterator[Server]:
 
 
 def report(name: str, pairs: list[list[float]]) -> None:
-    ours, theirs = (statistics.median(samples) for samples in zip(*pairs))
+    ours, theirs = (statistics.median(samples) for samples in zip(*pairs, strict=True))
     print(f"| {name} | {ours:.1f} | {theirs:.1f} | {statistics.median(a / b for a, b in pairs):.2f} |")
 
 

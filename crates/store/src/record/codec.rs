@@ -257,22 +257,14 @@ impl<'a> Effect<'a> {
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
-            Effect::PutString {
-                table,
-                key,
-                value,
-                deadline: None,
-                raw: false,
-                creates,
-                item: None,
-            } => {
-                out.extend_from_slice(&[if creates { PUT_STRING_NEW } else { PUT_STRING }, table]);
-                put_bytes(out, key);
-                put_bytes(out, value);
-            }
             Effect::PutString { table, key, value, deadline, raw, creates, item } => {
-                let flags = if raw { FLAG_RAW } else { 0 } | if creates { FLAG_NEW } else { 0 };
-                encode_string_head(table, flags, deadline, item, out);
+                if deadline.is_none() && item.is_none() && !raw {
+                    let opcode = if creates { PUT_STRING_NEW } else { PUT_STRING };
+                    out.extend_from_slice(&[opcode, table]);
+                } else {
+                    let flags = if raw { FLAG_RAW } else { 0 } | if creates { FLAG_NEW } else { 0 };
+                    encode_string_head(table, flags, deadline, item, out);
+                }
                 put_bytes(out, key);
                 put_bytes(out, value);
             }

@@ -79,7 +79,10 @@ pub(crate) fn contents(keyspace: &Keyspace, db: u8) -> Vec<(Vec<u8>, Vec<u8>, Op
         let deadline = txn.peek(&key).expect("it was scanned").deadline;
         let value = match txn.peek_collection(&key) {
             Some(kept) => elements(&kept),
-            None => txn.string(&key).expect("a string").expect("there").bytes().to_vec(),
+            None => {
+                let (_, entry) = txn.look_up(&key).expect("it was scanned");
+                crate::item::wrap(entry.value().bytes(), entry.item()).into()
+            }
         };
         found.push((bytes.clone(), value, deadline));
     }

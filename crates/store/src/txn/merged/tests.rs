@@ -23,6 +23,8 @@ const REGIONS: usize = 3;
 #[derive(Clone, Copy, Debug)]
 enum Command {
     Set(u8),
+    /// One of a few values, with memcached attributes that vary more.
+    SetItem(u8, Deadline),
     SetKeepingDeadline(u8),
     Append,
     Increase(i8),
@@ -239,6 +241,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
         Command::SetKeepingDeadline(value) => {
             txn.put(key, (&text(value)[..]).into(), Deadline::Keep);
         }
+        Command::SetItem(seed, deadline) => set_item(txn, key, seed, deadline),
         Command::Append => {
             if txn.string(key)?.is_some() {
                 txn.append(key, b"0");
@@ -301,6 +304,12 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
         Command::Stream(command) => drop(streams::run(txn, key, command)?),
     }
     Ok(())
+}
+
+fn set_item(txn: &mut Txn<'_>, key: &Key<'_>, seed: u8, deadline: Deadline) {
+    let item = crate::Item::with_flags((seed % 3).into())
+        .stamped(Hlc(seed.into()), crate::CasIssuer::default());
+    txn.put_with_item(key, (&text(seed % 2)[..]).into(), Some(item), deadline);
 }
 
 fn set_sketch(txn: &mut Txn<'_>, key: &Key<'_>, index: u16, encoding: Encoding) {

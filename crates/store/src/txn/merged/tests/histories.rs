@@ -61,6 +61,18 @@ fn sketch_command() -> impl Strategy<Value = Command> {
     ]
 }
 
+/// Mostly memcached writes, mixed with the Redis commands that change or replace an item.
+fn item_command() -> impl Strategy<Value = Command> {
+    prop_oneof![
+        3 => any::<u8>().prop_map(|seed| Command::SetItem(seed, Deadline::None)),
+        2 => any::<u8>().prop_map(|seed| Command::SetItem(seed, Deadline::Keep)),
+        3 => any::<i8>().prop_map(Command::Increase),
+        1 => (0u8..2).prop_map(Command::Set),
+        1 => Just(Command::Append),
+        3 => command(),
+    ]
+}
+
 pub(super) fn steps(
     command: impl Strategy<Value = Command> + 'static,
 ) -> impl Strategy<Value = Vec<Step>> {
@@ -150,6 +162,11 @@ proptest! {
 
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn memcached_attributes_converge(steps in steps(item_command())) {
+        check_convergence(&steps)?;
+    }
 
     #[test]
     fn sketches_converge_to_equal_bytes(steps in steps(sketch_command())) {
