@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crossbeam_epoch::Guard;
 use trefoil_clock::Lsn;
+use trefoil_commands::CommandError::{NeedsRecacheToken, NeedsTransfer, TakesLong};
 use trefoil_commands::{Call, CommandError, DataHandler, Events, Flags, Hold};
 use trefoil_config::event_classes;
 use trefoil_replica::wal::LogHealth;
@@ -217,13 +218,9 @@ impl Worker {
         }
         match result {
             Ok(Ok(_)) => {}
-            Ok(Err(CommandError::TakesLong(elements))) => {
-                return self.run_long(session, (entry, args), elements, out);
-            }
-            Ok(Err(CommandError::NeedsTransfer)) => {
-                return self.start_migration(session, (entry, args), out);
-            }
-            Ok(Err(CommandError::NeedsRecacheToken)) => {
+            Ok(Err(TakesLong(count))) => return self.run_long(session, (entry, args), count, out),
+            Ok(Err(NeedsTransfer)) => return self.start_migration(session, (entry, args), out),
+            Ok(Err(NeedsRecacheToken)) => {
                 return self.claim_recache_token(session, args, hash, out);
             }
             Ok(Err(error)) => flow = self.fail(entry, session, &error, start, out),
