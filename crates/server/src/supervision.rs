@@ -1,0 +1,60 @@
+//! Running under a service manager or as a daemon: `supervised` and `daemonize`.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::process::{Command, Stdio};
+use std::sync::atomic::Ordering::Relaxed;
+
+use anyhow::{Context, Result, bail};
+use trefoil_config::settings::ProcessSettings;
+
+/// Set in the environment of the background process.
+const IS_DAEMON: &str = "TREFOIL_DAEMON";
+
+/// Starts the background process if `daemonize` asks for one. Returns true in the foreground
+/// process, once the node is ready, so that startup errors reach the terminal and the exit status.
+pub(crate) fn daemonize(settings: &ProcessSettings) -> Result<bool> {
+    if !settings.daemonize.load(Relaxed) || notify_socket(settings).is_some() {
+        return Ok(false);
+    }
+    if std::env::var_os(IS_DAEMON).is_some() {
+        rustix::process::setsid().context("cannot detach from the terminal")?;
+        return Ok(false);
+    }
+    let (output, writer) = io::pipe()?;
+    let mut daemon = Command::new(std::env::current_exe()?)
+        .args(std::env::args_os().skip(1))
+        .env(IS_DAEMON, "1")
+        .stdin(Stdio::null())
+        .stdout(writer.try_clone()?)
+        .stderr(writer)
+        .spawn()
+        .context("cannot start the background process")?;
+    for line in BufReader::new(output).lines() {
+        let line = line?;
+        // The daemon runs whether or not anything reads these lines.
+        if line.starts_with("ready ") {
+            let _ = writeln!(io::stdout(), "{line}");
+            return Ok(true);
+        }
+        let _ = writeln!(io::stderr(), "{line}");
+    }
+    bail!("the background process ended during startup ({})", daemon.wait()?)
+}
+
+/// Sends a state such as `READY=1` to systemd, if it supervises this process.
+pub(crate) fn notify(settings: &ProcessSettings, state: &str) {
+    let Some(socket) = notify_socket(settings) else { return };
+    let address = match socket.strip_prefix('@') {
+        Some(name) => SocketAddr::from_abstract_name(name),
+        None => SocketAddr::from_pathname(&socket),
+    };
+    if let Err(error) = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to)) {
+        tracing::warn!("cannot send {state} to systemd at {socket}: {error}");
+    }
+}
+
+fn notify_socket(settings: &ProcessSettings) -> Option<String> {
+    std::env::var("NOTIFY_SOCKET").ok().filter(|_| settings.supervised.load(Relaxed) != 0)
+}

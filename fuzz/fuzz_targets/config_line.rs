@@ -1,0 +1,14 @@
+//! Configuration files: the parser never panics, and never returns more bytes than it was given.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use trefoil_config::syntax::{lines, parse_line};
+
+fuzz_target!(|data: &[u8]| {
+    for text in lines(data) {
+        if let Ok(Some(line)) = parse_line(text) {
+            assert!(!line.words.is_empty() && line.words.concat().len() < text.len());
+        }
+    }
+});
