@@ -102,10 +102,15 @@ impl Source {
         if self.is_crdt() { self.member.clone() } else { self.stream.chars().take(8).collect() }
     }
 
+    /// The member's number. A name is only reused after its previous holder has been removed.
+    pub(crate) fn number(&self) -> Option<usize> {
+        self.members.iter().rposition(|name| *name == self.member)
+    }
+
     /// Whether the two streams cannot belong to one cluster. Member lists only grow at their end.
     pub(crate) fn conflicts_with(&self, other: &Source) -> bool {
         self.stream != other.stream
-            && (self.member == other.member
+            && (self.number() == other.number()
                 || self.is_crdt() != other.is_crdt()
                 || self.shards.is_some() != other.shards.is_some()
                 || self.members.iter().zip(&other.members).any(|(a, b)| a != b))

@@ -46,6 +46,9 @@ Policies:
   degrade-after  milliseconds to wait before degrading
   failover       automatic, or manual (an operator starts each failover)
   max-loss       records that an automatic failover may lose with acks=async, or any for no limit
+  r, w           read and write quorums: 1 to 8, quorum, local_quorum or all
+  sloppy         yes lets other nodes stand in for unreachable replicas
+  n              replicas of each key in leaderless mode, 2 to 8; alter it on its own
 
 Examples:
   trefoil keyspace alter default acks=semi-sync:1 ack-level=flushed
@@ -124,6 +127,9 @@ fn alter(options: &AlterOptions) -> Result<String> {
     let mut words = vec!["KEYSPACE", "ALTER", name];
     words.extend(policies.iter().flat_map(|(policy, value)| [*policy, *value]));
     connection.ask_within(PATIENCE, &words).map_err(|error: AskError| target.explain(error))?;
+    if policies.iter().any(|(policy, _)| policy.eq_ignore_ascii_case("n")) {
+        crate::member_table::follow(&mut connection, target)?;
+    }
     // A follower applies a replicated policy at its next tick, after the leader has replied.
     let has = |info: &Value, (policy, value): &(&str, &str)| {
         Record::new(info).text(policy).eq_ignore_ascii_case(value)

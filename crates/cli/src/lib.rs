@@ -11,6 +11,7 @@ mod connection;
 mod diverged;
 mod failover;
 mod keyspace;
+mod member_table;
 mod members;
 mod names;
 mod paint;

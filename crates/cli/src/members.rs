@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
+use crate::member_table::{MemberTable, follow};
 use crate::names::{find, short, shortened};
 use crate::paint::{Look, Tone, usual};
 use crate::print;
@@ -33,11 +34,15 @@ pub enum MembersCommand {
     PromoteVoter(OneOptions),
     /// Make a member a non-voter. It keeps its data and stays in the cluster.
     DemoteVoter(OneOptions),
-    /// Permanently remove a node from the cluster.
+    /// Permanently remove a node or a region from the cluster.
     ///
-    /// Stop the node first. If it is the leader, run `trefoil failover` before stopping it. The
-    /// removal is refused if the remaining reachable voters would not form a majority.
-    Remove(OneOptions),
+    /// A leaderless node or a region keeps running while it hands over its data; stop it afterwards.
+    ///
+    /// Stop a node of a single-leader cluster or of a region first. If it is the leader, run `trefoil
+    /// failover` before that. The remaining reachable voters must form a majority.
+    Remove(RemoveOptions),
+    /// Remove a dead leaderless node or region, and reserve its place for the next one that joins.
+    Replace(OneOptions),
 }
 
 const ADDING: &str = "\
@@ -58,11 +63,28 @@ pub struct ListOptions {
 /// A change of one member.
 #[derive(Args, Clone, Debug)]
 pub struct OneOptions {
-    /// Node ID prefix, client address or client port.
+    /// Node ID prefix, client address, client port, or the name of a region or leaderless node.
     #[arg(value_name = "NODE")]
     node: String,
     #[command(flatten)]
     target: Target,
+}
+
+/// Options of `trefoil cluster remove`.
+#[derive(Args, Clone, Debug)]
+pub struct RemoveOptions {
+    #[command(flatten)]
+    one: OneOptions,
+    /// With --recover: the other lost members.
+    #[arg(value_name = "MORE", requires = "recover")]
+    more: Vec<String>,
+    /// Remove a dead leaderless node or region at once. Writes that only it holds are lost.
+    #[arg(long)]
+    force: bool,
+    /// Like --force, when the remaining nodes are not a majority. Name all lost members, and make
+    /// sure that they are stopped: writes that they still accept are never merged.
+    #[arg(long, conflicts_with = "force")]
+    recover: bool,
 }
 
 /// What a node knows of its cluster.
@@ -110,7 +132,10 @@ pub fn run(command: &MembersCommand) -> Result<ExitCode> {
         MembersCommand::DemoteVoter(options) => {
             change(options, "DEMOTE-VOTER", "is no longer a voter")?;
         }
-        MembersCommand::Remove(options) => remove(options)?,
+        MembersCommand::Remove(options) => remove_any(options)?,
+        MembersCommand::Replace(options) => {
+            change_table(options, &["MEMBER", "REPLACE", &options.node])?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -119,6 +144,19 @@ fn list(options: &ListOptions) -> Result<()> {
     let target = &options.target;
     let mut connection = target.connect()?;
     let members = connection.ask(&["CLUSTER", "MEMBERS"]).map_err(|error| target.explain(error))?;
+    if !options.json
+        && let Some(table) = MemberTable::fetch(&mut connection, target)?
+    {
+        let look = Look::of_stdout();
+        print(&table.render(look))?;
+        print(
+            &table.progress().map_or(String::new(), |text| look.paint(Tone::Warning, &text) + "\n"),
+        )?;
+        if rows(&members).len() < 2 {
+            return Ok(());
+        }
+        print("\nThis region:\n")?;
+    }
     let text = match options.json {
         true => lines(&json(&members)),
         false => listed(&view(&mut connection, target)?, &members, Look::of_stdout()),
@@ -214,6 +252,46 @@ fn remove(options: &OneOptions) -> Result<()> {
     let reply = connection.ask_within(PATIENCE, &["CLUSTER", "FORGET", &node]);
     reply.map_err(|error| options.explain(error))?;
     print(&format!("node {} was removed from the cluster\n", short(&node)))?;
+    Ok(())
+}
+
+/// Removes a member of the member table, or a node of the target's single-leader group.
+fn remove_any(RemoveOptions { one, more, force, recover }: &RemoveOptions) -> Result<()> {
+    if *recover {
+        let lost = [&one.node].into_iter().chain(more).map(String::as_str);
+        return change_table(
+            one,
+            &["MEMBER", "RECOVER"].into_iter().chain(lost).collect::<Vec<_>>(),
+        );
+    }
+    let mut connection = one.target.connect()?;
+    let Some(table) = MemberTable::fetch(&mut connection, &one.target)? else { return remove(one) };
+    let group = view(&mut connection, &one.target)?.names();
+    let is_name = table.nodes.iter().any(|row| row.name == one.node);
+    match find(&one.node, &group) {
+        Ok(node) if group.len() > 1 && !is_name => {
+            remove(one)?;
+            // A witness is not in the table.
+            if table.nodes.iter().any(|row| row.node == node) {
+                let reply = connection.ask_within(PATIENCE, &["MEMBER", "REMOVE", &node, "FORCE"]);
+                reply.map_err(|error| one.explain(error).context("the node has left its region, but not the member table; repeat with --force"))?;
+            }
+            Ok(())
+        }
+        _ if *force => change_table(one, &["MEMBER", "REMOVE", &one.node, "FORCE"]),
+        _ => change_table(one, &["MEMBER", "REMOVE", &one.node]),
+    }
+}
+
+/// Sends a MEMBER command that removes `options.node`, and follows the change to its end.
+fn change_table(options: &OneOptions, words: &[&str]) -> Result<()> {
+    let mut connection = options.target.connect()?;
+    connection.ask_within(PATIENCE, words).map_err(|error| options.explain(error))?;
+    let table = follow(&mut connection, &options.target)?;
+    print(&format!("{} was removed from the cluster\n", options.node))?;
+    if table.is_some_and(|table| table.awaits_replacement.is_some()) {
+        print("start its replacement with --join and an empty data directory\n")?;
+    }
     Ok(())
 }
 

@@ -237,7 +237,7 @@ pub enum JoinRefused {
     Full,
     /// Its topology flags differ from the cluster's, so it could not take over as leader.
     #[error(
-        "its --region, --regions or --n differ from the cluster's; start it in an empty directory \
+        "its --mode, --region, --regions or --n differ from the cluster's; start it in an empty directory \
          with the same values as the node that it joins"
     )]
     OtherRegion,

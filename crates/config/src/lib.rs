@@ -8,6 +8,7 @@
 pub mod event_classes;
 mod file;
 mod loader;
+pub mod map_history;
 mod place;
 pub mod region_map;
 mod registry;

@@ -1,15 +1,15 @@
 //! Which regions write the keyspace, as every node of all of them is told: the parameters `region` and `regions`.
 
-use std::sync::PoisonError;
-use std::sync::atomic::Ordering::Relaxed;
+use std::collections::BTreeMap;
 
-use trefoil_clock::{Epoch, Origin, RegionId, Shards};
+use trefoil_clock::{Epoch, NodeId, Origin, RegionId, Shards};
 use trefoil_replication::leaderless::{Membership, Placement, zones};
-use trefoil_replication::multi_leader::MEMBERS_MAX;
+use trefoil_replication::multi_leader::{MEMBERS_MAX, Members};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::ShardOwnership;
 
-use crate::settings::{COPIES, ReplicationSettings};
+/// The highest replication factor.
+const N_MAX: usize = 8;
 
 /// Where a node can be reached by others.
 pub type Address = (String, u16);
@@ -24,6 +24,30 @@ pub struct RegionMap {
     members: Membership,
     /// This one comes to others that have data.
     joins: bool,
+    live: Option<LiveMap>,
+}
+
+/// The facts that a map has only under live membership.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct LiveMap {
+    /// The member that each node belongs to.
+    pub owners: BTreeMap<NodeId, RegionId>,
+    /// The state of this node's member.
+    pub participation: Participation,
+}
+
+/// How far a member takes part in its cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Participation {
+    /// It is copying data.
+    Joining,
+    /// It is a full member.
+    #[default]
+    Active,
+    /// It is handing its data over.
+    Leaving,
+    /// Its links are refused.
+    Removed,
 }
 
 impl std::ops::Deref for RegionMap {
@@ -35,27 +59,23 @@ impl std::ops::Deref for RegionMap {
 }
 
 impl RegionMap {
-    /// What is configured. None: this is the only region.
-    ///
-    /// # Errors
-    /// The parameters do not fit each other: why, for people.
-    pub fn configured(settings: &ReplicationSettings) -> Result<Option<RegionMap>, String> {
-        let [own, all] = [&settings.region, &settings.regions].map(|text| {
-            let bytes = text.read().unwrap_or_else(PoisonError::into_inner);
-            String::from_utf8_lossy(&bytes).into_owned()
-        });
-        let Some((names, nodes)) = parse(&all) else { return Ok(None) };
-        let number = names.iter().position(|name| *name == own);
+    /// The map of member `own` in the static list `all`. None if the list is empty.
+    pub(crate) fn of_list(
+        own: &str,
+        all: &str,
+        copies: Option<usize>,
+        joins: bool,
+    ) -> Result<Option<RegionMap>, String> {
+        let Some((names, nodes)) = parse(all) else { return Ok(None) };
+        let number = names.iter().position(|name| name == own);
         let Some(number) = number.filter(|&at| !nodes[at].is_empty()) else {
             return Err(format!(
                 "--region {own:?} is not listed with an address in --regions {all}"
             ));
         };
-        let copies = settings.copies();
         if let Some(copies) = copies.filter(|copies| *copies > nodes.len()) {
             return Err(format!("--n {copies} exceeds the number of entries in --regions ({all})"));
         }
-        let joins = settings.region_joins.load(Relaxed);
         let map = RegionMap::new((names, nodes), RegionId(number as u32), copies);
         Ok(Some(RegionMap { joins, ..map }))
     }
@@ -71,7 +91,50 @@ impl RegionMap {
             names,
             nodes,
             joins: false,
+            live: None,
         }
+    }
+
+    /// A map under live membership. `members` are in id order, and removed ones have no addresses.
+    /// See [`Membership::assigned`] for `placement`.
+    #[must_use]
+    pub fn with_live_members(
+        members: Vec<(String, Vec<Address>)>,
+        own: RegionId,
+        placement: Option<(usize, Vec<Vec<RegionId>>)>,
+        live: LiveMap,
+    ) -> RegionMap {
+        let (names, nodes): (Vec<_>, Vec<_>) = members.into_iter().unzip();
+        let mut ids = Members::new(own, names.len(), 0);
+        ids.all().filter(|id| nodes[id.0 as usize].is_empty()).for_each(|id| ids.retire(id));
+        let members = Membership::assigned(&names, ids, placement);
+        RegionMap { members, names, nodes, joins: own != RegionId(0), live: Some(live) }
+    }
+
+    /// Whether the map comes from live membership rather than a static list.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.live.is_some()
+    }
+
+    /// The state of this node's member. A member of a static list is always active.
+    #[inline]
+    #[must_use]
+    pub fn participation(&self) -> Participation {
+        self.live.as_ref().map_or(Participation::Active, |live| live.participation)
+    }
+
+    /// Whether `node` may replicate as `member`. A static list has no node ids and accepts any.
+    #[must_use]
+    pub fn admits(&self, node: NodeId, member: RegionId) -> bool {
+        self.live.as_ref().is_none_or(|live| live.owners.get(&node) == Some(&member))
+    }
+
+    /// The retired members in the result of another node's [`RegionMap::names`].
+    #[must_use]
+    pub fn retired_in(&self, names: &[u8]) -> Vec<RegionId> {
+        let names = self.all().zip(names.split(|byte| *byte == b','));
+        names.filter(|(_, name)| name.ends_with(b"=")).map(|(id, _)| id).collect()
     }
 
     /// Regions with these names, the first one its own.
@@ -85,11 +148,12 @@ impl RegionMap {
     #[must_use]
     pub fn prepare(&self, keyspace: Keyspace) -> Keyspace {
         let origin = Origin::of_region(self.own(), Epoch::default());
-        match self.placement() {
+        match self.copies() {
             None => keyspace.written_by_regions(origin),
-            Some(placement) => {
+            Some(_) => {
                 // What lay here when all began. Anything else is taken over from others: by who is new, and in place of who is gone.
-                let begins = placement.of(self.own(), |_| true);
+                let begins =
+                    self.placement().map_or(Shards::DATA, |it| it.of(self.own(), |_| true));
                 let serves = if self.joins { Shards::NONE } else { begins };
                 keyspace.written_in_shards(
                     origin,
@@ -118,7 +182,7 @@ impl RegionMap {
                 || placement.of(member, |other| !self.is_gone(other)) == shards
         };
         let sizes = |n: usize| members_min.max(n)..=self.names.len();
-        (2..=COPIES.len()).filter(|&n| sizes(n).any(|members| matches(n, members))).collect()
+        (2..=N_MAX).filter(|&n| sizes(n).any(|members| matches(n, members))).collect()
     }
 
     /// What a region is called.

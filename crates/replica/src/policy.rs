@@ -35,7 +35,10 @@ pub fn apply(replica: &Replica) -> io::Result<()> {
     }
     let mut changed = Vec::new();
     for name in REPLICATED_POLICIES {
-        let has_own = replica.manifest.get().is_some_and(|file| file.policy(name).is_some());
+        // Under live membership, quorum policies are the same on all nodes.
+        let is_uniform = name != "fsync" && replica.settings.replication.live_maps.get().is_some();
+        let has_own =
+            !is_uniform && replica.manifest.get().is_some_and(|file| file.policy(name).is_some());
         let default = catalog.get(Namespace::Policies, &default_entry(name)).filter(|_| !has_own);
         let Some(value) = catalog.get(Namespace::Policies, name.as_bytes()).or(default) else {
             continue;

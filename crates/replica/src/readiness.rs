@@ -5,6 +5,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Shards;
+use trefoil_config::region_map::Participation;
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replication::leaderless::Unavailable;
 use trefoil_replication::single_leader::Consistency;
@@ -43,6 +44,12 @@ pub enum NotReady {
     /// Writes get MISCONF.
     #[error("the other members reject this node because it has lost data")]
     LostData,
+    /// The node's member is still copying data.
+    #[error("this node is joining the cluster")]
+    Joining,
+    /// The node's member is leaving or has left.
+    #[error("this node is being removed from the cluster, or has been")]
+    Leaving,
     /// Commands on some or all keys get NOQUORUM.
     #[error("{0}")]
     NoQuorum(Unavailable),
@@ -53,6 +60,11 @@ pub enum NotReady {
 /// # Errors
 /// Reads or writes with the default settings would fail.
 pub fn readiness(replica: &Replica) -> Result<Role, NotReady> {
+    match replica.regions.as_ref().map(|regions| regions.map().participation()) {
+        Some(Participation::Joining) => return Err(NotReady::Joining),
+        Some(Participation::Leaving | Participation::Removed) => return Err(NotReady::Leaving),
+        Some(Participation::Active) | None => {}
+    }
     let role = match replication_readiness(replica) {
         Err(NotReady::NoLeader) if works_without_leader(replica) => Role::Following,
         other => other?,

@@ -8,6 +8,7 @@ mod clock;
 mod cluster;
 mod configuration;
 mod control;
+mod convert;
 mod event_loop;
 mod front;
 mod generate;
@@ -15,6 +16,7 @@ mod http;
 mod identity;
 mod log_tool;
 mod logging;
+mod membership;
 mod memcached;
 mod migration;
 mod node_client;
@@ -65,6 +67,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Receipts(options)) => trefoil_cli::receipts(&options),
         Some(Command::Backup(command)) => trefoil_cli::backup(&command),
         Some(Command::Bench(args)) => trefoil_bench::run(*args).map(done),
+        Some(Command::Convert(options)) => convert::run(&options).map(done),
         Some(Command::Log(command)) => log_tool::run(command).map(done),
         Some(Command::Generate(command)) => generate::run(&command).map(done),
     }

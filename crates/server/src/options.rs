@@ -57,6 +57,8 @@ pub(crate) enum Command {
     Backup(trefoil_cli::BackupCommand),
     /// Put load on a RESP server and report throughput and latency.
     Bench(Box<trefoil_bench::BenchArgs>),
+    /// Turn single-leader data into the first member of a multi-leader or leaderless cluster.
+    Convert(crate::convert::ConvertOptions),
     /// Inspect or repair the write-ahead log of a stopped node.
     #[command(subcommand)]
     Log(crate::log_tool::LogCommand),

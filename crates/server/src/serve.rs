@@ -16,6 +16,7 @@ use signal_hook::iterator::Signals;
 use trefoil_backup::archiver::{Archiver, configured_location};
 use trefoil_clock::{Hlc, Lsn, VersionVector};
 use trefoil_cluster::control::{Force, Request};
+use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{Allocate, EpochCause, FsDisk, WriterOptions};
@@ -24,7 +25,7 @@ use trefoil_replica::data_dir::{SavedMembers, SavedRole, stream};
 use trefoil_replica::manifest::ManifestFile;
 use trefoil_replica::policy;
 use trefoil_replica::recovery::{Loaded, Report, StartOptions, load_into};
-use trefoil_replica::regions::{Home, handlers};
+use trefoil_replica::regions::{Home, handlers_of};
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
@@ -34,6 +35,7 @@ use crate::control::ControlPlace;
 use crate::event_loop::Mailboxes;
 use crate::front::{self, Acceptor, Listener};
 use crate::http::Http;
+use crate::membership::{Admitted, admit};
 use crate::options::ServerOptions;
 use crate::peers;
 use crate::pid_file::PidFile;
@@ -58,7 +60,7 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     }
     let http = Http::start(&settings)?;
     let peers = PeerListener::bind(&settings)?;
-    let DataDir { disk, identity, manifest } = DataDir::open(&settings)?;
+    let DataDir { disk, identity, mut manifest } = DataDir::open(&settings)?;
     let peers = peers.start(&settings, identity)?;
     let clients: Vec<_> =
         listeners.iter().filter(|it| !it.is_memcache).map(|it| it.address).collect();
@@ -77,7 +79,11 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
         tallies: threads + 1,
         log: WriterOptions { allocate, ..WriterOptions::default() },
     };
-    let control = ControlPlace::open(&settings, &disk, &doors.peers, addresses)?;
+    let admitted = admit(&settings, &disk, &mut manifest, &doors.peers, &addresses)?;
+    let mut control = ControlPlace::open(&settings, &disk, &doors.peers, addresses)?;
+    if let Some(admitted) = &admitted {
+        control.set_region_seeds(admitted.region_seeds(identity.node));
+    }
     let managed = control.is_managed();
     let place = peers::start::role(&settings, &disk, managed)?;
     let begun = Instant::now();
@@ -85,7 +91,9 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let keyspace = Keyspace::new(options.hasher, sequencer, options.tallies);
     let regions = RegionMap::configured(&settings.replication).map_err(Error::msg)?;
     let keyspace = match &regions {
-        Some(map) => map.prepare(keyspace).with_handlers(handlers(map)),
+        Some(map) => map
+            .prepare(keyspace)
+            .with_handlers(handlers_of(MapHistory::of(&settings.replication, map.clone()))),
         None => keyspace,
     };
     let mut loaded = load_into(&keyspace, disk.clone(), &options)?;
@@ -101,7 +109,8 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
         loaded.lead()?;
     }
     let took = begun.elapsed();
-    let start = Start { keyspace, loaded, place, options, disk, threads, control, manifest };
+    let start =
+        Start { keyspace, loaded, place, options, disk, threads, control, manifest, admitted };
     run(settings, doors, start, |node, report| {
         startup::report(node, report, &dir, took);
     })
@@ -124,6 +133,7 @@ struct Start {
     threads: usize,
     control: ControlPlace,
     manifest: ManifestFile,
+    admitted: Option<Admitted>,
 }
 
 fn run(
@@ -132,7 +142,8 @@ fn run(
     start: Start,
     tell: impl FnOnce(&Node, &Report),
 ) -> Result<()> {
-    let Start { keyspace, loaded, place, options, disk, threads, control, manifest } = start;
+    let Start { keyspace, loaded, place, options, disk, threads, control, manifest, admitted } =
+        start;
     let log = Arc::new(LogQueue::new(fsync(&settings), loaded.writer.appended(stream())));
     let wiring = Wiring::new(threads)?;
     let post = Arc::clone(&wiring.mailboxes);
@@ -160,6 +171,7 @@ fn run(
     }
     let parts = Parts { loaded, place, options, disk, client_port, connector, control };
     let threads = Threads::start(&node, wiring, parts)?;
+    let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
     let archiver = Archiver::start(&node.replica)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let (acceptor, stop_accepting) = open(&node, doors.clients, &doors.http, &mailboxes)?;
@@ -169,6 +181,7 @@ fn run(
     stop_accepting.wake()?;
     join(acceptor)?;
     drop(archiver);
+    membership.map_or(Ok(()), |thread| thread.stop())?;
     threads.stop(&node)?;
     tracing::info!("stopped");
     Ok(())

@@ -3,6 +3,7 @@
 //! The thread dials the peer's addresses until it finds the leader, subscribes to its log, and
 //! passes the messages to [`trefoil_replica::multi_leader`]. It uses a blocking socket.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::io::{ErrorKind, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,12 +12,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use trefoil_clock::{Epoch, Identity, RegionId};
-use trefoil_config::region_map::Address;
+use trefoil_config::region_map::{Address, Participation};
 use trefoil_node::node::Node;
 use trefoil_replica::data_dir::SHARD;
 use trefoil_replica::multi_leader::{Delivery, decompress};
 use trefoil_replica::regions::{Home, Regions};
-use trefoil_replication::multi_leader::{CausalDelivery, Escalation, LinkError, Subscription};
+use trefoil_replication::multi_leader::{
+    CausalDelivery, Escalation, LinkError, Refusal, Subscription,
+};
 use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{
     ClusterSecret, Fence, FrameReader, Greeting, Hello, Listen, Message, PEER_VERSIONS, Peer,
@@ -28,7 +31,7 @@ use crate::baton::Baton;
 use crate::clock::wall_ms;
 use crate::node_link;
 use crate::peers::{PeerTls, connect, is_late, start};
-use crate::threads::spawn;
+use crate::threads::{join, or_exit, spawn};
 
 /// Also the interval of periodic work on an idle link.
 const READ_TIMEOUT: Duration = Duration::from_millis(50);
@@ -49,7 +52,7 @@ const QUEUED_BYTES_MAX: usize = 512 << 10;
 /// The running receiver threads.
 pub(crate) struct WalReceivers {
     stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
+    supervisor: Option<JoinHandle<()>>,
 }
 
 impl WalReceivers {
@@ -60,11 +63,13 @@ impl WalReceivers {
         client_port: u16,
     ) -> Result<WalReceivers> {
         let stop = Arc::new(AtomicBool::new(false));
-        let mut threads = Vec::new();
-        let map = node.regions.as_ref().map(Regions::map);
-        for (map, region) in map.iter().flat_map(|map| map.others().map(move |it| (map, it))) {
-            let receiver = WalReceiver {
-                node: Arc::clone(node),
+        if node.regions.is_none() {
+            return Ok(WalReceivers { stop, supervisor: None });
+        }
+        let receiver = {
+            let (node, baton, stop) = (Arc::clone(node), baton.clone(), Arc::clone(&stop));
+            move |region| WalReceiver {
+                node: Arc::clone(&node),
                 baton: baton.clone(),
                 region,
                 tls: tls.clone(),
@@ -75,15 +80,45 @@ impl WalReceivers {
                 metadata: MetadataWatch::default(),
                 logged: Vec::new(),
                 logged_up: false,
-            };
-            threads.push(spawn(format!("from-{}", map.name(region)), move || receiver.run())?);
-        }
-        Ok(WalReceivers { stop, threads })
+                members: (0, 0),
+            }
+        };
+        let (node, is_stopped) = (Arc::clone(node), Arc::clone(&stop));
+        let run =
+            move || or_exit(supervise(&node, &is_stopped, receiver).map_err(std::io::Error::other));
+        Ok(WalReceivers { stop, supervisor: Some(spawn("receivers".into(), run)?) })
     }
 
     pub(crate) fn stop(self) -> Result<()> {
         self.stop.store(true, Relaxed);
-        self.threads.into_iter().try_for_each(crate::threads::join)
+        self.supervisor.map_or(Ok(()), join)
+    }
+}
+
+/// Starts a receiver for each peer that the map has or gains. A receiver ends with its peer's removal.
+fn supervise(
+    node: &Node,
+    stop: &AtomicBool,
+    receiver: impl Fn(RegionId) -> WalReceiver,
+) -> Result<()> {
+    let regions = node.regions.as_ref().expect("a node of several regions");
+    let mut threads = BTreeMap::new();
+    loop {
+        let map = regions.map();
+        for peer in map.others() {
+            if let Entry::Vacant(slot) = threads.entry(peer) {
+                let receiver = receiver(peer);
+                slot.insert(spawn(format!("from-{}", map.name(peer)), move || receiver.run())?);
+            }
+        }
+        if !map.is_live() || stop.load(Relaxed) {
+            return threads.into_values().try_for_each(join);
+        }
+        // Receivers run the timers, but a sole member has none.
+        if map.others().next().is_none() {
+            regions.tick(node, wall_ms());
+        }
+        thread::sleep(READ_TIMEOUT);
     }
 }
 
@@ -104,6 +139,8 @@ struct WalReceiver {
     logged: Vec<(LinkError, Instant)>,
     /// Whether the latest log line about this link said that it is up.
     logged_up: bool,
+    /// The [`WalReceiver::member_counts`] of the current subscription.
+    members: (usize, usize),
 }
 
 impl WalReceiver {
@@ -112,11 +149,16 @@ impl WalReceiver {
     }
 
     fn run(mut self) {
-        let addresses = self.regions().map().nodes(self.region).to_vec();
-        for address in addresses.iter().cycle() {
-            if self.stop.load(Relaxed) {
+        for attempt in 0.. {
+            let map = self.regions().map();
+            let addresses = map.nodes(self.region);
+            if self.stop.load(Relaxed)
+                || addresses.is_empty()
+                || map.participation() == Participation::Removed
+            {
                 return;
             }
+            let address = &addresses[attempt % addresses.len()].clone();
             if self.node.replication.is_leading() {
                 let received = self.listen(address);
                 self.regions().on_disconnect(&self.node, self.region);
@@ -266,6 +308,9 @@ impl WalReceiver {
             let greeted = greeting.read(reader.unread(), &mut out).map_err(transport)?;
             reader.consume(greeted.used);
             if let Some(peer) = greeted.peer {
+                if !self.regions().map().admits(peer.node, self.region) {
+                    return Err(LinkError::Refused(Refusal::NotMember.to_string()));
+                }
                 return stream.write_all(&out).map(|()| peer).map_err(transport);
             }
             if out.is_empty() {
@@ -287,10 +332,19 @@ impl WalReceiver {
 
     /// The subscription needed now, if it is a subset of the `current` one.
     fn narrowed(&self, current: Subscription) -> Option<Subscription> {
-        self.subscription().filter(|subscription| current.includes(*subscription))
+        let is_current =
+            self.members == self.member_counts() && !self.regions().map().is_gone(self.region);
+        self.subscription().filter(|subscription| is_current && current.includes(*subscription))
+    }
+
+    /// The numbers of assigned and of retired ids. One of them changes whenever the member list does.
+    fn member_counts(&self) -> (usize, usize) {
+        let map = self.regions().map();
+        (map.member_count(), map.all().filter(|id| map.is_gone(*id)).count())
     }
 
     fn subscribe(&mut self, stream: &mut dyn Stream) -> Result<Subscription, LinkError> {
+        self.members = self.member_counts();
         let current = self.subscription().ok_or(LinkError::NotLeader)?;
         let regions = self.regions();
         let wants_state = self.escalation.wants_state() || regions.is_joining(&self.node);

@@ -21,20 +21,24 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/consensus", "clock"),
     ("crates/cluster", "clock consensus replication"),
     ("crates/memcache", ""),
+    ("crates/membership", "clock cluster consensus"),
     ("crates/commands", "clock memcache store wire"),
     ("crates/script", "wire"),
     ("crates/config", "clock commands log replication store"),
     ("crates/telemetry", "commands store wire"),
-    ("crates/replica", "clock cluster commands config log replication script store telemetry wire"),
+    (
+        "crates/replica",
+        "clock cluster commands config log membership replication script store telemetry wire",
+    ),
     (
         "crates/node",
         "clock cluster commands config log replica replication script store telemetry wire",
     ),
     (
         "crates/admin",
-        "clock cluster commands config log memcache node replica replication script store telemetry wire",
+        "clock cluster commands config log membership memcache node replica replication script store telemetry wire",
     ),
-    ("crates/backup", "clock commands config log replica store"),
+    ("crates/backup", "clock commands config log membership replica store"),
     ("crates/cli", "backup clock wire"),
     ("crates/bench", ""),
     ("crates/server", "*"),
@@ -43,7 +47,8 @@ const ALLOWED: &[(&str, &str)] = &[
 ];
 
 /// Crates that are functions of their inputs.
-const PURE: [&str; 10] = [
+const PURE: [&str; 11] = [
+    "crates/membership",
     "crates/memcache",
     "crates/script",
     "crates/check",

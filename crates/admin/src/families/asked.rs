@@ -17,8 +17,9 @@ pub(super) const EARLY_MS: u64 = 1_500;
 /// The interval between those retries.
 pub(super) const AGAIN_MS: u64 = 100;
 
-const BUSY: CommandError = CommandError::Other("ERR too many cluster requests are pending");
-const IN_EXEC: CommandError =
+pub(super) const BUSY: CommandError =
+    CommandError::Other("ERR too many cluster requests are pending");
+pub(super) const IN_EXEC: CommandError =
     CommandError::Other("ERR this command waits for the cluster and is not allowed within MULTI");
 const UNKNOWN_YET: CommandError =
     CommandError::Other("LOADING this node has not loaded the cluster state yet");

@@ -106,6 +106,10 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
     }
     policy::show(&policy::agreed(node), &mut fields);
+    if node.regions.is_some() {
+        fields
+            .text("n", node.settings.replication.copies().map_or("all".into(), |n| n.to_string()));
+    }
     fields.text("databases", "0-15");
     fields.number("keys", (0..16).map(|db| node.keyspace.len(db)).sum());
     fields.number("memory", node.keyspace.memory());
@@ -128,6 +132,13 @@ impl Mode {
         let Quorums { reads, writes } = node.quorums();
         match node.regions {
             None => Mode::SingleLeader,
+            Some(_)
+                if node.control_plane.live.view().is_some_and(|view| {
+                    view.table.mode == trefoil_membership::table::Mode::Leaderless
+                }) =>
+            {
+                Mode::Leaderless
+            }
             Some(_) if reads.max(writes) > 1 => Mode::Leaderless,
             Some(_) => Mode::MultiLeader,
         }
@@ -178,6 +189,12 @@ fn alter(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (pairs, rest) = words.as_chunks::<2>();
     if !rest.is_empty() {
         return Err(CommandError::WrongArity("keyspace|alter"));
+    }
+    if let Some([_, n]) = pairs.iter().find(|[name, _]| name.eq_ignore_ascii_case(b"n")) {
+        return match pairs.len() {
+            1 => super::member::set_n(call, n),
+            _ => Err(CommandError::Other("ERR changing n moves data, so alter it on its own")),
+        };
     }
     let options = || OPTIONS.iter().chain(policy::OWN).copied();
     let is_option = |name: &[u8]| options().any(|o| name.eq_ignore_ascii_case(o.as_bytes()));

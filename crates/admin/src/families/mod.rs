@@ -18,6 +18,7 @@ mod hints;
 mod info;
 mod keyspace;
 mod latency;
+mod member;
 mod memcached;
 mod module;
 mod monitor;
@@ -60,6 +61,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         command::COMMANDS,
         info::COMMANDS,
         keyspace::COMMANDS,
+        member::COMMANDS,
         replication::COMMANDS,
         role::COMMANDS,
         memcached::COMMANDS,

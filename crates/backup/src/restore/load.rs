@@ -16,7 +16,7 @@ use trefoil_store::record::{DecodeError, Effect, LogBatch, Note};
 use trefoil_store::txn::{Foreign, Writer, merge};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
-use super::{Restore, new_identity, seed::Member};
+use super::{Member, Restore, new_identity};
 use crate::error::{Error, Result};
 use crate::point::Point;
 use crate::timeline::{END_OF_TIME, Plan, Timeline};

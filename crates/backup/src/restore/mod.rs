@@ -2,6 +2,7 @@
 
 mod choose;
 mod load;
+mod member;
 mod seed;
 mod unpack;
 
@@ -12,6 +13,7 @@ use std::path::Path;
 use trefoil_clock::{ClusterId, Hlc, Identity, NodeId, Shards};
 use trefoil_log::FsDisk;
 use trefoil_replica::data_dir::save_identity;
+use trefoil_store::Keyspace;
 
 use crate::Progress;
 use crate::error::{Error, Result};
@@ -20,7 +22,7 @@ use crate::layout::{self, Segment};
 use crate::location::Location;
 use crate::point::{Point, Target};
 use crate::timeline::{END_OF_TIME, Plan, Timeline};
-pub use seed::Member;
+pub use member::Member;
 
 /// The state to restore, and the files that may be used for it.
 #[derive(Clone, Debug)]
@@ -99,32 +101,17 @@ impl<'i> Restore<'i> {
     /// # Errors
     /// The directory is not empty, or a file cannot be read. The directory is left without new files.
     pub fn into_directory(self, dir: &Path, member: Option<&Member>) -> Result<Vec<Restored>> {
-        if member.is_some() && !self.candidates[0].0.source.is_crdt() {
-            return Err(Error::Topology(
-                "a single-leader backup restores as a standalone node. To change the mode, start an \
-                 empty cluster and copy the keys with `trefoil backup undo`"
-                    .into(),
-            ));
-        }
-        // A freshly formatted volume has a lost+found folder.
-        let entries = || fs::read_dir(dir).into_iter().flatten().flatten();
-        let files = || entries().filter(|entry| entry.file_name() != "lost+found");
-        if files().next().is_some() {
-            return Err(Error::NotEmpty(dir.into()));
-        }
-        let disk = FsDisk::open(dir).map_err(Error::rebuild)?;
-        self.fill(&disk, member).inspect_err(|_| {
-            files().for_each(|file| drop(fs::remove_file(file.path())));
-        })
+        create_directory(dir, member, |disk, identity| self.fill(disk, identity, member))
     }
 
-    fn fill(&self, disk: &FsDisk, member: Option<&Member>) -> Result<Vec<Restored>> {
-        // No server starts with an invalid identity, so a partial restore is never served.
-        let notice = b"The restore was interrupted. Delete this directory and repeat it.\n";
-        trefoil_log::replace_small_file(disk, "node.id", notice).map_err(Error::rebuild)?;
-        let identity = new_identity();
+    fn fill(
+        &self,
+        disk: &FsDisk,
+        identity: Identity,
+        member: Option<&Member>,
+    ) -> Result<Vec<Restored>> {
         let (timeline, plan) = &self.candidates[0];
-        let restored = if timeline.source.is_crdt() {
+        let restored = if timeline.source.is_crdt() || member.is_some() {
             let mut seed = seed::Seed::create(disk, identity, member)?;
             let restored =
                 self.load_each(disk.dir(), &mut |data, shards| seed.add(data, shards))?;
@@ -133,9 +120,44 @@ impl<'i> Restore<'i> {
         } else {
             vec![describe(timeline, plan, self.unpack(plan, disk, identity)?, Shards::DATA)]
         };
-        save_identity(disk, identity).map_err(Error::rebuild)?;
         Ok(restored)
     }
+}
+
+/// Writes the contents of `keyspace` as the new data directory of `member`.
+///
+/// # Errors
+/// The directory is not empty, or cannot be written. It is left without new files.
+pub fn convert(keyspace: &Keyspace, dir: &Path, member: &Member) -> Result<()> {
+    create_directory(dir, Some(member), |disk, identity| {
+        let mut seed = seed::Seed::create(disk, identity, Some(member))?;
+        seed.add(keyspace, Shards::DATA)?;
+        seed.finish()
+    })
+}
+
+/// Creates a data directory with a new identity, whose data `fill` writes.
+fn create_directory<T>(
+    dir: &Path,
+    member: Option<&Member>,
+    fill: impl FnOnce(&FsDisk, Identity) -> Result<T>,
+) -> Result<T> {
+    // A freshly formatted volume has a lost+found folder.
+    let entries = || fs::read_dir(dir).into_iter().flatten().flatten();
+    let files = || entries().filter(|entry| entry.file_name() != "lost+found");
+    if files().next().is_some() {
+        return Err(Error::NotEmpty(dir.into()));
+    }
+    let (disk, identity) = (FsDisk::open(dir).map_err(Error::rebuild)?, new_identity());
+    let write = || {
+        // No server starts with an invalid identity, so a partial restore is never served.
+        let notice = b"The restore was interrupted. Delete this directory and repeat it.\n";
+        trefoil_log::replace_small_file(&disk, "node.id", notice).map_err(Error::rebuild)?;
+        let filled = fill(&disk, identity)?;
+        member.map_or(Ok(()), |member| member.write_table(&disk, identity.node))?;
+        save_identity(&disk, identity).map(|()| filled).map_err(Error::rebuild)
+    };
+    write().inspect_err(|_| files().for_each(|file| drop(fs::remove_file(file.path()))))
 }
 
 /// The timelines that a request allows.

@@ -1,4 +1,4 @@
-//! Writes multi-leader or leaderless data as the first snapshot of a new cluster.
+//! Writes data from or for a CRDT mode as the first snapshot of a new cluster.
 //!
 //! CRDT metadata names the old cluster's members, so it is dropped and each key keeps its visible
 //! value. For a [`Member`], all values count as one causally stable write of epoch 0, which no node
@@ -9,13 +9,9 @@ use std::ops::ControlFlow;
 use trefoil_clock::{
     Dot, Epoch, EpochEntry, Hlc, Identity, Lsn, Origin, RegionId, Shards, VersionVector,
 };
-use trefoil_config::ConfigError;
-use trefoil_config::region_map::RegionMap;
-use trefoil_config::settings::Settings;
 use trefoil_log::{FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
 use trefoil_replica::data_dir::PROGRESS_TABLE;
 use trefoil_replica::data_dir::SHARD;
-use trefoil_replica::regions::handlers;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::collection::Direction;
 use trefoil_store::crdt::clock_to_bytes;
@@ -25,47 +21,11 @@ use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::{Txn, Writer, change_catalog};
 use trefoil_store::{KeyHasher, Keyspace, Kind, Sequencer, walk};
 
+use super::Member;
 use crate::error::{Error, Result};
-use crate::manifest::Source;
 
 /// The position of the snapshot in the new log, and the version of every key.
 const SEED_LSN: Lsn = Lsn(1);
-
-/// A member of a multi-leader or leaderless cluster.
-pub struct Member(RegionMap);
-
-impl Member {
-    /// Takes the values of the server's `--region`, `--regions` and `--n`.
-    ///
-    /// # Errors
-    /// The server would refuse them.
-    pub fn new(region: &str, regions: &str, n: &str) -> Result<Member> {
-        let settings = Settings::default();
-        let flags = [("region", region), ("regions", regions), ("n", n)];
-        trefoil_config::put(&settings, &flags.map(|(name, it)| (name.as_bytes(), it.as_bytes())))
-            .map_err(|error| {
-            Error::Topology(match error {
-                ConfigError::Refused { name, reason } => format!("invalid --{name}: {reason}"),
-                other => other.to_string(),
-            })
-        })?;
-        let map = RegionMap::configured(&settings.replication).map_err(Error::Topology)?;
-        map.map(Member).ok_or_else(|| Error::Topology("--regions names no member".into()))
-    }
-
-    /// The member that wrote a stream. Its addresses are never used, and its snapshot has its shards.
-    pub(super) fn of_source(source: &Source) -> Result<Member> {
-        let members = source.members.iter().zip(1..);
-        let regions: Vec<String> =
-            members.map(|(name, at)| format!("{name}=127.0.0.1:{at}")).collect();
-        let n = if source.shards.is_some() { "2" } else { "all" };
-        Member::new(&source.member, &regions.join(","), n)
-    }
-
-    pub(super) fn prepare(&self, keyspace: Keyspace) -> Keyspace {
-        self.0.prepare(keyspace).with_handlers(handlers(&self.0))
-    }
-}
 
 /// The snapshot being written.
 pub(super) struct Seed {
@@ -106,8 +66,18 @@ impl Seed {
         self.newest = self.newest.max(keyspace.sequencer().last().hlc);
         self.metadata.get_or_insert_with(|| metadata(keyspace));
         let shards = self.target.holdings().map_or(shards, |it| it.serves.among(shards));
-        let converted = plain_keyspace();
-        self.copy(keyspace, shards, self.target.standing().is_none().then_some(&converted))?;
+        let is_crdt = self.target.standing().is_some();
+        let converted = if is_crdt {
+            plain_keyspace().written_by_regions(seed_origin())
+        } else {
+            plain_keyspace()
+        };
+        self.copy(
+            keyspace,
+            shards,
+            (keyspace.standing().is_some() != is_crdt).then_some(&converted),
+        )?;
+        self.newest = self.newest.max(converted.sequencer().last().hlc);
         self.copy(&converted, shards, None)
     }
 
@@ -222,7 +192,7 @@ fn metadata(keyspace: &Keyspace) -> Vec<u8> {
     bytes
 }
 
-/// Copies a list or a stream into a single-leader keyspace, which encodes these types differently.
+/// Copies a list or a stream between a single-leader and a CRDT keyspace, which encode them differently.
 fn convert(from: &Keyspace, to: &Keyspace, db: u8, name: &[u8], deadline: Option<u64>) {
     let (mut reader, mut writer) = (Writer::new(0, 1), Writer::new(0, 1));
     let (old_key, key) = (from.key(name), to.key(name));

@@ -22,10 +22,13 @@ pub struct RestoreOptions {
     #[command(flatten)]
     point: RestorePoint,
     /// The --region that the restored node will start with.
-    #[arg(long, value_name = "NAME", requires = "regions", help_heading = NEW_CLUSTER)]
+    #[arg(long, value_name = "NAME", requires = "members", help_heading = NEW_CLUSTER)]
     region: Option<String>,
-    /// Its --regions. Restore the same point for every member.
-    #[arg(long, value_name = "LIST", requires = "region", help_heading = NEW_CLUSTER)]
+    /// Found a cluster in this mode, with all the data. Other members then use --join.
+    #[arg(long, group = "members", requires = "region", help_heading = NEW_CLUSTER, value_parser = ["multi-leader", "leaderless"])]
+    mode: Option<String>,
+    /// Its static --regions. Restore the same point for every member.
+    #[arg(long, value_name = "LIST", group = "members", requires = "region", help_heading = NEW_CLUSTER)]
     regions: Option<String>,
     /// Its --n, if the new cluster partitions the keys.
     #[arg(long, value_name = "N", requires = "region", help_heading = NEW_CLUSTER)]
@@ -36,6 +39,13 @@ pub(super) fn run(options: &RestoreOptions) -> Result<()> {
     let n = options.n.as_deref().unwrap_or("all");
     let topology = options.region.as_ref().zip(options.regions.as_ref());
     let member = topology.map(|(region, regions)| Member::new(region, regions, n)).transpose()?;
+    let founder = |(mode, region)| Member::founder(mode, region, options.n.as_deref());
+    let member = member.or(options
+        .mode
+        .as_deref()
+        .zip(options.region.as_deref())
+        .map(founder)
+        .transpose()?);
     let (location, inventory) = options.archive.open()?;
     let progress = Progress::new("restoring");
     let on_progress = |done, total| progress.set(done, total);

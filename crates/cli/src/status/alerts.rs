@@ -30,6 +30,7 @@ pub(super) fn alerts(status: &Status) -> Vec<Alert> {
     if let Some((text, advice)) = status.backup.as_ref().and_then(|backup| backup.alert()) {
         found.add(Health::Degraded, text, advice);
     }
+    found.0.extend(status.membership.iter().flat_map(super::live::alerts));
     versions(status, &mut found);
     found.0.sort_by_key(|alert| std::cmp::Reverse(alert.health));
     found.0

@@ -20,6 +20,8 @@ pub(super) struct Answer {
     pub(super) view: Option<Value>,
     /// CLUSTER MEMBERS.
     pub(super) members: Option<Value>,
+    /// MEMBER LIST.
+    pub(super) table: Option<Value>,
     /// REPLICATION PROMISE.
     pub(super) promise: Option<Value>,
     /// REPLICATION LAG.
@@ -139,6 +141,7 @@ fn ask_all(connection: &mut Connection, address: String) -> Answer {
     let mut fill = || -> Result<(), String> {
         answer.view = ask(&["CLUSTER", "VIEW"])?;
         answer.members = ask(&["CLUSTER", "MEMBERS"])?;
+        answer.table = ask(&["MEMBER", "LIST"])?;
         answer.promise = ask(&["REPLICATION", "PROMISE"])?;
         answer.lag = ask(&["REPLICATION", "LAG"])?;
         answer.keyspace = ask(&["KEYSPACE", "INFO"])?;

@@ -6,6 +6,7 @@
 mod alerts;
 mod backup;
 mod gather;
+mod live;
 mod members;
 mod model;
 mod page;

@@ -7,6 +7,7 @@ use super::alerts::alerts;
 use super::backup::Backup;
 use super::gather::Answer;
 use super::members::{members, regions};
+use crate::member_table::MemberTable;
 
 /// How it is, the worst that is known.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -53,6 +54,13 @@ pub(super) struct Status {
     pub(super) members: Vec<Member>,
     /// Others that write the same keys.
     pub(super) regions: Vec<Region>,
+    /// The whole cluster, if it has live membership.
+    pub(super) membership: Option<MemberTable>,
+    /// `single-leader`, `multi-leader` or `leaderless`.
+    pub(super) mode: String,
+    /// The replication factor and the default quorums, for the headline.
+    #[serde(skip)]
+    pub(super) quorums: String,
     pub(super) keyspaces: Vec<Keyspace>,
     /// Said by the leader.
     pub(super) promise: Option<Promise>,
@@ -182,6 +190,8 @@ impl Status {
     pub(super) fn of(answers: &[Answer], at_ms: u64) -> Status {
         let view = best_view(answers);
         let leader = leader(answers, view);
+        let keyspace = answers.first().and_then(|first| first.keyspace.as_ref()).map(Record::new);
+        let policy = |name| keyspace.map(|it| it.text(name)).unwrap_or_default();
         let mut status = Status {
             health: Health::Healthy,
             asked: answers.first().map_or(String::new(), |first| first.address.clone()),
@@ -191,6 +201,9 @@ impl Status {
             alerts: Vec::new(),
             control: view.map(control_plane).unwrap_or_default(),
             members: members(answers, view, leader.as_ref()),
+            membership: answers.first().and_then(|it| it.table.as_ref()).map(MemberTable::new),
+            mode: policy("mode"),
+            quorums: ["n", "r", "w"].map(|name| format!("{name} {}", policy(name))).join(", "),
             regions: regions(leader.as_ref()),
             keyspaces: keyspaces(answers, view, leader.as_ref()),
             promise: leader.as_ref().and_then(|leader| promise(leader.answer?)),

@@ -10,13 +10,20 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     let mut text = headline(status, look);
     alerts(status, look, &mut text);
     heading(look, "MEMBERS", &mut text);
+    let is_leaderless = status.membership.as_ref().is_some_and(|it| it.mode == "leaderless");
+    if let Some(table) = &status.membership {
+        text.push_str(&table.render(look));
+        heading(look, if is_leaderless { "THIS NODE" } else { "THIS REGION" }, &mut text);
+    }
     text.push_str(&members(status, look));
     if !status.regions.is_empty() {
         heading(look, "OTHER REGIONS OR REPLICAS", &mut text);
         text.push_str(&regions(status, look));
     }
-    heading(look, "KEYSPACES", &mut text);
-    text.push_str(&keyspaces(status, look));
+    if !is_leaderless {
+        heading(look, "KEYSPACES", &mut text);
+        text.push_str(&keyspaces(status, look));
+    }
     if let Some(backup) = &status.backup {
         heading(look, "BACKUPS", &mut text);
         text.push_str(&format!("{}\n", look.paint(Tone::Usual, &backup.summary())));
@@ -49,17 +56,16 @@ fn headline(status: &Status, look: Look) -> String {
     let word = look.paint(tone(status.health), word);
     let answering = status.members.iter().filter(|member| member.trouble.is_none()).count();
     let all = status.members.len();
+    let cluster = status.membership.as_ref().map_or(&status.cluster, |table| &table.cluster);
     let about = format!(
         "cluster {}, seen from {}, {}",
-        if status.cluster.is_empty() { "(unknown ID)" } else { short(&status.cluster) },
+        if cluster.is_empty() { "(unknown ID)" } else { short(cluster) },
         status.asked,
         utc(status.at_ms)
     );
-    let decides = decides(status);
-    format!(
-        "{word}  {answering} of {all} nodes reachable; {decides}\n{}\n",
-        look.paint(Tone::Faint, &about)
-    )
+    let summary = super::live::summary(status)
+        .unwrap_or_else(|| format!("{answering} of {all} nodes reachable; {}", decides(status)));
+    format!("{word}  {summary}\n{}\n", look.paint(Tone::Faint, &about))
 }
 
 fn decides(status: &Status) -> String {
@@ -106,7 +112,11 @@ fn members(status: &Status, look: Look) -> String {
         [
             usual(short(&member.node)),
             usual(if member.address.is_empty() { "-" } else { &member.address }),
-            role(member),
+            if status.mode == "leaderless" && member.leads {
+                usual("replica")
+            } else {
+                role(member)
+            },
             usual(if member.vote.is_empty() { "-" } else { &member.vote }),
             state(member),
             usual(lag(member)),

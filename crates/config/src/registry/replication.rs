@@ -279,8 +279,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Word(COPIES),
         Place::Word(|s| &s.replication.copies),
         "all",
-        "Replication factor: the number of replicas that store each key. It must be the same \
-         on all nodes and is fixed when the data directory is created.",
+        "Replication factor: the number of replicas that store each key. KEYSPACE ALTER changes \
+         it. With `regions`, it is fixed and must be the same on all nodes.",
     )
     .at_start(),
     parameter(
@@ -309,6 +309,15 @@ pub(super) const REPLICATION: &[Parameter] = &[
          This improves availability, but a read may briefly miss an acknowledged write. Set \
          the same value on all nodes.",
     ),
+    parameter(
+        "mode",
+        Shape::Word(crate::settings::ReplicationSettings::MODES),
+        Place::Word(|s| &s.replication.mode),
+        "single-leader",
+        "The replication mode of a new cluster. Add members with `join`. `leaderless` changes the \
+         defaults of `n` to 3 and of `r` and `w` to `quorum`.",
+    )
+    .at_start(),
     parameter(
         "regions",
         Shape::Checked(region_map::check),

@@ -2,12 +2,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{OnceLock, PoisonError, RwLock};
 
 pub use trefoil_replication::leaderless::{LOCAL, QUORUM, QUORUMS, Quorums, majority, quorum};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 use crate::settings::LagLimits;
+
+use crate::map_history::MapHistory;
+use crate::region_map::RegionMap;
 
 /// Values in force.
 pub struct ReplicationSettings {
@@ -65,6 +68,10 @@ pub struct ReplicationSettings {
     pub regions: RwLock<Vec<u8>>,
     /// This region is new, and waits for the data of the others.
     pub region_joins: AtomicBool,
+    /// The replication mode: an index into [`ReplicationSettings::MODES`].
+    pub mode: AtomicU8,
+    /// The member maps. Set at the start if the cluster has live membership.
+    pub live_maps: OnceLock<MapHistory>,
     /// The send rate limit per remote region, in bytes per second; 0 for none.
     pub region_bandwidth: AtomicU64,
     /// The send rate limit for shard moves, in bytes per second; 0 for none.
@@ -94,6 +101,9 @@ pub const COPIES: &[&str] = &["all", "2", "3", "4", "5", "6", "7", "8"];
 pub const MEMBER_KINDS: &[&str] = &["data", "witness"];
 
 impl ReplicationSettings {
+    /// The values of `mode`.
+    pub const MODES: &[&str] = &["single-leader", "multi-leader", "leaderless"];
+
     /// When a write is acknowledged.
     #[must_use]
     pub fn policy(&self) -> AckPolicy {
@@ -169,6 +179,28 @@ fn text(of: &RwLock<Vec<u8>>) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
+impl RegionMap {
+    /// The map in force, or None in single-leader mode.
+    ///
+    /// # Errors
+    /// The parameters contradict each other.
+    pub fn configured(settings: &ReplicationSettings) -> Result<Option<RegionMap>, String> {
+        if let Some(maps) = settings.live_maps.get() {
+            return Ok(Some(maps.current().clone()));
+        }
+        let (own, all) = (text(&settings.region), text(&settings.regions));
+        RegionMap::of_list(&own, &all, settings.copies(), settings.region_joins.load(Relaxed))
+    }
+}
+
+impl MapHistory {
+    /// The node's shared history under live membership, and otherwise one of just `map`.
+    #[must_use]
+    pub fn of(settings: &ReplicationSettings, map: RegionMap) -> MapHistory {
+        settings.live_maps.get().cloned().unwrap_or_else(|| MapHistory::new(map))
+    }
+}
+
 impl Default for ReplicationSettings {
     fn default() -> ReplicationSettings {
         ReplicationSettings {
@@ -199,6 +231,8 @@ impl Default for ReplicationSettings {
             region: RwLock::default(),
             regions: RwLock::default(),
             region_joins: AtomicBool::new(false),
+            mode: AtomicU8::new(0),
+            live_maps: OnceLock::new(),
             region_bandwidth: AtomicU64::new(0),
             move_bandwidth: AtomicU64::new(4 << 20),
             copies: AtomicU8::new(0),

@@ -5,6 +5,7 @@
 
 mod failovers;
 mod lease;
+mod live;
 mod membership;
 mod proposals;
 mod requests;
@@ -18,6 +19,7 @@ use trefoil_cluster::state::DEFAULT_KEYSPACE;
 
 pub use failovers::{FailoverState, Failovers};
 pub use lease::Lease;
+pub use live::LiveMembers;
 pub use membership::{MemberStatus, Membership};
 pub use proposals::{Electable, PendingProposals, Resigned, ShardStatus};
 pub use requests::{Answer, QueuedRequest, Requests};
@@ -34,6 +36,8 @@ pub struct ControlPlane {
     pub failovers: Failovers,
     /// What gossip shows.
     pub membership: Membership,
+    /// The member table across regions or leaderless nodes.
+    pub live: LiveMembers,
     managed: AtomicBool,
     /// What an async leader may be ahead of its best follower, records; the highest number: no limit.
     max_loss: AtomicU64,
@@ -50,6 +54,7 @@ impl Default for ControlPlane {
             requests: Requests::default(),
             failovers: Failovers::default(),
             membership: Membership::default(),
+            live: LiveMembers::default(),
             managed: AtomicBool::new(false),
             max_loss: AtomicU64::new(u64::MAX),
             view: Mutex::default(),

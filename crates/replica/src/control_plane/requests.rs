@@ -13,27 +13,31 @@ const KEPT_MAX: usize = 256;
 pub type Answer = Result<Done, RequestError>;
 
 /// A request on its way to the control thread.
-pub struct QueuedRequest {
+pub struct QueuedRequest<R = Request> {
     /// Its number on this node.
     pub id: u64,
     /// The requested operation.
-    pub request: Request,
+    pub request: R,
 }
 
 /// A bounded queue of requests, and their unclaimed results.
-#[derive(Default)]
-pub struct Requests(Mutex<All>);
+pub struct Requests<R = Request, A = Answer>(Mutex<All<R, A>>);
 
-#[derive(Default)]
-struct All {
+struct All<R, A> {
     last: u64,
-    asked: VecDeque<QueuedRequest>,
-    answers: BTreeMap<u64, Answer>,
+    asked: VecDeque<QueuedRequest<R>>,
+    answers: BTreeMap<u64, A>,
 }
 
-impl Requests {
+impl<R, A> Default for Requests<R, A> {
+    fn default() -> Self {
+        Requests(Mutex::new(All { last: 0, asked: VecDeque::new(), answers: BTreeMap::new() }))
+    }
+}
+
+impl<R, A> Requests<R, A> {
     /// Queues a request and returns its id, or `None` if full. The caller wakes the control thread.
-    pub fn ask(&self, request: Request) -> Option<u64> {
+    pub fn ask(&self, request: R) -> Option<u64> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if all.asked.len() >= KEPT_MAX {
             return None;
@@ -45,12 +49,12 @@ impl Requests {
     }
 
     /// Taken by the control thread.
-    pub fn take(&self) -> Option<QueuedRequest> {
+    pub fn take(&self) -> Option<QueuedRequest<R>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).asked.pop_front()
     }
 
     /// Stores a result. The caller wakes the waiting connections.
-    pub fn answer(&self, id: u64, answer: Answer) {
+    pub fn answer(&self, id: u64, answer: A) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.answers.insert(id, answer);
         // Whose client has gone does not come for its answer.
@@ -60,7 +64,7 @@ impl Requests {
     }
 
     /// The answer, if it is there.
-    pub fn fetch(&self, id: u64) -> Option<Answer> {
+    pub fn fetch(&self, id: u64) -> Option<A> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).answers.remove(&id)
     }
 }

@@ -143,7 +143,7 @@ impl Merger {
     }
 
     /// Takes the exclusive gate, or returns false while still holding its shared side.
-    fn try_pause_commands(&mut self, replica: &Replica) -> bool {
+    pub(crate) fn try_pause_commands(&mut self, replica: &Replica) -> bool {
         for _ in 0..GATE_TRIES {
             if self.gate.try_exclusive(&replica.exclusive) {
                 return true;

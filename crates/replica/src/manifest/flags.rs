@@ -6,11 +6,11 @@ use trefoil_config::region_map::{RegionMap, is_valid_successor};
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
 
-use super::{ACK_POLICIES, Manifest, ManifestError, REPLICATED_POLICIES, given, legacy};
+use super::{ACK_POLICIES, Manifest, ManifestError, REPLICATED_POLICIES, given, legacy, live};
 
 const TOPOLOGY: [&str; 4] = ["regions", "region", "n", "region-joins"];
 
-const OMIT_OR_CREATE: &str =
+pub(super) const OMIT_OR_CREATE: &str =
     "Omit the flag to use the stored data, or create the new cluster in an empty --data-dir";
 
 /// Completes `settings` from the directory, and returns the manifest that it should now have.
@@ -26,11 +26,20 @@ pub fn reconcile<D: Disk>(
 ) -> Result<Manifest, ManifestError> {
     let stored = Manifest::read(disk)?;
     let is_first = stored.is_none();
+    let members = live::read_members(disk)?;
     let mut manifest = match stored {
+        _ if let Some(members) = &members => {
+            let mut manifest = stored.unwrap_or_else(|| new_manifest(settings, now_ms));
+            live::check(&mut manifest, settings, &members.table).map(|()| manifest)?
+        }
+        Some(manifest) if manifest.is_live() => return Err(ManifestError::NoMembers),
         Some(manifest) => check_topology(&manifest, settings).map(|()| manifest)?,
         None => legacy::infer(disk, settings, never_had_region())?
             .unwrap_or_else(|| new_manifest(settings, now_ms)),
     };
+    if let Some(mode) = live::live_mode(settings).filter(|_| is_first && members.is_none()) {
+        live::founding_n(settings, mode)?;
+    }
     for name in ACK_POLICIES.into_iter().chain(REPLICATED_POLICIES) {
         take_policy_flag(&mut manifest, settings, name)?;
     }
@@ -40,12 +49,28 @@ pub fn reconcile<D: Disk>(
         let flags = TOPOLOGY.iter().filter_map(|&name| Some((name.into(), given(settings, name)?)));
         manifest.values.extend(flags);
         manifest.is_member = true;
+        if is_first {
+            take_static_mode(&mut manifest, settings)?;
+        }
     }
     for (name, value) in &manifest.values {
         set(settings, name, value)?;
     }
-    RegionMap::configured(&settings.replication).map_err(ManifestError::Topology)?;
+    if RegionMap::configured(&settings.replication).map_err(ManifestError::Topology)?.is_some() {
+        set(settings, "mode", manifest.mode())?;
+    }
     Ok(manifest)
+}
+
+/// With a static list, `--mode` only chooses the default quorums.
+fn take_static_mode(manifest: &mut Manifest, settings: &Settings) -> Result<(), ManifestError> {
+    let Some(mode) = given(settings, "mode") else { return Ok(()) };
+    if mode == "single-leader" {
+        return Err(ManifestError::Topology("--mode single-leader contradicts --regions".into()));
+    }
+    manifest.values.insert("mode".into(), mode);
+    manifest.default_quorums();
+    Ok(())
 }
 
 pub(super) fn set(settings: &Settings, name: &str, value: &str) -> Result<(), ManifestError> {
@@ -66,6 +91,14 @@ pub(super) fn check_topology(
 ) -> Result<(), ManifestError> {
     let changed = |name| given(settings, name).filter(|value| value != manifest.value(name));
     let members = manifest.value("regions");
+    // The mode of a static list follows its quorums, which may have been altered.
+    if let Some(mode) =
+        given(settings, "mode").filter(|mode| (mode == "single-leader") != members.is_empty())
+    {
+        let convert =
+            if members.is_empty() { ". To keep the data, run `trefoil convert`" } else { "" };
+        return Err(contradiction(manifest, "mode", mode, format!("{OMIT_OR_CREATE}{convert}")));
+    }
     if let Some(list) = changed("regions").filter(|list| !is_valid_successor(members, list)) {
         let rule = match members {
             "" => "The replication mode is chosen when a cluster is created",
@@ -83,7 +116,7 @@ pub(super) fn check_topology(
 
 /// A flag that is the same as at the last start must not undo a later KEYSPACE ALTER. A new or
 /// changed flag is an order, which a node can only follow if it has no cluster to agree with.
-fn take_policy_flag(
+pub(super) fn take_policy_flag(
     manifest: &mut Manifest,
     settings: &Settings,
     name: &'static str,
@@ -106,14 +139,14 @@ fn take_policy_flag(
     Ok(())
 }
 
-fn contradiction(
+pub(super) fn contradiction(
     manifest: &Manifest,
     flag: &'static str,
     given: String,
     remedy: String,
 ) -> ManifestError {
     let stored = match manifest.value(flag) {
-        "" => format!("{} data", manifest.mode()),
+        value if value.is_empty() || flag == "mode" => format!("{} data", manifest.mode()),
         value => format!("{} data with {flag} {value:?}", manifest.mode()),
     };
     ManifestError::Contradiction { flag, given, stored, remedy }

@@ -7,6 +7,7 @@
 mod flags;
 mod format;
 mod legacy;
+mod live;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use trefoil_replication::single_leader::AckPolicy;
 use crate::sync::lock;
 
 pub use flags::reconcile;
+pub use live::{founding_n, live_mode, map_of, read_members, write_members};
 
 const FILE: &str = "manifest";
 
@@ -80,6 +82,12 @@ pub enum ManifestError {
     /// A newer release wrote the manifest.
     #[error("the file `manifest` has format version {0}; start the newer release that wrote it")]
     Version(u32),
+    /// The member table cannot be used.
+    #[error(transparent)]
+    Members(#[from] trefoil_membership::StoredError),
+    /// The manifest names a mode with live membership, but there is no member table.
+    #[error("the file `members` is missing; replace this node (`trefoil cluster replace`)")]
+    NoMembers,
     /// The directory cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -104,9 +112,12 @@ impl Manifest {
         self.values.get(name).map_or_else(|| parameter(name).default, String::as_str)
     }
 
-    /// The replication mode, which follows from the member table and the quorums.
+    /// The replication mode, as given or as it follows from the static list and the quorums.
     #[must_use]
-    pub fn mode(&self) -> &'static str {
+    pub fn mode(&self) -> &str {
+        if let Some(mode) = self.values.get("mode") {
+            return mode;
+        }
         match ["regions", "r", "w"].map(|name| self.value(name)) {
             ["", _, _] => "single-leader",
             [_, "1", "1"] => "multi-leader",

@@ -3,9 +3,13 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::{Flags, Spec};
+use trefoil_config::region_map::Participation;
 
 use crate::regions::Regions;
 use crate::replica::Replica;
+
+const JOINS: &str =
+    "LOADING this new region or replica is waiting for its initial sync; see REPLICATION LAG";
 
 impl Regions {
     /// Whether this member is new and still waits for its initial state transfer.
@@ -23,10 +27,29 @@ impl Regions {
     }
 }
 
+/// The error reply of a member that is joining, leaving or removed.
+#[cold]
+fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<&'static str> {
+    const LEAVING: &str = "MISCONF this node is being removed from the cluster; use another node";
+    const REMOVED: &str = "MISCONF this node was removed from the cluster; use another node";
+    let (map, flags) = (regions.map(), spec.flags);
+    // A shard's quorums grow while it moves, which makes serving it safe. A quorum of one does not.
+    let is_sole = map.copies() == Some(1);
+    let lacks_catalog =
+        || replica.keyspace.clock().ends().all(|end| end.origin.region() == map.own());
+    match map.participation() {
+        _ if !flags.has_any(Flags::WRITE | Flags::READONLY | Flags::CATALOG) => None,
+        Participation::Active => None,
+        Participation::Joining => (is_sole || lacks_catalog()).then_some(JOINS),
+        Participation::Leaving => {
+            (is_sole || map.copies().is_none() || flags.has(Flags::CATALOG)).then_some(LEAVING)
+        }
+        Participation::Removed => Some(REMOVED),
+    }
+}
+
 /// Returns the error reply if the command can't run now.
 pub fn refusal(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<&'static str> {
-    const JOINS: &str =
-        "LOADING this new region or replica is waiting for its initial sync; see REPLICATION LAG";
     const CLOCK: &str = "MISCONF this node's clock is ahead of most of its peers, so writes are refused until \
          it is corrected; REPLICATION LAG shows the offset";
     const LOST: &str = "MISCONF this node has lost data, so its writes cannot replicate; restore its \
@@ -38,6 +61,11 @@ pub fn refusal(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<&'st
             Some(JOINS)
         }
         "swapdb" => Some(SWAP),
+        _ if regions.map().participation() != Participation::Active
+            && let Some(text) = refusal_in_transit(replica, regions, spec) =>
+        {
+            Some(text)
+        }
         _ if writes && regions.has_lost_data() => Some(LOST),
         _ if writes && regions.is_fenced.load(Relaxed) => Some(CLOCK),
         _ => None,

@@ -11,6 +11,7 @@ mod merge;
 mod outbound;
 mod progress;
 mod receiver;
+mod reconfigure;
 mod sender;
 mod state_transfer;
 mod verify;

@@ -106,7 +106,8 @@ impl<D: Disk> OutboundLink<D> {
 
 fn check_topology(map: &RegionMap, listen: &Listen<'_>) -> Result<(), Refusal> {
     let (ours, theirs) = (map.copies().unwrap_or(0), usize::from(listen.copies));
-    if ours != theirs {
+    // Under live membership, nodes adopt a new `n` at slightly different times.
+    if ours != theirs && !map.is_live() {
         return Err(Refusal::ReplicationFactor(ours, theirs));
     }
     if !map.agrees_with(listen.names) || !map.others().any(|peer| peer == listen.region) {

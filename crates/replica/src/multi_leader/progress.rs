@@ -120,7 +120,9 @@ impl Regions {
 fn retention(stability: &Stability, keyspace: &Keyspace) -> Retention {
     let holds = |(clock, shards)| keyspace.reached_by(clock, shards).map(|lsn| Lsn(lsn.0 - 1));
     let needed: Vec<Option<Lsn>> = stability.matrix.told().map(holds).collect();
-    let by_all = needed.iter().map(|lsn| lsn.unwrap_or(Lsn::ZERO)).min().unwrap_or_default();
+    let by_all = needed.iter().map(|lsn| lsn.unwrap_or(Lsn::ZERO)).min();
+    // A sole member keeps no log for others: the next one starts with a state transfer.
+    let by_all = by_all.unwrap_or_else(|| keyspace.sequencer().last_lsn());
     let recent = keyspace.stood_before(RECENT).unwrap_or_default();
     let by_best = needed.into_iter().flatten().filter(|lsn| *lsn >= recent).max();
     Retention { by_all, by_best }

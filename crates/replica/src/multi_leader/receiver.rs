@@ -4,7 +4,9 @@ use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{RegionId, Shards};
-use trefoil_replication::multi_leader::{CausalDelivery, ClockSkew, SkewAction, Subscription};
+use trefoil_replication::multi_leader::{
+    CausalDelivery, ClockSkew, SkewAction, Subscription, mask_bit,
+};
 use trefoil_store::crdt::Conflict;
 use trefoil_store::record::DecodeError;
 use trefoil_wire::peer::Tell;
@@ -28,8 +30,11 @@ impl Regions {
         wall_ms: u64,
     ) -> Option<Subscription> {
         let standing = replica.keyspace.standing()?;
-        let is_unreachable =
-            |peer: &RegionId| self.map().is_gone(*peer) || self.is_away(*peer, wall_ms);
+        // Under live membership a retired id may share its bit, and the member list names it anyway.
+        let is_unreachable = |peer: &RegionId| match self.map().is_gone(*peer) {
+            true => !self.map().is_live(),
+            false => self.is_away(*peer, wall_ms),
+        };
         // Either end may have lost its own records in a crash and got them back as remote ones.
         let always = [self.map().own(), from];
         let ((shards, takes), departures, donor) = match self.map().copies() {
@@ -44,7 +49,7 @@ impl Regions {
             }
         };
         let relayed = self.map().all().filter(is_unreachable).chain(always).chain(donor);
-        let relays = relayed.fold(0, |relays, peer| relays | 1 << peer.0);
+        let relays = relayed.fold(0, |relays, peer| relays | mask_bit(peer));
         let serves = shards.without(takes).without(standing.holdings.keeps);
         Some(Subscription { origin: standing.origin, relays, shards, serves, takes, departures })
     }
@@ -86,7 +91,7 @@ impl Regions {
         wall_ms: u64,
     ) -> Result<Delivery, DecodeError> {
         let mut merger = self.merger();
-        if merger.is_reserved_against(link.peer) {
+        if merger.is_reserved_against(link.peer) || self.map().is_gone(link.peer) {
             return Ok(Delivery::Blocked);
         }
         merger.gate.begin(&replica.exclusive);

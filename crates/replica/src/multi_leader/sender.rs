@@ -71,9 +71,7 @@ impl<D: Disk> WalSender<D> {
         let theirs = clock_of_bytes(listen.clock).map_err(|_| Refusal::InvalidClock)?;
         let regions = replica.regions.as_ref().expect("a node of several regions");
         let (map, peer) = (regions.map(), listen.region);
-        let informed = map.gives_up_the_same(listen.names).then_some(listen.origin);
-        regions.merger().orphans.on_subscribe(peer, informed);
-        regions.quorum_core().on_subscribe(peer, map.names().as_bytes() == listen.names);
+        regions.compare_members(&mut regions.merger(), peer, listen.origin, listen.names.into());
         let (shards, takes) = (Shards::of_bits(listen.shards), Shards::of_bits(listen.takes));
         let view = SenderView {
             clock: &replica.keyspace.clock(),
@@ -82,7 +80,8 @@ impl<D: Disk> WalSender<D> {
             is_state_smaller: is_state_smaller(replica, &theirs, shards.without(takes)),
         };
         let transfer = view.on_subscribe(listen, &theirs)?;
-        let filter = LogFilter::new(listen.origin, listen.relays, theirs);
+        let mut filter = LogFilter::new(listen.origin, listen.relays, theirs);
+        filter.relay_retired(map.retired_in(listen.names));
         let mut sender = WalSender {
             filter: if view.is_sharded { filter.within(shards) } else { filter },
             shards,

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_script::conflict::{self, Conflict, Sibling};
 use trefoil_store::crdt::{Resolver, Siblings};
@@ -23,13 +24,13 @@ pub fn handler_failures() -> u64 {
 struct Handler {
     source: Vec<u8>,
     /// Provides the names of the regions.
-    map: RegionMap,
+    maps: MapHistory,
     failures: AtomicU64,
 }
 
 impl Handler {
-    fn new(source: &[u8], map: &RegionMap) -> Handler {
-        Handler { source: source.into(), map: map.clone(), failures: AtomicU64::new(0) }
+    fn new(source: &[u8], maps: &MapHistory) -> Handler {
+        Handler { source: source.into(), maps: maps.clone(), failures: AtomicU64::new(0) }
     }
 
     /// Counts a failure. After the first ten, only every power of two is logged.
@@ -51,7 +52,7 @@ impl Resolver for Handler {
     fn decide(&self, input: &Siblings<'_>) -> Option<Vec<u8>> {
         let siblings = input.writes.iter().map(|write| Sibling {
             value: &write.value,
-            region: self.map.name(write.dot.origin.region()),
+            region: self.maps.current().name(write.dot.origin.region()),
             time_ms: write.dot.stamp.millis(),
         });
         let siblings: Vec<_> = siblings.collect();
@@ -65,8 +66,13 @@ impl Resolver for Handler {
 /// Makes handlers that know these regions.
 #[must_use]
 pub fn handlers(map: &RegionMap) -> trefoil_store::crdt::Compile {
-    let map = map.clone();
-    Box::new(move |source| Arc::new(Handler::new(source, &map)))
+    handlers_of(MapHistory::new(map.clone()))
+}
+
+/// Like [`handlers`], for a node whose map may gain members.
+#[must_use]
+pub fn handlers_of(maps: MapHistory) -> trefoil_store::crdt::Compile {
+    Box::new(move |source| Arc::new(Handler::new(source, &maps)))
 }
 
 /// Returns the compiler's message, on one line, if `source` is not a valid handler.
@@ -90,7 +96,7 @@ mod tests {
         };
         let writes = [write("7", 10, 1), write("5", 20, 0)];
         let siblings = Siblings { key: b"k", name: b"f", writes: &writes };
-        let decided = Handler::new(source.as_bytes(), &map).decide(&siblings);
+        let decided = Handler::new(source.as_bytes(), &MapHistory::new(map)).decide(&siblings);
         decided.map(|value| String::from_utf8(value).expect("a text"))
     }
 

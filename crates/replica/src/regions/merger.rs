@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{Lsn, RegionId, ShardId};
+use trefoil_clock::{Lsn, Origin, RegionId, ShardId};
 use trefoil_replication::leaderless::Rebalancer;
 use trefoil_replication::multi_leader::{Orphans, RemoteRun, Stability};
 use trefoil_store::Keyspace;
@@ -23,6 +23,8 @@ pub(crate) struct Merger {
     pub(crate) reserved_by: Option<RegionId>,
     pub(crate) stability: Stability,
     pub(crate) orphans: Orphans,
+    /// The origin and the member list with which each peer last subscribed.
+    pub(crate) subscribers: BTreeMap<RegionId, (Origin, Vec<u8>)>,
     pub(crate) rebalancer: Rebalancer,
     pub(crate) unowned_keys: UnownedKeys,
     pub(crate) remote_run: RemoteRun,
@@ -55,6 +57,7 @@ impl Merger {
             reserved_by: None,
             stability: Stability::default(),
             orphans: Orphans::default(),
+            subscribers: BTreeMap::new(),
             rebalancer: Rebalancer::default(),
             unowned_keys: UnownedKeys::ANYWHERE,
             remote_run: RemoteRun::default(),

@@ -16,13 +16,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
+use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_replication::leaderless::{Quorum, Watermarks};
-use trefoil_replication::multi_leader::{ClockSkew, LinkError, LinkStatus, RemoteRun};
+use trefoil_replication::multi_leader::{ClockSkew, LinkError, LinkStatus, RemoteRun, mask_bit};
 
 use crate::sync::lock;
 
-pub use conflict_handler::{check as check_handler, handler_failures, handlers};
+pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
 pub(crate) use merger::{Counts, Merger};
 pub use pressure::{Metadata, Pressure};
 pub use redial::Redial;
@@ -37,7 +38,7 @@ const QUORUM_AWAY_MS: u64 = 100;
 
 /// One replica's replication state towards its peers.
 pub struct Regions {
-    map: RegionMap,
+    pub(crate) maps: MapHistory,
     merger: Mutex<Merger>,
     quorum_core: Mutex<Quorum>,
     /// The quorum core's results, which workers read without a lock.
@@ -80,10 +81,10 @@ pub(crate) struct Retention {
 
 impl Regions {
     /// `tally` and `seat` are the merger's slots in the store's counters and the exclusive gate.
-    pub(crate) fn new(map: RegionMap, tally: usize, seat: usize) -> Regions {
-        let quorum = Quorum::new(&map);
+    pub(crate) fn new(maps: MapHistory, tally: usize, seat: usize) -> Regions {
+        let quorum = Quorum::new(maps.current());
         Regions {
-            map,
+            maps,
             merger: Mutex::new(Merger::new(tally, seat)),
             quorum: quorum.watermarks(),
             quorum_core: Mutex::new(quorum),
@@ -103,7 +104,25 @@ impl Regions {
     /// The member table.
     #[must_use]
     pub fn map(&self) -> &RegionMap {
-        &self.map
+        self.maps.current()
+    }
+
+    /// Drops the state of the link from a removed peer.
+    pub(crate) fn forget(&self, peer: RegionId) {
+        lock(&self.homes).remove(&peer);
+        lock(&self.links).remove(&peer);
+        self.rejected_by.fetch_and(!mask_bit(peer), Relaxed);
+    }
+
+    /// The data shards that a member serves, as far as this node knows.
+    #[must_use]
+    pub fn served_by(&self, member: RegionId) -> Shards {
+        let is_own = member == self.map().own();
+        Shards::DATA.among(if is_own {
+            self.quorum.served()
+        } else {
+            self.quorum.served_by(member)
+        })
     }
 
     pub(crate) fn merger(&self) -> MutexGuard<'_, Merger> {
@@ -129,12 +148,15 @@ impl Regions {
 
     /// The link from `peer` failed with `error`, or came up.
     pub fn set_link(&self, peer: RegionId, error: Option<LinkError>, wall_ms: u64) {
+        if self.map().is_gone(peer) {
+            return;
+        }
         match &error {
             Some(it) if it.reports_lost_data() => {
-                _ = self.rejected_by.fetch_or(1 << peer.0, Relaxed)
+                _ = self.rejected_by.fetch_or(mask_bit(peer), Relaxed)
             }
             Some(_) => {}
-            None => _ = self.rejected_by.fetch_and(!(1 << peer.0), Relaxed),
+            None => _ = self.rejected_by.fetch_and(!mask_bit(peer), Relaxed),
         }
         let mut links = lock(&self.links);
         self.quorum_core().set_up(peer, error.is_none());

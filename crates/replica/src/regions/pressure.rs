@@ -109,7 +109,9 @@ impl Regions {
             );
         }
         let lagging = self.pressure.lagging.load(Relaxed);
-        match names(&|region| lagging & 1 << region.0 != 0).as_str() {
+        match names(&|region| lagging & trefoil_replication::multi_leader::mask_bit(*region) != 0)
+            .as_str()
+        {
             "" => "for recent writes and unresolved conflicts. Retry, overwrite the keys in \
                    CONFLICT LIST, or raise maxmemory."
                 .to_owned(),

@@ -6,6 +6,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use trefoil_clock::RegionId;
+use trefoil_replication::multi_leader::mask_bit;
 
 use crate::sync::lock;
 
@@ -20,15 +21,15 @@ pub struct Redial {
 impl Redial {
     /// Ends the current or next wait for `peer`.
     pub fn wake(&self, peer: RegionId) {
-        *lock(&self.woken) |= 1 << peer.0;
+        *lock(&self.woken) |= mask_bit(peer);
         self.change.notify_all();
     }
 
     /// Blocks until `peer` subscribes or the timeout passes.
     pub fn wait(&self, peer: RegionId, timeout: Duration) {
-        let is_silent = |woken: &mut u64| *woken & 1 << peer.0 == 0;
+        let is_silent = |woken: &mut u64| *woken & mask_bit(peer) == 0;
         let woken = self.change.wait_timeout_while(lock(&self.woken), timeout, is_silent);
-        *woken.unwrap_or_else(PoisonError::into_inner).0 &= !(1 << peer.0);
+        *woken.unwrap_or_else(PoisonError::into_inner).0 &= !mask_bit(peer);
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use trefoil_clock::{EpochTable, Identity};
+use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_store::Keyspace;
@@ -105,7 +106,9 @@ impl Replica {
         let map =
             RegionMap::configured(&settings.replication).expect("it was checked at the start");
         // The applier runs only on followers and the merger only on leaders, so they share a counter slot.
-        let regions = map.map(|map| Regions::new(map, workers, workers + 2));
+        let regions = map.map(|map| {
+            Regions::new(MapHistory::of(&settings.replication, map), workers, workers + 2)
+        });
         let replica = Replica {
             applier: ApplyQueue::new(keyspace.sequencer().last_lsn()),
             keyspace,

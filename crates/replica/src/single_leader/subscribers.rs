@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{Lsn, NodeId};
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::Hedges;
+use trefoil_replication::multi_leader::Refusal;
 use trefoil_replication::single_leader::{Acks, Leader, LinkId, RowState};
 use trefoil_wire::peer::{Listen, Message, RefuseReason};
 
@@ -47,7 +48,13 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn on_subscribe(&mut self, link: LinkId, listen: &Listen<'_>) {
-        self.subscribers.unannounced.remove(&link);
+        let node = self.subscribers.unannounced.remove(&link);
+        if node
+            .zip(self.replica.regions.as_ref())
+            .is_some_and(|(node, regions)| !regions.map().admits(node, listen.region))
+        {
+            return self.refuse(link, RefuseReason::OtherCluster, &Refusal::NotMember.to_string());
+        }
         match OutboundLink::accept(&self.replica, self.disk.clone(), listen, self.now_ms) {
             Ok(subscriber) => drop(self.subscribers.links.insert(link, subscriber)),
             Err(refusal) => self.refuse(link, RefuseReason::OtherCluster, &refusal.to_string()),

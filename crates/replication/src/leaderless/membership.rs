@@ -13,7 +13,11 @@ pub struct Membership {
     members: Members,
     /// Whether each member is in this node's zone.
     is_near: Vec<bool>,
+    /// The placement that follows from a static list.
     placement: Option<Placement>,
+    /// Under live membership: the `n` of quorums, and the replicas of each data shard. During a
+    /// change, a shard can have more or fewer than `n`.
+    assigned: Option<(usize, Vec<Vec<RegionId>>)>,
     /// The shards assigned to each member.
     shards: Vec<Shards>,
 }
@@ -38,10 +42,46 @@ impl Membership {
             None => Shards::ALL,
         });
         let is_near = names.iter().map(|name| zone(name) == zone(&names[own.0 as usize])).collect();
-        Membership { members, is_near, shards: shards.collect(), placement }
+        Membership { members, is_near, shards: shards.collect(), placement, assigned: None }
     }
 
-    /// The preference lists, if the data is sharded.
+    /// A table in which the `n` of quorums and the replicas of each data shard are `assigned`.
+    #[must_use]
+    pub fn assigned(
+        names: &[String],
+        members: Members,
+        assigned: Option<(usize, Vec<Vec<RegionId>>)>,
+    ) -> Membership {
+        let mut table =
+            Membership { members, assigned, ..Membership::new(names, 0, members.own(), None) };
+        if table.assigned.is_some() {
+            let shards_of = |id| {
+                let is_home = |shard: &ShardId| table.assigned_homes(*shard).contains(&id);
+                Shards::COMMON.with(Shards::DATA.iter().filter(is_home).collect())
+            };
+            table.shards = members.all().map(shards_of).collect();
+        }
+        table
+    }
+
+    fn assigned_homes(&self, shard: ShardId) -> &[RegionId] {
+        let homes = || self.assigned.as_ref()?.1.get(shard.0.checked_sub(1)? as usize);
+        homes().map_or(&[], Vec::as_slice)
+    }
+
+    /// The assigned replicas, then the other members that have shards, rotated to spread hints.
+    fn assigned_order(&self, shard: ShardId) -> Vec<RegionId> {
+        let homes = self.assigned_homes(shard);
+        let stands_in = |id: &RegionId| {
+            !homes.is_empty() && !homes.contains(id) && self.shards_of(*id) != Shards::COMMON
+        };
+        let mut others: Vec<RegionId> = self.all().filter(stands_in).collect();
+        let first = shard.0 as usize % others.len().max(1);
+        others.rotate_left(first);
+        [homes, &others].concat()
+    }
+
+    /// The preference lists of a static, sharded table.
     #[must_use]
     pub fn placement(&self) -> Option<&Placement> {
         self.placement.as_ref()
@@ -50,7 +90,7 @@ impl Membership {
     /// The replication factor `n`, if the data is sharded.
     #[must_use]
     pub fn copies(&self) -> Option<usize> {
-        self.placement.as_ref().map(Placement::copies)
+        self.placement.as_ref().map(Placement::copies).or(self.assigned.as_ref().map(|(n, _)| *n))
     }
 
     /// The shards assigned to `member`. It may not store them yet.
@@ -62,12 +102,15 @@ impl Membership {
     /// The shard's preference list: its replicas, followed by their stand-ins.
     pub fn order_of(&self, shard: ShardId) -> impl Iterator<Item = RegionId> {
         let order = self.placement.iter();
-        order.flat_map(move |placement| placement.order(shard, |member| !self.is_gone(member)))
+        order
+            .flat_map(move |placement| placement.order(shard, |member| !self.is_gone(member)))
+            .chain(self.assigned_order(shard))
     }
 
     /// The replicas to which the shard is assigned.
     pub fn homes_of(&self, shard: ShardId) -> impl Iterator<Item = RegionId> {
-        self.order_of(shard).take(self.copies().unwrap_or(0))
+        let count = self.placement().map_or(self.assigned_homes(shard).len(), Placement::copies);
+        self.order_of(shard).take(count)
     }
 
     /// Whether `member` is in this node's zone. Members without a zone count as one zone here.

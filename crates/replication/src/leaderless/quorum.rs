@@ -197,6 +197,7 @@ impl Quorum {
                     .for_each(|it| it.set(implied));
                 marks.may_serve.set(Shards::ALL);
                 marks.is_new.store(true, Relaxed);
+                marks.answered.store(self.marks.barriers.skipped(), Release);
                 Peer { subscribed: implied, ..Peer::default() }
             });
             peer.assigned = members.shards_of(id).without(implied);
@@ -204,7 +205,10 @@ impl Quorum {
             marks.is_near.store(members.is_near(id), Relaxed);
         }
         self.n.store(members.copies().unwrap_or(0), Relaxed);
-        self.active.store(members.others().fold(0, |mask, id| mask | 1 << id.0), Release);
+        for marks in &self.slots {
+            marks.is_active.store(self.peers.contains_key(&marks.id), Release);
+        }
+        self.assigned.store(members.all().count(), Release);
         self.recount();
         self.releases.fetch_add(1, SeqCst);
     }

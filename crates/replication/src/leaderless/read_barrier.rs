@@ -40,6 +40,11 @@ impl ReadBarriers {
         last
     }
 
+    /// The last number of the earlier epochs. It is never sent, so it counts as answered.
+    pub(super) fn skipped(&self) -> u64 {
+        self.first.load(Ordering::SeqCst)
+    }
+
     pub(super) fn is_current(&self, barrier: u64) -> bool {
         barrier > self.first.load(Ordering::Relaxed)
     }

@@ -12,7 +12,7 @@ use trefoil_store::crdt::LastWrites;
 use super::level::{LOCAL, bit, numbers, quorum};
 use super::read_barrier::ReadBarriers;
 use super::read_lease::{LeaseDemand, PeerLeases};
-use crate::multi_leader::MEMBERS_MAX;
+use crate::multi_leader::IDS_MAX;
 
 /// A set of shards that threads share.
 #[derive(Default)]
@@ -43,8 +43,8 @@ pub struct Watermarks {
     pub(super) own: RegionId,
     /// Indexed by member id.
     pub(super) slots: Box<[PeerMarks]>,
-    /// A bit for each slot that belongs to an active peer.
-    pub(super) active: AtomicU64,
+    /// The number of ids assigned so far.
+    pub(super) assigned: AtomicUsize,
     /// The number of active peers that are not new.
     pub(super) counted: AtomicUsize,
     /// The replication factor; 0 if every node stores everything.
@@ -65,6 +65,8 @@ pub struct Watermarks {
 #[derive(Default)]
 pub(super) struct PeerMarks {
     pub(super) id: RegionId,
+    /// The slot belongs to a current peer.
+    pub(super) is_active: AtomicBool,
     /// The peer is in this node's zone.
     pub(super) is_near: AtomicBool,
     pub(super) is_up: AtomicBool,
@@ -105,19 +107,19 @@ impl PeerMarks {
 impl Watermarks {
     pub(super) fn new(own: RegionId) -> Watermarks {
         let slot = |id| PeerMarks { id: RegionId(id), ..PeerMarks::default() };
-        let slots = (0..MEMBERS_MAX as u32).map(slot).collect();
+        let slots = (0..IDS_MAX as u32).map(slot).collect();
         let watermarks = Watermarks { own, slots, ..Watermarks::default() };
         watermarks.set_served(Shards::COMMON);
         watermarks
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = &PeerMarks> {
-        numbers(self.active.load(Ordering::Acquire)).map(|id| &self.slots[id])
+        let slots = &self.slots[..self.assigned.load(Ordering::Acquire)];
+        slots.iter().filter(|it| it.is_active.load(Ordering::Acquire))
     }
 
     pub(super) fn peer(&self, id: RegionId) -> Option<&PeerMarks> {
-        let id = id.0 as usize;
-        self.slots.get(id).filter(|_| self.active.load(Ordering::Acquire) & bit(id) != 0)
+        self.slots.get(id.0 as usize).filter(|it| it.is_active.load(Ordering::Acquire))
     }
 
     /// The replication factor `n`, if the data is sharded.

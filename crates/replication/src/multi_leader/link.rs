@@ -22,6 +22,9 @@ pub enum Refusal {
          that has an address"
     )]
     Members(String, String),
+    /// One end of the link is not in the other's member table.
+    #[error("the node at that address and this node are not members of the same cluster")]
+    NotMember,
     /// The subscription can't be decoded.
     #[error("the receiver sent an invalid version vector")]
     InvalidClock,

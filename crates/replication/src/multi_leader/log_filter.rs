@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{Dot, Hlc, Lsn, Origin, ShardId, Shards, VersionVector};
+use trefoil_clock::{Dot, Hlc, Lsn, Origin, RegionId, ShardId, Shards, VersionVector};
 use trefoil_store::crdt::{ShardOwnership, clock_of_bytes};
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::record::{DecodeError, Effect, Note};
@@ -27,6 +27,8 @@ pub struct LogFilter {
     origin: Origin,
     /// A bit for each member whose records are sent in full.
     relayed: u64,
+    /// Members that the receiver has retired. Their records are sent in full too.
+    retired: Vec<RegionId>,
     /// The subscribed shards; `None` unless the data is sharded.
     shards: Option<Shards>,
     /// The shards stored locally at the current log position.
@@ -59,6 +61,7 @@ impl LogFilter {
             origin,
             relayed,
             shards: None,
+            retired: Vec::new(),
             stored: Shards::NONE,
             hinted: Shards::NONE,
             sends_hints: true,
@@ -75,6 +78,11 @@ impl LogFilter {
     #[must_use]
     pub fn within(self, shards: Shards) -> LogFilter {
         LogFilter { shards: Some(shards), ..self }
+    }
+
+    /// Also relays the records of these retired members, for as long as the link lasts.
+    pub fn relay_retired(&mut self, members: Vec<RegionId>) {
+        self.retired = members;
     }
 
     /// Stops relaying for all but these members.
@@ -282,8 +290,8 @@ impl LogFilter {
     }
 
     fn wants(&self, origin: Origin) -> bool {
-        let bit = 1u64.checked_shl(origin.region().0);
-        bit.is_some_and(|bit| self.relayed & bit != 0)
+        self.relayed & super::mask_bit(origin.region()) != 0
+            || self.retired.contains(&origin.region())
     }
 
     fn is_receiver(&self, origin: Origin) -> bool {
@@ -328,7 +336,7 @@ fn by_shard(mut effects: &[u8]) -> Result<BTreeMap<ShardId, Vec<u8>>, DecodeErro
 
 #[cfg(test)]
 mod tests {
-    use trefoil_clock::{Epoch, RegionId};
+    use trefoil_clock::Epoch;
     use trefoil_store::crdt::clock_to_bytes;
 
     use super::*;

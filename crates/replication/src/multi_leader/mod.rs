@@ -25,7 +25,7 @@ pub use causal_delivery::{CausalDelivery, ReceiverView, Verdict};
 pub use clock_skew::{ClockSkew, SKEW_MS_MAX, SkewAction};
 pub use link::{LinkError, LinkStatus, Refusal};
 pub use log_filter::LogFilter;
-pub use members::{MEMBERS_MAX, Members};
+pub use members::{IDS_MAX, MEMBERS_MAX, Members, mask_bit};
 pub use orphans::Orphans;
 pub use remote_run::RemoteRun;
 pub use stability::Stability;

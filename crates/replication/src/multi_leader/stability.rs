@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use trefoil_clock::{Dot, Horizon, RegionId, Shards, VersionVector};
 use trefoil_store::crdt::RegionProgress;
 
-use super::Members;
+use super::{Members, mask_bit};
 
 /// A replica that lacks records is reported as lagging once its newest one is this old.
 const LAG_MS_MIN: u64 = 2_000;
@@ -111,7 +111,7 @@ impl Stability {
             let is_late = |end: Dot| {
                 !theirs.covers(end) && theirs.end(end.origin).millis() + LAG_MS_MIN < wall_ms
             };
-            mask | u64::from(local.within(shards).ends().any(is_late)) << peer.0
+            if local.within(shards).ends().any(is_late) { mask | mask_bit(peer) } else { mask }
         })
     }
 

@@ -64,6 +64,15 @@ impl ControlPlace {
         Ok(ControlPlace { storage, start, own, connector: connector.clone(), belongs, seeds })
     }
 
+    /// Under live membership, `join` may name any region. A new node asks these nodes of its own.
+    pub(crate) fn set_region_seeds(&mut self, seeds: Vec<PeerAddress>) {
+        if !self.belongs {
+            // The last node of a region has a history, even if no other node appears in it any more.
+            let has_history = self.start.snapshot.as_ref().is_some_and(|it| it.index.0 > 1);
+            self.seeds = if has_history { Vec::new() } else { seeds };
+        }
+    }
+
     /// Whether the cluster says what this node does, from the start on.
     pub(crate) fn is_managed(&self) -> bool {
         self.belongs || !self.seeds.is_empty()

@@ -53,7 +53,7 @@ fn never_had_region(disk: &FsDisk) -> bool {
 /// The log shows only a member's position in the list. Its name is in the control log.
 fn check_inferred_name(disk: &FsDisk, manifest: Manifest) -> Result<Manifest, ManifestError> {
     let given = manifest.value("region").to_owned();
-    let is_inferred = manifest.node.is_none() && !given.is_empty();
+    let is_inferred = manifest.node.is_none() && !manifest.is_live() && !given.is_empty();
     let Some(identity) = identity::of_dir(disk.dir()).filter(|_| is_inferred) else {
         return Ok(manifest);
     };

@@ -1,0 +1,244 @@
+//! MEMBER: shows and changes the member table of a multi-leader or leaderless cluster.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::Lsn;
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
+use trefoil_membership::table::{
+    Command as Change, IDS_MAX, Member, Refusal, ReplicaId, Table, Target,
+};
+use trefoil_membership::{Liveness, Request, View};
+use trefoil_node::node::Node;
+use trefoil_node::session::{Asked, Waiting};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replication::leaderless::QUORUM;
+
+use super::asked::{BUSY, IN_EXEC, PATIENCE_MS};
+use super::fields::Fields;
+use super::help::{container, help, reply_help};
+
+/// The family's commands.
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
+    spec: Spec {
+        name: "member",
+        arity: -2,
+        flags: Spec::BASE.flags,
+        summary: "Commands that manage regions and leaderless nodes.",
+        complexity: "Depends on subcommand.",
+        ..CHANGES
+    },
+    run: container,
+    subcommands: &[HELP, LIST, RECOVER, REMOVE, REPLACE],
+}];
+
+const ANY_TIME: Flags = Flags::LOADING.with(Flags::STALE);
+const CHANGES: Spec = Spec {
+    arity: -3,
+    flags: ANY_TIME.with(Flags::ADMIN).with(Flags::NOSCRIPT),
+    group: Group::Server,
+    since: "7.2.0",
+    complexity: "O(N) in the number of nodes",
+    ..Spec::BASE
+};
+const NAME: Arg = Arg::required("member", ArgKind::String);
+
+const NOT_LIVE: CommandError = CommandError::Other(
+    "ERR this needs a cluster that was created with --mode leaderless or --mode multi-leader, and \
+     without --regions",
+);
+const ONE_NODE: CommandError = CommandError::Other(
+    "ERR this is one of several nodes of a region: name the region, or stop the node and run \
+     `trefoil cluster remove` against its region",
+);
+
+const LIST: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "list",
+        arity: 2,
+        flags: ANY_TIME.with(Flags::REVEALS),
+        summary: "Returns the member table and the progress of a membership change.",
+        ..CHANGES
+    },
+    |call| {
+        let node = Arc::clone(&call.worker.node);
+        let view = node.control_plane.live.view().ok_or(NOT_LIVE)?;
+        let (table, mut fields) = (&view.table, Fields::default());
+        fields.text("cluster", table.cluster.to_string());
+        fields.text("mode", table.mode.name());
+        fields.number("version", table.version.revision);
+        fields.text("own-state", table.state_of(node.replication.identity().node).name());
+        fields.text("raft-leader", view.leader.map(|node| node.to_string()).unwrap_or_default());
+        fields.optional("n", table.placement.as_ref().map(|placement| placement.n.into()));
+        fields.number("ids-left", (IDS_MAX - table.members.len()) as u64);
+        fields.text("change", table.progress().unwrap_or_default());
+        let vacancy = table.vacancy.map(|id| table.members[usize::from(id)].name.as_str());
+        fields.text("awaits-replacement", vacancy.unwrap_or_default());
+        fields
+            .maps("nodes", table.live().flat_map(|(id, it)| rows(&node, &view, id, it)).collect());
+        fields.write(&mut call.reply());
+        Ok(Flow::Continue)
+    },
+);
+
+/// One row for each node of a member.
+fn rows(node: &Node, view: &View, id: ReplicaId, member: &Member) -> Vec<Fields> {
+    let assigned = view.table.placement.as_ref().map(|placement| placement.load(id) as u64);
+    let served = node
+        .regions
+        .as_ref()
+        .filter(|_| assigned.is_some())
+        .map(|regions| regions.served_by(trefoil_clock::RegionId(id.into())).len() as u64);
+    let mut rows = Vec::new();
+    for (node, at) in &member.nodes {
+        let mut fields = Fields::default();
+        fields.text("name", member.name.as_str());
+        fields.number("id", id.into());
+        fields.text("state", member.state.name());
+        fields.text("node", node.to_string());
+        fields.text("address", at.client.as_str());
+        fields.text("peers", at.peer.to_string());
+        fields.text("gossip", view.liveness.get(node).unwrap_or(&Liveness::Suspect).name());
+        fields.flag("voter", view.voters.contains(node));
+        fields.optional("shards", served);
+        fields.optional("shards-assigned", assigned);
+        rows.push(fields);
+    }
+    rows
+}
+
+const REMOVE: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "remove",
+        summary: "Starts to remove a region or a leaderless node.",
+        args: &[NAME, Arg::optional("force", "FORCE", ArgKind::PureToken)],
+        ..CHANGES
+    },
+    |call| {
+        let is_forced = call.args.len() == 4 && call.args.get(3).eq_ignore_ascii_case(b"force");
+        if call.args.len() > 3 && !is_forced {
+            return Err(CommandError::Syntax);
+        }
+        submit(call, |call, table| match find(table, call.args.get(2))? {
+            target if is_forced => Ok(Request::Change(Change::Evict(target))),
+            Target::Node(_) => Err(ONE_NODE),
+            Target::Member(id) => {
+                let left = table.live().filter(|(other, _)| *other != id).count();
+                check_quorums(&call.worker.node, left.max(1))?;
+                Ok(Request::Change(Change::Drain(id)))
+            }
+        })
+    },
+);
+
+const REPLACE: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "replace",
+        arity: 3,
+        summary: "Removes a dead member and reserves its shards for the next node that joins.",
+        args: &[NAME],
+        ..CHANGES
+    },
+    |call| {
+        submit(call, |call, table| match find(table, call.args.get(2))? {
+            Target::Member(id) => Ok(Request::Change(Change::Replace(id))),
+            Target::Node(_) => Err(ONE_NODE),
+        })
+    },
+);
+
+const RECOVER: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "recover",
+        summary: "Removes lost members when the remaining nodes are not a majority.",
+        args: &[Arg { multiple: true, ..NAME }],
+        ..CHANGES
+    },
+    |call| {
+        submit(call, |call, table| {
+            let mut lost = Vec::new();
+            for word in call.args.skip(2).iter() {
+                lost.extend(Some(find(table, word)?).filter(|target| !lost.contains(target)));
+            }
+            Ok(Request::Recover(lost))
+        })
+    },
+);
+
+/// The part of KEYSPACE ALTER that changes the replication factor.
+pub(super) fn set_n(call: &mut NodeCall<'_>, value: &[u8]) -> Result<Flow, CommandError> {
+    submit(call, |call, _| {
+        let n = parse_i64(value).and_then(|n| u8::try_from(n).ok()).filter(|n| *n > 1);
+        let n = n.ok_or_else(|| refused(&Refusal::InvalidN))?;
+        check_quorums(&call.worker.node, n.into())?;
+        Ok(Request::Change(Change::SetN(n)))
+    })
+}
+
+/// Refuses a change after which a numeric `r` or `w` could never be met.
+fn check_quorums(node: &Node, replicas: usize) -> Result<(), CommandError> {
+    let settings = &node.settings.replication;
+    for (name, level) in [("r", &settings.read_quorum), ("w", &settings.write_quorum)] {
+        let level = level.load(Relaxed);
+        if level < QUORUM && usize::from(level) >= replicas {
+            return Err(CommandError::Detailed(format!(
+                "ERR {name} is {}, but only {replicas} replicas would remain; lower it first",
+                level + 1
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn find(table: &Table, word: &[u8]) -> Result<Target, CommandError> {
+    table.find(&String::from_utf8_lossy(word)).map_err(|refusal| refused(&refusal))
+}
+
+fn refused(refusal: &Refusal) -> CommandError {
+    let code = if *refusal == Refusal::TimedOut { "UNKNOWN" } else { "ERR" };
+    CommandError::Detailed(format!("{code} {refusal}"))
+}
+
+/// Submits the request on the first call, and replies OK once it is committed.
+fn submit(
+    call: &mut NodeCall<'_>,
+    request: impl FnOnce(&NodeCall<'_>, &Table) -> Result<Request, CommandError>,
+) -> Result<Flow, CommandError> {
+    let (node, now_ms) = (Arc::clone(&call.worker.node), call.worker.writer.now_ms);
+    let live = &node.control_plane.live;
+    call.worker.expect_change_since(node.replication.changes());
+    let Some(&Waiting { asked: Asked::Answer(id), until_ms, .. }) = call.session.waiting.as_deref()
+    else {
+        if call.worker.is_in_exec() {
+            return Err(IN_EXEC);
+        }
+        let request = request(call, &live.view().ok_or(NOT_LIVE)?.table)?;
+        let mut waiting = Waiting::new(now_ms + PATIENCE_MS, Lsn::ZERO, &node.counters.waiting);
+        waiting.asked = Asked::Answer(live.requests.ask(request).ok_or(BUSY)?);
+        call.session.waiting = Some(Box::new(waiting));
+        return Ok(Flow::Retry);
+    };
+    let timeout = (until_ms <= now_ms).then_some(Err(Refusal::TimedOut));
+    let Some(answer) = live.requests.fetch(id).or(timeout) else { return Ok(Flow::Retry) };
+    call.session.waiting = None;
+    answer.map_err(|refusal| refused(&refusal))?;
+    call.reply().ok();
+    Ok(Flow::Continue)
+}
+
+const HELP: Command<NodeHandler> = help(|call| {
+    reply_help(
+        call,
+        &[
+            "MEMBER <subcommand> [<arg> ...]. Subcommands are:",
+            "LIST",
+            "    The regions or leaderless nodes, and the membership change in progress.",
+            "REMOVE <member> [FORCE]",
+            "    Hand the member's data over, then remove it. FORCE removes a dead member at once.",
+            "REPLACE <member>",
+            "    Remove a dead member and reserve its shards for the next node that joins.",
+            "RECOVER <member> [<member> ...]",
+            "    Remove lost members when the remaining nodes are not a majority.",
+        ],
+    )
+});

@@ -1,0 +1,149 @@
+//! Failure detection by SWIM gossip, and discovery of the nodes' current addresses.
+//!
+//! Nodes that are out of touch exchange address books, so a cluster whose nodes have all moved
+//! reconnects through any one seed, even before Raft can record the new addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use trefoil_clock::{ClusterId, NodeId};
+use trefoil_cluster::gossip::{
+    Action, Generation, Gossip, Identity, MemberState, Metadata, NodeRecord, Options,
+};
+use trefoil_cluster::state::PeerAddress;
+
+use crate::message::Sighting;
+use crate::table::Table;
+
+/// After a start, a node that has not been seen yet is only suspected for this long.
+const GRACE_MS: u64 = 4_000;
+
+/// The failure detector's verdict on a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Liveness {
+    /// It answers probes.
+    Alive,
+    /// It has missed a probe.
+    Suspect,
+    /// It has not refuted the suspicion in time.
+    Down,
+}
+
+impl Liveness {
+    /// The word that operators see.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Liveness::Alive => "alive",
+            Liveness::Suspect => "suspect",
+            Liveness::Down => "down",
+        }
+    }
+}
+
+pub(super) struct Detector {
+    node: NodeId,
+    gossip: Gossip,
+    book: BTreeMap<NodeId, Sighting>,
+    /// Nodes that have started since this one last sent them its book.
+    started: BTreeSet<NodeId>,
+    grace_until_ms: Option<u64>,
+    actions: Vec<Action>,
+}
+
+impl Detector {
+    pub(super) fn new(
+        now_ms: u64,
+        cluster: ClusterId,
+        node: NodeId,
+        generation: u64,
+        address: &PeerAddress,
+    ) -> Detector {
+        // The timeout allows for a round trip between continents.
+        let options = Options {
+            cluster: Some(cluster),
+            probe_period_ms: 800,
+            probe_timeout_ms: 380,
+            suspicion_periods: 3,
+            ..Options::default()
+        };
+        let gossip = Gossip::new(options, record(node, generation), node.0 as u64, now_ms);
+        Detector {
+            node,
+            gossip: gossip.expect("an empty record fits"),
+            book: [(node, Sighting { generation, address: address.clone() })].into(),
+            started: BTreeSet::new(),
+            grace_until_ms: Some(now_ms + GRACE_MS),
+            actions: Vec::new(),
+        }
+    }
+
+    pub(super) fn liveness(&self, node: NodeId) -> Liveness {
+        match self.gossip.member(node).map(|row| row.state) {
+            _ if node == self.node => Liveness::Alive,
+            Some(MemberState::Alive) => Liveness::Alive,
+            Some(MemberState::Suspect) => Liveness::Suspect,
+            None if self.grace_until_ms.is_some() => Liveness::Suspect,
+            Some(MemberState::Down | MemberState::Left) | None => Liveness::Down,
+        }
+    }
+
+    pub(super) fn address_of(&self, node: NodeId) -> Option<&PeerAddress> {
+        self.book.get(&node).map(|sighting| &sighting.address)
+    }
+
+    pub(super) fn addresses(&self) -> BTreeMap<NodeId, Sighting> {
+        self.book.clone()
+    }
+
+    /// Whether to send the address book to a node now.
+    pub(super) fn needs_addresses(&mut self, node: NodeId) -> bool {
+        self.started.remove(&node) || self.liveness(node) != Liveness::Alive
+    }
+
+    pub(super) fn on_addresses(
+        &mut self,
+        now_ms: u64,
+        book: BTreeMap<NodeId, Sighting>,
+        table: &Table,
+    ) {
+        for (node, sighting) in book {
+            let is_new = self.book.get(&node).is_none_or(|it| it.generation < sighting.generation);
+            if is_new && node != self.node && table.member_of(node).is_some() {
+                let records = [record(node, sighting.generation)];
+                self.gossip.introduce(now_ms, &records, &mut self.actions);
+                self.book.insert(node, sighting);
+                self.started.insert(node);
+            }
+        }
+    }
+
+    pub(super) fn on_packet(&mut self, now_ms: u64, from: NodeId, packet: &[u8]) {
+        self.gossip.on_datagram(now_ms, virtual_address(from), packet, &mut self.actions);
+    }
+
+    /// Runs the timers and returns the gossip packets to send.
+    pub(super) fn poll(&mut self, now_ms: u64) -> Vec<(NodeId, Vec<u8>)> {
+        self.grace_until_ms.take_if(|until_ms| *until_ms <= now_ms);
+        if self.gossip.deadline().is_some_and(|at_ms| at_ms <= now_ms) {
+            self.gossip.on_timeout(now_ms, &mut self.actions);
+        }
+        let packet = |action| {
+            let Action::Send { to, datagram } = action else { return None };
+            let IpAddr::V6(id) = to.ip() else { return None };
+            Some((NodeId(id.to_bits()), datagram))
+        };
+        self.actions.drain(..).filter_map(packet).collect()
+    }
+}
+
+/// Messages are routed by node id, so gossip gets addresses that encode it.
+fn virtual_address(node: NodeId) -> SocketAddr {
+    (Ipv6Addr::from_bits(node.0), 0).into()
+}
+
+fn record(id: NodeId, generation: u64) -> NodeRecord {
+    let identity =
+        Identity { id, generation: Generation(generation), address: virtual_address(id) };
+    NodeRecord::new(identity, Metadata::default())
+}

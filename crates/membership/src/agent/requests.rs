@@ -1,0 +1,119 @@
+//! Operators' requests. Each is retried until the table shows its effect or its time is up.
+
+use trefoil_clock::NodeId;
+
+use super::{Agent, Liveness};
+use crate::stored::Stored;
+use crate::table::{Command, Refusal, State, Target};
+
+/// Long enough for an election, and for gossip to notice a node that has just died.
+const TIMEOUT_MS: u64 = 10_000;
+
+/// An operator's request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Request {
+    /// Commits a command.
+    Change(Command),
+    /// Removes lost members without a majority, by starting a new Raft group on this node.
+    Recover(Vec<Target>),
+}
+
+pub(super) struct Pending {
+    id: u64,
+    request: Request,
+    until_ms: u64,
+    is_proposed: bool,
+}
+
+impl Agent {
+    /// Starts a request. Its answer appears in the output under `id`.
+    pub fn request(&mut self, now_ms: u64, id: u64, request: Request) {
+        self.pending.push(Pending {
+            id,
+            request,
+            until_ms: now_ms + TIMEOUT_MS,
+            is_proposed: false,
+        });
+        self.retry_at_ms = 0;
+    }
+
+    pub(super) fn retry_requests(&mut self) {
+        for mut pending in std::mem::take(&mut self.pending) {
+            let mut result = match &pending.request {
+                Request::Change(command) => self.try_change(command),
+                Request::Recover(lost) => self.try_recover(lost),
+            };
+            pending.is_proposed |= result == Err(Refusal::TimedOut);
+            if result.as_ref().is_err_and(may_pass) {
+                if self.now_ms < pending.until_ms {
+                    self.pending.push(pending);
+                    continue;
+                }
+                if pending.is_proposed {
+                    result = Err(Refusal::TimedOut);
+                }
+            }
+            self.output.answers.push((pending.id, result));
+        }
+        // A group of one commits at once.
+        if self.raft.config().members().count() == 1 && !self.pending.is_empty() {
+            self.retry_at_ms = 0;
+        }
+    }
+
+    fn try_change(&mut self, command: &Command) -> Result<(), Refusal> {
+        let table = self.table();
+        if table.after(command)?.version == table.version {
+            return Ok(());
+        }
+        table.member_of(self.node).ok_or(Refusal::Removed)?;
+        match *command {
+            Command::Evict(target) => self.check_stopped(target)?,
+            Command::Replace(id) => self.check_stopped(Target::Member(id))?,
+            Command::Drain(id) => {
+                let member = &table.members[usize::from(id)];
+                let is_down = |node: &NodeId| self.detector.liveness(*node) == Liveness::Down;
+                if member.state == State::Active && member.nodes.keys().all(is_down) {
+                    return Err(Refusal::Down(member.name.clone()));
+                }
+            }
+            _ => {}
+        }
+        self.raft.leader().ok_or(Refusal::NoMajority)?;
+        self.propose(command.clone(), Some(table.version.revision));
+        Err(Refusal::TimedOut)
+    }
+
+    fn check_stopped(&self, target: Target) -> Result<(), Refusal> {
+        let mut nodes = self.table().nodes_of(target).into_iter();
+        let running = nodes.find(|node| self.detector.liveness(*node) != Liveness::Down);
+        running.map_or(Ok(()), |node| Err(Refusal::Running(node)))
+    }
+
+    fn try_recover(&mut self, lost: &[Target]) -> Result<(), Refusal> {
+        self.table().member_of(self.node).ok_or(Refusal::Removed)?;
+        let table = self.table().recovered(self.node, lost)?;
+        lost.iter().try_for_each(|target| self.check_stopped(*target))?;
+        if self.raft.leader().is_some() {
+            return Err(Refusal::HasMajority);
+        }
+        // A survivor with a newer table may already have acted on it.
+        let is_missing = |node: &NodeId| {
+            *node != self.node
+                && table.state_of(*node) != State::Reserved
+                && (self.detector.liveness(*node) != Liveness::Alive
+                    || self.versions.get(node) != Some(&self.table().version))
+        };
+        if let Some(node) = table.nodes().map(|(node, _)| node).find(is_missing) {
+            return Err(Refusal::SurvivorMissing(node));
+        }
+        self.enter_group(Stored::of_founder(table));
+        Ok(())
+    }
+}
+
+/// Whether a refusal may end with the next election, gossip round or commit.
+fn may_pass(refusal: &Refusal) -> bool {
+    use Refusal::{HasMajority, NoMajority, Running, SurvivorMissing, TimedOut};
+    matches!(refusal, HasMajority | NoMajority | Running(_) | SurvivorMissing(_) | TimedOut)
+}

@@ -1,0 +1,112 @@
+//! Messages between membership agents. They may be lost, repeated or reordered.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::{ClusterId, NodeId};
+use trefoil_cluster::state::PeerAddress;
+
+use crate::table::{Candidate, Command, Mode, Table, Version};
+
+/// Far above the largest table or batch of log entries.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+/// A new node's request, with the flags that must match the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct JoinRequest {
+    /// The node.
+    pub candidate: Candidate,
+    /// Its `--zone`, or empty.
+    pub zone: String,
+    /// Whether the operator chose its name.
+    pub is_named: bool,
+    /// Its `--mode`, if given.
+    pub mode: Option<Mode>,
+}
+
+impl JoinRequest {
+    /// The candidate as a member of a cluster in this mode. A leaderless name carries the zone.
+    #[must_use]
+    pub fn candidate_in(&self, mode: Mode) -> Candidate {
+        let mut candidate = self.candidate.clone();
+        if mode == Mode::Leaderless && !self.zone.is_empty() && !candidate.name.contains('/') {
+            candidate.name = format!("{}/{}", self.zone, candidate.name);
+        }
+        candidate
+    }
+
+    /// The reason why waiting for admission to this cluster is pointless, if there is one.
+    #[must_use]
+    pub fn mismatch(&self, table: &Table) -> Option<String> {
+        match self.mode.filter(|mode| *mode != table.mode) {
+            Some(mode) => {
+                Some(format!("--mode is {}, but the cluster is {}", mode.name(), table.mode.name()))
+            }
+            None if table.mode == Mode::MultiLeader && !self.is_named => {
+                Some("a node of a multi-leader cluster needs --region NAME".into())
+            }
+            None => None,
+        }
+    }
+}
+
+/// One message. New variants go at the end.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Message {
+    /// A new node repeats this until the table in the reply admits it.
+    Join(JoinRequest),
+    /// A committed table, for a new node or for one whose version is older.
+    Table(Box<Table>),
+    /// All other traffic.
+    Peer(Envelope),
+}
+
+/// A message between nodes that have a table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Envelope {
+    pub(crate) cluster: ClusterId,
+    /// The version of the sender's table.
+    pub(crate) version: Version,
+    pub(crate) body: Body,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Body {
+    /// The sender's address book.
+    Addresses(BTreeMap<NodeId, Sighting>),
+    Gossip(Vec<u8>),
+    Raft(trefoil_consensus::Message),
+    /// For the Raft leader.
+    Propose(Proposal),
+}
+
+/// The address of one start of a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    pub(crate) generation: u64,
+    pub(crate) address: PeerAddress,
+}
+
+/// A log entry.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Proposal {
+    pub(crate) command: Command,
+    /// If set, the command only applies to this revision, so a late duplicate has no effect.
+    pub(crate) revision: Option<u64>,
+}
+
+impl Message {
+    /// The bytes to send.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        crate::encode(self)
+    }
+
+    /// Returns None if the bytes are malformed, too long or hold an invalid table.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Message> {
+        let bytes = (bytes.len() <= MESSAGE_BYTES_MAX).then_some(bytes)?;
+        let message = postcard::from_bytes(bytes).ok()?;
+        (!matches!(&message, Message::Table(table) if !table.is_valid())).then_some(message)
+    }
+}

@@ -1,0 +1,138 @@
+//! Assigns shards to the members of a leaderless cluster.
+//!
+//! The goal is `n` replicas of each shard, in as many zones as possible, with equal loads where the
+//! zones allow it. The assignment is stored rather than computed from the member list, so it stays
+//! balanced however many members have come and gone.
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::SHARDS;
+
+use super::{Member, ReplicaId, State};
+
+/// The highest replication factor.
+pub(super) const N_MAX: u8 = 8;
+
+/// The replicas of every shard.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Placement {
+    /// The replication factor that the operator wants.
+    pub n: u8,
+    /// The replication factor that quorums are computed from. It falls before replicas are dropped
+    /// and rises after they are added; each replica beyond it makes quorums one larger.
+    pub quorum_n: u8,
+    /// For each shard, the members that should store it; never empty.
+    pub homes: Vec<Vec<ReplicaId>>,
+    /// The homes at the end of the last complete round.
+    pub(crate) previous: Vec<Vec<ReplicaId>>,
+}
+
+impl Placement {
+    pub(super) fn on_founder(n: u8) -> Placement {
+        let homes = vec![vec![0]; SHARDS as usize];
+        Placement { n, quorum_n: 1, previous: homes.clone(), homes }
+    }
+
+    /// The number of shards assigned to a member.
+    #[must_use]
+    pub fn load(&self, id: ReplicaId) -> usize {
+        self.homes.iter().filter(|homes| homes.contains(&id)).count()
+    }
+
+    /// Adds, drops or moves at most one replica of each shard. Returns whether anything changed.
+    pub(super) fn step(&mut self, members: &[Member]) -> bool {
+        let before = self.clone();
+        let wanted = eligible(members).count().min(self.n.into());
+        let fewest = self.homes.iter().map(Vec::len).min().unwrap_or(wanted);
+        self.quorum_n = match usize::from(self.quorum_n) {
+            current if current > wanted => self.quorum_n - 1,
+            current => fewest.clamp(current, wanted) as u8,
+        };
+        for shard in 0..self.homes.len() {
+            self.repair(shard, wanted, members);
+        }
+        while let Some((shard, from, to)) = self.best_move(&before, members) {
+            self.homes[shard].retain(|id| *id != from);
+            self.homes[shard].insert(0, to);
+        }
+        *self != before
+    }
+
+    /// Brings a shard one replica closer to `wanted` replicas on members that are staying.
+    fn repair(&mut self, shard: usize, wanted: usize, members: &[Member]) {
+        let homes = &self.homes[shard];
+        let is_leaving = |id: &ReplicaId| members[usize::from(*id)].state == State::Leaving;
+        let expendable =
+            |id: &ReplicaId| (is_leaving(id), in_zone(*id, homes, members), self.load(*id));
+        let dropped = homes.iter().copied().max_by_key(expendable).filter(|id| {
+            homes.len() > wanted.max(self.quorum_n.into())
+                || (homes.len() == wanted && is_leaving(id))
+        });
+        self.homes[shard].retain(|id| Some(*id) != dropped);
+        if self.homes[shard].len() < wanted {
+            self.add_replica(shard, members);
+        }
+    }
+
+    fn add_replica(&mut self, shard: usize, members: &[Member]) {
+        let homes = &self.homes[shard];
+        let candidates = eligible(members).filter(|id| !homes.contains(id));
+        let best = candidates.min_by_key(|id| (in_zone(*id, homes, members), self.load(*id)));
+        self.homes[shard].extend(best);
+    }
+
+    /// The move that most improves the spread over zones, and then the balance, among the shards
+    /// that have not changed since `before`.
+    fn best_move(
+        &self,
+        before: &Placement,
+        members: &[Member],
+    ) -> Option<(usize, ReplicaId, ReplicaId)> {
+        let loads: Vec<_> = eligible(members).map(|id| (id, self.load(id).cast_signed())).collect();
+        let mut moves = Vec::new();
+        for (shard, homes) in self.homes.iter().enumerate() {
+            if *homes != before.homes[shard] || homes.len() != usize::from(self.quorum_n) {
+                continue;
+            }
+            for &(from, from_load) in loads.iter().filter(|(id, _)| homes.contains(id)) {
+                let rest: Vec<_> = homes.iter().copied().filter(|id| *id != from).collect();
+                let crowding = |id| in_zone(id, &rest, members).cast_signed();
+                for &(to, to_load) in loads.iter().filter(|(id, _)| !homes.contains(id)) {
+                    let gain = (crowding(from) - crowding(to), from_load - to_load - 1);
+                    moves.extend((gain > (0, 0)).then_some((Reverse(gain), (shard, from, to))));
+                }
+            }
+        }
+        moves.into_iter().min().map(|(_, best)| best)
+    }
+
+    /// Drops a removed member. A replica that was being moved away stays instead. New replicas wait
+    /// for the next round, because the interrupted one may already be adding one.
+    pub(super) fn forget(&mut self, removed: ReplicaId, members: &[Member]) {
+        for shard in 0..self.homes.len() {
+            let (homes, previous) = (&mut self.homes[shard], &mut self.previous[shard]);
+            previous.retain(|id| *id != removed);
+            if homes.contains(&removed) {
+                homes.retain(|id| *id != removed);
+                let displaced = previous.iter().find(|id| !homes.contains(id));
+                homes.extend(displaced);
+            }
+            if homes.is_empty() {
+                self.add_replica(shard, members);
+            }
+        }
+    }
+}
+
+/// The members that may be given shards.
+fn eligible(members: &[Member]) -> impl Iterator<Item = ReplicaId> {
+    (0..=ReplicaId::MAX).zip(members).filter(|(_, it)| it.state <= State::Active).map(|(id, _)| id)
+}
+
+/// The number of other `homes` in a member's zone. A member without a zone shares it with none.
+fn in_zone(id: ReplicaId, homes: &[ReplicaId], members: &[Member]) -> usize {
+    let zone = |id: ReplicaId| members[usize::from(id)].name.split_once('/').map(|(zone, _)| zone);
+    let Some(own) = zone(id) else { return 0 };
+    homes.iter().filter(|other| **other != id && zone(**other) == Some(own)).count()
+}

@@ -1,0 +1,90 @@
+//! Examples of membership changes, and helpers for the simulations.
+
+mod simulation;
+
+use std::net::SocketAddr;
+
+use super::*;
+
+pub(crate) fn candidate(number: u16, name: &str) -> Candidate {
+    let peer = SocketAddr::from(([127, 0, 0, 1], 1_000 + number)).into();
+    let endpoints = Endpoints { peer, client: format!("host:{number}") };
+    Candidate { node: NodeId(number.into()), name: name.to_owned(), endpoints }
+}
+
+/// Applies a command and completes all of its rounds.
+fn complete(table: &mut Table, command: &Command) {
+    *table = table.after(command).expect("a valid command");
+    while let Some(Round { step, waiting, .. }) = table.round.clone() {
+        let node = *waiting.first().expect("a round waits for a node");
+        *table = table.after(&Command::Done { node, step }).expect("a report");
+    }
+}
+
+fn cluster(mode: Mode, n: Option<u8>, names: &[&str]) -> Table {
+    let mut table = Table::found(ClusterId(1), mode, n, &candidate(0, names[0])).expect("a name");
+    for (number, name) in (0..).zip(names).skip(1) {
+        complete(&mut table, &Command::Join(candidate(number, name)));
+    }
+    table
+}
+
+fn homes(table: &Table) -> Vec<BTreeSet<ReplicaId>> {
+    let homes = table.placement.iter().flat_map(|placement| &placement.homes);
+    homes.map(|homes| homes.iter().copied().collect()).collect()
+}
+
+#[test]
+fn a_new_node_takes_its_share_and_nothing_else_moves() {
+    let mut table = cluster(Mode::Leaderless, Some(3), &["a", "b", "c"]);
+    for id in 3..9 {
+        let before = homes(&table);
+        complete(&mut table, &Command::Join(candidate(id.into(), &format!("n{id}"))));
+        let after = homes(&table);
+        let added: Vec<_> = after.iter().zip(&before).flat_map(|(new, old)| new - old).collect();
+        assert_eq!(added, vec![id; 96 / usize::from(id + 1)]);
+    }
+}
+
+#[test]
+fn replicas_are_spread_over_zones() {
+    let table = cluster(Mode::Leaderless, Some(3), &["x/a", "x/b", "y/a", "y/b", "z/a", "z/b"]);
+    for homes in homes(&table) {
+        assert_eq!(homes.iter().map(|id| id / 2).collect::<Vec<_>>(), [0, 1, 2]);
+    }
+}
+
+#[test]
+fn a_replacement_gets_the_name_and_shards_of_the_dead_node_but_a_new_id() {
+    let mut table = cluster(Mode::Leaderless, Some(3), &["a", "b", "c", "d"]);
+    let (before, join) = (homes(&table), Command::Join(candidate(9, "c")));
+    assert_eq!(table.after(&join), Err(Refusal::Taken("c".into())));
+    complete(&mut table, &Command::Replace(2));
+    complete(&mut table, &join);
+    for (old, new) in before.iter().zip(homes(&table)) {
+        assert_eq!(new, old.iter().map(|&id| if id == 2 { 4 } else { id }).collect());
+    }
+    assert_eq!(table.after(&Command::Join(candidate(2, "e"))), Err(Refusal::Removed));
+}
+
+#[test]
+fn a_further_node_of_a_region_uses_no_id() {
+    let mut table = cluster(Mode::MultiLeader, None, &["us", "eu", "eu"]);
+    assert_eq!((table.members.len(), table.nodes().count()), (2, 3));
+    assert_eq!(table.find("host:2"), Ok(Target::Node(NodeId(2))));
+    assert_eq!(table.find("host:0"), Ok(Target::Member(0)));
+    assert_eq!(table.after(&Command::SetN(2)), Err(Refusal::NotSharded));
+    complete(&mut table, &Command::Drain(1));
+    assert_eq!(table.after(&Command::Drain(0)), Err(Refusal::Last));
+    assert_eq!(table.after(&Command::Evict(Target::Member(0))), Err(Refusal::Last));
+}
+
+#[test]
+fn ids_run_out_after_256_members() {
+    let mut table = cluster(Mode::MultiLeader, None, &["us"]);
+    for id in 1..=ReplicaId::MAX {
+        complete(&mut table, &Command::Join(candidate(id.into(), "eu")));
+        complete(&mut table, &Command::Replace(id));
+    }
+    assert_eq!(table.after(&Command::Join(candidate(999, "eu"))), Err(Refusal::OutOfIds));
+}

@@ -1,0 +1,19 @@
+//! Membership messages and the `members` file: decoding never panics, and what decodes round-trips.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use trefoil_membership::{Message, Stored};
+
+fuzz_target!(|bytes: &[u8]| {
+    if let Ok(stored) = Stored::decode(bytes) {
+        assert_eq!(Stored::decode(&stored.encode()), Ok(stored));
+    }
+    let Some(message) = Message::decode(bytes) else { return };
+    if let Message::Table(table) = &message {
+        let _ = (table.progress(), table.find("a"));
+        let stored = Stored::of_joiner((**table).clone());
+        assert_eq!(Stored::decode(&stored.encode()), Ok(stored));
+    }
+    assert_eq!(Message::decode(&message.encode()), Some(message));
+});

@@ -1,0 +1,125 @@
+"""Clusters with live membership as real processes, and a load that checks acknowledged writes."""
+
+import concurrent.futures
+import itertools
+import json
+import subprocess
+import threading
+import time
+
+import pytest
+import redis
+from clusters import Node, until
+from conftest import binary, command_line, free_port
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+CHANGE_SECONDS = 60
+
+
+class Fleet:
+    """Starts nodes, and kills them at the end of the test."""
+
+    def __init__(self, folder):
+        self.folder, self.nodes, self.numbers = folder, [], itertools.count()
+
+    def start(self, via=None, folder=None, **options):
+        folder = folder or self.folder / f"node-{next(self.numbers)}"
+        folder.mkdir(exist_ok=True)
+        options = {"peer": f"127.0.0.1:{free_port()}", "threads": 1, **options}
+        if via:
+            options["join"] = via.options["peer"]
+        node = Node(folder, options)
+        self.nodes.append(node)
+        return node
+
+    def start_together(self, *options):
+        with concurrent.futures.ThreadPoolExecutor(len(options)) as pool:
+            return list(pool.map(lambda each: self.start(**each), options))
+
+    def bootstrap(self, names, **options):
+        """Starts nodes that all have the same --join list."""
+        peers = [f"127.0.0.1:{free_port()}" for _ in names]
+        each = [{"region": name, "peer": peer} for name, peer in zip(names, peers, strict=True)]
+        return settle(self.start_together(*({**own, **options, "join": " ".join(peers)} for own in each)))
+
+
+@pytest.fixture
+def fleet(tmp_path):
+    running = Fleet(tmp_path)
+    yield running
+    for node in running.nodes:
+        node.kill()
+
+
+def trefoil(*words, code=0):
+    ran = subprocess.run([binary(), *map(str, words)], capture_output=True, text=True, timeout=CHANGE_SECONDS)
+    assert code in (None, ran.returncode), ran.stdout + ran.stderr
+    return ran.stdout + ran.stderr
+
+
+def refusal(data, **options):
+    """The output of a server that must refuse to start."""
+    return trefoil(*command_line(free_port(), data, {"peer": f"127.0.0.1:{free_port()}", **options})[1:], code=1)
+
+
+def table(node):
+    with node.one(protocol=3, decode_responses=True) as client:
+        return client.execute_command("MEMBER", "LIST")
+
+
+def settle(nodes):
+    """Waits until exactly these nodes form a healthy cluster with no change in progress."""
+
+    def is_settled(node):
+        seen = table(node)
+        rows = [row for row in seen["nodes"] if row["voter"] and row["gossip"] == "alive"]
+        return not seen["change"] and seen["raft-leader"] and len(rows) == len(seen["nodes"]) == len(nodes)
+
+    deadline = time.monotonic() + CHANGE_SECONDS
+    while not all(map(is_settled, nodes)):
+        assert time.monotonic() < deadline, json.dumps(table(nodes[0]))
+        time.sleep(0.1)
+    return nodes
+
+
+class Load:
+    """Writes to the nodes in turn. With `reads_back`, the next node must see each acknowledged write."""
+
+    def __init__(self, nodes, reads_back):
+        self.nodes, self.reads_back = list(nodes), reads_back
+        self.acknowledged, self.errors, self.stale = [], [], []
+        self.stop = threading.Event()
+        self.thread = threading.Thread(target=self.run)
+
+    def __enter__(self):
+        self.thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self.stop.set()
+        self.thread.join()
+
+    def run(self):
+        clients = {}
+        for number in itertools.count():
+            if self.stop.wait(0.01):
+                return
+            nodes, key = self.nodes, f"load:{number}"
+            clients |= {node: node.client(socket_timeout=30, retry=Retry(NoBackoff(), 0)) for node in nodes if node not in clients}
+            writer, reader = (clients[nodes[(number + step) % len(nodes)]] for step in (0, 1))
+            try:
+                # NX goes through the shard's primary, which has to move with the shard.
+                writer.set(key, key, nx=number % 7 == 0)
+                self.acknowledged.append(key)
+                if self.reads_back and reader.get(key) is None:
+                    self.stale.append(key)
+            except redis.RedisError as error:
+                self.errors.append(str(error))
+
+    def assert_kept(self, nodes):
+        assert len(self.acknowledged) >= 10
+        assert self.stale == []
+        values = [key.encode() for key in self.acknowledged]
+        for node in nodes:
+            until(lambda node=node: node.ask("MGET", *values) == values, "every acknowledged write")
