@@ -76,7 +76,7 @@ class Network:
         for host in hosts + re.findall(ADDRESS, command):
             if not re.fullmatch(r"127(\.\d+){3}", host):
                 raise ValueError(f"{host} has no loopback mapping; use 10.X.0.Y in examples")
-        return re.sub(r"(-p |-port |\.\d+:)(\d+)", lambda port: f"{port[1]}{self.ports[int(port[2])]}", command)
+        return re.sub(r"(-p |-port |REPLICAOF \S+ |\.\d+:)(\d+)", lambda port: f"{port[1]}{self.ports[int(port[2])]}", command)
 
     @staticmethod
     def with_defaults(call: str) -> str:
@@ -117,7 +117,7 @@ class Terminal:
             self.check(example, command.replace("$!", str(job.pid)), folder)
             job.wait(TIMEOUT_SECONDS)
             del self.jobs[example.machine]
-        elif re.search(r" M?GET |trefoil status|trefoil backup log", command):
+        elif re.search(r" M?GET | INFO |trefoil status|trefoil backup log", command):
             # Replication is asynchronous, so reads are polled. Writes run exactly once.
             eventually(lambda: self.check(example, command, folder))
         else:
@@ -150,7 +150,7 @@ class Terminal:
             text = log.read_text()
             if job.poll() is not None:
                 raise RuntimeError(f"{command}\nexited with {job.returncode}:\n{text}")
-            assert re.search(r"^ready |cluster is up", text, flags=re.MULTILINE), f"{command}\n{text}"
+            assert re.search(r"^ready |cluster is up|Ready to accept", text, flags=re.MULTILINE), f"{command}\n{text}"
 
         eventually(check_ready)
 

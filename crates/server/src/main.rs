@@ -24,6 +24,7 @@ mod node_link;
 mod options;
 mod peers;
 mod pid_file;
+mod redis_links;
 mod serve;
 mod snapshots;
 mod startup;
@@ -66,6 +67,8 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Diverged(options)) => trefoil_cli::diverged(&options),
         Some(Command::Receipts(options)) => trefoil_cli::receipts(&options),
         Some(Command::Backup(command)) => trefoil_cli::backup(&command),
+        Some(Command::Import(options)) => trefoil_cli::import(&options),
+        Some(Command::Export(options)) => trefoil_cli::export(&options),
         Some(Command::Bench(args)) => trefoil_bench::run(*args).map(done),
         Some(Command::Convert(options)) => convert::run(&options).map(done),
         Some(Command::Log(command)) => log_tool::run(command).map(done),

@@ -55,6 +55,10 @@ pub(crate) enum Command {
     /// Take, inspect and restore backups, or undo a mistaken write.
     #[command(subcommand)]
     Backup(trefoil_cli::BackupCommand),
+    /// Load an RDB or AOF from Redis or Valkey into a running cluster.
+    Import(trefoil_cli::ImportOptions),
+    /// Write the data of a running cluster to an RDB file.
+    Export(trefoil_cli::ExportOptions),
     /// Put load on a RESP server and report throughput and latency.
     Bench(Box<trefoil_bench::BenchArgs>),
     /// Turn single-leader data into the first member of a multi-leader or leaderless cluster.

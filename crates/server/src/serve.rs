@@ -106,8 +106,9 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     // Otherwise members are asked first, or another node leads.
     let goes_on = place.1.nodes.is_empty() || loaded.report.cause == EpochCause::CleanRestart;
     if place.0 == SavedRole::Leader && goes_on && !managed {
-        loaded.lead()?;
+        crate::redis_links::lead(&settings, &disk, &keyspace, &mut loaded)?;
     }
+    crate::redis_links::warn_if_ignored(&settings, &disk, &loaded);
     let took = begun.elapsed();
     let start =
         Start { keyspace, loaded, place, options, disk, threads, control, manifest, admitted };
@@ -169,6 +170,7 @@ fn run(
         let (node, port) = (node.replication.identity().node, door.address.port());
         regions.set_home(regions.map().own(), Home { node, host: ip.to_string(), port });
     }
+    let redis_links = crate::redis_links::start(&node, disk.clone(), client_port)?;
     let parts = Parts { loaded, place, options, disk, client_port, connector, control };
     let threads = Threads::start(&node, wiring, parts)?;
     let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
@@ -176,6 +178,7 @@ fn run(
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let (acceptor, stop_accepting) = open(&node, doors.clients, &doors.http, &mailboxes)?;
     wait_for_stop(signals)?;
+    redis_links.stop();
     hand_over(&node);
     doors.http.on_stopping();
     stop_accepting.wake()?;

@@ -16,7 +16,9 @@ pub(crate) fn report(node: &Node, report: &Report, dir: &Path, took: Duration) {
     let keys = (0..TABLES).map(|table| node.keyspace.sum(|tally| tally.keys(table))).sum();
     info!("trefoil {} is using data directory {}", env!("CARGO_PKG_VERSION"), dir.display());
     if report.cause == EpochCause::FirstStart {
-        info!("first start: nothing to load");
+        if keys == 0 {
+            info!("first start: nothing to load");
+        }
     } else {
         info!("{}", found(report, keys, took));
     }

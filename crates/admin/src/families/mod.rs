@@ -24,7 +24,9 @@ mod module;
 mod monitor;
 mod ordered;
 mod persistence;
+mod psync;
 mod pubsub;
+mod redis_source;
 mod replication;
 mod role;
 mod scripting;
@@ -55,6 +57,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command<NodeHandler>> {
         failover::COMMANDS,
         handshake::COMMANDS,
         persistence::COMMANDS,
+        psync::COMMANDS,
         pubsub::COMMANDS,
         transactions::COMMANDS,
         config::COMMANDS,

@@ -7,11 +7,13 @@ use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, 
 use trefoil_config::region_map::is_host;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::redis_links::{LinkPhase, Source};
 use trefoil_replica::replication::{
     FollowerState, LeaderLink, LinkState, PeerCommand, Replication,
 };
 
 use super::ordered::carry_out;
+use super::redis_source;
 use crate::topology::is_master;
 
 /// The family's commands.
@@ -23,7 +25,7 @@ const FOLLOWS: Spec = Spec {
     flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE).with(Flags::NO_ASYNC_LOADING),
     group: Group::Server,
     since: "5.0.0",
-    summary: "Follows a leader, replacing the local data, or promotes this node (NO ONE).",
+    summary: "Follows a leader or a Redis server, replacing the local data, or promotes this node (NO ONE).",
     args: &[Arg::required(
         "args",
         ArgKind::OneOf(&[
@@ -51,23 +53,31 @@ const SLAVEOF: Command<NodeHandler> = Command::new(
 );
 
 /// Who leads a cluster is agreed upon.
-const MANAGED: CommandError =
+pub(super) const MANAGED: CommandError =
     CommandError::Other("ERR roles are assigned by the cluster; use FAILOVER to change the leader");
 
-fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+fn refuse_if_managed(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     if call.worker.node.control_plane.is_managed() {
         call.session.waiting = None;
         return Err(MANAGED);
     }
+    Ok(())
+}
+
+fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (host, port) = (call.args.get(1), call.args.get(2));
     if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
-        return lead(call);
+        return redis_source::cut_over(call)?.map_or_else(|| lead(call), Ok);
     }
     let port = parse_i64(port)
         .and_then(|port| u16::try_from(port).ok())
         .ok_or(CommandError::Other("ERR Invalid master port"))?;
     let host = std::str::from_utf8(host).ok().filter(|host| is_host(host));
     let host = host.ok_or(CommandError::Other("ERR Invalid master host"))?.to_string();
+    if let Some(flow) = redis_source::follow(call, &host, port)? {
+        return Ok(flow);
+    }
+    refuse_if_managed(call)?;
     let follows = |replication: &Replication| {
         // A leader that can't be followed is asked anew: then our own history may be given up.
         let leads_us = |link: LeaderLink| {
@@ -87,6 +97,7 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn lead(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    refuse_if_managed(call)?;
     let node = &call.worker.node;
     if call.session.waiting.is_none() {
         if node.replication.is_leading() {
@@ -123,12 +134,36 @@ fn role(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         reply.bulk(b"sentinel");
         reply.array(names.len());
         names.iter().for_each(|name| reply.bulk(name.as_bytes()));
+    } else if let Some(source) = shown_source(&call.worker.node) {
+        slave_of_redis(call, &source);
     } else if is_master(&call.worker.node.replication) {
         master(call);
     } else {
         slave(call);
     }
     Ok(Flow::Continue)
+}
+
+/// The Redis server whose replica this node reports to be. A cluster's leader stays `master`, because
+/// clients find it by that role.
+pub(super) fn shown_source(node: &Node) -> Option<Source> {
+    node.own_redis_source().filter(|_| !node.control_plane.is_managed() && node.regions.is_none())
+}
+
+fn slave_of_redis(call: &mut NodeCall<'_>, source: &Source) {
+    let status = call.worker.node.redis.status().clone();
+    let (state, offset) = match status.phase {
+        LinkPhase::Connecting | LinkPhase::Stopped => ("connect", -1),
+        LinkPhase::Downloading | LinkPhase::Loading => ("sync", -1),
+        LinkPhase::Streaming => ("connected", status.committed_offset.cast_signed()),
+    };
+    let mut reply = call.reply();
+    reply.array(5);
+    reply.bulk(b"slave");
+    reply.bulk(source.host.as_bytes());
+    reply.integer(source.port.into());
+    reply.bulk(state.as_bytes());
+    reply.integer(offset);
 }
 
 fn master(call: &mut NodeCall<'_>) {

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use trefoil_clock::Lsn;
 use trefoil_replica::diverged::{Diff, Reapply};
+use trefoil_replica::redis_links::Handshake;
 use trefoil_wire::resp::{Protocol, ProtocolError};
 
 use crate::clients::{ClientRecord, Mark, NO_COMMAND};
@@ -126,6 +127,8 @@ pub struct Session {
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
     /// Set while CLIENT TRACKING is on.
     pub tracking: Option<Box<ClientTracking>>,
+    /// Set by REPLCONF, SYNC and PSYNC.
+    pub redis_handshake: Option<Box<Handshake>>,
     /// On a follower: how fresh its reads are to be, and what it has seen.
     pub freshness: Option<Box<Freshness>>,
     routes: Option<Box<Routes>>,
@@ -260,6 +263,7 @@ impl Session {
             transaction: None,
             subscriptions: None,
             tracking: None,
+            redis_handshake: None,
             freshness: None,
             routes: None,
         }

@@ -81,6 +81,9 @@ impl Worker {
         {
             return Some(self.reject(session, text, out));
         }
+        if let Some(ran) = self.admit_by_redis_source(session, entry, out) {
+            return Some(ran);
+        }
         if let Some(ran) = self.route(session, entry, args, out) {
             return Some(ran);
         }

@@ -114,6 +114,7 @@ impl Worker {
     /// The gate was left for a moment, in which the role may have changed.
     pub(super) fn notice_role(&mut self) {
         self.writer.following_ms = self.node.following_ms();
+        self.notice_redis_source();
         self.gated |= self.node.is_gated();
         self.refresh_cas_issuer();
     }

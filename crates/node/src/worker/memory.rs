@@ -110,6 +110,7 @@ impl Worker {
         // another node's.
         let log = &self.node.log;
         if self.writer.following_ms.is_some()
+            || self.node.follows_redis()
             || log.health() != LogHealth::Writing
             || log.is_behind()
             || self.node.held(self.writer.now_ms).is_some()

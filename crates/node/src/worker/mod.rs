@@ -29,6 +29,7 @@ mod policy;
 mod primary;
 mod publish;
 mod quorum;
+mod redis_source;
 mod role;
 pub mod script;
 mod serve;
@@ -205,6 +206,7 @@ impl Worker {
         // Inside, where no pause begins, and the role stays what it is: one that begins to lead has its gate by
         // then.
         self.writer.hides_expired = self.node.held(now_ms).is_some();
+        self.notice_redis_source();
         self.leased = self.node.control_plane.lease.is_required();
         self.gated = self.node.is_gated();
         self.writer.following_ms = self.node.following_ms();

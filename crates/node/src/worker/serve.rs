@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_commands::{Call, Events, Hold, is_stream_read_ready};
+use trefoil_commands::{Call, Events, Flags, Hold, is_stream_read_ready};
 use trefoil_config::event_classes;
 use trefoil_store::txn::{StripeId, Txn};
 use trefoil_store::{Arrival, Kind};
@@ -84,7 +84,8 @@ fn serve_key(
     // Each reader of a stream has its own position, so one that has to keep waiting does not hold up the others.
     for waiter in node.waiters.stream_readers(db, key) {
         let before = txn.record_len();
-        if !is_stream_read_ready(txn, waiter.request.args(), key) {
+        let is_barred = node.follows_redis() && waiter.request.entry.spec.flags.has(Flags::WRITE);
+        if is_barred || !is_stream_read_ready(txn, waiter.request.args(), key) {
             continue;
         }
         if !reach_keys(node, txn, &waiter) {
@@ -93,6 +94,10 @@ fn serve_key(
         if waiter.claim(State::Served) {
             served.push(serve_claimed(node, txn, waiter, before));
         }
+    }
+    if node.follows_redis() {
+        // A pop is a write, so these clients wait until the cutover.
+        return true;
     }
     loop {
         let before = txn.record_len();

@@ -38,6 +38,7 @@ use trefoil_node::worker::{Wake, Worker};
 use trefoil_telemetry::timing::Event as Slow;
 
 use crate::clock::wall_ms;
+use crate::redis_links;
 use crate::transport::Connector;
 use connection::Connection;
 use feeds::Feeds;
@@ -394,11 +395,20 @@ impl EventLoop {
         self.freed = true;
         self.sleepers.remove(key, &connection.session);
         self.worker.close(&mut connection.session);
-        connection.transport.say_goodbye();
+        let is_replica = !connection.aborted && redis_links::is_replica(&connection.session);
+        if !is_replica {
+            connection.transport.say_goodbye();
+        }
         self.worker.node.clients.remove(connection.session.address.id);
         if !connection.transport.is_forwarded() {
             let _ = self.poll.registry().deregister(connection.transport.stream_mut());
             self.worker.node.client_counts.on_close(self.worker.index);
+            if is_replica
+                && let Err(error) =
+                    redis_links::serve(&self.worker.node, connection.session, connection.transport)
+            {
+                tracing::warn!("cannot serve a Redis replica: {error}");
+            }
         }
     }
 

@@ -27,6 +27,7 @@ impl DataDir {
         let disk = FsDisk::open(&path(settings))?;
         let mut manifest = check_flags(&disk, settings)?;
         check_owner(disk.dir(), &manifest)?;
+        trefoil_migrate::first_start::discard_incomplete(&disk)?;
         if resume_if_interrupted(&disk, |identity| save_identity(&disk, identity))?.is_some() {
             tracing::info!("completed a full sync that the last shutdown had interrupted");
         }

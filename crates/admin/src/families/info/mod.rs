@@ -5,6 +5,7 @@ mod backup;
 mod cluster;
 mod commands;
 mod memory;
+mod redis_links;
 mod replication;
 mod sections;
 mod text;

@@ -10,6 +10,7 @@ use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
 use trefoil_replication::multi_leader::LinkStatus;
 
+use super::redis_links;
 use super::sections::InfoContext;
 use super::text::Lines;
 use crate::families::role;
@@ -19,11 +20,16 @@ pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let node = seen.node;
     let is_master = is_master(&node.replication);
     let last = node.keyspace.sequencer().last_lsn();
-    lines.field("role", if is_master { "master" } else { "slave" });
-    if !is_master {
+    let source = role::shown_source(node);
+    lines.field("role", if is_master && source.is_none() { "master" } else { "slave" });
+    if let Some(source) = source {
+        redis_links::as_slave(seen, &source, lines);
+    } else if !is_master {
         as_slave(seen, lines);
     }
     followers(node, lines);
+    redis_links::source(seen, lines);
+    redis_links::replicas(seen, lines);
     super::cluster::failover(node, lines);
     let end = if is_master { last } else { node.log.appended() };
     history(node, end, lines);

@@ -147,7 +147,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
 
     /// Later writes are never refused for these reasons, which would leave the work half done.
     fn admit_first_write(&self, flags: Flags) -> Result<(), &'static str> {
-        if self.worker.writer.following_ms.is_some() {
+        if self.worker.writer.following_ms.is_some() || self.worker.node.follows_redis() {
             Err(READONLY)
         } else if self.worker.node.log.health() != LogHealth::Writing {
             Err(MISCONF)

@@ -1,0 +1,107 @@
+//! REPLCONF, SYNC and PSYNC. They record the request; the `migrate` crate then takes the connection over.
+
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_u64};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::redis_links::SyncRequest;
+
+pub(super) const COMMANDS: &[Command<NodeHandler>] = &[REPLCONF, SYNC, PSYNC];
+
+const ADMIN: Flags = Flags::ADMIN.with(Flags::NOSCRIPT);
+
+const SYNC: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "sync",
+        arity: 1,
+        flags: ADMIN.with(Flags::NO_ASYNC_LOADING).with(Flags::NO_MULTI),
+        group: Group::Server,
+        since: "1.0.0",
+        summary: "Sends a point-in-time RDB, and then all writes as Redis commands.",
+        complexity: "O(N) in the size of the data",
+        ..Spec::BASE
+    },
+    |call| hand_over(call, SyncRequest::Sync),
+);
+
+const PSYNC: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "psync",
+        arity: -3,
+        since: "2.8.0",
+        summary: "Starts or resumes replication to a Redis or Valkey replica.",
+        args: &[
+            Arg::required("replicationid", ArgKind::String),
+            Arg::required("offset", ArgKind::Integer),
+        ],
+        ..SYNC.spec
+    },
+    |call| {
+        if call.args.len() > 3 {
+            return Err(CommandError::Other(
+                "ERR PSYNC FAILOVER is not supported; cut over with REPLICAOF NO ONE",
+            ));
+        }
+        let offset = parse_u64(call.args.get(2)).and_then(|next| next.checked_sub(1));
+        hand_over(call, SyncRequest::Psync { id: call.args.get(1).into(), offset })
+    },
+);
+
+fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, CommandError> {
+    let node = &call.worker.node;
+    if node.regions.is_some() {
+        return Err(CommandError::Other(
+            "ERR SYNC and PSYNC need single-leader mode; use trefoil export",
+        ));
+    }
+    if !node.replication.is_leading() {
+        return Err(CommandError::Other(
+            "NOMASTERLINK only the leader serves SYNC and PSYNC; see ROLE",
+        ));
+    }
+    if node.is_loading_from_redis() {
+        return Err(CommandError::Other("LOADING Redis is loading the dataset in memory"));
+    }
+    call.session.redis_handshake.get_or_insert_default().request = Some(request);
+    Ok(Flow::Close)
+}
+
+const REPLCONF: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "replconf",
+        arity: -1,
+        flags: ADMIN.with(Flags::LOADING).with(Flags::STALE).with(Flags::ALLOW_BUSY),
+        group: Group::Server,
+        since: "3.0.0",
+        summary: "Sets a Redis replica's options before SYNC or PSYNC.",
+        ..Spec::BASE
+    },
+    replconf,
+);
+
+fn replconf(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    if call.args.len().is_multiple_of(2) {
+        return Err(CommandError::Syntax);
+    }
+    let handshake = call.session.redis_handshake.get_or_insert_default();
+    for at in (1..call.args.len()).step_by(2) {
+        let value = call.args.get(at + 1);
+        match &call.args.get(at).to_ascii_lowercase()[..] {
+            b"listening-port" => {
+                handshake.port = parse_u64(value)
+                    .and_then(|port| port.try_into().ok())
+                    .ok_or(CommandError::NotInteger)?;
+            }
+            b"capa" => handshake.changes_id |= value.eq_ignore_ascii_case(b"psync2"),
+            b"version" => handshake.is_valkey = true,
+            b"rdb-only" => handshake.is_rdb_only = value == b"1",
+            b"ip-address" => {}
+            option => {
+                let option = option[..option.len().min(128)].escape_ascii();
+                return Err(CommandError::Detailed(format!(
+                    "ERR Unrecognized REPLCONF option: {option}"
+                )));
+            }
+        }
+    }
+    call.reply().ok();
+    Ok(Flow::Continue)
+}

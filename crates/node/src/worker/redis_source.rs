@@ -1,0 +1,46 @@
+//! Admission while the cluster follows a Redis server: clients only read, and no key expires by itself.
+
+use trefoil_commands::Flags;
+use trefoil_wire::resp::ReplyBuf;
+
+use super::role::READONLY;
+use super::{Flow, Ran, Worker};
+use crate::session::{Restrictions, Session};
+use crate::table::Entry;
+
+const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+
+impl Worker {
+    #[inline]
+    pub(super) fn notice_redis_source(&mut self) {
+        self.node.notice_redis_source();
+        self.writer.hides_expired |= self.node.follows_redis();
+    }
+
+    /// Returns `None` if the command may proceed. A follower leaves writes to its leader to refuse.
+    pub(super) fn admit_by_redis_source(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        if !self.node.follows_redis() {
+            return None;
+        }
+        let queue = session.queue().filter(|_| entry.spec.name == "exec");
+        let flags = queue.map_or(entry.spec.flags, |queue| queue.flags());
+        let text = if flags.has(Flags::WRITE) && self.node.replication.is_leading() {
+            READONLY
+        } else if self.node.is_loading_from_redis()
+            && (flags.has(Flags::READONLY) || entry.runs_script())
+        {
+            LOADING
+        } else {
+            return None;
+        };
+        if session.restrictions.has(Restrictions::IN_FLIGHT) {
+            return Some(Ran::independent(Flow::Retry));
+        }
+        Some(self.turn_down_or_abort(session, entry, text, out))
+    }
+}

@@ -1,0 +1,126 @@
+//! Connects the `migrate` crate to the process: the first start, TLS, and connections that sent PSYNC.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::os::fd::AsFd as _;
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context as _, Result};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use trefoil_cli::pem::NamedFile;
+use trefoil_config::settings::Settings;
+use trefoil_log::{EpochCause, FsDisk};
+use trefoil_migrate::outbound::{Client, Primary};
+use trefoil_migrate::{Context, Link, Stream, first_start, inbound};
+use trefoil_node::node::Node;
+use trefoil_node::session::Session;
+use trefoil_replica::recovery::Loaded;
+use trefoil_store::Keyspace;
+
+use crate::event_loop::Transport;
+
+static PRIMARY: OnceLock<Primary> = OnceLock::new();
+
+/// Starts an epoch. The first one begins with the data of a Redis server, if the directory has any.
+pub(crate) fn lead(
+    settings: &Settings,
+    disk: &FsDisk,
+    keyspace: &Keyspace,
+    loaded: &mut Loaded<FsDisk>,
+) -> Result<()> {
+    let can_load = loaded.report.cause == EpochCause::FirstStart && keyspace.standing().is_none();
+    match first_start::find(settings, disk.dir()).filter(|_| can_load) {
+        Some(path) => first_start::load(&path, settings, disk, keyspace, loaded)
+            .context("cannot load the Redis data; nothing was kept"),
+        None => Ok(loaded.lead()?),
+    }
+}
+
+/// Warns if the node starts without data although its directory has some from Redis.
+pub(crate) fn warn_if_ignored(settings: &Settings, disk: &FsDisk, loaded: &Loaded<FsDisk>) {
+    if loaded.end().0 == 0
+        && let Some(path) = first_start::find(settings, disk.dir())
+    {
+        tracing::warn!(
+            "no data was loaded from {}: only a standalone or founding single-leader node does that, \
+             at its first start; otherwise use trefoil import",
+            path.display()
+        );
+    }
+}
+
+/// Starts the threads that follow a Redis server, and enables [`serve`].
+pub(crate) fn start(node: &Node, disk: FsDisk, client_port: u16) -> io::Result<Arc<Context>> {
+    let start_tls = |settings: &Settings, socket, host: &str| {
+        tls_client(settings, socket, host).map_err(|error| io::Error::other(format!("{error:#}")))
+    };
+    let context = Arc::new(Context::new(Arc::clone(&node.replica), disk, client_port, start_tls));
+    PRIMARY.get_or_init(|| Primary::new(Arc::clone(&context)));
+    inbound::start(&context)?;
+    Ok(context)
+}
+
+fn tls_client(settings: &Settings, socket: TcpStream, host: &str) -> Result<Box<dyn Stream>> {
+    let roots = NamedFile::given("tls-ca-cert-file", &settings.tls_ca_cert_file)
+        .context("tls-replication needs tls-ca-cert-file")?;
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots.authorities()?);
+    let cert = NamedFile::given("tls-cert-file", &settings.tls_cert_file);
+    let config = match cert.zip(NamedFile::given("tls-key-file", &settings.tls_key_file)) {
+        Some((cert, key)) => builder.with_client_auth_cert(cert.certificates()?, key.key()?)?,
+        None => builder.with_no_client_auth(),
+    };
+    let session = ClientConnection::new(Arc::new(config), ServerName::try_from(host.to_owned())?)?;
+    Ok(Box::new(StreamOwned::new(session, socket)))
+}
+
+/// Whether the session has sent SYNC or PSYNC.
+pub(crate) fn is_replica(session: &Session) -> bool {
+    session.redis_handshake.as_ref().is_some_and(|handshake| handshake.request.is_some())
+}
+
+/// Moves such a connection to a thread of its own.
+pub(crate) fn serve(
+    node: &Arc<Node>,
+    session: Session,
+    mut transport: Transport,
+) -> io::Result<()> {
+    let (Some(primary), Some(handshake)) = (PRIMARY.get(), session.redis_handshake) else {
+        return Ok(());
+    };
+    let socket = TcpStream::from(transport.stream_mut().as_fd().try_clone_to_owned()?);
+    let (node, mut login) = (Arc::clone(node), session.login);
+    let client = Client {
+        id: session.address.id,
+        ip: socket.peer_addr()?.ip(),
+        link: Link::new(socket, Box::new(Blocking(transport)))?,
+        handshake: *handshake,
+        is_authorized: Box::new(move || login.refresh(&node)),
+    };
+    std::thread::Builder::new()
+        .name("redis-replica".into())
+        .spawn(move || primary.serve(client))
+        .map(drop)
+}
+
+/// A transport whose socket is in blocking mode.
+struct Blocking(Transport);
+
+impl Read for Blocking {
+    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+        self.0.read(room)
+    }
+}
+
+impl Write for Blocking {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.push()
+    }
+}

@@ -1,0 +1,228 @@
+"""Live replication from and to real Redis and Valkey servers, and the migration guide."""
+
+import contextlib
+import subprocess
+from pathlib import Path
+
+import clusters
+import pytest
+import redis
+import redis_servers
+from clusters import SlowLink, until
+from conftest import binary, free_port
+from manual_examples import Terminal, parse
+from redis_servers import DATABASES, assert_same_data, deployed, populate, program, trefoil, writing
+
+pytestmark = pytest.mark.trefoil
+node, start_redis = clusters.node, redis_servers.start_redis
+
+
+@contextlib.contextmanager
+def link_to(server):
+    with contextlib.closing(SlowLink(None)) as link:
+        link.target = server.port
+        yield link
+
+
+def reaches(server, state="streaming"):
+    until(lambda: server.info().get("source_state") == state, f"the state {state}")
+
+
+def is_up(server):
+    return server.info().get("master_link_status") == "up"
+
+
+def syncs(server):
+    return [server.info("stats")[name] for name in ("sync_full", "sync_partial_ok")]
+
+
+def counting(seed):
+    return [[b"INCR", b"counter"], [b"RPUSH", b"history", b"%d" % seed]] * 5
+
+
+def test_valkey_to_trefoil_to_valkey_across_broken_links(start_redis, node):
+    source, middle, back = start_redis(), node(), start_redis(propagation_error_behavior="panic")
+    populate(source)
+    with link_to(source) as inbound, link_to(middle) as outbound:
+        with writing(source) as wait:
+            middle.follow(inbound)
+            reaches(middle)
+            back.follow(outbound)
+            until(lambda: is_up(back))
+            for link, primary in ((inbound, source), (outbound, middle)):
+                wait()
+                link.sever()
+                wait()
+                link.mend()
+                until(lambda primary=primary: syncs(primary) == [1, 1], "a partial resync")
+        assert_same_data(source, middle, back)
+        # Equal HyperLogLogs can differ in their bytes. Their counts were just compared.
+        for db in DATABASES:
+            source.one(db=db).delete("hll")
+        until(lambda: len({server.ask("DEBUG", "DIGEST") for server in (source, middle, back)}) == 1, "equal digests")
+        until(lambda: middle.info()["source_lag_bytes"] == 0)
+        middle.lead()
+        with writing(middle) as wait:
+            wait()
+            middle.ask("SWAPDB", 0, 3)
+            middle.one(db=15).flushdb()
+            wait()
+        assert_same_data(middle, back)
+        until(lambda: middle.info()["redis_replica0"]["lag_records"] == 0)
+        assert syncs(middle) == [1, 1]
+
+
+@pytest.mark.parametrize(("kind", "diskless"), [("redis7", "no"), ("redis8", "yes")])
+def test_redis_in_and_out_across_a_crash(kind, diskless, start_redis, node):
+    source = start_redis(kind, repl_diskless_sync=diskless, repl_backlog_size="64mb")
+    populate(source, field_expiry=kind != "redis7")
+    middle, back = node(replicaof=f"127.0.0.1 {source.port}"), start_redis(kind)
+    with writing(source) as wait:
+        until(lambda: middle.info().get("source_offset"))
+        middle.kill()
+        middle.restart()
+        back.follow(middle)
+        until(lambda: is_up(back))
+        wait()
+    if kind == "redis8":
+        for line in ["SET fresh 1 IFNE 2", "XADD events KEEPREF IDMP p i MAXLEN 5 * idmp b", "DELEX fresh IFEQ 9"]:
+            source.ask(*line.split())
+    assert_same_data(source, middle, back)
+    assert syncs(source) == [1, 1]
+
+
+def test_only_the_source_changes_keys_until_the_cutover(start_redis, node):
+    source, target = start_redis(), node()
+    target.ask("SET", "own", 1)
+    with link_to(source) as link:
+        target.follow(link)
+        reaches(target)
+        assert target.ask("ROLE")[:4] == [b"slave", b"127.0.0.1", link.port, b"connected"]
+        assert trefoil("import", "--check", *target.data.glob("replaced-*.rdb")).stdout.startswith("found 1 keys")
+        for command in (["SET", "a", 1], ["EVAL", "redis.call('SET', 'a', 1)", 0], ["FUNCTION", "FLUSH"]):
+            with pytest.raises(redis.ReadOnlyError):
+                target.ask(*command)
+        writer = source.one()
+        writer.set("lease", 1, px=4000)
+        assert writer.wait(1, 0) == 1
+        link.sever()
+        assert writer.persist("lease")
+        until(lambda: target.ask("GET", "lease") is None, "a hidden key")
+        for read in ("TTL", "EXISTS", "TYPE", "DUMP", "TOUCH", "STRLEN", "SORT_RO", "PFCOUNT", "WATCH", "XLEN"):
+            target.ask(read, "lease")
+        link.mend()
+        until(lambda: target.ask("GET", "lease") == b"1", "a key that was kept")
+        target.lead()
+        until(lambda: source.info()["connected_slaves"] == 0)
+    target.terminate()
+    target.restart()
+    assert target.ask("INCR", "lease") == 2
+
+
+def test_subscribers_and_blocked_readers_see_the_source(start_redis, node):
+    source, target = start_redis(), node(notify_keyspace_events="KA")
+    target.follow(source)
+    reaches(target)
+    subscriber, reader = target.client().pubsub(), redis.Connection(port=target.port, socket_timeout=20)
+    subscriber.psubscribe("*")
+    until(subscriber.get_message)
+    reader.send_command("XREAD", "BLOCK", 0, "STREAMS", "events", 0)
+    until(lambda: target.info("clients")["blocked_clients"])
+    source.ask("XADD", "events", "7-7", "a", "b")
+    source.ask("PUBLISH", "news", "hello")
+    assert [until(subscriber.get_message)["data"] for _ in range(2)] == [b"xadd", b"hello"]
+    assert "7-7" in str(reader.read_response())
+
+
+def test_unsupported_data_stops_the_link(start_redis, node):
+    source, target = start_redis("redis8"), node()
+    target.ask("SET", "own", 1)
+    source.ask("VADD", "first", "VALUES", 1, 1, "element")
+    target.follow(source)
+    reaches(target, "stopped")
+    assert target.says('key "first"')
+    assert target.ask("GET", "own") == b"1"
+    source.ask("DEL", "first")
+    target.follow(source)
+    reaches(target)
+    source.one().pipeline().incr("n").execute_command("VADD", "second", "VALUES", 1, 1, "element").execute()
+    reaches(target, "stopped")
+    assert '"VADD" "second"' in target.info()["source_error"]
+    target.ask("CONFIG", "SET", "import-skip-unsupported", "yes")
+    until(lambda: target.ask("GET", "n") == b"1" and target.info()["source_skipped"] == 1)
+
+
+def test_a_cluster_follows_across_a_failover(start_redis, tmp_path):
+    source = start_redis()
+    populate(source)
+    with deployed(tmp_path, "cluster") as (leader, *others):
+        with pytest.raises(redis.ResponseError, match=f"send REPLICAOF to 127.0.0.1:{leader.port}"):
+            others[0].follow(source)
+        leader.follow(source)
+        assert_same_data(source, *others)
+        with writing(source, counting) as wait:
+            wait()
+            leader.kill()
+            (successor,) = until(lambda: [it for it in others if it.info().get("source_state") == "streaming"])
+        assert_same_data(source, *others)
+        assert syncs(source)[0] == 1
+        for member in others:
+            with pytest.raises(redis.ReadOnlyError):
+                member.ask("INCR", "after")
+        successor.lead()
+        assert [member.ask("INCR", "after") for member in others] == [1, 2]
+
+
+@pytest.mark.parametrize("topology", ["regions", "leaderless"])
+def test_several_writers_follow_through_one_node(topology, start_redis, tmp_path):
+    source = start_redis()
+    populate(source)
+    with deployed(tmp_path, topology) as nodes:
+        with writing(source, counting):
+            nodes[0].follow(source)
+            reaches(nodes[0])
+            source.ask("FLUSHDB")
+            source.one(db=3).xreadgroup("group", "bob", {"stream": ">"}, count=2)
+        assert_same_data(source, *nodes)
+        with pytest.raises(redis.ReadOnlyError):
+            nodes[1].ask("SET", "after", 1)
+        nodes[0].lead()
+        until(lambda: nodes[1].ask("SET", "after", 1))
+
+
+def test_both_directions_with_passwords_and_mutual_tls(start_redis, node, tmp_path):
+    cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
+    extensions = " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    subprocess.run([*(request + extensions).split(), "-out", cert, "-keyout", key], check=True, capture_output=True)
+    tls = {"tls_cert_file": cert, "tls_key_file": key, "tls_ca_cert_file": cert, "tls_replication": "yes"}
+    source = start_redis("redis7", tls_port=free_port(), requirepass="first", **tls)
+    source.ask("ACL", "SETUSER", "mover", "on", ">secret", "+psync", "+replconf")
+    populate(source, field_expiry=False)
+    middle = node(tls_port=free_port(), requirepass="second", masteruser="mover", masterauth="wrong", **tls)
+    middle.ask("REPLICAOF", "127.0.0.1", source.options["tls_port"])
+    until(lambda: middle.says("WRONGPASS"))
+    middle.ask("CONFIG", "SET", "source-user", "mover", "source-auth", "secret")
+    back = start_redis("redis7", masterauth="second", **tls)
+    back.ask("REPLICAOF", "127.0.0.1", middle.options["tls_port"])
+    assert_same_data(source, middle, back)
+
+
+def test_redis_cli_gets_a_point_in_time_rdb(start_redis, node, tmp_path):
+    server, keys = node(), [b"key:%d" % at for at in range(40)]
+    populate(server)
+    clusters.fill(server, 10_000)
+    with writing(server, lambda _: [[b"MULTI"], *([b"APPEND", key, b"x"] for key in keys), [b"EXEC"]] * 10) as wait:
+        wait()
+        subprocess.run(["redis-cli", "-p", str(server.port), "--rdb", tmp_path / "out.rdb"], check=True, timeout=60)
+    copy = start_redis(rdb=tmp_path / "out.rdb")
+    assert copy.ask("DBSIZE") == server.ask("DBSIZE")
+    assert len(set(copy.ask("MGET", *keys))) == 1
+
+
+def test_the_migration_guide(tmp_path):
+    with contextlib.closing(Terminal(tmp_path, Path(binary()).resolve())) as terminal:
+        (tmp_path / "bin/valkey-server").symlink_to(program("valkey"))
+        terminal.network.ports[6380] = free_port()
+        for example in parse(Path(__file__).parents[2] / "docs/migration.md"):
+            terminal.run(example)
