@@ -33,15 +33,14 @@ use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 use crate::clock::uptime_ms;
 use crate::control::ControlPlace;
 use crate::event_loop::Mailboxes;
-use crate::front::{self, Acceptor, Listener};
+use crate::front::{self, Acceptor, Listener, ListenerKind};
 use crate::http::Http;
 use crate::membership::{Admitted, admit};
 use crate::options::ServerOptions;
-use crate::peers;
-use crate::pid_file::PidFile;
-use crate::startup;
+use crate::runtime_file::RuntimeFile;
 use crate::threads::{Parts, Threads, Wiring, join, or_exit, spawn};
 use crate::transport::{Connector, PeerListener, announce};
+use crate::{peers, startup, supervision};
 use data_dir::DataDir;
 
 /// How long a leader that stops waits for another one to lead, and how often it looks.
@@ -51,7 +50,11 @@ const HAND_OVER_POLL: Duration = Duration::from_millis(5);
 /// Runs a node until it is told to stop.
 pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let Some(settings) = crate::configuration::settings(options)? else { return Ok(()) };
+    if supervision::daemonize(&settings.process)? {
+        return Ok(());
+    }
     crate::logging::start(&settings.logging)?;
+    startup::apply_directives(&settings)?;
     configured_location(&settings).context("invalid --backup-to")?;
     startup::make_room_for_clients(&settings);
     let listeners = front::bind(&settings)?;
@@ -63,11 +66,14 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let DataDir { disk, identity, mut manifest } = DataDir::open(&settings)?;
     let peers = peers.start(&settings, identity)?;
     let clients: Vec<_> =
-        listeners.iter().filter(|it| !it.is_memcache).map(|it| it.address).collect();
+        listeners.iter().filter(|it| it.kind == ListenerKind::Resp).map(|it| it.address).collect();
     let addresses = announce::addresses(&settings, &peers, &clients)?;
     let doors = Doors { clients: listeners, http, peers };
     let dir = disk.dir().to_owned();
-    let _pid_file = PidFile::write(&dir)?;
+    let _pid_files = (
+        RuntimeFile::write_pid(dir.join("trefoil.pid"), 0o600)?,
+        supervision::pidfile(&settings.process),
+    );
     let threads = worker_count(&settings);
     let allocate = match fsync(&settings) {
         Fsync::Always => Allocate::ZeroFill,
@@ -97,6 +103,7 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
         None => keyspace,
     };
     let mut loaded = load_into(&keyspace, disk.clone(), &options)?;
+    startup::check_databases(&settings, &keyspace)?;
     // Who follows has the data of whom it follows, and may be about to become another region.
     if let Some(map) = regions.filter(|_| place.0 == SavedRole::Leader) {
         check_region(&map, &keyspace)?;
@@ -177,7 +184,7 @@ fn run(
     let archiver = Archiver::start(&node.replica)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let (acceptor, stop_accepting) = open(&node, doors.clients, &doors.http, &mailboxes)?;
-    wait_for_stop(signals)?;
+    wait_for_stop(&node, signals)?;
     redis_links.stop();
     hand_over(&node);
     doors.http.on_stopping();
@@ -232,20 +239,23 @@ fn open(
         true => Some(front::server_config(&node.settings)?),
         false => None,
     };
-    let memcache = listeners.iter().find(|listener| listener.is_memcache).map(|listener| {
-        let item_size_max = node.settings.memcache.item_size_max.load(Ordering::Relaxed) as usize;
-        Arc::new(trefoil_memcache::Service::new(node.workers, listener.address, item_size_max))
-    });
+    let memcache =
+        listeners.iter().find(|listener| listener.kind == ListenerKind::Memcache).map(|listener| {
+            let item_size_max =
+                node.settings.memcache.item_size_max.load(Ordering::Relaxed) as usize;
+            Arc::new(trefoil_memcache::Service::new(node.workers, listener.address, item_size_max))
+        });
     let backlog = i32::try_from(node.settings.tcp_backlog.load(Ordering::Relaxed))?;
     let mut ready = String::from("ready");
     let mut doors = Vec::new();
     for listener in listeners {
-        ready.push_str(&format!(" {}{}", listener.scheme(), listener.address));
+        ready.push_str(&format!(" {listener}"));
         let layers = front::Layers {
             tls: tls.clone().filter(|_| listener.tls),
-            memcache: memcache.clone().filter(|_| listener.is_memcache),
+            memcache: memcache.clone().filter(|_| listener.kind == ListenerKind::Memcache),
         };
-        doors.push((listener.listen(backlog)?, layers));
+        listener.listen(backlog)?;
+        doors.push((listener, layers));
     }
     let (acceptor, stop) = Acceptor::new(doors, Arc::clone(node), Arc::clone(mailboxes))?;
     let acceptor = spawn("acceptor".into(), move || or_exit(acceptor.run()))?;
@@ -254,6 +264,7 @@ fn open(
         ready.push_str(&format!(" http://{address}"));
     }
     tracing::info!("accepting connections on{}", ready.trim_start_matches("ready"));
+    supervision::notify(&node.settings.process, "READY=1");
     let mut stdout = std::io::stdout();
     // Nobody may be there to read it.
     let _ = writeln!(stdout, "{ready}").and_then(|()| stdout.flush());
@@ -290,12 +301,13 @@ fn hand_over(node: &Node) {
 }
 
 /// Returns at the first signal. A second one, while things are put in order, ends the process.
-fn wait_for_stop(mut signals: Signals) -> Result<()> {
+fn wait_for_stop(node: &Node, mut signals: Signals) -> Result<()> {
     let stopping = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&stopping))?;
     }
     signals.forever().next();
+    supervision::notify(&node.settings.process, "STOPPING=1");
     stopping.store(true, Ordering::SeqCst);
     tracing::info!("stopping; a second signal forces an immediate exit");
     Ok(())

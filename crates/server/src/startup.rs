@@ -1,15 +1,42 @@
-//! Start-up steps: logging what recovery found, and raising the open file limit.
+//! Start-up steps: checking the configuration, logging what recovery found, and raising the open file limit.
 
 use std::path::Path;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use anyhow::{Error, Result, bail};
 use tracing::{info, warn};
 use trefoil_config::settings::Settings;
 use trefoil_log::EpochCause;
 use trefoil_node::node::Node;
+use trefoil_node::table::TABLE;
 use trefoil_replica::data_dir::stream;
 use trefoil_replica::recovery::Report;
+use trefoil_store::Keyspace;
 use trefoil_store::record::codec::TABLES;
+
+/// Logs the directives that are ignored, and renames commands.
+pub(crate) fn apply_directives(settings: &Settings) -> Result<()> {
+    let notice = settings.process.notice.read().unwrap_or_else(PoisonError::into_inner);
+    if !notice.is_empty() {
+        info!("these directives have no effect: {notice}");
+    }
+    TABLE
+        .rename(&settings.process.renames.read().unwrap_or_else(PoisonError::into_inner))
+        .map_err(Error::msg)
+}
+
+/// Refuses a `databases` value that would hide stored keys.
+pub(crate) fn check_databases(settings: &Settings, keyspace: &Keyspace) -> Result<()> {
+    let databases = settings.databases.load(Relaxed) as u8;
+    match (databases..TABLES).rfind(|&db| !keyspace.is_empty(db)) {
+        Some(db) => {
+            bail!("`databases` is {databases}, but database {db} has keys; raise it to {}", db + 1)
+        }
+        None => Ok(()),
+    }
+}
 
 /// Logs what recovery found in the data directory.
 pub(crate) fn report(node: &Node, report: &Report, dir: &Path, took: Duration) {
@@ -53,8 +80,6 @@ fn found(report: &Report, keys: i64, took: Duration) -> String {
 
 /// Raises the limit of open files so that `maxclients` fit; if it can't be, fewer clients may come.
 pub(crate) fn make_room_for_clients(settings: &Settings) {
-    use std::sync::atomic::Ordering::Relaxed;
-
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let setting = &settings.maxclients;

@@ -4,10 +4,13 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::{Command, Stdio};
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Context, Result, bail};
 use trefoil_config::settings::ProcessSettings;
+
+use crate::runtime_file::RuntimeFile;
 
 /// Set in the environment of the background process.
 const IS_DAEMON: &str = "TREFOIL_DAEMON";
@@ -50,11 +53,22 @@ pub(crate) fn notify(settings: &ProcessSettings, state: &str) {
         Some(name) => SocketAddr::from_abstract_name(name),
         None => SocketAddr::from_pathname(&socket),
     };
-    if let Err(error) = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to)) {
+    if let Err(error) =
+        address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to))
+    {
         tracing::warn!("cannot send {state} to systemd at {socket}: {error}");
     }
 }
 
 fn notify_socket(settings: &ProcessSettings) -> Option<String> {
     std::env::var("NOTIFY_SOCKET").ok().filter(|_| settings.supervised.load(Relaxed) != 0)
+}
+
+/// Writes `pidfile`. Failure is only a warning, as in Redis: stock files name a path that needs root.
+pub(crate) fn pidfile(settings: &ProcessSettings) -> Option<RuntimeFile> {
+    let name = settings.pidfile.read().unwrap_or_else(PoisonError::into_inner);
+    let path = (!name.is_empty()).then(|| String::from_utf8_lossy(&name).into_owned())?;
+    RuntimeFile::write_pid(path.into(), 0o644)
+        .inspect_err(|error| tracing::warn!("pidfile: {error:#}"))
+        .ok()
 }

@@ -19,7 +19,7 @@ use crate::transport::{Connector, LinkKind, PeerStream};
 /// What a loop is told.
 pub(crate) enum Message {
     /// A new connection is yours; it is counted already.
-    Accepted(Transport),
+    Accepted(Transport, Box<crate::front::Endpoints>),
     /// From another worker.
     Mail(Mail),
     /// The outcome of dialing the forwarding link with this id.

@@ -32,12 +32,14 @@ use std::time::{Duration, Instant};
 use mio::event::Event;
 use mio::{Events, Interest, Poll, Token};
 use slab::Slab;
+use trefoil_node::clients::Mark;
 use trefoil_node::mail::Mail;
-use trefoil_node::session::Session;
+use trefoil_node::session::{Restrictions, Session};
 use trefoil_node::worker::{Wake, Worker};
 use trefoil_telemetry::timing::Event as Slow;
 
 use crate::clock::wall_ms;
+use crate::front::{Endpoints, ListenerKind};
 use crate::redis_links;
 use crate::transport::Connector;
 use connection::Connection;
@@ -427,7 +429,7 @@ impl EventLoop {
         for message in self.mailboxes.of(self.worker.index).take() {
             self.impatient |= !matches!(message, Message::Mail(Mail::Deliver(_)));
             match message {
-                Message::Accepted(transport) => self.accept(transport),
+                Message::Accepted(transport, ends) => self.accept(transport, &ends),
                 Message::Stop => self.stopping = true,
                 Message::Mail(mail) => self.on_mail(mail),
                 Message::Dialed(id, result) => {
@@ -474,7 +476,7 @@ impl EventLoop {
         connection.enlist(key, &mut self.flush);
     }
 
-    fn accept(&mut self, mut transport: Transport) {
+    fn accept(&mut self, mut transport: Transport, ends: &Endpoints) {
         let node = &self.worker.node;
         let entry = self.connections.vacant_entry();
         let token = Token(entry.key());
@@ -483,15 +485,14 @@ impl EventLoop {
             node.client_counts.on_close(self.worker.index);
             return;
         }
-        let stream = transport.stream_mut();
-        let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else {
-            // It is gone already.
-            node.client_counts.on_close(self.worker.index);
-            return;
-        };
         let place = (self.worker.index as u32, token.0 as u32);
-        let record = node.clients.register(place, peer, local, self.worker.writer.now_ms);
-        let session = Session::new(record, node.first_restrictions());
+        let record = node.clients.register(place, ends.peer, ends.local, self.worker.writer.now_ms);
+        let mut session = Session::new(record, node.first_restrictions());
+        match ends.kind {
+            ListenerKind::Unix => session.record.mark(Mark::UNIX),
+            ListenerKind::Sentinel => session.restrictions.set(Restrictions::SENTINEL),
+            ListenerKind::Resp | ListenerKind::Memcache => {}
+        }
         entry.insert(Connection::new(transport, session, self.timers.now_s));
     }
 }

@@ -5,11 +5,13 @@
 
 use std::io::{self, ErrorKind, Write as _};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpStream;
+use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use rustls::{ServerConfig, ServerConnection};
 use socket2::{SockRef, TcpKeepalive};
@@ -17,6 +19,7 @@ use trefoil_config::settings::Settings;
 use trefoil_memcache::{Gateway, Login, Service};
 use trefoil_node::node::Node;
 
+use super::{Listener, ListenerKind};
 use crate::certificates::Reloadable;
 use crate::event_loop::{Mailboxes, Message, Transport};
 
@@ -48,8 +51,16 @@ pub(crate) struct Layers {
     pub(crate) memcache: Option<Arc<Service>>,
 }
 
+/// Where an accepted connection came from.
+pub(crate) struct Endpoints {
+    pub(crate) kind: ListenerKind,
+    pub(crate) peer: SocketAddr,
+    /// The address that CLUSTER and SENTINEL replies give this client for this node's data.
+    pub(crate) local: SocketAddr,
+}
+
 struct Door {
-    listener: TcpListener,
+    listener: Listener,
     layers: Layers,
     /// Connections wait to be accepted.
     waits: bool,
@@ -60,15 +71,19 @@ struct Door {
 impl Acceptor {
     /// An acceptor for listening sockets, and what stops it.
     pub(crate) fn new(
-        listeners: Vec<(TcpListener, Layers)>,
+        listeners: Vec<(Listener, Layers)>,
         node: Arc<Node>,
         mailboxes: Arc<Mailboxes>,
     ) -> io::Result<(Acceptor, mio::Waker)> {
         let poll = Poll::new()?;
         let stop = mio::Waker::new(poll.registry(), STOP)?;
         let mut doors = Vec::new();
-        for (index, (mut listener, layers)) in listeners.into_iter().enumerate() {
-            poll.registry().register(&mut listener, Token(index), Interest::READABLE)?;
+        for (index, (listener, layers)) in listeners.into_iter().enumerate() {
+            poll.registry().register(
+                &mut SourceFd(&listener.socket.as_raw_fd()),
+                Token(index),
+                Interest::READABLE,
+            )?;
             doors.push(Door { listener, layers, waits: false, scarce: false });
         }
         Ok((Acceptor { poll, listeners: doors, node, mailboxes }, stop))
@@ -99,6 +114,7 @@ impl Acceptor {
 
     /// Accepts all connections that wait at a door.
     fn accept_all(&mut self, index: usize) {
+        let data_port = self.listeners[0].listener.address.port();
         let door = &mut self.listeners[index];
         door.waits = false;
         loop {
@@ -108,7 +124,18 @@ impl Acceptor {
                         tracing::info!("accepting client connections again");
                     }
                     tracing::debug!(client = %peer, "new connection");
-                    admit(&self.node, &self.mailboxes, &door.layers, stream, peer);
+                    let (kind, mut local) =
+                        (door.listener.kind, stream.local_addr().unwrap_or(door.listener.address));
+                    if matches!(kind, ListenerKind::Unix | ListenerKind::Sentinel) {
+                        local.set_port(data_port);
+                    }
+                    admit(
+                        &self.node,
+                        &self.mailboxes,
+                        &door.layers,
+                        stream,
+                        Endpoints { kind, peer, local },
+                    );
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if is_scarcity(&error) => {
@@ -131,9 +158,9 @@ fn admit(
     mailboxes: &Mailboxes,
     layers: &Layers,
     mut stream: TcpStream,
-    peer: SocketAddr,
+    ends: Endpoints,
 ) {
-    let settings = &node.settings;
+    let (settings, peer) = (&node.settings, ends.peer);
     if is_denied(settings, peer, || node.requires_auth()) {
         tracing::debug!(client = %peer, "rejected a connection: protected mode");
         let prefix: &[u8] = if layers.memcache.is_some() { b"SERVER_ERROR " } else { b"-" };
@@ -151,13 +178,15 @@ fn admit(
         }
     };
     let tuned = transport.map_err(io::Error::other).and_then(|mut transport| {
-        tune(transport.stream_mut(), settings)?;
+        if ends.kind != ListenerKind::Unix {
+            tune(transport.stream_mut(), settings)?;
+        }
         let Some(service) = &layers.memcache else { return Ok(transport) };
         let login = if node.requires_auth() { Login::Required } else { Login::Done };
         Ok(transport.with_gateway(Gateway::new(Arc::clone(service), worker, login)))
     });
     match tuned {
-        Ok(transport) => mailboxes.of(worker).send(Message::Accepted(transport)),
+        Ok(transport) => mailboxes.of(worker).send(Message::Accepted(transport, Box::new(ends))),
         Err(_) => node.client_counts.on_close(worker),
     }
 }

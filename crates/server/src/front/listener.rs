@@ -4,6 +4,7 @@
 //! connects before the data is there is refused instead of kept waiting.
 
 mod memcache;
+mod unix;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -13,15 +14,27 @@ use anyhow::{Context, Result, bail, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 use trefoil_config::settings::Settings;
 
+use crate::runtime_file::RuntimeFile;
+
 pub(crate) use memcache::bind_memcache;
 
 /// A bound socket.
 pub(crate) struct Listener {
     pub(crate) address: SocketAddr,
     pub(crate) tls: bool,
-    /// Its clients speak memcached's protocols instead of RESP.
-    pub(crate) is_memcache: bool,
-    socket: Socket,
+    pub(crate) kind: ListenerKind,
+    pub(super) socket: Socket,
+    /// The file of a Unix socket.
+    file: Option<RuntimeFile>,
+}
+
+/// What a listener offers to its clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListenerKind {
+    Resp,
+    Unix,
+    Sentinel,
+    Memcache,
 }
 
 /// An address of `bind`.
@@ -31,15 +44,16 @@ struct Place {
     optional: bool,
 }
 
-/// Binds every address of `bind` to `port` and to `tls-port`, and then those of `memcache`.
+/// Binds all client listeners. The RESP ports come first, plaintext before TLS.
 pub(crate) fn bind(settings: &Settings) -> Result<Vec<Listener>> {
     let text = settings.bind.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
     let places = places(&String::from_utf8_lossy(&text))?;
     let port = settings.port.load(Relaxed) as u16;
     let tls_port = settings.tls_port.load(Relaxed) as u16;
     let mut listeners = Vec::new();
-    // Without a TLS port, port 0 means any that is free.
-    if port != 0 || tls_port == 0 {
+    let unix = unix::bind(&settings.process)?;
+    // Port 0 means any free port, unless clients have another way in.
+    if port != 0 || (tls_port == 0 && unix.is_none()) {
         bind_port(&places, port, &mut listeners)?;
     }
     if tls_port != 0 {
@@ -49,6 +63,15 @@ pub(crate) fn bind(settings: &Settings) -> Result<Vec<Listener>> {
             listener.tls = true;
         }
     }
+    if let port @ 1.. = settings.process.sentinel_port.load(Relaxed) as u16 {
+        let tls = listeners.first().context("sentinel-port needs a TCP port for clients")?.tls;
+        let first = listeners.len();
+        bind_port(&places, port, &mut listeners).context("cannot bind sentinel-port")?;
+        for listener in &mut listeners[first..] {
+            (listener.kind, listener.tls) = (ListenerKind::Sentinel, tls);
+        }
+    }
+    listeners.extend(unix);
     ensure!(!listeners.is_empty(), "none of the `bind` addresses exists on this host");
     listeners.extend(bind_memcache(settings)?);
     Ok(listeners)
@@ -71,7 +94,39 @@ fn bind_port(places: &[Place], mut port: u16, listeners: &mut Vec<Listener>) -> 
     Ok(())
 }
 
+impl std::fmt::Display for Listener {
+    /// The address as the `ready` line shows it.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let scheme = match (self.kind, self.tls) {
+            (ListenerKind::Resp, false) => "",
+            (ListenerKind::Resp, true) => "tls://",
+            (ListenerKind::Unix, _) => "unix://",
+            (ListenerKind::Sentinel, _) => "sentinel://",
+            (ListenerKind::Memcache, false) => "memcache://",
+            (ListenerKind::Memcache, true) => "memcaches://",
+        };
+        match &self.file {
+            Some(file) => write!(f, "{scheme}{}", file.0.display()),
+            None => write!(f, "{scheme}{}", self.address),
+        }
+    }
+}
+
 impl Listener {
+    /// Starts listening, with room for `backlog` connections that wait to be accepted.
+    pub(crate) fn listen(&self, backlog: i32) -> Result<()> {
+        self.socket
+            .listen(backlog)
+            .with_context(|| advice_in_use(self.address.ip(), self.address.port()))
+    }
+
+    /// Accepts a connection. One on the Unix socket counts as coming from loopback, and is wrapped
+    /// like the others: the event loop only polls, reads, writes and closes it.
+    pub(super) fn accept(&self) -> io::Result<(mio::net::TcpStream, SocketAddr)> {
+        let (socket, peer) = self.socket.accept4(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK)?;
+        Ok((mio::net::TcpStream::from_std(socket.into()), peer.as_socket().unwrap_or(self.address)))
+    }
+
     fn bind(address: SocketAddr) -> io::Result<Listener> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         // A restart need not wait for the last connections of the old process to be forgotten.
@@ -82,25 +137,7 @@ impl Listener {
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
         let address = socket.local_addr()?.as_socket().unwrap_or(address);
-        Ok(Listener { address, tls: false, is_memcache: false, socket })
-    }
-
-    /// The prefix of its address in the `ready` line.
-    pub(crate) fn scheme(&self) -> &'static str {
-        match (self.is_memcache, self.tls) {
-            (false, false) => "",
-            (false, true) => "tls://",
-            (true, false) => "memcache://",
-            (true, true) => "memcaches://",
-        }
-    }
-
-    /// Begins to listen; so many connections may wait to be accepted.
-    pub(crate) fn listen(&self, backlog: i32) -> Result<mio::net::TcpListener> {
-        let listening = self.socket.listen(backlog).and_then(|()| self.socket.try_clone());
-        let socket =
-            listening.with_context(|| advice_in_use(self.address.ip(), self.address.port()))?;
-        Ok(mio::net::TcpListener::from_std(socket.into()))
+        Ok(Listener { address, tls: false, kind: ListenerKind::Resp, socket, file: None })
     }
 }
 
@@ -181,7 +218,7 @@ mod tests {
     fn a_port_that_is_taken_is_told_with_what_to_do() {
         let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
         let first = Listener::bind(SocketAddr::new(loopback, 0)).expect("a free port");
-        let _listening = first.listen(1).expect("it is ours");
+        first.listen(1).expect("it is ours");
         let again = Listener::bind(first.address).err().expect("it is taken");
         assert!(advice(&again, loopback, first.address.port()).contains("--port"));
     }

@@ -4,6 +4,6 @@ mod acceptor;
 mod listener;
 mod tls;
 
-pub(crate) use acceptor::{Acceptor, Layers, is_scarcity};
-pub(crate) use listener::{Listener, bind, bind_memcache};
+pub(crate) use acceptor::{Acceptor, Endpoints, Layers, is_scarcity};
+pub(crate) use listener::{Listener, ListenerKind, bind, bind_memcache};
 pub(crate) use tls::server_config;

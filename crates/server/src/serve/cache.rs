@@ -26,6 +26,7 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
         bail!("--{name} needs the write-ahead log, so it cannot be combined with --persistence no");
     }
     let (http, workers) = (Http::start(&settings)?, worker_count(&settings));
+    let _pidfile = crate::supervision::pidfile(&settings.process);
     let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
     let keyspace = Keyspace::new(KeyHasher::new(rand::random()), sequencer, workers + 1);
     let identity = Identity { node: NodeId(rand::random()), cluster: ClusterId(rand::random()) };
@@ -46,7 +47,7 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let (acceptor, stop_accepting) = open(&node, listeners, &http, &wiring.mailboxes)?;
-    wait_for_stop(signals)?;
+    wait_for_stop(&node, signals)?;
 
     http.on_stopping();
     stop_accepting.wake()?;

@@ -21,7 +21,7 @@ pub(crate) fn bind_memcache(settings: &Settings) -> Result<Vec<Listener>> {
         let mut listener = Listener::bind(address)
             .with_context(|| format!("cannot listen for memcached clients on {address}"))?;
         listener.tls = tls;
-        listener.is_memcache = true;
+        listener.kind = super::ListenerKind::Memcache;
         Ok(listener)
     };
     text.split_whitespace().filter(|word| *word != "off").map(bind).collect()
