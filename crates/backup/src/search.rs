@@ -134,7 +134,7 @@ impl Query {
         while !bytes.is_empty() {
             match Effect::decode(&mut bytes)? {
                 Effect::Note(Note::Merged { dot, effects, .. }) => {
-                    (hlc, bytes) = (dot.stamp, effects)
+                    (hlc, bytes) = (dot.stamp, effects);
                 }
                 // Shard moves and state transfers are not writes of clients.
                 Effect::Note(Note::Spans { shards }) if shards.is_empty() => break,

@@ -93,7 +93,7 @@ fn rewritten(old: &[u8], settings: &Settings) -> Vec<u8> {
         match parameter {
             None => new.extend([text, &b"\n"[..]].concat()),
             Some(parameter) if place_of(parameter) == Some(at) => {
-                new.extend(line_of(name, parameter))
+                new.extend(line_of(name, parameter));
             }
             Some(_) => {}
         }

@@ -172,7 +172,7 @@ impl Gateway {
                 binary::response::encode(out, header, context, reply, &self.service);
             }
             (Format::BinaryError(header, status), _) => {
-                binary::response::error(out, header, status)
+                binary::response::error(out, header, status);
             }
             (Format::Stats(report), Reply::Done(info)) => {
                 text::response::stats(out, &self.service.report(report, info.value));

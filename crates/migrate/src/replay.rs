@@ -149,7 +149,7 @@ impl<'k> Replayer<'k> {
         for source in added {
             match library_name(source) {
                 Ok(name) => {
-                    changes.push(Change { name: name.into(), value: Some(source.to_vec()) })
+                    changes.push(Change { name: name.into(), value: Some(source.to_vec()) });
                 }
                 Err(error) => self.skips.skip(&format!(
                     "the function library {} cannot be loaded: {}",

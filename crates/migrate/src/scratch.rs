@@ -43,7 +43,7 @@ pub(crate) fn each_entry(
         loop {
             let mut keys = Vec::new();
             cursor = walk::scan(keyspace, &Writer::new(0, 1), db, cursor, KEYS_PER_SCAN, |met| {
-                keys.push(met.key.to_vec())
+                keys.push(met.key.to_vec());
             });
             keys.sort_unstable();
             // A cursor is rounded down, so a scan may repeat the end of the one before it.

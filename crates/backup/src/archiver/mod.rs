@@ -148,7 +148,7 @@ impl Worker {
         let error = result.err().map(|error| error.to_string());
         match (&error, replica.backup.archive().log_error) {
             (Some(error), None) => {
-                tracing::error!("log archiving failed and will be retried: {error}")
+                tracing::error!("log archiving failed and will be retried: {error}");
             }
             (None, Some(_)) => tracing::info!("log archiving has recovered"),
             _ => {}

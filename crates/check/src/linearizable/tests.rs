@@ -208,6 +208,9 @@ fn execute(steps: &[Step], used_as: Use) -> Vec<Operation> {
             Action::Delete => replies[2 + usize::from(value.is_some())].clone(),
             Action::Add(_) | Action::Append(_) => number(&next),
             Action::Insert => replies[2 + usize::from(value.is_none())].clone(),
+            Action::SetIfAbsent(_) | Action::DeleteIfEqual(_) => {
+                replies[2 + usize::from(next != value)].clone()
+            }
             Action::Push(_) => {
                 let values = next.as_deref().unwrap_or("").split(' ').count();
                 Reply::Number(i64::try_from(values).expect("few"))

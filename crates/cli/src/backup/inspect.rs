@@ -86,7 +86,7 @@ pub(super) fn verify(archive: &Archive) -> Result<()> {
     let (location, inventory) = archive.open()?;
     let progress = Progress::new("verifying");
     let report = trefoil_backup::verify::verify(&location, &inventory, &|done, total| {
-        progress.set(done, total)
+        progress.set(done, total);
     })?;
     progress.finish();
     report.problems.iter().for_each(|problem| say(problem));

@@ -16,6 +16,7 @@ pub struct Ticket(pub u64);
 
 /// Something to be written down, synced, in the order of the tickets.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every value is the large variant")]
 pub enum ControlWrite {
     /// A change of what consensus remembers.
     Raft(raft::Write),

@@ -47,7 +47,7 @@ impl Control {
         now_ms: u64,
         out: &mut Vec<Action>,
     ) -> Result<Control, StartError> {
-        Control::with_tickets(options, &start, Tickets::default(), now_ms, out)
+        Control::with_tickets(&options, &start, Tickets::default(), now_ms, out)
     }
 
     /// Stops joining and founds a cluster of one, because bootstrap has chosen this node. Does
@@ -62,13 +62,13 @@ impl Control {
         out: &mut Vec<Action>,
     ) -> Result<(), StartError> {
         if self.is_joining() {
-            *self = Control::with_tickets(self.options, start, self.tickets, now_ms, out)?;
+            *self = Control::with_tickets(&self.options, start, self.tickets, now_ms, out)?;
         }
         Ok(())
     }
 
     fn with_tickets(
-        options: ControlOptions,
+        &options: &ControlOptions,
         start: &ControlStart,
         mut tickets: Tickets,
         now_ms: u64,

@@ -114,7 +114,7 @@ impl Log {
             Payload::Blank => {}
             Payload::Command(_) => self.is_snapshot_outdated = true,
             Payload::Config(config) => {
-                self.applied_config = Some((entry.position(), config.clone()))
+                self.applied_config = Some((entry.position(), config.clone()));
             }
         }
         match self.actions.last_mut() {

@@ -100,10 +100,10 @@ impl Cluster {
                     }
                 }
                 Action::Persist { ticket, write } => {
-                    self.nodes[slot].unsynced.push_back((ticket, write))
+                    self.nodes[slot].unsynced.push_back((ticket, write));
                 }
                 Action::Commit(entries) => {
-                    entries.iter().for_each(|entry| self.on_commit(slot, entry))
+                    entries.iter().for_each(|entry| self.on_commit(slot, entry));
                 }
                 Action::Install(_) => self.installs += 1,
                 Action::Role(Role::Leader) => {
@@ -134,7 +134,7 @@ impl Cluster {
             for (_, from, to, message) in due {
                 if self.isolated.contains(&from) == self.isolated.contains(&to) {
                     self.with(to, |raft, now_ms, out| {
-                        raft.on_message(now_ms, id(from), message, out)
+                        raft.on_message(now_ms, id(from), message, out);
                     });
                 }
             }
@@ -183,7 +183,7 @@ impl Cluster {
             4 | 5 => _ = self.set_voters(leader, &some),
             6 => _ = self.with(leader, |raft, now_ms, out| raft.transfer(now_ms, id(slot), out)),
             _ => {
-                _ = self.with(slot, |raft, _, out| raft.compact(raft.committed(), Vec::new(), out))
+                _ = self.with(slot, |raft, _, out| raft.compact(raft.committed(), Vec::new(), out));
             }
         }
     }

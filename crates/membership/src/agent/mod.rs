@@ -167,7 +167,7 @@ impl Agent {
         }
         match body {
             Body::Addresses(book) => {
-                self.detector.on_addresses(self.now_ms, book, &self.stored.table)
+                self.detector.on_addresses(self.now_ms, book, &self.stored.table);
             }
             Body::Gossip(packet) => self.detector.on_packet(self.now_ms, from, &packet),
             Body::Raft(_) | Body::Propose(_) if version.group != own.group => {}

@@ -18,7 +18,7 @@ pub(super) fn parse(
         (b"version", _) => queue.respond(Format::Fixed, format!("VERSION {VERSION}").as_bytes()),
         (b"flush_all", [] | [b"noreply"]) => queue.flush(0, status),
         (b"flush_all", [delay] | [delay, _]) => {
-            queue.flush(signed(delay).ok_or(BAD_EXPIRY)?, status)
+            queue.flush(signed(delay).ok_or(BAD_EXPIRY)?, status);
         }
         (b"verbosity", [level] | [level, _]) => {
             unsigned(level).ok_or(BAD_FORMAT)?;

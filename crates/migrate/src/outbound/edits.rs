@@ -55,7 +55,7 @@ pub(super) fn collection(out: &mut Commands, key: &[u8], edits: Edits<'_>) {
             Edit::Append(value) => out.push(&[b"RPUSH", key, value]),
             Edit::Insert(0, value) => out.push(&[b"LPUSH", key, value]),
             Edit::Insert(index, value) => {
-                out.push(&[b"EVAL", LIST_INSERT, b"1", key, &text(index), value])
+                out.push(&[b"EVAL", LIST_INSERT, b"1", key, &text(index), value]);
             }
             Edit::Replace(index, value) => out.push(&[b"LSET", key, &text(index), value]),
             Edit::RemoveRange(0, count) => out.push(&[b"LTRIM", key, &text(count), b"-1"]),
@@ -106,7 +106,7 @@ pub(super) fn stream(out: &mut Commands, key: &[u8], edits: Edits<'_>) {
             Edit::Add(name) => match Name::decode(name) {
                 Some(Name::Group(group)) => out.push(&[b"XGROUP", b"CREATE", key, group, b"0"]),
                 Some(Name::Consumer(group, consumer)) => {
-                    out.push(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer])
+                    out.push(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]);
                 }
                 _ => {}
             },
@@ -123,12 +123,12 @@ pub(super) fn stream(out: &mut Commands, key: &[u8], edits: Edits<'_>) {
                     out.push(&[b"XGROUP", b"DELCONSUMER", key, group, consumer]);
                 }
                 Some(Name::Pending(group, id)) if destroyed != Some(group) => {
-                    out.push(&[b"XACK", key, group, &text(id)])
+                    out.push(&[b"XACK", key, group, &text(id)]);
                 }
                 _ => {}
             },
             Edit::RemoveRange(_, count) => {
-                out.push(&[b"EVAL", STREAM_TRIM, b"1", key, &text(count)])
+                out.push(&[b"EVAL", STREAM_TRIM, b"1", key, &text(count)]);
             }
             _ => {}
         }

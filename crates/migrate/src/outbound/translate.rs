@@ -67,7 +67,7 @@ impl Translator {
         match effect {
             Effect::PutString { key, value, deadline: None, .. } => out.push(&[b"SET", key, value]),
             Effect::PutString { key, value, deadline: Some(at), .. } => {
-                out.push(&[b"SET", key, value, b"PXAT", &text(at)])
+                out.push(&[b"SET", key, value, b"PXAT", &text(at)]);
             }
             Effect::PutCollection { table, key, .. } => self.restore(table, key, effect)?,
             Effect::Edit { table, key, edits, creates } => match edits.kind() {
@@ -78,11 +78,11 @@ impl Translator {
             Effect::Delete { key, .. } => out.push(&[b"UNLINK", key]),
             Effect::SetDeadline { key, deadline: None, .. } => out.push(&[b"PERSIST", key]),
             Effect::SetDeadline { key, deadline: Some(at), .. } => {
-                out.push(&[b"PEXPIREAT", key, &text(at)])
+                out.push(&[b"PEXPIREAT", key, &text(at)]);
             }
             Effect::Append { key, suffix, .. } => out.push(&[b"APPEND", key, suffix]),
             Effect::SetRange { key, offset, bytes, .. } => {
-                out.push(&[b"SETRANGE", key, &text(offset), bytes])
+                out.push(&[b"SETRANGE", key, &text(offset), bytes]);
             }
             Effect::RaiseRegisters { key, updates, .. } => {
                 updates.iter().for_each(|update| out.push(&[b"PFADD", key, &update.element()]));

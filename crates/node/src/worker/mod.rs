@@ -182,7 +182,7 @@ impl Worker {
             told_len: 0,
             pool: Pool::default(),
             evicts_by: None,
-            stopwatch: Stopwatch::new(),
+            stopwatch: Stopwatch::default(),
             tracks_latency: true,
             alone_since: Lap::default(),
             monitored: Vec::new(),

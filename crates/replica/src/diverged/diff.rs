@@ -215,7 +215,7 @@ impl KeyDiff {
         };
         match (effect, &mut self.lost) {
             (Effect::PutString { value, .. }, lost) => {
-                *lost = Lost::Value(ValuePreview::new(value))
+                *lost = Lost::Value(ValuePreview::new(value));
             }
             (Effect::Delete { .. }, lost) => *lost = Lost::Deleted,
             (Effect::Append { suffix, .. }, Lost::Value(value)) => value.put(value.len, suffix),

@@ -146,7 +146,7 @@ impl Merger {
                 }
             }
             Note::Catalog { entries } => {
-                _ = merge_catalog_state(keyspace, &mut self.writer, entries)
+                merge_catalog_state(keyspace, &mut self.writer, entries);
             }
             _ => return Err(DecodeError::NotAPut),
         }

@@ -153,7 +153,7 @@ impl Regions {
         }
         match &error {
             Some(it) if it.reports_lost_data() => {
-                _ = self.rejected_by.fetch_or(mask_bit(peer), Relaxed)
+                _ = self.rejected_by.fetch_or(mask_bit(peer), Relaxed);
             }
             Some(_) => {}
             None => _ = self.rejected_by.fetch_and(!mask_bit(peer), Relaxed),

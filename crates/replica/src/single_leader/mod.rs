@@ -377,7 +377,7 @@ impl<D: Disk> Peers<D> {
                 PeerCommand::SnapshotEnded => self.on_snapshot_ended(),
                 PeerCommand::Probe => self.probe(),
                 PeerCommand::Agreed { cluster, directive } => {
-                    self.take_directive(cluster, directive)
+                    self.take_directive(cluster, directive);
                 }
                 PeerCommand::Published(electable) => self.on_published(&electable),
                 PeerCommand::LeadOn => self.abort_handover(),
@@ -579,7 +579,7 @@ impl<D: Disk> Peers<D> {
         // It is renewed once the node is known to lead; nothing is served before.
         match role {
             Role::Leading if replica.control_plane.is_managed() => {
-                replica.control_plane.lease.require()
+                replica.control_plane.lease.require();
             }
             _ => replica.control_plane.lease.release(),
         }

@@ -208,7 +208,7 @@ impl Rebalancer {
         let epochs: Vec<Origin> = common.ends().map(|end| end.origin).collect();
         match self.import.map(|import| import.phase) {
             Some(Phase::Announcing | Phase::CatchingUp(_)) if epochs != self.epochs => {
-                self.import = None
+                self.import = None;
             }
             _ => self.epochs = epochs,
         }
@@ -401,7 +401,7 @@ impl Rebalancer {
         match phase {
             Phase::Copying(donor) => assert!(self.is_transferring(donor), "a copy has a transfer"),
             Phase::CatchingUp(_) => {
-                assert!(since.is_some(), "the barrier follows the announcement")
+                assert!(since.is_some(), "the barrier follows the announcement");
             }
             Phase::Requested(_) | Phase::Announcing => {}
         }

@@ -48,7 +48,7 @@ impl LeaderlessStage {
         match line.word.as_str() {
             "write" => self.end = Lsn(line.number_at(0)),
             "read" if quorum.is_leased(2, Shards::COMMON, self.now_ms) => {
-                text = Some("served under the read lease".into())
+                text = Some("served under the read lease".into());
             }
             "read" => {
                 quorum.request_barrier(2, Shards::COMMON);

@@ -30,6 +30,7 @@ const FENCED: &str = "this node is fenced: `trefoil cluster recover` was run on 
                       data is unchanged. To rejoin, start it with an empty data directory and --join";
 
 /// A write that waits.
+#[expect(clippy::large_enum_variant, reason = "nearly every value is the large variant")]
 pub(super) enum Job {
     /// Of what consensus remembers; its end is told.
     Write(Ticket, ControlWrite),

@@ -433,10 +433,10 @@ impl EventLoop {
                 Message::Stop => self.stopping = true,
                 Message::Mail(mail) => self.on_mail(mail),
                 Message::Dialed(id, result) => {
-                    self.links.on_connected(id, result, self.poll.registry())
+                    self.links.on_connected(id, result, self.poll.registry());
                 }
                 Message::Linked { stream, client_port } => {
-                    self.links.on_accepted(stream, client_port, self.poll.registry())
+                    self.links.on_accepted(stream, client_port, self.poll.registry());
                 }
             }
         }

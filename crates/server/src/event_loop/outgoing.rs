@@ -124,7 +124,7 @@ impl EventLoop {
                 continue;
             }
             let position = connection.out.position();
-            if !connection.session.deliver(&delivery, &mut connection.out) {
+            if !connection.session.deliver(delivery, &mut connection.out) {
                 continue;
             }
             if gated {

@@ -50,7 +50,7 @@ impl Link {
         for received in self.network.turn() {
             match received.channel {
                 CHANNEL => {
-                    messages.extend(Message::decode(&received.body).map(|it| (received.node, it)))
+                    messages.extend(Message::decode(&received.body).map(|it| (received.node, it)));
                 }
                 Discovery::CHANNEL => self.discovery.on_message(&mut self.network, &received),
                 _ => {}

@@ -178,7 +178,7 @@ impl Dialer {
                 tracing::warn!("cannot connect to peer {at}, retrying: {error}");
             }
             Err(error) => {
-                tracing::warn!("cannot connect to peer {address} ({at}), retrying: {error}")
+                tracing::warn!("cannot connect to peer {address} ({at}), retrying: {error}");
             }
         }
         endpoint.last_error = result.err();

@@ -64,7 +64,7 @@ impl Discovery {
                 network.deliver(Self::CHANNEL, Some(message.node), &message.address, &reply);
             }
             (Ok(Message::Status(status)), Some(bootstrap)) => {
-                bootstrap.on_status(message.node, status)
+                bootstrap.on_status(message.node, status);
             }
             _ => {}
         }

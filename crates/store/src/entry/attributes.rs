@@ -37,7 +37,7 @@ impl Entry {
         self.add_flags(if len == SHORT_LEN { HAS_ITEM } else { HAS_ITEM | LONG_ITEM });
         // SAFETY: the caller guarantees `len` bytes after the payload.
         unsafe {
-            self.0.as_ptr().add(self.item_at()).copy_from_nonoverlapping(bytes.as_ptr(), len)
+            self.0.as_ptr().add(self.item_at()).copy_from_nonoverlapping(bytes.as_ptr(), len);
         };
     }
 

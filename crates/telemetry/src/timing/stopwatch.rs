@@ -16,13 +16,15 @@ pub struct Stopwatch {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Lap(u64);
 
-impl Stopwatch {
+impl Default for Stopwatch {
     /// Creates a running stopwatch.
-    pub fn new() -> Stopwatch {
+    fn default() -> Stopwatch {
         let clock = Clock::new();
         Stopwatch { lap: Lap(clock.raw()), clock }
     }
+}
 
+impl Stopwatch {
     /// Begins anew.
     #[inline]
     pub fn start(&mut self) {
@@ -59,7 +61,7 @@ mod tests {
 
     #[test]
     fn what_runs_within_a_command_counts_to_it_as_well() {
-        let mut watch = Stopwatch::new();
+        let mut watch = Stopwatch::default();
         let outer = watch.last();
         let inner = watch.end(watch.last()) + watch.end(watch.last());
         // Rounded down, each of them.

@@ -278,7 +278,7 @@ impl World {
             self.transcribe(node, &action);
             match action {
                 Action::Send { to, datagram, .. } => {
-                    self.send_control(node, node_at(&to), datagram)
+                    self.send_control(node, node_at(&to), datagram);
                 }
                 Action::Persist { ticket, write } => {
                     self.look_at_write(node, &write)?;

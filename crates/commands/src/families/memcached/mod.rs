@@ -107,11 +107,11 @@ impl Lifetime {
         for flag in call.args.skip(2) {
             match (flag[0], life.deadline) {
                 (b'N', _) if current.is_none() => {
-                    life.deadline = deadline(call, options.create_expiry)
+                    life.deadline = deadline(call, options.create_expiry);
                 }
                 (b'T', _) => life.deadline = deadline(call, options.expiry),
                 (b'R', Some(at)) => {
-                    life.is_due = Some(at) < deadline_ms(options.recache_expiry, now_ms)
+                    life.is_due = Some(at) < deadline_ms(options.recache_expiry, now_ms);
                 }
                 (b't', Some(at)) => life.ttl = at.saturating_sub(now_ms).div_ceil(1000) as i64,
                 _ => {}

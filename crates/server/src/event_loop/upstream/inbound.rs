@@ -23,7 +23,7 @@ impl EventLoop {
                 match (origin, event) {
                     (None, event) => self.on_lane_event(&event),
                     (Some(origin), Event::Opened(id, header)) => {
-                        self.accept_stream(mux.stream(id), origin, &header)
+                        self.accept_stream(mux.stream(id), origin, &header);
                     }
                     (Some(_), Event::Readable(key)) => self.on_readable(key),
                     (Some(_), Event::Writable(key)) => self.on_writable(key),
@@ -78,11 +78,11 @@ impl EventLoop {
         let freshness = session.freshness.get_or_insert_default();
         match header.purpose {
             Purpose::Commands if self.worker.serves_peers() => {
-                freshness.peer_generation = Some(role_generation)
+                freshness.peer_generation = Some(role_generation);
             }
             Purpose::Commands => return Err("it is not the leader".into()),
             Purpose::MessagesFromFollower => {
-                session.routes().relay = Some(Relay::Follower(origin.node))
+                session.routes().relay = Some(Relay::Follower(origin.node));
             }
             Purpose::MessagesFromPeer => session.routes().relay = Some(Relay::Peer),
             Purpose::Reroute(failed) if origin.trust == Trust::SameNode => {

@@ -315,7 +315,7 @@ impl Link {
                         len == scratch.len() || self.has_ended || transport.reads_in_pieces();
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock && !self.has_ended => {
-                    self.is_readable = false
+                    self.is_readable = false;
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),

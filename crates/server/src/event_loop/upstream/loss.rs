@@ -172,7 +172,7 @@ impl Upstream {
             if fate == Some(Disposition::Again) {
                 self.set_context(at, session, Shards::NONE);
                 self.put(at, What::Reply(forwarded), |out| {
-                    out.extend_from_slice(failed.bytes(&expected.range))
+                    out.extend_from_slice(failed.bytes(&expected.range));
                 });
             } else if forwarded.heard {
                 let text = if fate == Some(Disposition::Failed) {

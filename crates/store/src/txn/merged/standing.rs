@@ -150,7 +150,7 @@ impl Keyspace {
             let Some(crdt) = self.crdt() else { continue };
             match note {
                 Note::Progress { .. } => {
-                    crdt.record_progress(None, &RegionProgress::decode(&note)?)
+                    crdt.record_progress(None, &RegionProgress::decode(&note)?);
                 }
                 Note::Handler { .. } => drop(crdt.install_handler(&note)),
                 _ => crdt.conflicts().add(Conflict::decode(&note)?),
