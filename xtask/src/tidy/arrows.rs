@@ -41,6 +41,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/backup", "clock commands config log membership replica store"),
     ("crates/migrate", "clock commands config log replica script store wire"),
     ("crates/cli", "backup clock commands migrate wire"),
+    ("crates/sql", ""),
     ("crates/bench", ""),
     ("crates/server", "*"),
     ("crates/sim", "*"),
