@@ -93,21 +93,7 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let managed = control.is_managed();
     let place = peers::start::role(&settings, &disk, managed)?;
     let begun = Instant::now();
-    let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
-    let keyspace = Keyspace::new(options.hasher, sequencer, options.tallies);
-    let regions = RegionMap::configured(&settings.replication).map_err(Error::msg)?;
-    let keyspace = match &regions {
-        Some(map) => map
-            .prepare(keyspace)
-            .with_handlers(handlers_of(MapHistory::of(&settings.replication, map.clone()))),
-        None => keyspace,
-    };
-    let mut loaded = load_into(&keyspace, disk.clone(), &options)?;
-    startup::check_databases(&settings, &keyspace)?;
-    // Who follows has the data of whom it follows, and may be about to become another region.
-    if let Some(map) = regions.filter(|_| place.0 == SavedRole::Leader) {
-        check_region(&map, &keyspace)?;
-    }
+    let (keyspace, mut loaded) = recover(&settings, &disk, &options, place.0)?;
     let manifest =
         ManifestFile::create(disk.clone(), manifest).context("cannot write the manifest")?;
     // Otherwise members are asked first, or another node leads.
@@ -124,7 +110,32 @@ pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     })
 }
 
-/// Where the world comes in.
+/// Loads the data directory into a new keyspace, and checks the result against the settings.
+fn recover(
+    settings: &Settings,
+    disk: &FsDisk,
+    options: &StartOptions,
+    role: SavedRole,
+) -> Result<(Keyspace, Loaded<FsDisk>)> {
+    let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
+    let keyspace = Keyspace::new(options.hasher, sequencer, options.tallies);
+    let regions = RegionMap::configured(&settings.replication).map_err(Error::msg)?;
+    let keyspace = match &regions {
+        Some(map) => map
+            .prepare(keyspace)
+            .with_handlers(handlers_of(MapHistory::of(&settings.replication, map.clone()))),
+        None => keyspace,
+    };
+    let loaded = load_into(&keyspace, disk.clone(), options)?;
+    startup::check_databases(settings, &keyspace)?;
+    // A follower has its leader's data, and may be about to become another region.
+    if let Some(map) = regions.filter(|_| role == SavedRole::Leader) {
+        check_region(&map, &keyspace)?;
+    }
+    Ok((keyspace, loaded))
+}
+
+/// The listeners for clients, HTTP and peers.
 struct Doors {
     clients: Vec<Listener>,
     http: Http,

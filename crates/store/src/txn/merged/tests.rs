@@ -234,8 +234,11 @@ fn text(value: u8) -> Vec<u8> {
     value.to_string().into_bytes()
 }
 
+fn number(text: &[u8]) -> Option<i64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
 fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), WrongType> {
-    let number = |text: &[u8]| std::str::from_utf8(text).ok().and_then(|it| it.parse().ok());
     match command {
         Command::Set(value) => drop(txn.put(key, (&text(value)[..]).into(), Deadline::None)),
         Command::SetKeepingDeadline(value) => {
