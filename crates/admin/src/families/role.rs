@@ -330,8 +330,10 @@ mod tests {
         let refused = "-ERR roles are assigned by the cluster; use FAILOVER to change the leader";
         node.check(
             &mut client,
-            &[("REPLICAOF NO ONE", refused), ("REPLICAOF h 1", refused), ("SLAVEOF h x", refused)],
+            &[("REPLICAOF NO ONE", refused), ("REPLICAOF h 1", refused), ("SLAVEOF h 2", refused)],
         );
+        // A member may follow a Redis server, so the target is parsed first.
+        node.check(&mut client, &[("SLAVEOF h x", "-ERR Invalid master port")]);
         assert_eq!(orders(&node), []);
     }
 

@@ -27,9 +27,11 @@ const DIFFERENT: &[&str] = &[
     "monitor",
     "multi",
     "object",
+    "psync",
     "readonly",
     "readwrite",
     "rename",
+    "replconf",
     "replicaof",
     "restore",
     "save",
@@ -41,6 +43,7 @@ const DIFFERENT: &[&str] = &[
     "sort",
     "sort_ro",
     "sscan",
+    "sync",
     "wait",
     "waitaof",
     "watch",
@@ -48,15 +51,15 @@ const DIFFERENT: &[&str] = &[
     "zscan",
 ];
 
-/// Commands that Redis does not have.
-const OURS: &[&str] = &["consistency", "keyspace", "replication", "session"];
+/// Commands that Redis does not have, besides those that start with `mc.`.
+const OURS: &[&str] =
+    &["conflict", "consistency", "hints", "keyspace", "member", "replication", "session"];
 
-/// What Redis 7.2 or Valkey 9 have and we do not have yet.
-const NOT_YET: &str = "MIGRATE, COMMANDLOG; client-side caching; scripts and functions (FUNCTION and SCRIPT say that there are none); \
-     all commands of streams, geo and HyperLogLogs";
+/// Commands of Redis 7.2 or Valkey 9 that are not implemented yet.
+const NOT_YET: &str = "COMMANDLOG";
 
-/// What will not be there, and why.
-const NEVER: &str = "PSYNC, SYNC, REPLCONF (nodes speak a protocol of their own); PFDEBUG, PFSELFTEST (they test Redis itself)";
+/// Commands that will not be implemented, and why.
+const NEVER: &str = "PFDEBUG, PFSELFTEST (they test Redis itself)";
 
 const TABLE_BEGIN: &str = "| | commands |\n|---|---|\n";
 
@@ -74,11 +77,12 @@ fn names(of: impl Fn(&str) -> bool) -> String {
 
 /// The table of COMPATIBILITY.md.
 fn compatibility() -> String {
-    let is_plain = |name: &str| !DIFFERENT.contains(&name) && !OURS.contains(&name);
+    let is_ours = |name: &str| OURS.contains(&name) || name.starts_with("mc.");
+    let is_plain = |name: &str| !DIFFERENT.contains(&name) && !is_ours(name);
     let rows = [
         ("yes", names(is_plain)),
         ("with a difference, see below", names(|name| DIFFERENT.contains(&name))),
-        ("ours", names(|name| OURS.contains(&name))),
+        ("ours", names(is_ours)),
         ("not yet", NOT_YET.to_owned()),
         ("never", NEVER.to_owned()),
     ];
@@ -122,7 +126,7 @@ fn row(entry: &Entry) -> String {
 fn commands() -> String {
     let mut text = String::from(
         "# Commands\n\nAll supported commands, by group, as reported by `COMMAND DOCS`.\nThis page is generated, and a \
-         test checks that it is current. Regenerate it with `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node pages`.\n",
+         test checks that it is current. Regenerate it with `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-admin pages`.\n",
     );
     for group in [
         Group::String,
@@ -136,6 +140,7 @@ fn commands() -> String {
         Group::Geo,
         Group::Generic,
         Group::Transactions,
+        Group::Scripting,
         Group::Pubsub,
         Group::Connection,
         Group::Server,
@@ -188,5 +193,13 @@ fn pages_name_the_commands_that_there_are() {
     });
     for name in DIFFERENT.iter().chain(OURS) {
         assert!(TABLE.find(name.as_bytes()).is_some(), "there is no {name}");
+    }
+    for name in NOT_YET.split(", ").chain(NEVER.split([',', ' '])) {
+        assert!(TABLE.find(name.as_bytes()).is_none(), "{name} is implemented");
+    }
+    let page = commands();
+    for entry in TABLE.entries() {
+        let name = entry.spec.name.to_ascii_uppercase();
+        assert!(page.contains(&format!("| `{name}")), "the group of {name} is not listed");
     }
 }
