@@ -172,6 +172,9 @@ def test_writing_at_the_same_time_means_what_the_documentation_says(regions):
         time.sleep(0.005)
         clients[other].execute_command(*second.split())
         world.mend()
+        # Equal states can hide a losing write that is still in flight. Each marker arrives after it.
+        for at in (one, other):
+            clients[at].set(f"marker{at}", 1)
         world.agree()
         replies = {said(client.execute_command(*question.split())) for client in clients}
         if replies != {answer}:
