@@ -203,8 +203,8 @@ class SlowLink:
         self.target, self.rate, self.passed, self.open = None, bytes_per_second, 0, True
         self.is_severed = False
         self.ends = []
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.port = self.listener.getsockname()[1]
+        self.port = free_port()
+        self.listener = socket.create_server(("127.0.0.1", self.port))
         self.datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.datagrams.bind(("127.0.0.1", self.port))
         for forward in (self.accept, self.forward_datagrams):

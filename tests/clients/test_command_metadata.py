@@ -22,6 +22,7 @@ OURS = (
     "consistency",
     "keyspace",
     "mc.",
+    "member",
     "replication",
     "session",
     "debug|",
