@@ -52,6 +52,15 @@ class Server:
         return (self.cpu_ns() - before) / count / 1000
 
 
+def connect(address: tuple[str, int]) -> socket.socket:
+    """Waits up to ten seconds for the server to listen."""
+    for _ in range(200):
+        with contextlib.suppress(ConnectionRefusedError):
+            return socket.create_connection(address)
+        time.sleep(0.05)
+    raise SystemExit(f"no server started on port {address[1]}")
+
+
 @contextlib.contextmanager
 def started(command: list[str], keys: list[bytes]) -> Iterator[Server]:
     with socket.create_server(("127.0.0.1", 0)) as probe:
@@ -59,8 +68,7 @@ def started(command: list[str], keys: list[bytes]) -> Iterator[Server]:
     flags = ["-l", address[0], "-p", str(address[1]), "-t", "1", "-m", "2048"]
     with subprocess.Popen(["taskset", "-c", str(CORES[0]), *command, *flags], stdout=subprocess.DEVNULL) as process:
         try:
-            time.sleep(1)
-            connections = [socket.create_connection(address) for _ in range(CONNECTIONS)]
+            connections = [connect(address) for _ in range(CONNECTIONS)]
             sets = b"".join(b"set %s 0 0 64 noreply\r\n%s\r\n" % (key, VALUE) for key in keys)
             connections[0].sendall(sets + b"mn\r\n")
             assert connections[0].recv(4) == b"MN\r\n"
@@ -69,9 +77,11 @@ def started(command: list[str], keys: list[bytes]) -> Iterator[Server]:
             process.kill()
 
 
-def report(name: str, pairs: list[list[float]]) -> None:
+def report(name: str, pairs: list[list[float]], target: float) -> None:
     ours, theirs = (statistics.median(samples) for samples in zip(*pairs, strict=True))
-    print(f"| {name} | {ours:.1f} | {theirs:.1f} | {statistics.median(a / b for a, b in pairs):.2f} |")
+    ratio = statistics.median(a / b for a, b in pairs)
+    verdict = "met" if ratio <= target else "missed"
+    print(f"| {name} | {ours:.1f} | {theirs:.1f} | {ratio:.2f} | {target} ({verdict}) |", flush=True)
 
 
 def main() -> None:
@@ -86,19 +96,19 @@ def main() -> None:
     shuffled = random.Random(1).sample(keys, k=len(keys))
     batches = [b" ".join(shuffled[at : at + 100]) for at in range(0, len(keys) - 99, 100)]
     workloads = [
-        ("get", [b"get %s\r\n" % key for key in shuffled], b"END\r\n", ITEM_LEN + 5),
-        ("set", [b"set %s 0 0 64\r\n%s\r\n" % (key, VALUE) for key in shuffled], b"STORED\r\n", 8),
-        ("get of 100 keys", [b"get %s\r\n" % batch for batch in batches], b"END\r\n", 100 * ITEM_LEN + 5),
+        ("get", [b"get %s\r\n" % key for key in shuffled], b"END\r\n", ITEM_LEN + 5, 0.95),
+        ("set", [b"set %s 0 0 64\r\n%s\r\n" % (key, VALUE) for key in shuffled], b"STORED\r\n", 8, 0.95),
+        ("get of 100 keys", [b"get %s\r\n" % batch for batch in batches], b"END\r\n", 100 * ITEM_LEN + 5, 0.7),
     ]
     with started([args.binary, "memcached"], keys) as ours, started(["memcached", "-u", "nobody"], keys) as theirs:
         # Lets memcached's background threads finish with the new items.
         time.sleep(3)
-        print("| Measurement | Trefoil | memcached | Ratio |\n|---|---|---|---|")
-        report(f"resident MB for {args.items:,} items", [[ours.resident_mb(), theirs.resident_mb()]])
-        for name, requests, ending, length in workloads:
+        print("| Measurement | Trefoil | memcached | Ratio | Target |\n|---|---|---|---|---|")
+        report(f"resident MB for {args.items:,} items", [[ours.resident_mb(), theirs.resident_mb()]], 0.9)
+        for name, requests, ending, length, target in workloads:
             load = (itertools.cycle(requests), ending, length, args.seconds)
             pairs = [[server.cpu_us_per_request(*load) for server in (ours, theirs)] for _ in range(args.rounds)]
-            report(f"{name}, CPU us/request", pairs)
+            report(f"{name}, CPU us/request", pairs, target)
 
 
 if __name__ == "__main__":

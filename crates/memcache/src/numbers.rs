@@ -38,3 +38,18 @@ pub(crate) fn put(out: &mut Vec<u8>, number: u64) {
         _ => out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
     }
 }
+
+/// Appends a byte, a number and a line ending, with one capacity check for a short number.
+#[inline(always)]
+pub(crate) fn put_line(out: &mut Vec<u8>, first: u8, number: u64) {
+    let (tens, ones) = (b'0' + number as u8 / 10, b'0' + number as u8 % 10);
+    match number {
+        0..10 => out.extend_from_slice(&[first, ones, b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[first, tens, ones, b'\r', b'\n']),
+        _ => {
+            out.push(first);
+            put(out, number);
+            out.extend_from_slice(b"\r\n");
+        }
+    }
+}

@@ -165,9 +165,7 @@ impl Command<'_> {
     #[inline(always)]
     fn joined(&mut self, prefix: &[u8], bytes: &[u8]) -> &mut Self {
         self.count += 1;
-        self.out.push(b'$');
-        numbers::put(self.out, (prefix.len() + bytes.len()) as u64);
-        self.out.extend_from_slice(b"\r\n");
+        numbers::put_line(self.out, b'$', (prefix.len() + bytes.len()) as u64);
         self.out.extend_from_slice(prefix);
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");

@@ -112,10 +112,14 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(31), ..ProptestConfig::default() })]
 
     #[test]
-    fn the_translation_does_not_depend_on_how_bytes_are_split(
-        input in prop_oneof![text_requests(), binary_requests()],
+    fn valid_and_damaged_requests_translate_alike_however_they_are_split(
+        mut input in prop_oneof![text_requests(), binary_requests()],
+        damage in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 0..4),
         piece in 1..30usize,
     ) {
+        for (at, byte) in damage {
+            *at.get_mut(&mut input) = byte;
+        }
         let run = |piece| {
             let mut gateway = gateway(Login::Done);
             input.chunks(piece).for_each(|bytes| gateway.on_requests(bytes));

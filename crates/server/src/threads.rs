@@ -194,7 +194,7 @@ pub(crate) fn start_workers(
     let mut workers = Vec::new();
     for (index, poll) in polls.into_iter().enumerate() {
         let worker = Worker::new(Arc::clone(node), index, rand::random());
-        let event_loop = EventLoop::new(worker, poll, Arc::clone(mailboxes), connector.clone());
+        let event_loop = EventLoop::new(worker, poll, Arc::clone(mailboxes), connector.clone())?;
         workers.push(spawn(format!("worker-{index}"), move || or_exit(event_loop.run()))?);
     }
     Ok(workers)

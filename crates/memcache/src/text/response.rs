@@ -31,13 +31,11 @@ pub(crate) fn value(out: &mut Vec<u8>, key: &[u8], item: &Item<'_>, cas: Option<
     out.extend_from_slice(key);
     out.push(b' ');
     numbers::put(out, item.flags);
-    out.push(b' ');
-    numbers::put(out, item.value.len() as u64);
-    if let Some(cas) = cas {
+    if cas.is_some() {
         out.push(b' ');
-        numbers::put(out, cas);
+        numbers::put(out, item.value.len() as u64);
     }
-    out.extend_from_slice(b"\r\n");
+    numbers::put_line(out, b' ', cas.unwrap_or(item.value.len() as u64));
     put_line(out, item.value);
 }
 

@@ -54,6 +54,8 @@ use upstream::{Bus, LINK, Links, Upstreams};
 
 /// The mailbox's token; connections have their slab keys.
 const MAILBOX: Token = Token(usize::MAX);
+/// The token of the periodic timer.
+const TICKER: Token = Token(usize::MAX - 1);
 
 const EVENTS_MAX: usize = 1_024;
 /// How often timers are looked at.
@@ -112,8 +114,9 @@ impl EventLoop {
         poll: Poll,
         mailboxes: Arc<Mailboxes>,
         connector: Connector,
-    ) -> EventLoop {
-        EventLoop {
+    ) -> io::Result<EventLoop> {
+        Ok(EventLoop {
+            timers: Timers::start(poll.registry())?,
             links: Links::new(connector, Arc::clone(mailboxes.of(worker.index))),
             bus: Bus::default(),
             scripts: scripts::Scripts::new(&mut worker),
@@ -129,7 +132,6 @@ impl EventLoop {
             sleepers: Sleepers::default(),
             waiting: Vec::new(),
             slow: Vec::new(),
-            timers: Timers::default(),
             heap: Heap::default(),
             role_generation: 0,
             upstreams: Upstreams::default(),
@@ -138,7 +140,7 @@ impl EventLoop {
             users_version: 0,
             freed: false,
             stopping: false,
-        }
+        })
     }
 
     /// A poll with a mailbox's waker.
@@ -155,29 +157,26 @@ impl EventLoop {
             let busy = !(self.ready.is_empty() && self.listeners.is_empty())
                 || self.impatient
                 || self.worker.has_chores();
-            let patience = match busy {
-                true => Duration::ZERO,
+            let timeout = match busy {
+                true => Some(Duration::ZERO),
                 false => {
                     let sleep = self.sleepers.patience(self.worker.writer.now_ms);
                     let puts_off = self.worker.has_put_off() || self.bus.is_waiting;
-                    self.upstreams.patience(puts_off).unwrap_or(TICK).min(sleep.unwrap_or(TICK))
+                    let timeouts = sleep.into_iter().chain(self.upstreams.patience(puts_off));
+                    timeouts.min().filter(|timeout| *timeout < TICK)
                 }
             };
-            self.wait(&mut events, patience)?;
+            self.wait(&mut events, timeout)?;
             self.run_turn();
         }
         self.send_last_replies(&mut events)
     }
 
-    /// Waits for events, unless there is mail, and notes them.
-    fn wait(&mut self, events: &mut Events, patience: Duration) -> io::Result<()> {
+    /// Waits for events, unless there is mail, and notes them. The next tick ends any wait.
+    fn wait(&mut self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
         let mailbox = self.mailboxes.of(self.worker.index);
-        let patience = if !self.links.has_input() && mailbox.fall_asleep() {
-            patience
-        } else {
-            Duration::ZERO
-        };
-        let polled = self.poll.poll(events, Some(patience));
+        let may_sleep = !self.links.has_input() && mailbox.fall_asleep();
+        let polled = self.poll.poll(events, if may_sleep { timeout } else { Some(Duration::ZERO) });
         mailbox.stay_awake();
         match polled {
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
@@ -201,7 +200,7 @@ impl EventLoop {
         while (self.connections.iter().any(owes) || self.links.has_output())
             && begun.elapsed() < LAST_REPLIES_MAX
         {
-            self.wait(events, LAST_REPLIES_TICK)?;
+            self.wait(events, Some(LAST_REPLIES_TICK))?;
             self.on_durable();
             self.run_turn();
         }
@@ -227,6 +226,9 @@ impl EventLoop {
             self.receive();
             self.on_durable();
             return;
+        }
+        if event.token() == TICKER {
+            return self.timers.on_expired();
         }
         let key = event.token().0;
         if key & LINK != 0 {
@@ -335,6 +337,9 @@ impl EventLoop {
 
     fn run_parked(&mut self) {
         self.impatient = false;
+        if self.parked.is_empty() {
+            return;
+        }
         for key in std::mem::take(&mut self.parked) {
             if let Some(connection) = self.connections.get_mut(key) {
                 connection.parked = false;

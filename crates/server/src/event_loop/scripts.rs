@@ -173,7 +173,7 @@ impl EventLoop {
 impl Supervisor for EventLoop {
     fn serve_clients(&mut self) -> Supervision {
         // The main loop meets a lasting error again, and reports it.
-        let _ = self.wait(&mut Events::with_capacity(EVENTS_MAX), Duration::ZERO);
+        let _ = self.wait(&mut Events::with_capacity(EVENTS_MAX), Some(Duration::ZERO));
         self.worker.begin_turn(wall_ms());
         self.run_parked();
         self.run_ready();

@@ -3,10 +3,19 @@
 //!
 //! Coarse on purpose: ten ticks a second, and each looks at a tenth of the connections.
 
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::atomic::Ordering::Relaxed;
 
+use mio::unix::SourceFd;
+use mio::{Interest, Registry};
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+
 use super::connection::{Connection, Released};
-use super::{EventLoop, TICK};
+use super::{EventLoop, TICK, TICKER};
 
 /// Ticks until every connection was looked at.
 const PHASES: usize = 10;
@@ -16,18 +25,35 @@ const HANDSHAKE_MAX_S: u32 = 10;
 const FAREWELL_MAX_S: u32 = 60;
 
 /// Where a worker's clock stands.
-#[derive(Default)]
 pub(super) struct Timers {
+    /// Expires once per tick. With a timeout on each poll instead, the kernel would start and cancel
+    /// a timer for every request that finds the worker asleep.
+    ticker: OwnedFd,
     /// Unix time of its first turn, seconds: the worker's clock starts there.
     origin_s: u64,
     /// Seconds since, as of the last turn.
     pub(super) now_s: u32,
-    /// When the next tick is due, Unix milliseconds.
-    tick_due_ms: u64,
+    is_tick_due: bool,
     phase: usize,
 }
 
 impl Timers {
+    /// Starts the ticks, which are reported as events for [`TICKER`].
+    pub(super) fn start(registry: &Registry) -> io::Result<Timers> {
+        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
+        let ticker = timerfd_create(TimerfdClockId::Monotonic, flags)?;
+        let tick = Timespec::try_from(TICK).map_err(io::Error::other)?;
+        let period = Itimerspec { it_interval: tick, it_value: tick };
+        timerfd_settime(&ticker, TimerfdTimerFlags::empty(), &period)?;
+        registry.register(&mut SourceFd(&ticker.as_raw_fd()), TICKER, Interest::READABLE)?;
+        Ok(Timers { ticker, origin_s: 0, now_s: 0, is_tick_due: true, phase: 0 })
+    }
+
+    /// Handles an event for [`TICKER`]. The kernel restarts the timer only when it is read.
+    pub(super) fn on_expired(&mut self) {
+        self.is_tick_due |= rustix::io::read(&self.ticker, &mut [0u8; 8]).is_ok();
+    }
+
     /// Seconds of the worker's clock. It does not go back when the system's clock does.
     pub(super) fn now_s(&mut self, now_ms: u64) -> u32 {
         if self.origin_s == 0 {
@@ -39,12 +65,9 @@ impl Timers {
     }
 
     /// Whether a tick is due, which it then is no more.
-    fn is_due(&mut self, now_ms: u64) -> bool {
-        let tick_ms = TICK.as_millis() as u64;
-        // A clock that was set back must not stop the ticks.
-        let due = now_ms >= self.tick_due_ms || now_ms + 2 * tick_ms < self.tick_due_ms;
+    fn is_due(&mut self) -> bool {
+        let due = std::mem::take(&mut self.is_tick_due);
         if due {
-            self.tick_due_ms = now_ms + tick_ms;
             self.phase = (self.phase + 1) % PHASES;
         }
         due
@@ -54,7 +77,7 @@ impl Timers {
 impl EventLoop {
     /// What is due at the end of a turn's commands.
     pub(super) fn run_timers(&mut self, now_ms: u64) {
-        if self.timers.is_due(now_ms) {
+        if self.timers.is_due() {
             self.worker.on_tick();
             if self.worker.index == 0 {
                 self.worker.node.tracking.on_tick(&self.worker.node);

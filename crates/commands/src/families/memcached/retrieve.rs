@@ -28,9 +28,13 @@ fn get(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let key = call.key(1);
     if call.len() == 2 {
         let Some(view) = call.txn.fetch_item(&key) else { return refuse(call, Refusal::NotFound) };
-        call.out.array(2);
-        reply_value(&mut call.out, view.value);
-        call.out.integer(view.item.flags.into());
+        if view.item.flags == 0 {
+            reply_value(&mut call.out, view.value);
+        } else {
+            call.out.array(2);
+            reply_value(&mut call.out, view.value);
+            call.out.integer(view.item.flags.into());
+        }
         return Ok(());
     }
     let options = options(call, 2)?;
