@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from clusters import SlowLink, node, until
+from clusters import SlowLink, caught_up, node, until
 from conftest import free_port
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -90,6 +90,30 @@ def test_races_have_one_winner(replicas, shape):
             clients[0].execute_command("WATCH", "a", "b")
 
 
+def test_commands_may_span_shards_while_every_node_stores_everything(replicas):
+    world = replicas(n=3)
+    contests = {
+        "brpop": lambda it: it.brpop(["urgent", "jobs"], 0.01),
+        "lmove": lambda it: it.lmove("jobs", "started"),
+        "undeclared": lambda it: it.eval("return redis.call('lpop', 'jobs')", 0),
+    }
+
+    def check(clients):
+        for name, command in [*contests.items()] * 10:
+            clients[0].rpush("jobs", 1)
+            assert sum(map(bool, race(clients, command))) == 1, name
+        clients[0].delete("watched")
+        race(clients, lambda it: it.transaction(increment_watched, "watched", "other"))
+        assert clients[0].get("watched") == str(len(clients))
+
+    check(world.clients())
+    old = primary_of(world.nodes)
+    old.kill()
+    others = [it for it in world.nodes if it is not old]
+    until(lambda: all(it.ask("LPOP", "jobs") is None for it in others), "a new primary")
+    check([it.one(decode_responses=True) for it in others])
+
+
 def test_the_guarantee_needs_majorities(replicas):
     client = replicas().clients()[1]
     assert "have one winner" in str(client.execute_command("REPLICATION", "PROMISE"))
@@ -153,7 +177,8 @@ class Racer:
                 stop.wait(0.2)
 
 
-def test_histories_are_linearizable_under_kills_and_partitions(node, tmp_path, request):
+def linked_nodes(node, request):
+    """Three nodes, and the links from each to each other one."""
     ports = [free_port() for _ in range(3)]
     links = {pair: SlowLink(0) for pair in itertools.permutations(range(3), 2)}
     for (_, to), link in links.items():
@@ -164,6 +189,25 @@ def test_histories_are_linearizable_under_kills_and_partitions(node, tmp_path, r
         members = ",".join(f"n{to}=127.0.0.1:{port if to == at else links[at, to].port}" for to in range(3))
         nodes.append(node(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", r=2, w=2))
     until(lambda: all(row["state"] == "streaming" for it in nodes for row in it.lag()), "links")
+    return nodes, links
+
+
+def test_a_replica_with_a_follower_runs_no_conditional_command_for_a_peer(node, request):
+    (first, second, third), links = linked_nodes(node, request)
+    follower = node(join=second.options["peer"], region="n1", regions=second.options["regions"])
+    caught_up(second, follower)
+    assert first.ask("SETNX", "warm", 1) and primary_of([first, second, third]) is first
+    links[0, 2].sever()
+    links[2, 0].sever()
+    until(lambda: third.info("replication")["replicas_reachable"] == 2, "the partition")
+    third.ask("CONFIG", "SET", "leader-wait", 200)
+    # The third node now takes the second for the primary, but the first still grants locks.
+    with pytest.raises(redis.RedisError, match="cannot forward"):
+        third.one(retry=Retry(NoBackoff(), 0)).setnx("lock", 1)
+
+
+def test_histories_are_linearizable_under_kills_and_partitions(node, tmp_path, request):
+    nodes, links = linked_nodes(node, request)
     jobs = [str(job) for job in range(1_000)]
     nodes[0].ask("RPUSH", "jobs", *jobs)
     racers, stop = [Racer(at, it) for at, it in enumerate(nodes)], threading.Event()
@@ -203,7 +247,8 @@ def test_histories_are_linearizable_under_kills_and_partitions(node, tmp_path, r
 
 
 def test_celery_runs_each_task_once(replicas, launch):
-    world = replicas()
+    # The default of `--mode leaderless`. Celery's BRPOP names keys of several shards.
+    world = replicas(n=3)
     for at, server in enumerate(world.nodes):
         worker = ["worker", "--pool=solo", "--without-mingle", "--without-gossip", "-n", f"w{at}"]
         launch(server, sys.executable, "-m", "celery", "-A", "celery_once", *worker)

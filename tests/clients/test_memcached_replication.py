@@ -122,3 +122,10 @@ def test_any_leaderless_node_serves_any_item(deploy):
     assert "t-1" not in third("|".join(f"mg {key} t" for key in keys))
     assert second("flush_all") == "OK"
     until(lambda: third(f"get {' '.join(keys)}") == "END", "an empty cluster")
+
+
+def test_a_recache_token_is_found_on_any_replica_of_its_shard(deploy):
+    clients = connect(deploy("partitioned"))
+    for at in range(15):
+        responses = [client(f"mg hot:{at} N100") for client in clients[at % 5 :] + clients[: at % 5]]
+        assert responses == ["HD W", *["HD Z"] * 4], at

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, NodeId, Position, RegionId, ShardId, Shards};
+use trefoil_clock::{Lsn, NodeId, Position, RegionId, Shards};
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
 use trefoil_replica::WriteQuorum;
 use trefoil_replica::follower_view::FollowerView;
@@ -55,8 +55,8 @@ pub struct Freshness {
     pub(crate) shards: Option<Shards>,
     /// The term in which the last command ran, if it was conditional and this node its primary.
     pub(crate) term: Option<Term>,
-    /// The shard of the last WATCH in leaderless mode, and the primary that ran it.
-    pub(crate) watched_shard: Option<(ShardId, RegionId)>,
+    /// The shards of the watched keys in leaderless mode, and the primary that ran the last WATCH.
+    pub(crate) watched_shards: Option<(Shards, RegionId)>,
     /// Restricts keyspace scans to these shards, for another node's scatter-gather.
     pub within: Option<Shards>,
     /// The read barrier that covers all commands received so far, or 0.
@@ -113,9 +113,12 @@ impl Session {
         self.freshness.as_ref()?.term
     }
 
-    /// The shard and its primary, while the session watches keys in leaderless mode.
-    pub(crate) fn watched_shard(&self) -> Option<(ShardId, RegionId)> {
-        self.freshness.as_ref()?.watched_shard.filter(|_| self.needs_leader() || self.watched() > 0)
+    /// The shards and their primary, while the session watches keys in leaderless mode.
+    pub(crate) fn watched_shards(&self) -> Option<(Shards, RegionId)> {
+        self.freshness
+            .as_ref()?
+            .watched_shards
+            .filter(|_| self.needs_leader() || self.watched() > 0)
     }
 
     /// How fresh its reads are to be.

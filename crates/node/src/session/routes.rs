@@ -19,6 +19,8 @@ pub struct Routes {
     pub follows_local_writes: bool,
     /// Set if the session carries messages that were published on another node.
     pub relay: Option<Relay>,
+    /// The node that forwards this session's commands over a peer link.
+    pub origin: Option<NodeId>,
 }
 
 impl Routes {

@@ -50,3 +50,8 @@ pub(super) fn is_conditional(entry: &Entry, args: Args<'_>) -> bool {
             .any(|at| options.iter().any(|it| args.get(at).eq_ignore_ascii_case(it.as_bytes()))),
     }
 }
+
+/// Whether a read is memcached's `mg`, which becomes MC.CLAIM if it wins a recache token.
+pub(super) fn may_claim_token(entry: &Entry, args: Args<'_>) -> bool {
+    entry.spec.name == "mc.get" && args.len() > 2 && args.get(args.len() - 1) == b"W"
+}

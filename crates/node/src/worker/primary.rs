@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::{ShardId, Shards};
+use trefoil_clock::Shards;
 use trefoil_commands::Flags;
 use trefoil_config::settings::FollowerWrites;
 use trefoil_replica::regions::Regions;
@@ -13,12 +13,13 @@ use trefoil_replication::leaderless::PrimaryRoute;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::conditional::is_conditional;
+use super::conditional::{is_conditional, may_claim_token};
 use super::place::{AWAY, shards_of, shards_of_queue};
 use super::role::Kind;
 use super::{Flow, Ran, Worker};
 use crate::mail::Mail;
 use crate::node::Node;
+use crate::session::transaction::Queue;
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 use crate::waiters::{State, Waiter};
@@ -45,9 +46,14 @@ impl Worker {
         {
             return None;
         }
-        let (kind, watched) = (Kind::of(entry), session.watched_shard().map(|(shard, _)| shard));
+        let (kind, watched) = (Kind::of(entry), session.watched_shards().map(|(shards, _)| shards));
         let needs_primary = match (kind, session.queue()) {
-            (Kind::Read, _) => false,
+            // A replica refuses an `mg` that turns out to need a token, unless it is the primary.
+            (Kind::Read, _) => {
+                session.stays(self.writer.now_ms)
+                    && may_claim_token(entry, args)
+                    && !regions.quorum.served().includes(shards_of(entry, args))
+            }
             (Kind::Write, _) => is_conditional(entry, args),
             (Kind::Watch, None) => true,
             (Kind::End, Some(queue)) if entry.spec.name == "exec" && !queue.is_broken() => {
@@ -66,26 +72,26 @@ impl Worker {
         {
             return None;
         }
-        let mut shards = match kind {
-            _ if regions.quorum.replication_factor().is_none() => Shards::COMMON,
-            Kind::End => shards_of_queue(session).0,
-            _ => shards_of(entry, args),
-        };
+        let mut shards = fenced_shards(regions, session, entry, args);
+        let has_one_primary = |it: Shards| it.len() <= 1 || regions.map().is_fully_replicated();
         if kind == Kind::Watch || (kind == Kind::End && watched.is_some()) {
-            shards = shards.with(watched.into_iter().collect());
-            if shards.len() > 1 {
+            shards = shards.with(watched.unwrap_or_default());
+            if !has_one_primary(shards) {
                 return Some(self.refuse_conditional(session, entry, CROSS_SHARD, out));
             }
         }
-        let shard = shards.iter().next().filter(|_| shards.len() == 1)?;
+        if shards.is_empty() || !has_one_primary(shards) {
+            return None;
+        }
         let is_redirected = self.node.settings.freshness.follower_writes() == FollowerWrites::Moved
             && kind == Kind::Write
-            && !regions.quorum.served().has(shard);
-        if watched != Some(shard) && (!needs_primary || is_redirected) {
+            && !regions.quorum.served().includes(shards);
+        let is_watched = watched.is_some_and(|it| !it.among(shards).is_empty());
+        if !is_watched && (!needs_primary || is_redirected) {
             return None;
         }
         let node = Arc::clone(&self.node);
-        self.route_to_primary(node.regions.as_ref()?, session, entry, shard, out)
+        self.route_to_primary(node.regions.as_ref()?, session, entry, shards, out)
     }
 
     fn route_to_primary(
@@ -93,17 +99,16 @@ impl Worker {
         regions: &Regions,
         session: &mut Session,
         entry: &'static Entry,
-        shard: ShardId,
+        shards: Shards,
         out: &mut ReplyBuf,
     ) -> Option<Ran> {
-        if regions.quorum.served().has(shard)
-            && let Some(lack) =
-                regions.quorum.unavailable(session.quorums(&self.node), shard.into())
+        if regions.quorum.served().includes(shards)
+            && let Some(lack) = regions.quorum.unavailable(session.quorums(&self.node), shards)
         {
             let text = format!("NOQUORUM {lack}; nothing was done");
             return Some(self.refuse_conditional(session, entry, &text, out));
         }
-        let (kind, route) = (Kind::of(entry), regions.route_conditional(&self.node, shard));
+        let (kind, route) = (Kind::of(entry), regions.route_conditional(&self.node, shards));
         let primary = match route {
             PrimaryRoute::Local(_) => regions.map().own(),
             PrimaryRoute::Remote(peer) => peer,
@@ -117,8 +122,9 @@ impl Worker {
                 return Some(self.refuse_conditional(session, entry, AWAY, out));
             }
         };
-        let has_moved =
-            session.watched_shard().is_some_and(|(it, at)| it == shard && at != primary);
+        let has_moved = session
+            .watched_shards()
+            .is_some_and(|(it, at)| !it.among(shards).is_empty() && at != primary);
         if has_moved
             || (kind == Kind::End
                 && session.has_lost_watch(self.node.replication.role_generation()))
@@ -137,7 +143,7 @@ impl Worker {
         }
         let freshness = session.freshness.get_or_insert_default();
         if kind == Kind::Watch {
-            freshness.watched_shard = Some((shard, primary));
+            freshness.watched_shards = Some((shards, primary));
         }
         if let PrimaryRoute::Local(term) = route {
             freshness.term = Some(term);
@@ -146,12 +152,9 @@ impl Worker {
         freshness.waits_since_ms = None;
         if session.is_peer() {
             // A follower can only forward to its own region's leader, so its command runs here.
-            return self
-                .node
-                .replication
-                .followers()
-                .is_empty()
-                .then(|| self.send_peer_away(session, out));
+            let (origin, followers) = (session.routes().origin, self.node.replication.followers());
+            let is_follower = followers.iter().any(|it| origin.is_none_or(|node| node == it.node));
+            return (!is_follower).then(|| self.send_peer_away(session, out));
         }
         Some(match regions.member_home(primary) {
             Some(home) => self.send_to(session, entry, kind, (home.node, Some(home))),
@@ -186,6 +189,18 @@ impl Worker {
                 .iter()
                 .for_each(|waiter| withdraw_if_deposed(&self.node, waiter));
         }
+    }
+}
+
+/// The shards whose primary has to run a command. Without `n`, all keys are in the common shard.
+fn fenced_shards(regions: &Regions, session: &Session, entry: &Entry, args: Args<'_>) -> Shards {
+    let runs_script = entry.runs_script() || session.queue().is_some_and(Queue::runs_script);
+    match Kind::of(entry) {
+        _ if regions.quorum.replication_factor().is_none() => Shards::COMMON,
+        // A script may use keys that it has not declared.
+        _ if runs_script && regions.map().is_fully_replicated() => Shards::DATA,
+        Kind::End => shards_of_queue(session).0,
+        _ => shards_of(entry, args),
     }
 }
 

@@ -191,7 +191,7 @@ impl Worker {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             return Some(Ran::independent(Flow::Retry));
         }
-        if session.watched_shard().is_none() {
+        if session.watched_shards().is_none() {
             session.abandon_leader();
         }
         if self.node.control_plane.lease.expired_for_ms().is_some() && needs_leader(session, entry)

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{RegionId, ShardId};
+use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{
     Claim, LOCAL, PrimaryAction, PrimaryRoute, PrimaryView, Quorums, majority,
 };
@@ -22,12 +22,12 @@ impl Regions {
         majorities.contains(&quorums.reads) && majorities.contains(&quorums.writes) && !is_sloppy
     }
 
-    /// Finds the node that runs conditional commands on `shard`, electing this one if necessary.
-    pub fn route_conditional(&self, replica: &Replica, shard: ShardId) -> PrimaryRoute {
+    /// Finds the node that runs conditional commands on `shards`, electing this one if necessary.
+    pub fn route_conditional(&self, replica: &Replica, shards: Shards) -> PrimaryRoute {
         let mut actions = Vec::new();
         let route = self.quorum_core().primaries.on_command(
             self.primary_view(replica),
-            shard,
+            shards,
             &mut actions,
         );
         if actions.contains(&PrimaryAction::Send) {

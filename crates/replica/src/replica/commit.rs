@@ -21,7 +21,8 @@ impl Replica {
     /// The bound that fencing puts on a conditional command's reply; `None` once `term` is over.
     fn confirmed(&self, term: Term) -> Option<Lsn> {
         let regions = self.regions.as_ref()?;
-        let written = self.keyspace.written().of(term.shard);
+        let last_writes = self.keyspace.written();
+        let written = term.shards.iter().map(|shard| last_writes.of(shard)).max()?;
         let confirmed = regions.quorum_core().primaries.confirmed(&regions.quorum, term)?;
         // Only local writes need the fence. The ordinary quorum covers merged ones.
         Some(if confirmed >= written { Lsn(u64::MAX) } else { confirmed })

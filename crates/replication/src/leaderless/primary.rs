@@ -8,6 +8,9 @@
 //! 2. Every message carries a digest of its sender's claims. A conditional write counts only the
 //!    acknowledgements whose digest equals the primary's own (phase 2).
 //!
+//! While every node stores every shard, all shards prefer the same node, so that a command may span
+//! them. Each shard is still claimed and fenced by itself.
+//!
 //! Invariant: a term begins with all writes confirmed in earlier terms. The two majorities share a
 //! replica, which either acknowledged the write before the claim, and so includes it in its barrier
 //! response, or afterwards, with a digest that doesn't count. No timeout affects this.
@@ -33,11 +36,12 @@ pub struct Claim {
     pub nonce: u64,
 }
 
-/// One uninterrupted period in which this node is a shard's primary.
+/// One uninterrupted period in which this node is the primary of a command's shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Term {
-    /// The shard.
-    pub shard: ShardId,
+    /// The shards.
+    pub shards: Shards,
+    /// A shard whose term has a higher number was lost and won again since.
     number: u32,
 }
 
@@ -46,7 +50,7 @@ pub struct Term {
 pub enum PrimaryRoute {
     /// On this node. Its reply waits for [`Primaries::confirmed`].
     Local(Term),
-    /// On this node, once its election has finished.
+    /// Unknown until an election on this node has finished, or until the shards agree on a node.
     Electing,
     /// On this peer, which is the primary or the next candidate.
     Remote(RegionId),
@@ -95,6 +99,8 @@ struct LastMessage {
 #[derive(Default)]
 pub struct Primaries {
     claims: BTreeMap<ShardId, Claim>,
+    /// The node with the newest claim.
+    last_claimant: Option<RegionId>,
     /// The catalog version of `claims`.
     version: u64,
     digest: u64,
@@ -102,7 +108,8 @@ pub struct Primaries {
     elections: BTreeMap<ShardId, Election>,
     /// The shards whose election replaces an earlier claim.
     takeovers: Shards,
-    terms: BTreeMap<ShardId, Term>,
+    /// The number of each current term.
+    terms: BTreeMap<ShardId, u32>,
     terms_begun: u32,
     /// The shards with a term that are not moving away.
     active: Shards,
@@ -131,6 +138,7 @@ impl Primaries {
         self.digest = words.fold(0, |digest: u64, word| {
             (digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
         });
+        self.last_claimant = claims.values().max_by_key(|it| it.nonce).map(|it| it.node);
         self.version = version;
         self.claims = claims;
     }
@@ -159,21 +167,44 @@ impl Primaries {
         had_dissent && !self.terms.is_empty()
     }
 
-    /// Routes a conditional command, and starts an election if this node is the candidate.
+    /// Routes a conditional command, and starts elections if this node is the candidate. There may be
+    /// several `shards` only if the data is fully replicated.
     pub fn on_command(
+        &mut self,
+        view: PrimaryView<'_>,
+        shards: Shards,
+        out: &mut Vec<PrimaryAction>,
+    ) -> PrimaryRoute {
+        let own = view.members.own();
+        let mut candidates = shards.iter().map(|shard| self.candidate(view, shard));
+        let Some(first) = candidates.next().flatten() else { return PrimaryRoute::Unreachable };
+        if candidates.any(|other| other != Some(first)) {
+            return PrimaryRoute::Electing;
+        }
+        drop(candidates);
+        if first != own {
+            return PrimaryRoute::Remote(first);
+        }
+        let term = Term { shards, number: self.terms_begun };
+        if self.is_current(term) {
+            return PrimaryRoute::Local(term);
+        }
+        // The shards that share a primary are won together, so that a takeover pauses clients once.
+        let is_shared = view.members.copies().is_some() && view.members.is_fully_replicated();
+        for shard in if is_shared { Shards::DATA } else { shards }.iter() {
+            if !self.terms.contains_key(&shard) && self.candidate(view, shard) == Some(own) {
+                self.start_election(view, shard, out);
+            }
+        }
+        PrimaryRoute::Electing
+    }
+
+    fn start_election(
         &mut self,
         view: PrimaryView<'_>,
         shard: ShardId,
         out: &mut Vec<PrimaryAction>,
-    ) -> PrimaryRoute {
-        match self.candidate(view, shard) {
-            None => return PrimaryRoute::Unreachable,
-            Some(peer) if peer != view.members.own() => return PrimaryRoute::Remote(peer),
-            Some(_) => {}
-        }
-        if let Some(term) = self.terms.get(&shard) {
-            return PrimaryRoute::Local(*term);
-        }
+    ) {
         self.elections.entry(shard).or_insert_with(|| {
             let mut until_ms = view.steady_ms;
             if self.claims.contains_key(&shard) {
@@ -182,7 +213,10 @@ impl Primaries {
             }
             Election::Probing { barrier: request_barrier(view.marks, shard, out), until_ms }
         });
-        PrimaryRoute::Electing
+    }
+
+    fn is_current(&self, term: Term) -> bool {
+        term.shards.iter().all(|shard| self.terms.get(&shard).is_some_and(|it| *it <= term.number))
     }
 
     /// The claimant while it is usable, or else the first usable node in order of preference.
@@ -199,11 +233,14 @@ impl Primaries {
         };
         let is_leaving =
             |node| !members.shards_of(node).has(shard) && members.homes_of(shard).all(serves);
-        let claimant = self.claims.get(&shard).map(|claim| claim.node);
-        let mut nodes = claimant.into_iter().chain(members.order_of(shard)).chain(members.all());
-        nodes.find(|&node| {
+        let is_usable = |&node: &RegionId| {
             serves(node) && !is_leaving(node) && (node == members.own() || is_alive(node))
-        })
+        };
+        if members.is_fully_replicated() {
+            return self.last_claimant.into_iter().chain(members.all()).find(is_usable);
+        }
+        let claimant = self.claims.get(&shard).map(|claim| claim.node);
+        claimant.into_iter().chain(members.order_of(shard)).chain(members.all()).find(is_usable)
     }
 
     /// Whether an election is running. Barriers then go to all peers.
@@ -220,7 +257,7 @@ impl Primaries {
                 out.push(PrimaryAction::Resume);
             } else if self.advance(view, shard, &mut election, out) {
                 self.terms_begun += 1;
-                self.terms.insert(shard, Term { shard, number: self.terms_begun });
+                self.terms.insert(shard, self.terms_begun);
                 out.push(PrimaryAction::Resume);
             } else {
                 self.elections.insert(shard, election);
@@ -272,19 +309,17 @@ impl Primaries {
     /// is over: the outcome of its waiting commands is then unknown.
     #[must_use]
     pub fn confirmed(&self, marks: &Watermarks, term: Term) -> Option<Lsn> {
-        self.terms.get(&term.shard).filter(|current| **current == term)?;
+        self.is_current(term).then_some(())?;
         let agrees = |peer| self.peers.get(&peer).is_some_and(|last| last.digest == self.digest);
-        Some(Lsn(marks.quorum_value(
-            majority(marks.replicas()),
-            term.shard.into(),
-            |peer, shard| peer.held(shard).filter(|_| agrees(peer.id)),
-        )))
+        Some(Lsn(marks.quorum_value(majority(marks.replicas()), term.shards, |peer, shard| {
+            peer.held(shard).filter(|_| agrees(peer.id))
+        })))
     }
 
     /// Whether clients that blocked during `term` may still be served here.
     #[must_use]
     pub fn is_active(&self, term: Term) -> bool {
-        self.active.has(term.shard) && self.terms.get(&term.shard) == Some(&term)
+        self.active.includes(term.shards) && self.is_current(term)
     }
 
     /// The shards of which this node is the primary.

@@ -122,9 +122,8 @@ impl Pending {
         dice: &mut Dice,
     ) -> bool {
         let (shards, size) = (region.shard_of(LOCK), usize::from(region.majority()));
-        let shard = shards.iter().next().expect("a key has a shard");
         let is_plain = matches!(operation.action, Action::Push(_)) || defect == Defect::NoPrimary;
-        let term = match region.regions().route_conditional(region.node(), shard) {
+        let term = match region.regions().route_conditional(region.node(), shards) {
             _ if is_plain && region.has(LOCK) => None,
             PrimaryRoute::Local(term) => Some(term).filter(|_| defect != Defect::UnfencedPrimary),
             PrimaryRoute::Electing => return true,

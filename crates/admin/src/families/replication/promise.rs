@@ -185,10 +185,21 @@ fn of_quorums(node: &Node, regions: &Regions) -> Vec<String> {
             "r + w does not exceed the {replicas} replicas: a read on another replica may miss an acknowledged write until it is replicated there"
         )
     });
-    sentences.push(match regions.serializes(node, node.quorums()) {
-true => "P17: conditional commands (SET NX, pops, scripts, WATCH) on keys of one shard have one winner",
-false => "conditional commands (SET NX, pops, scripts) can have several winners, because r and w are not both strict majorities",
-}.into());
+    let outcome = match (
+        regions.serializes(node, node.quorums()),
+        regions.map().is_fully_replicated(),
+    ) {
+        (true, true) => "P17: conditional commands (SET NX, pops, scripts, WATCH) have one winner",
+        (true, false) => {
+            "P17: conditional commands (SET NX, pops, scripts, WATCH) on keys of one shard have one \
+             winner; those that span shards can have several"
+        }
+        (false, _) => {
+            "conditional commands (SET NX, pops, scripts) can have several winners, because r and w \
+             are not both strict majorities"
+        }
+    };
+    sentences.push(outcome.into());
     sentences
 }
 

@@ -79,6 +79,7 @@ impl EventLoop {
         match header.purpose {
             Purpose::Commands if self.worker.serves_peers() => {
                 freshness.peer_generation = Some(role_generation);
+                session.routes().origin = Some(origin.node);
             }
             Purpose::Commands => return Err("it is not the leader".into()),
             Purpose::MessagesFromFollower => {
