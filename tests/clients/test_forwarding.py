@@ -84,12 +84,12 @@ def test_a_pipeline_keeps_its_order_per_key_and_in_its_replies(sharded):
         assert [client.reply()[: len(reply)] for reply in expected] == expected
 
 
-def test_a_forwarded_pop_sees_the_local_push_before_it(tmp_path):
+def test_a_forwarded_pop_keeps_its_place_between_local_commands(tmp_path):
     with deploy("leaderless", tmp_path) as world:
         for node in world.nodes:
             with RawConnection(node.port) as client:
-                send(client, *["RPUSH q x", "LPOP q"] * 20)
-                assert [client.reply() for _ in range(40)] == [b":1\r\n", b"$1\r\nx\r\n"] * 20
+                send(client, *["RPUSH q x", "LPOP q", "LLEN q"] * 100)
+                assert [client.reply() for _ in range(300)] == [b":1\r\n", b"$1\r\nx\r\n", b":0\r\n"] * 100
 
 
 def test_a_pipeline_reaches_other_nodes_while_its_first_command_waits(sharded):

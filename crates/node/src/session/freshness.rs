@@ -251,7 +251,10 @@ impl Session {
 
     /// Takes the request after a command returned `Flow::Forward`.
     pub fn take_forwarded_request(&mut self) -> Option<ForwardedRequest> {
-        self.freshness.as_mut()?.forwarded.take()
+        let freshness = self.freshness.as_mut()?;
+        // An earlier read barrier does not cover what the other node is about to write.
+        freshness.question = 0;
+        freshness.forwarded.take()
     }
 
     /// Takes the flag that asks for a new connection to the leader.
