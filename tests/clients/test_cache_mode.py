@@ -56,13 +56,26 @@ def test_the_flags_set_the_limits(tmp_path):
         assert present(client, "k", 500) == 500
 
 
+def test_a_disabled_command_has_no_memcached_equivalent(tmp_path):
+    config, folder = tmp_path / "hardened.conf", tmp_path / "empty"
+    config.write_text("".join(f'rename-command {name} ""\n' for name in ("FLUSHDB", "KEYS", "GETEX")))
+    folder.mkdir()
+    with memcached(folder, "--", "--config", config) as port:
+        client = Text(port)
+        assert client("ms k 1|x|md k I") == "HD|HD"
+        for request in ("flush_all", "flush_all 1", "lru_crawler metadump all", "touch k 1", "mg new N30"):
+            assert client(request).startswith("SERVER_ERROR ERR unknown command"), request
+        assert client("mg k t v") == "VA 1 t-1 X|x"
+
+
 def test_a_cache_writes_nothing_and_refuses_what_needs_a_log(start_server):
     server = start_server(persistence="no")
     client = server.client()
     # More than the queue of the write-ahead log would take.
     assert all(client.set("k", bytes(4 << 20)) for _ in range(20))
     assert client.rpush("list", *range(5000)) == len(client.lrange("list", 0, -1))
-    for line in ("SAVE", "BGSAVE", "WAITAOF 1 0 0", "REPLICAOF NO ONE", "CONFIG SET appendfsync always"):
+    lines = ("SAVE", "BGSAVE", "SHUTDOWN SAVE", "WAITAOF 1 0 0", "REPLICAOF NO ONE", "CONFIG SET appendfsync always")
+    for line in lines:
         with pytest.raises(redis.ResponseError, match="persistence no"):
             client.execute_command(*line.split())
     with pytest.raises(redis.ResponseError, match="persistence no"):
@@ -73,7 +86,12 @@ def test_a_cache_writes_nothing_and_refuses_what_needs_a_log(start_server):
 
 @pytest.mark.parametrize(
     ("options", "message"),
-    [({"fsync": "always"}, "--fsync needs"), ({"acks": "sync"}, "--acks needs"), ({"memcache": "yes"}, "HOST:PORT")],
+    [
+        ({"fsync": "always"}, "--fsync needs"),
+        ({"acks": "sync"}, "--acks needs"),
+        ({"mode": "leaderless"}, "--mode needs"),
+        ({"memcache": "yes"}, "HOST:PORT"),
+    ],
 )
 def test_wrong_flags_are_refused(tmp_path, options, message):
     words = command_line(free_port(), tmp_path, {"persistence": "no", **options})

@@ -4,10 +4,12 @@ import contextlib
 import os
 import random
 import resource
+import subprocess
 
 import pytest
 import redis
 from clusters import until
+from conftest import command_line, free_port
 from deployments import call, deploy, send, wait_ready
 from raw_resp import RawConnection
 
@@ -59,6 +61,18 @@ def test_5000_clients_share_a_few_links_and_do_not_delay_each_other(tmp_path):
         assert slow.reply() == OK and all(value in slow.reply() for _ in range(64))
         stack.close()
         until(lambda: len(leader.one().client_list()) < 20, "the end of the forwarded sessions")
+
+
+def test_clients_leave_descriptors_for_the_workers_and_the_log(tmp_path):
+    port = free_port()
+    words = ["prlimit", "--nofile=400", *command_line(port, tmp_path, {"threads": 24})]
+    with subprocess.Popen(words, stdout=subprocess.PIPE) as process, contextlib.ExitStack() as stack:
+        stack.callback(process.kill)
+        assert process.stdout.readline().startswith(b"ready")
+        admin = stack.enter_context(RawConnection(port))
+        for _ in range(int(call(admin, "CONFIG GET maxclients").split()[-1]) - 1):
+            assert call(stack.enter_context(RawConnection(port)), "PING") == b"+PONG\r\n"
+        assert call(admin, "SAVE") == OK
 
 
 def test_a_pipeline_keeps_its_order_per_key_and_in_its_replies(sharded):

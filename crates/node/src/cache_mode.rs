@@ -9,10 +9,15 @@ use trefoil_wire::Args;
 use crate::table::Entry;
 
 /// Parameters that would promise durability or replication.
-const PARAMETERS: [&str; 9] = [
+const PARAMETERS: &[&str] = &[
     "fsync",
     "acks",
     "min-replicas-to-write",
+    "mode",
+    "n",
+    "r",
+    "w",
+    "bootstrap-expect",
     "join",
     "replicaof",
     "region",
@@ -49,7 +54,7 @@ const REFUSAL: &str =
 /// Returns a parameter that is set although cache mode cannot honor it.
 #[must_use]
 pub fn conflicting_parameter(settings: &Settings) -> Option<&'static str> {
-    PARAMETERS.into_iter().find(|name| {
+    PARAMETERS.iter().copied().find(|name| {
         trefoil_config::find(name.as_bytes())
             .is_some_and(|it| it.value(settings) != it.default_value())
     })
@@ -70,6 +75,9 @@ fn refuses(entry: &Entry, args: Args<'_>) -> bool {
     if name == "config|set" {
         let mut parameters = args.iter().skip(2).step_by(2).filter_map(trefoil_config::find);
         return parameters.any(|parameter| PARAMETERS.contains(&parameter.name));
+    }
+    if name == "shutdown" {
+        return args.iter().any(|word| word.eq_ignore_ascii_case(b"save"));
     }
     let container = name.split_once('|').map_or(name, |(container, _)| container);
     COMMANDS.contains(&name) || COMMANDS.contains(&container)

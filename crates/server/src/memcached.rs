@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
 
 use crate::options::ServerOptions;
-use crate::{configuration, front, logging, serve, startup};
+use crate::{configuration, front, serve};
 
 /// The flags of `trefoil memcached`, with memcached's names.
 #[derive(Args, Clone, Debug)]
@@ -60,12 +60,10 @@ pub(crate) fn run(options: &MemcachedOptions) -> Result<()> {
         !settings.memcache.persistence.load(Relaxed),
         "`trefoil memcached` never persists; use `trefoil server --memcache ADDR` instead"
     );
-    logging::start(&settings.logging)?;
-    startup::make_room_for_clients(&settings);
-    let serves_resp = settings.port.load(Relaxed) != 0 || settings.tls_port.load(Relaxed) != 0;
-    let bind = if serves_resp { front::bind } else { front::bind_memcache };
-    let listeners = bind(&settings)?;
-    serve::cache::run(settings, listeners)
+    let serves_resp = settings.port.load(Relaxed) != 0
+        || settings.tls_port.load(Relaxed) != 0
+        || settings.is_given("unixsocket");
+    serve::start(settings, if serves_resp { front::bind } else { front::bind_memcache })
 }
 
 impl MemcachedOptions {

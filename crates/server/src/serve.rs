@@ -1,6 +1,6 @@
 //! A running node: recovers, starts the threads, listens, and stops cleanly on a signal.
 
-pub(crate) mod cache;
+mod cache;
 pub(crate) mod data_dir;
 
 use std::io::Write as _;
@@ -50,14 +50,22 @@ const HAND_OVER_POLL: Duration = Duration::from_millis(5);
 /// Runs a node until it is told to stop.
 pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let Some(settings) = crate::configuration::settings(options)? else { return Ok(()) };
+    start(settings, front::bind)
+}
+
+/// Runs a node with the client listeners that `bind` creates.
+pub(crate) fn start(
+    settings: Settings,
+    bind: fn(&Settings) -> Result<Vec<Listener>>,
+) -> Result<()> {
     if supervision::daemonize(&settings.process)? {
         return Ok(());
     }
     crate::logging::start(&settings.logging)?;
     startup::apply_directives(&settings)?;
     configured_location(&settings).context("invalid --backup-to")?;
-    startup::make_room_for_clients(&settings);
-    let listeners = front::bind(&settings)?;
+    startup::make_room_for_clients(&settings, worker_count(&settings));
+    let listeners = bind(&settings)?;
     if !settings.memcache.persistence.load(Ordering::Relaxed) {
         return cache::run(settings, listeners);
     }

@@ -79,11 +79,12 @@ fn found(report: &Report, keys: i64, took: Duration) -> String {
 }
 
 /// Raises the limit of open files so that `maxclients` fit; if it can't be, fewer clients may come.
-pub(crate) fn make_room_for_clients(settings: &Settings) {
+pub(crate) fn make_room_for_clients(settings: &Settings, workers: usize) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let setting = &settings.maxclients;
-    let wanted = setting.load(Relaxed).saturating_add(OWN_FILES);
+    let own_files = OWN_FILES + FILES_PER_WORKER * workers as u64;
+    let wanted = setting.load(Relaxed).saturating_add(own_files);
     let limit = getrlimit(Resource::Nofile);
     let Some(current) = limit.current else { return };
     // As far as we are allowed to, so that CONFIG SET maxclients finds room, too.
@@ -91,14 +92,16 @@ pub(crate) fn make_room_for_clients(settings: &Settings) {
     let limits = Rlimit { current: Some(raised), maximum: limit.maximum };
     let now = if setrlimit(Resource::Nofile, limits).is_ok() { raised } else { current };
     if now < wanted {
-        let fits = now.saturating_sub(OWN_FILES).max(1);
+        let fits = now.saturating_sub(own_files).max(1);
         setting.store(fits, Relaxed);
         tracing::warn!(
             "the open file limit is {now} (`ulimit -n`), so maxclients is {fits} instead of {}",
-            wanted - OWN_FILES
+            wanted - own_files
         );
     }
 }
 
 /// Descriptors that are no clients'.
 const OWN_FILES: u64 = 64;
+/// A worker's poll, waker and timer, and its forwarding links.
+const FILES_PER_WORKER: u64 = 8;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_commands::families::memcached_equivalents;
 use trefoil_config::settings::Directive;
 
 use super::{Entry, HIDDEN, Table};
@@ -39,6 +40,13 @@ impl Table {
             }
             renames.insert(old, None);
             renames.extend((!new.is_empty()).then_some((new, Some(index))));
+        }
+        // Otherwise MC.EXPIREALL would be a way around a disabled FLUSHDB, for example.
+        let changed = renames.iter().filter(|(name, index)| **index != self.position(name));
+        let equivalents: Vec<_> =
+            changed.flat_map(|(name, _)| memcached_equivalents(name)).collect();
+        for name in equivalents {
+            renames.entry(name.as_bytes().to_vec()).or_insert(None);
         }
         for slot in self.slots.iter() {
             let entry = self.entries.get(usize::from(slot.load(Relaxed)));

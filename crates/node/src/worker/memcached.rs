@@ -30,15 +30,14 @@ impl Worker {
         hash: Option<KeyHash>,
         out: &mut ReplyBuf,
     ) -> Ran {
-        let claim = TABLE.find(b"mc.claim").expect("MC.CLAIM is in the table");
-        let last = args.len() - 1;
-        if session.login.allows(claim, args) || args.get(last) != b"W" {
-            return self.run(
-                session,
-                args,
-                &Prepared { entry: Some(claim), hash, db: session.db },
-                out,
-            );
+        // `rename-command` may have disabled it.
+        let (claim, last) = (TABLE.find(b"mc.claim"), args.len() - 1);
+        let needs_write = args.get(last) != b"W";
+        if needs_write && claim.is_none() {
+            return self.reject(session, "ERR unknown command 'mc.claim'", out);
+        }
+        if needs_write || claim.is_some_and(|it| session.login.allows(it, args)) {
+            return self.run(session, args, &Prepared { entry: claim, hash, db: session.db }, out);
         }
         // A user who may only read still gets a stale item. The inert flag L replaces W.
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
