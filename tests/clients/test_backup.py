@@ -210,7 +210,10 @@ def test_verify_names_each_bad_file_and_restore_leaves_nothing_behind(tmp_path, 
         for content, problem in [(good[:-1] + bytes([good[-1] ^ 1]), "damaged"), (good[:-5], "truncated")]:
             path.write_bytes(content)
             assert f"{name} is {problem}" in refusal("verify", "--from", store)
-        if path.name != "head":
+        if path.name == "head":
+            path.unlink()
+            assert f"{name} is missing" in backup("verify", "--from", store)
+        else:
             assert f"{name} is truncated" in refusal("restore", "--from", store, "--data-dir", tmp_path / "new")
             path.unlink()
             assert f"{name} is missing" in refusal("verify", "--from", store)
@@ -302,6 +305,19 @@ def test_an_outage_alerts_and_keeps_log_up_to_the_limit(tmp_path, store, node, l
         assert copy.ask("DBSIZE") == 22
 
 
+def test_a_location_that_was_emptied_gets_a_new_base_backup(tmp_path, store, node):
+    server = node(**archiving(store))
+    server.ask("SET", "before", 1)
+    archived(server)
+    with server.frozen():
+        store.rename(tmp_path / "unmounted")
+    until(lambda: server.info("persistence")["backup_gaps"] == 1, "a reported gap")
+    server.ask("SET", "after", 1)
+    archived(server)
+    with restored(tmp_path, store) as copy:
+        assert copy.ask("MGET", "before", "after") == [b"1", b"1"]
+
+
 def test_mistakes_are_refused(tmp_path, store, node):
     server = node()
     server.ask("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-@admin")
@@ -309,6 +325,7 @@ def test_mistakes_are_refused(tmp_path, store, node):
     assert "NOPERM" in refusal(*create, store, "--user", "app", "--password", "secret")
     assert "there are no backups" in refusal("list", "--from", store)
     assert "s3://" in refusal(*create, "ftp://127.0.0.1/backups")
+    assert "two slashes" in refusal(*create, "s3:/bucket")
     backup(*create, store)
     assert "another cluster" in refusal("create", "-p", node().port, "--to", store)
 
@@ -316,7 +333,7 @@ def test_mistakes_are_refused(tmp_path, store, node):
     assert "expected a time" in refusal(*restore, "--time", "2030-01-31 14:05")
     assert "not in the archive" in refusal(*restore, "--position", 999)
     assert "no complete base backup" in refusal(*restore, "--backup", "../x")
-    assert "single-leader" in refusal(*restore, "--region", "a", "--regions", "a=127.0.0.1:1,b=127.0.0.1:2")
+    assert "not listed" in refusal(*restore, "--region", "c", "--regions", "a=127.0.0.1:1,b=127.0.0.1:2")
     precious.parent.mkdir()
     precious.touch()
     assert "not empty" in refusal(*restore)

@@ -18,6 +18,8 @@ pub struct Report {
     pub bytes: u64,
     /// One sentence for each bad file.
     pub problems: BTreeSet<String>,
+    /// Missing head markers. A restore needs none, but without one a lost last segment goes unnoticed.
+    pub missing_heads: Vec<String>,
 }
 
 /// Verifies all base backups that have a manifest, and all archived segments.
@@ -55,6 +57,9 @@ impl Verifier<'_> {
     /// Each segment names the previous one and the head names the last, which reveals missing files.
     fn check_log(&mut self, stream: &str, segments: &[Segment]) -> Result<()> {
         let head = self.note(self.location.read_marker(&layout::head(stream), Segment::parse))?;
+        if head == Some(None) && !segments.is_empty() {
+            self.report.missing_heads.push(layout::head(stream));
+        }
         let mut expected = Vec::from_iter(head.flatten());
         let names: Vec<String> = segments.iter().map(|segment| segment.path(stream)).collect();
         self.check_files(&names, &mut |index, content| {

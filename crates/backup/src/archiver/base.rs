@@ -12,6 +12,7 @@ use super::Context;
 use crate::create::Backup;
 use crate::error::{Error, Result};
 use crate::inventory::Inventory;
+use crate::layout;
 use crate::point::now_ms;
 use crate::prune::{Pruning, Scope};
 
@@ -20,8 +21,8 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
 /// The newest base backup of this history.
-#[derive(Clone, Copy)]
 pub(super) struct LastBase {
+    pub(super) id: String,
     pub(super) started_ms: u64,
     pub(super) end: Lsn,
 }
@@ -41,6 +42,17 @@ impl Schedule {
         Schedule { context, last, running: None, not_before: Instant::now(), retry: RETRY_MIN }
     }
 
+    /// Whether the newest base backup is gone: it was pruned, or the location was emptied or unmounted.
+    pub(super) fn has_lost_base(&self) -> Result<bool> {
+        let Some(base) = self.last.as_ref().filter(|_| self.running.is_none()) else {
+            return Ok(false);
+        };
+        match self.context.location.read(&layout::manifest(&base.id)) {
+            Err(error @ Error::Access { .. }) => Err(error),
+            manifest => Ok(manifest.is_err()),
+        }
+    }
+
     /// Starts a backup if the last one is too old, or ends before `unbroken_since`.
     pub(super) fn poll(&mut self, unbroken_since: Lsn) {
         if let Some(finished) = self.running.take_if(|thread| thread.is_finished()) {
@@ -53,10 +65,10 @@ impl Schedule {
             }
         }
         let replica = &self.context.replica;
-        let usable = self.last.filter(|base| base.end >= unbroken_since);
+        let usable = self.last.as_ref().filter(|base| base.end >= unbroken_since);
         replica.backup.update_archive(|status| {
             status.is_restorable = usable.is_some();
-            status.base_ms = self.last.map(|base| base.started_ms);
+            status.base_ms = self.last.as_ref().map(|base| base.started_ms);
         });
         let interval_ms = replica.settings.backup.interval_s.load(Relaxed) * 1_000;
         let is_due =
@@ -97,7 +109,7 @@ fn take(context: &Context) -> Result<LastBase> {
     replica.backup.update_archive(|status| {
         status.newest_write_ms = status.newest_write_ms.max(Some(end.hlc.millis()));
     });
-    Ok(LastBase { started_ms: manifest.started_ms, end: end.position.lsn })
+    Ok(LastBase { id: manifest.id, started_ms: manifest.started_ms, end: end.position.lsn })
 }
 
 fn prune(context: &Context) -> Result<()> {

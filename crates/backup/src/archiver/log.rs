@@ -63,7 +63,11 @@ impl Shipper {
             is_head_stale: false,
             reader: None,
         };
-        let base = base.map(|it| LastBase { started_ms: it.backup.started_ms, end: it.end().lsn });
+        let base = base.map(|it| LastBase {
+            id: it.backup.id.clone(),
+            started_ms: it.backup.started_ms,
+            end: it.end().lsn,
+        });
         Ok((shipper, base))
     }
 

@@ -157,14 +157,23 @@ impl Worker {
     }
 
     fn lead(&mut self) -> Result<()> {
-        let (shipper, _) = match &mut self.leading {
-            Some(leading) => leading,
-            vacant => {
-                let (shipper, base) = log::Shipper::resume(&self.context)?;
-                vacant.insert((shipper, base::Schedule::new(&self.context, base)))
-            }
-        };
-        shipper.ship()
+        if let Some((shipper, schedule)) = &mut self.leading
+            && !schedule.has_lost_base()?
+        {
+            return shipper.ship();
+        }
+        let (shipper, base) = log::Shipper::resume(&self.context)?;
+        if self.leading.is_some() && base.is_none() {
+            tracing::error!(
+                "the base backup has disappeared from {}; taking a new one",
+                self.context.location
+            );
+            self.context.replica.backup.update_archive(|status| {
+                status.gaps += 1;
+                status.is_restorable = false;
+            });
+        }
+        self.leading.insert((shipper, base::Schedule::new(&self.context, base))).0.ship()
     }
 
     fn follow(&self) -> Result<()> {

@@ -45,6 +45,10 @@ impl Location {
     /// The URL or the settings are invalid.
     pub fn open(text: &str) -> Result<Location> {
         let backend = match text.split_once("://") {
+            // A mistyped URL must not put the backups on the local disk.
+            None if ["s3:", "gs:", "az:", "azure:"].iter().any(|it| text.starts_with(it)) => {
+                Err(io::Error::other("a URL needs two slashes, as in s3://BUCKET/PREFIX"))
+            }
             None => folder::open(text),
             Some(("file", path)) => folder::open(path),
             Some((scheme, path)) => cloud::open(scheme, path),

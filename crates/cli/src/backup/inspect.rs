@@ -95,6 +95,9 @@ pub(super) fn verify(archive: &Archive) -> Result<()> {
             "base/{id}/manifest is missing: that backup is still running or was interrupted"
         ));
     }
+    for head in &report.missing_heads {
+        say(&format!("{head} is missing: the end of that log cannot be checked"));
+    }
     if !report.problems.is_empty() {
         bail!("bad files in {location}: {}. Take a new base backup", report.problems.len());
     }
