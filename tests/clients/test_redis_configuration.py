@@ -122,6 +122,7 @@ def test_users(node):
     digest = hashlib.sha256(b"pw").hexdigest()
     client = node.start(f"user default off\nuser app on #{digest} ~app:* +@all", username="app", password="pw")
     assert client.set("app:1", 1)
+    assert "do not protect the peer port" in node.log()
     with pytest.raises(redis.exceptions.NoPermissionError):
         client.get("other")
     with pytest.raises(redis.AuthenticationError):
@@ -169,6 +170,8 @@ def test_a_unix_socket_can_replace_the_port(node):
         assert path.stat().st_mode & 0o777 == 0o770
         assert client.set("k", "v" * 1_000_000) and len(client.get("k")) == 1_000_000
         assert "U" in client.client_info()["flags"]
+        assert client.config_get("peer") == {"peer": "off"}
+        subprocess.run(["redis-cli", "-s", path, "--rdb", node.folder / "copy.rdb"], check=True, timeout=60)
         assert "in use" in Configured(node.folder).run(None).stderr
         node.process.kill()
     node.start(None)

@@ -1,5 +1,6 @@
 """RDB and AOF files that real servers wrote: at a first start, and through import and export."""
 
+import os
 import re
 import shutil
 import time
@@ -36,8 +37,8 @@ def start(data):
         node.kill()
 
 
-def refusal(data):
-    ran = trefoil(*command_line(free_port(), data, {"peer": "off"})[1:])
+def refusal(data, **options):
+    ran = trefoil(*command_line(free_port(), data, {"peer": "off", **options})[1:])
     assert ran.returncode == 1
     return ran.stderr
 
@@ -125,13 +126,25 @@ def test_a_torn_aof_needs_permission_and_an_interrupted_load_restarts(data, star
     assert start().ask("GET", "n") == b"3"
 
 
+def test_a_first_start_hides_no_data(start_redis, data, start):
+    source = start_redis()
+    source.one(db=5).set("current", 1)
+    shutil.copy(saved(source), data)
+    (data / "appendonly.aof").write_bytes(b"*2\r\n$4\r\nINCR\r\n$8\r\noutdated\r\n")
+    os.utime(data / "appendonly.aof", (0, time.time() - 86400))
+    assert "newer than the AOF" in refusal(data)
+    assert "database 5 has keys" in refusal(data, appendonly="no", databases=2)
+    assert list(start().info("keyspace")) == ["db5"]
+
+
 def test_unsupported_keys_are_named_or_skipped(start_redis, data, start):
     source = start_redis("redis8", databases=20)
     source.ask("VADD", "vectors", "VALUES", 2, 1, 2, "element")
     source.one(db=1).execute_command("ARSET", "array", 5, "x", 77, 1.5, "a" * 50)
     source.one(db=19).set("far", 1)
     source.ask("XADD", "s", "1-1", "a", "b")
-    for line in ["XADD s IDMP p i * a b", "XGROUP CREATE s g 0", "XCLAIM s g c 0 1-1 FORCE", "XNACK s g FAIL IDS 1 1-1"]:
+    lines = ["XADD s IDMP p i * a b", "XGROUP CREATE s g 0", "XCLAIM s g c 0 1-1 FORCE", "XNACK s g FAIL IDS 1 1-1"]
+    for line in lines:
         source.one(protocol=2).execute_command(*line.split())
     source.ask("SET", "expired", 1, "PX", 200)
     shutil.copy(saved(source), data)

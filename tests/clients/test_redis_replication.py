@@ -1,6 +1,7 @@
 """Live replication from and to real Redis and Valkey servers, and the migration guide."""
 
 import contextlib
+import socket
 import subprocess
 from pathlib import Path
 
@@ -87,6 +88,7 @@ def test_redis_in_and_out_across_a_crash(kind, diskless, start_redis, node):
     if kind == "redis8":
         for line in ["SET fresh 1 IFNE 2", "XADD events KEEPREF IDMP p i MAXLEN 5 * idmp b", "DELEX fresh IFEQ 9"]:
             source.ask(*line.split())
+        assert source.ask("DELEX", "fresh") == 1
     assert_same_data(source, middle, back)
     assert syncs(source) == [1, 1]
 
@@ -110,6 +112,9 @@ def test_only_the_source_changes_keys_until_the_cutover(start_redis, node):
         until(lambda: target.ask("GET", "lease") is None, "a hidden key")
         for read in ("TTL", "EXISTS", "TYPE", "DUMP", "TOUCH", "STRLEN", "SORT_RO", "PFCOUNT", "WATCH", "XLEN"):
             target.ask(read, "lease")
+        target.ask("CONFIG", "SET", "replica-serve-stale-data", "no")
+        with pytest.raises(redis.ResponseError, match="replica-serve-stale-data"):
+            target.ask("GET", "lease")
         link.mend()
         until(lambda: target.ask("GET", "lease") == b"1", "a key that was kept")
         target.lead()
@@ -206,6 +211,12 @@ def test_both_directions_with_passwords_and_mutual_tls(start_redis, node, tmp_pa
     back = start_redis("redis7", masterauth="second", **tls)
     back.ask("REPLICAOF", "127.0.0.1", middle.options["tls_port"])
     assert_same_data(source, middle, back)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(20)
+        node(masterauth="secret", replicaof=f"127.0.0.1 {listener.getsockname()[1]}", **tls)
+        with listener.accept()[0] as first:
+            assert first.recv(2, socket.MSG_WAITALL) == b"\x16\x03", "a TLS handshake, not AUTH in plaintext"
 
 
 def test_redis_cli_gets_a_point_in_time_rdb(start_redis, node, tmp_path):

@@ -7,6 +7,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::RwLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
@@ -30,18 +31,38 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Enough to keep parsing while the log syncs a full segment.
 const QUEUED_BATCHES_MAX: usize = 32;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// A server that shuts down writes its RDB a little after its AOF.
+const AOF_LAG_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the AOF manifest, AOF or RDB in `dir`, in that order of preference.
 #[must_use]
 pub fn find(settings: &Settings, dir: &Path) -> Option<PathBuf> {
     let names = &settings.migration;
-    let named = |name| PathBuf::from(OsStr::from_bytes(&parameters::text(name)));
     let manifest = named(&names.appenddirname)
         .join(named(&names.appendfilename).with_added_extension("manifest"));
     let aof = [manifest, named(&names.appendfilename)]
         .into_iter()
         .filter(|_| !settings.process.appendonly_off.load(Relaxed));
     aof.chain([named(&names.dbfilename)]).map(|name| dir.join(name)).find(|path| path.is_file())
+}
+
+fn named(setting: &RwLock<Vec<u8>>) -> PathBuf {
+    OsStr::from_bytes(&parameters::text(setting)).into()
+}
+
+/// Redis leaves its AOF behind when `appendonly` is turned off. That AOF must not hide a current RDB.
+fn check_not_outdated(dataset: &Dataset, settings: &Settings, dir: &Path) -> io::Result<()> {
+    let rdb = dir.join(named(&settings.migration.dbfilename));
+    let lag = || rdb.metadata().ok()?.modified().ok()?.duration_since(dataset.modified()?).ok();
+    match lag().filter(|lag| *lag > AOF_LAG_MAX && !settings.is_given("appendonly")) {
+        Some(lag) => Err(io::Error::other(format!(
+            "{} is {} minutes newer than the AOF; pass --appendonly no to load the RDB, or \
+             --appendonly yes to load the AOF",
+            rdb.display(),
+            lag.as_secs() / 60
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Deletes the log of a load that did not finish, if there was one.
@@ -68,6 +89,7 @@ pub fn load(
     loaded: &mut Loaded<FsDisk>,
 ) -> io::Result<()> {
     let mut dataset = Dataset::open(path).map_err(io::Error::other)?;
+    check_not_outdated(&dataset, settings, disk.dir())?;
     dataset.allows_torn_tail = settings.is_given("aof-load-truncated")
         && settings.migration.aof_load_truncated.load(Relaxed);
     tracing::info!("loading {} ({} bytes)", path.display(), dataset.bytes());

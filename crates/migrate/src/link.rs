@@ -24,6 +24,9 @@ pub struct Link {
     pub(crate) window: Window<Box<dyn Stream>>,
     pub(crate) received_at: Instant,
     pub(crate) sent_at: Instant,
+    /// The time spent waiting since the last input. Time spent on work, such as loading an RDB,
+    /// does not count: the peer may be silent until that work is acknowledged.
+    waited: Duration,
 }
 
 impl Link {
@@ -31,8 +34,8 @@ impl Link {
     pub fn new(socket: TcpStream, stream: Box<dyn Stream>) -> io::Result<Link> {
         socket.set_nonblocking(false)?;
         socket.set_write_timeout(Some(TIMEOUT))?;
-        let now = Instant::now();
-        Ok(Link { socket, window: Window::new(stream), received_at: now, sent_at: now })
+        let (now, window) = (Instant::now(), Window::new(stream));
+        Ok(Link { socket, window, received_at: now, sent_at: now, waited: Duration::ZERO })
     }
 
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -52,18 +55,35 @@ impl Link {
         if self.sent_at.elapsed() < HEARTBEAT { Ok(()) } else { self.send(b"\n") }
     }
 
-    /// Waits up to `wait` for more input. Fails if the peer has been silent for `timeout`.
+    /// Waits up to `wait` for more input. Fails once such waits add up to `timeout`.
     pub(crate) fn receive(&mut self, wait: Duration, timeout: Duration) -> io::Result<()> {
         self.socket.set_read_timeout(Some(wait))?;
+        let begun = Instant::now();
         match self.window.read() {
-            Ok(true) => self.received_at = Instant::now(),
+            Ok(true) => (self.received_at, self.waited) = (Instant::now(), Duration::ZERO),
             Ok(false) => return Err(io::Error::other("the connection was closed")),
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-            Err(_) if self.received_at.elapsed() >= timeout => {
-                return Err(ErrorKind::TimedOut.into());
-            }
-            Err(_) => {}
+            Err(_) => self.waited += begun.elapsed(),
         }
-        Ok(())
+        if self.waited < timeout { Ok(()) } else { Err(ErrorKind::TimedOut.into()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn only_waiting_counts_towards_the_timeout() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(silent.local_addr().unwrap()).unwrap();
+        let mut link = Link::new(socket.try_clone().unwrap(), Box::new(socket)).unwrap();
+        let wait = Duration::from_millis(1);
+        link.received_at -= 2 * TIMEOUT;
+        link.receive(wait, TIMEOUT).unwrap();
+        let error = (0..100).find_map(|_| link.receive(wait, 20 * wait).err());
+        assert_eq!(error.unwrap().kind(), ErrorKind::TimedOut);
     }
 }

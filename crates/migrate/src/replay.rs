@@ -182,8 +182,12 @@ pub(crate) fn is_keyless(command: &Command) -> bool {
 /// Returns the data command or subcommand that `command` calls with a valid number of arguments.
 pub(crate) fn handler(command: &Command) -> Option<Handler> {
     let name = command.arg(0)?.to_ascii_lowercase();
-    let mut found =
-        *HANDLERS.get(if name == b"restore-asking" { &b"restore"[..] } else { &name[..] })?;
+    let mut found = *HANDLERS.get(match &name[..] {
+        b"restore-asking" => &b"restore"[..],
+        // Redis 8 rewrites only the conditional forms to DEL.
+        b"delex" if command.spans.len() == 2 => b"del",
+        name => name,
+    })?;
     if !found.subcommands.is_empty() {
         found = found.subcommands.iter().find(|sub| command.is(1, sub.spec.name))?;
     }

@@ -31,8 +31,11 @@ pub(crate) fn lead(
 ) -> Result<()> {
     let can_load = loaded.report.cause == EpochCause::FirstStart && keyspace.standing().is_none();
     match first_start::find(settings, disk.dir()).filter(|_| can_load) {
-        Some(path) => first_start::load(&path, settings, disk, keyspace, loaded)
-            .context("cannot load the Redis data; nothing was kept"),
+        Some(path) => {
+            first_start::load(&path, settings, disk, keyspace, loaded)
+                .context("cannot load the Redis data; nothing was kept")?;
+            crate::startup::check_databases(settings, keyspace)
+        }
         None => Ok(loaded.lead()?),
     }
 }
@@ -43,8 +46,8 @@ pub(crate) fn warn_if_ignored(settings: &Settings, disk: &FsDisk, loaded: &Loade
         && let Some(path) = first_start::find(settings, disk.dir())
     {
         tracing::warn!(
-            "no data was loaded from {}: only a standalone or founding single-leader node does that, \
-             at its first start; otherwise use trefoil import",
+            "no data was loaded from {}: only a single-leader node without --join or replicaof \
+             does that, at its first start; otherwise use trefoil import",
             path.display()
         );
     }
@@ -95,7 +98,7 @@ pub(crate) fn serve(
     let (node, mut login) = (Arc::clone(node), session.login);
     let client = Client {
         id: session.address.id,
-        ip: socket.peer_addr()?.ip(),
+        ip: session.record.peer.ip(),
         link: Link::new(socket, Box::new(Blocking(transport)))?,
         handshake: *handshake,
         is_authorized: Box::new(move || login.refresh(&node)),

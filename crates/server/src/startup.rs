@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Error, Result, bail};
 use tracing::{info, warn};
 use trefoil_config::settings::Settings;
+use trefoil_config::{get, put};
 use trefoil_log::EpochCause;
 use trefoil_node::node::Node;
 use trefoil_node::table::TABLE;
@@ -16,15 +17,40 @@ use trefoil_replica::recovery::Report;
 use trefoil_store::Keyspace;
 use trefoil_store::record::codec::TABLES;
 
-/// Logs the directives that are ignored, and renames commands.
+/// Logs the directives that are ignored, and applies those that restrict access.
 pub(crate) fn apply_directives(settings: &Settings) -> Result<()> {
     let notice = settings.process.notice.read().unwrap_or_else(PoisonError::into_inner);
     if !notice.is_empty() {
         info!("these directives have no effect: {notice}");
     }
+    restrict_peer_port(settings)?;
     TABLE
         .rename(&settings.process.renames.read().unwrap_or_else(PoisonError::into_inner))
         .map_err(Error::msg)
+}
+
+/// Without a secret or TLS, any local process can copy the data through the peer port. A node that
+/// clients reach only through a Unix socket does not open it by default; one with passwords warns.
+fn restrict_peer_port(settings: &Settings) -> Result<()> {
+    let value = |name: &str| get(settings, name.as_bytes()).pop().unwrap_or_default().1;
+    let is_set = |name: &str| !value(name).is_empty();
+    let is_off = !is_set("peer") || value("peer").eq_ignore_ascii_case(b"off");
+    if is_off || is_set("peer-secret") || is_set("peer-tls-cert-file") {
+        return Ok(());
+    }
+    let has_tcp = settings.port.load(Relaxed) != 0 || settings.tls_port.load(Relaxed) != 0;
+    if !has_tcp && is_set("unixsocket") && !settings.is_given("peer") {
+        return Ok(put(settings, &[(b"peer", b"off")])?);
+    }
+    let users = settings.process.users.read().unwrap_or_else(PoisonError::into_inner);
+    let has_logins = is_set("requirepass") || is_set("aclfile") || !users.is_empty();
+    if has_logins && settings.memcache.persistence.load(Relaxed) {
+        warn!(
+            "client passwords do not protect the peer port, so any process on this host can \
+             replicate the data; set peer-secret, or `peer off` on a single node"
+        );
+    }
+    Ok(())
 }
 
 /// Refuses a `databases` value that would hide stored keys.

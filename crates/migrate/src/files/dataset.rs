@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use trefoil_wire::resp::{Limits, Parsed, Parser};
 
@@ -49,6 +50,11 @@ impl Dataset {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.len).sum()
+    }
+
+    /// The time of the last change to any of the files.
+    pub(crate) fn modified(&self) -> Option<SystemTime> {
+        self.parts.iter().filter_map(|part| part.file.metadata().ok()?.modified().ok()).max()
     }
 
     /// Passes each event to `visit`, with the number of bytes before it.

@@ -39,7 +39,6 @@ impl Feed<'_> {
         let replica = &*self.context.replica;
         let mut unacknowledged = VecDeque::from([(offset, self.tail.position())]);
         let (mut pinged_at, mut read_bytes) = (Instant::now(), replica.log.bytes_logged());
-        self.client.link.received_at = pinged_at;
         // The replica reads nothing while it loads the RDB.
         while self.client.handshake.is_psync() && !unacknowledged.is_empty() {
             self.receive(&mut unacknowledged, read_bytes)?;

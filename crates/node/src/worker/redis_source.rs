@@ -1,9 +1,12 @@
 //! Admission while the cluster follows a Redis server: clients only read, and no key expires by itself.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_commands::Flags;
+use trefoil_replica::redis_links::LinkPhase;
 use trefoil_wire::resp::ReplyBuf;
 
-use super::role::READONLY;
+use super::role::{READONLY, STALE};
 use super::{Flow, Ran, Worker};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
@@ -29,12 +32,13 @@ impl Worker {
         }
         let queue = session.queue().filter(|_| entry.spec.name == "exec");
         let flags = queue.map_or(entry.spec.flags, |queue| queue.flags());
+        let reads = flags.has(Flags::READONLY) || entry.runs_script();
         let text = if flags.has(Flags::WRITE) && self.node.replication.is_leading() {
             READONLY
-        } else if self.node.is_loading_from_redis()
-            && (flags.has(Flags::READONLY) || entry.runs_script())
-        {
+        } else if reads && self.node.is_loading_from_redis() {
             LOADING
+        } else if reads && self.refuses_stale_redis_data() {
+            STALE
         } else {
             return None;
         };
@@ -42,5 +46,12 @@ impl Worker {
             return Some(Ran::independent(Flow::Retry));
         }
         Some(self.turn_down_or_abort(session, entry, text, out))
+    }
+
+    /// Only the node that runs the link knows whether it is up.
+    fn refuses_stale_redis_data(&self) -> bool {
+        !self.node.settings.replication.serve_stale_data.load(Relaxed)
+            && self.node.redis.status().phase != LinkPhase::Streaming
+            && self.node.own_redis_source().is_some()
     }
 }

@@ -40,7 +40,7 @@ const RECOVERING: &str = "LOADING this leader did not shut down cleanly and is c
 const DEPOSED: &str =
     "MASTERDOWN this node was replaced as leader; point it at the new leader with REPLICAOF";
 const NO_LEADER: &str = "MASTERDOWN this follower does not know its leader yet; nothing was done";
-const STALE: &str =
+pub(super) const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 pub(super) const READONLY: &str = "READONLY You can't write against a read only replica.";
 /// For sessions that have seen what is no part of the history.

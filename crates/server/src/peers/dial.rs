@@ -5,6 +5,7 @@
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,6 +23,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// For all that is asked and answered at the door for clients.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const LINE_BYTES_MAX: usize = 4_096;
+const ONLY_REDIS_OVER_TLS: &str = "waiting for a Redis server to answer over TLS; to follow a Trefoil \
+     leader, turn tls-replication off and set peer-tls-cert-file";
 
 /// Makes connections for the peers thread.
 #[derive(Clone)]
@@ -50,6 +53,10 @@ impl Dialler {
 
     fn connect(&self, leader: &LeaderAddress) -> Result<TcpStream, String> {
         let LeaderAddress { host, port, door } = leader;
+        // The lookup would send masterauth in plaintext. The Redis link probes the target over TLS.
+        if *door == PortKind::Clients && self.node.settings.migration.tls.load(Relaxed) {
+            return Err(ONLY_REDIS_OVER_TLS.into());
+        }
         let stream = connect(host, *port)?;
         let stream = match door {
             PortKind::Peers => stream,
