@@ -56,6 +56,12 @@ const SLAVEOF: Command<NodeHandler> = Command::new(
 pub(super) const MANAGED: CommandError =
     CommandError::Other("ERR roles are assigned by the cluster; use FAILOVER to change the leader");
 
+/// Following another node would replace the writes that the member has acknowledged.
+const LIVE_MEMBER: CommandError = CommandError::Other(
+    "ERR a member of a multi-leader or leaderless cluster cannot follow another Trefoil node; see \
+     `trefoil cluster remove`",
+);
+
 fn refuse_if_managed(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     if call.worker.node.control_plane.is_managed() {
         call.session.waiting = None;
@@ -78,6 +84,9 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(flow);
     }
     refuse_if_managed(call)?;
+    if call.worker.node.regions.as_ref().is_some_and(|regions| regions.map().is_live()) {
+        return Err(LIVE_MEMBER);
+    }
     let follows = |replication: &Replication| {
         // A leader that can't be followed is asked anew: then our own history may be given up.
         let leads_us = |link: LeaderLink| {

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::Lsn;
 use trefoil_commands::{Call, CommandError, DataHandler, Flags, Hold};
 use trefoil_config::event_classes;
+use trefoil_replica::multi_leader;
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::record::LogBatch;
 use trefoil_store::txn::Txn;
@@ -91,6 +92,10 @@ impl Worker {
             session.reset_transaction();
             return Err(BROKEN);
         }
+        if let Some(reason) = self.refusal_in_region(queue) {
+            session.reset_transaction();
+            return Err(aborted(reason));
+        }
         let denies_oom = queue.flags().has(Flags::DENYOOM);
         let may_write = queue.flags().has_any(Flags::WRITE | Flags::MAY_REPLICATE);
         if may_write && self.node.held(self.writer.now_ms).is_some() {
@@ -140,6 +145,13 @@ impl Worker {
             self.leave_exclusive();
         }
         Ok(ran)
+    }
+
+    /// Repeats the check that admitted each command, because the member may have begun to leave or
+    /// been fenced since then. Its writes would be acknowledged but never replicated.
+    fn refusal_in_region(&self, queue: &Queue) -> Option<&'static str> {
+        let regions = self.node.regions.as_ref()?;
+        queue.calls().find_map(|call| multi_leader::refusal(&self.node, regions, &call.entry.spec))
     }
 
     /// Whether there is memory for a write, after evicting what the policy allows.

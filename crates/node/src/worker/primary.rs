@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use trefoil_clock::Shards;
 use trefoil_commands::Flags;
+use trefoil_config::region_map::Participation;
 use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::multi_leader;
 use trefoil_replica::regions::Regions;
 use trefoil_replication::leaderless::PrimaryRoute;
 use trefoil_wire::Args;
@@ -178,11 +180,16 @@ impl Worker {
         self.turn_down_or_abort(session, entry, text, out)
     }
 
-    /// After a step-down, sends the clients that are blocked here to the new primary.
+    /// After a step-down, sends the clients that are blocked here to the new primary. On a member
+    /// that is leaving, ends their wait.
     pub(super) fn reroute_blocked_clients(&mut self) {
         let Some(regions) = &self.node.regions else { return };
         let step_downs = regions.quorum_core().primaries.step_downs();
-        if std::mem::replace(&mut self.step_downs, step_downs) != step_downs {
+        let is_leaving = matches!(
+            regions.map().participation(),
+            Participation::Leaving | Participation::Removed
+        );
+        if std::mem::replace(&mut self.step_downs, step_downs) != step_downs || is_leaving {
             self.node
                 .waiters
                 .all()
@@ -204,13 +211,13 @@ fn fenced_shards(regions: &Regions, session: &Session, entry: &Entry, args: Args
     }
 }
 
-/// Makes a blocked client run its command again if its term is over. Serving it would remove an
-/// element whose reply could never be confirmed.
+/// Makes a blocked client run its command again if its term is over or this member now refuses the
+/// command. Serving it would remove an element without the other replicas ever confirming that.
 pub(super) fn withdraw_if_deposed(node: &Node, waiter: &Waiter) {
-    if let Some((regions, term)) = node.regions.as_ref().zip(waiter.term)
-        && !regions.quorum_core().primaries.is_active(term)
-        && waiter.claim(State::Withdrawn)
-    {
+    let Some(regions) = &node.regions else { return };
+    let is_deposed = waiter.term.is_some_and(|it| !regions.quorum_core().primaries.is_active(it));
+    let is_refused = multi_leader::refusal(node, regions, &waiter.request.entry.spec).is_some();
+    if (is_deposed || is_refused) && waiter.claim(State::Withdrawn) {
         node.post.post(waiter.address.worker, Mail::Resume(waiter.address));
     }
 }
