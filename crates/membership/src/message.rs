@@ -96,6 +96,12 @@ pub(crate) struct Proposal {
 }
 
 impl Message {
+    /// Whether any node may receive this message, and not only the one that it is meant for.
+    #[must_use]
+    pub fn is_for_any_node(&self) -> bool {
+        matches!(self, Message::Peer(Envelope { body: Body::Addresses(_), .. }))
+    }
+
     /// The bytes to send.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

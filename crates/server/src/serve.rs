@@ -96,7 +96,7 @@ pub(crate) fn start(
     let admitted = admit(&settings, &disk, &mut manifest, &doors.peers, &addresses)?;
     let mut control = ControlPlace::open(&settings, &disk, &doors.peers, addresses)?;
     if let Some(admitted) = &admitted {
-        control.set_region_seeds(admitted.region_seeds(identity.node));
+        control.set_region(admitted.cluster(), admitted.region_seeds(identity.node));
     }
     let managed = control.is_managed();
     let place = peers::start::role(&settings, &disk, managed)?;

@@ -14,6 +14,8 @@ pub struct Region {
     pub id: u32,
     /// The parameter `n`. None: every region stores every key.
     pub replication_factor: Option<usize>,
+    /// The cluster whose member table assigned `id`. None: a static list did.
+    pub member_table: Option<ClusterId>,
 }
 
 /// Times and bounds.

@@ -3,7 +3,8 @@
 //! Such a node founds a new cluster of one, while the old members keep sending to its address. It
 //! answers them with the age of its data directory. A member then orders it to rejoin, unless the
 //! directory is older than the lost member's last start: that is an unrelated node on a reused
-//! address, and its data is left alone.
+//! address, and its data is left alone. A node with live membership never rejoins this way, because
+//! only the member table can assign it to a region.
 
 use trefoil_clock::{ClusterId, NodeId};
 
@@ -12,9 +13,11 @@ use crate::message::Message;
 use crate::state::PeerAddress;
 
 impl Control {
-    /// Whether this node is a cluster of one that is not joining another.
+    /// Whether this node is a cluster of one that is not joining another, and is free to.
     fn is_alone(&self) -> bool {
-        self.raft.config().members().eq([self.own.node]) && !self.state.is_managed()
+        self.raft.config().members().eq([self.own.node])
+            && !self.state.is_managed()
+            && self.options.region.is_none_or(|region| region.member_table.is_none())
     }
 
     /// A member of another cluster has sent a message that is only sent to members.

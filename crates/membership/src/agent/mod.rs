@@ -34,6 +34,9 @@ pub struct Output {
     pub messages: Vec<(NodeId, Message)>,
     /// The outcomes of operators' requests.
     pub answers: Vec<(u64, Result<(), Refusal>)>,
+    /// Set if this node is a cluster of one, and another cluster looks for a member at its address.
+    /// The value is that member's last start in Unix milliseconds, or 0 if it is unknown.
+    pub missing_member_started_ms: Option<u64>,
 }
 
 /// The cluster as one node sees it.
@@ -158,6 +161,14 @@ impl Agent {
 
     fn on_envelope(&mut self, from: NodeId, Envelope { cluster, version, body }: Envelope) {
         if cluster != self.table().cluster {
+            if let Body::Addresses(book) = body
+                && self.table().nodes().count() == 1
+                && self.table().removed_nodes.is_empty()
+            {
+                let here = book.values().filter(|it| it.address == self.endpoints.peer);
+                self.output.missing_member_started_ms =
+                    here.map(|it| it.generation).max().or(Some(0));
+            }
             return;
         }
         let own = self.table().version;

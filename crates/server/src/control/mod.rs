@@ -106,7 +106,7 @@ impl ControlThread {
         place: ControlPlace,
         (poll, mailbox): (Poll, Arc<ControlMailbox>),
     ) -> Result<(ControlThread, JoinHandle<()>)> {
-        let ControlPlace { storage, start, own, connector, belongs, seeds } = place;
+        let ControlPlace { storage, start, own, connector, belongs, seeds, member_table } = place;
         let gossiping = Gossiping::new(own.clone());
         let options = ControlOptions {
             seed: rand::random(),
@@ -114,6 +114,7 @@ impl ControlThread {
             region: node.regions.as_ref().map(|regions| Region {
                 id: regions.map().own().0,
                 replication_factor: regions.map().copies(),
+                member_table,
             }),
             ..ControlOptions::default()
         };

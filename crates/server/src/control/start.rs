@@ -1,6 +1,7 @@
 //! What the control thread starts with: the store, the generation, the seeds, who this node is.
 
 use anyhow::{Context as _, Result, bail};
+use trefoil_clock::ClusterId;
 use trefoil_cluster::bootstrap::Rank;
 use trefoil_cluster::control::{ControlStart, Recovery};
 use trefoil_cluster::raft::Start;
@@ -28,6 +29,8 @@ pub(crate) struct ControlPlace {
     /// The `join` addresses. A new node asks there to be admitted, and a member looks there for
     /// members that have moved.
     pub(super) seeds: Vec<PeerAddress>,
+    /// Under live membership, the id of the cluster that spans all regions.
+    pub(super) member_table: Option<ClusterId>,
 }
 
 impl ControlPlace {
@@ -61,11 +64,13 @@ impl ControlPlace {
             zone: text(&settings.replication.zone),
         };
         let own = Member { node, generation, kind: kind(settings), addresses, place };
-        Ok(ControlPlace { storage, start, own, connector: connector.clone(), belongs, seeds })
+        let connector = connector.clone();
+        Ok(ControlPlace { storage, start, own, connector, belongs, seeds, member_table: None })
     }
 
     /// Under live membership, `join` may name any region. A new node asks these nodes of its own.
-    pub(crate) fn set_region_seeds(&mut self, seeds: Vec<PeerAddress>) {
+    pub(crate) fn set_region(&mut self, member_table: ClusterId, seeds: Vec<PeerAddress>) {
+        self.member_table = Some(member_table);
         if !self.belongs {
             // The last node of a region has a history, even if no other node appears in it any more.
             let has_history = self.start.snapshot.as_ref().is_some_and(|it| it.index.0 > 1);

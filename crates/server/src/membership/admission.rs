@@ -72,6 +72,11 @@ pub(crate) fn admit(
 }
 
 impl Admitted {
+    /// The id of the member table's cluster.
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.stored.table.cluster
+    }
+
     /// The nodes through which `node` joins its region. The region's first node has none.
     pub(crate) fn region_seeds(&self, node: NodeId) -> Vec<PeerAddress> {
         let region = self.stored.table.member_of(node).filter(|(_, it)| it.first_node != node);

@@ -70,7 +70,14 @@ impl Link {
     /// A node without a known address can only be answered on the connection that it opened.
     pub(super) fn send(&mut self, to: NodeId, address: Option<&PeerAddress>, message: &Message) {
         match address {
-            Some(address) => self.network.send(CHANNEL, Some(to), address, &message.encode()),
+            Some(address) => {
+                let body = message.encode();
+                self.network.send(CHANNEL, Some(to), address, &body);
+                if message.is_for_any_node() && !self.network.is_linked(to) {
+                    // The node at that address may be the member with an empty disk.
+                    self.network.deliver(CHANNEL, None, address, &body);
+                }
+            }
             None => _ = self.network.deliver(CHANNEL, Some(to), &self.own, &message.encode()),
         }
     }

@@ -18,7 +18,7 @@ use trefoil_log::FsDisk;
 use trefoil_membership::table::{Endpoints, State};
 use trefoil_membership::{Agent, Liveness, Stored, View};
 use trefoil_node::node::Node;
-use trefoil_replica::manifest::{map_of, write_members};
+use trefoil_replica::manifest::{ManifestFile, map_of, write_members};
 
 use crate::clock::uptime_ms;
 use crate::threads::{join, or_exit, spawn};
@@ -27,6 +27,9 @@ use link::Link;
 use phases::Phases;
 
 const WRITE_RETRY: Duration = Duration::from_secs(1);
+const SECOND_CLUSTER: &str = "this node has created a new cluster, but an existing cluster has a member at \
+    its peer address. If that member lost its disk, remove it with `trefoil cluster replace` or `remove`, \
+    then start this node with --join and an empty data directory. Otherwise give it another --peer";
 
 /// A node that has its replica id, before it has loaded its data.
 pub(crate) struct Admitted {
@@ -91,6 +94,11 @@ impl Driver {
         }
         self.agent.on_tick(now_ms);
         let output = self.agent.take_output();
+        let created_ms = self.node.manifest.get().map_or(0, ManifestFile::created_ms);
+        // A directory that is older than the member's last start belongs to an unrelated node.
+        if output.missing_member_started_ms.is_some_and(|started_ms| started_ms <= created_ms) {
+            return Err(io::Error::other(SECOND_CLUSTER));
+        }
         if output.file.is_some_and(|bytes| !self.persist(&bytes)) {
             return Ok(());
         }
