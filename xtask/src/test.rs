@@ -71,7 +71,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// The environment variables that size the seed sweeps, with their values in a soak run.
-const SOAK_SIZES: [(&str, &str); 6] = [
+const SOAK_SIZES: [(&str, &str); 7] = [
+    ("MEMBERSHIP_SEEDS", "2000"),
     ("TREFOIL_SIM_SEEDS", "2000"),
     ("TREFOIL_CONTROL_SEEDS", "1000"),
     ("TREFOIL_RAFT_SEEDS", "2000"),
