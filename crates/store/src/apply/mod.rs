@@ -46,7 +46,11 @@ pub fn apply(
         return Ok(());
     }
     let record = effects;
-    let first = Effect::decode(&mut effects)?;
+    let mut first = Effect::decode(&mut effects)?;
+    // The note changes no value, and most merged records have a single effect after it.
+    if matches!(first, Effect::Note(Note::Merged { .. })) && !effects.is_empty() {
+        first = Effect::decode(&mut effects)?;
+    }
     let mut more = Vec::new();
     while !effects.is_empty() {
         more.push(Effect::decode(&mut effects)?);

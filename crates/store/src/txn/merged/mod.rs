@@ -14,6 +14,7 @@ mod digest;
 mod lists;
 mod memory;
 mod plain;
+mod replayed;
 mod show;
 mod sketch;
 mod standing;
@@ -396,9 +397,12 @@ impl Txn<'_> {
                 crdt.compact();
             }
             Effect::Note(Note::Merged { dot, clock, effects }) => {
-                let (told, clock) = (RecordDelta::of(|_| dot, effects)?, clock_of_bytes(clock)?);
-                let clocks = Clocks { own: &crdt.clock(), theirs: &clock };
-                self.join_all(crdt, &told, dot.origin.shard().into(), clocks);
+                let clock = clock_of_bytes(clock)?;
+                if !self.replay_plain_remote(crdt, dot, &clock, effects)? {
+                    let told = RecordDelta::of(|_| dot, effects)?;
+                    let clocks = Clocks { own: &crdt.clock(), theirs: &clock };
+                    self.join_all(crdt, &told, dot.origin.shard().into(), clocks);
+                }
                 crdt.known().merged.advance(dot);
             }
             Effect::Note(Note::Kept { dot, .. }) => crdt.known().merged.advance(dot),
@@ -411,6 +415,7 @@ impl Txn<'_> {
             Effect::Note(Note::Catalog { .. }) => _ = crdt.name(stamp.hlc, ShardId(0)),
             // What follows is no statement of this region.
             Effect::Note(Note::Spans { shards }) if shards.is_empty() => {}
+            _ if self.replay_plain_local(crdt, stamp.hlc, effects)? => {}
             effect => {
                 let own = crdt.clock();
                 let name = |shard| crdt.name(stamp.hlc, shard);

@@ -1,0 +1,88 @@
+//! Fast paths that rebuild CRDT metadata when a record is replayed, in recovery or on a follower.
+//!
+//! They defer a write as the leader did when it ran or merged it, so that a write which becomes
+//! causally stable later in the log never builds a dot map. All other records take the full join.
+
+use trefoil_clock::{Dot, Hlc, VersionVector};
+
+use crate::crdt::CrdtState;
+use crate::record::{Cause, DecodeError, Effect, Note};
+use crate::txn::Txn;
+
+use super::{Reach, catch_up, note};
+
+impl Txn<'_> {
+    /// Records the metadata of a local record whose effects need no notes and no stored values.
+    /// Returns false, having changed nothing, for any other record.
+    pub(super) fn replay_plain_local(
+        &mut self,
+        crdt: &CrdtState,
+        stamp: Hlc,
+        mut effects: &[u8],
+    ) -> Result<bool, DecodeError> {
+        let mut rest = effects;
+        let mut spans = None;
+        while !rest.is_empty() {
+            let is_first = rest.len() == effects.len() && spans.is_none();
+            match Effect::decode(&mut rest)? {
+                Effect::Note(Note::Spans { shards }) if is_first => {
+                    (spans, effects) = (Some(shards), rest);
+                }
+                effect if self.is_plain_and_new(crdt, stamp, &effect) => {}
+                _ => return Ok(false),
+            }
+        }
+        spans.iter().flat_map(|shards| shards.iter()).for_each(|it| _ = crdt.name(stamp, it));
+        while !effects.is_empty() {
+            let effect = Effect::decode(&mut effects)?;
+            let (table, key) = effect.key().expect("checked above");
+            let stripe = self.keyspace.key(key).stripe();
+            let dot = crdt.name(stamp, crdt.shard_of(stripe));
+            let mut keys = crdt.keys(table, stripe);
+            if !keys.try_defer(dot, &effect, false) {
+                catch_up(crdt, &mut keys, Some(key));
+                keys.known
+                    .update(key, |dots| note(crdt, dots, (dot, None), &effect, Reach::default()));
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether a local effect describes itself fully, and the loaded snapshot predates it.
+    fn is_plain_and_new(&mut self, crdt: &CrdtState, stamp: Hlc, effect: &Effect<'_>) -> bool {
+        let Some((table, key)) = effect.key() else { return false };
+        if matches!(effect, Effect::Note(_) | Effect::Delete { cause: Cause::Expired, .. }) {
+            return false;
+        }
+        self.table = table;
+        if self.is_recalled(crdt, key) {
+            return false;
+        }
+        let shard = crdt.shard_of(self.keyspace.key(key).stripe());
+        let known = crdt.known();
+        known.end(known.origin.in_shard(shard)) < stamp
+    }
+
+    /// Defers a remote record that sets one string and had observed all writes to it here. Returns
+    /// false, having changed nothing, for any other record.
+    pub(super) fn replay_plain_remote(
+        &mut self,
+        crdt: &CrdtState,
+        dot: Dot,
+        clock: &VersionVector,
+        mut effects: &[u8],
+    ) -> Result<bool, DecodeError> {
+        if effects.is_empty() {
+            return Ok(false);
+        }
+        let effect = Effect::decode(&mut effects)?;
+        let Effect::PutString { table, key, .. } = effect else { return Ok(false) };
+        self.table = table;
+        let is_new = crdt.known().end(dot.origin) < dot.stamp;
+        if !effects.is_empty() || !is_new || self.is_recalled(crdt, key) {
+            return Ok(false);
+        }
+        let mut keys = crdt.keys(table, self.keyspace.key(key).stripe());
+        Ok(keys.can_defer(key, clock) && keys.try_defer(dot, &effect, false))
+    }
+}
