@@ -69,7 +69,7 @@ class Deployment:
         if mode == "leaderless":
             self.add_peers(3, r=2, w=2)
         elif mode == "sharded":
-            self.add_peers(4, n=2, r=2, w=2)
+            self.add_peers(4, n=self.options.get("n", 2), r=2, w=2)
         elif mode.startswith("region"):
             self.add_peers(2)
         else:

@@ -16,7 +16,9 @@ mod members;
 mod names;
 mod paint;
 pub mod pem;
+mod progress;
 mod record;
+mod repair;
 mod reply_json;
 mod status;
 mod target;
@@ -33,6 +35,7 @@ pub use diverged::{DivergedOptions, ReceiptsOptions, run as diverged, run_receip
 pub use failover::{FailoverOptions, run as failover};
 pub use keyspace::{KeyspaceOptions, run as keyspace};
 pub use members::{MembersCommand, run as members};
+pub use repair::{RepairOptions, run as repair};
 pub use status::{StatusOptions, run as status};
 pub use transfer::export::{ExportOptions, run as export};
 pub use transfer::import::{ImportOptions, run as import};

@@ -67,6 +67,7 @@ fn run(command: Option<Command>) -> Result<ExitCode> {
         Some(Command::Keyspace(options)) => trefoil_cli::keyspace(&options),
         Some(Command::Diverged(options)) => trefoil_cli::diverged(&options),
         Some(Command::Receipts(options)) => trefoil_cli::receipts(&options),
+        Some(Command::Repair(options)) => Ok(trefoil_cli::repair(&options)),
         Some(Command::Backup(command)) => trefoil_cli::backup(&command),
         Some(Command::Import(options)) => trefoil_cli::import(&options),
         Some(Command::Export(options)) => trefoil_cli::export(&options),

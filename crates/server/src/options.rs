@@ -52,6 +52,8 @@ pub(crate) enum Command {
     Diverged(trefoil_cli::DivergedOptions),
     /// List past truncations of diverged writes and the acknowledgement policy at the time.
     Receipts(trefoil_cli::ReceiptsOptions),
+    /// Compare all replicas of a multi-leader or leaderless cluster and fix the differences.
+    Repair(trefoil_cli::RepairOptions),
     /// Take, inspect and restore backups, or undo a mistaken write.
     #[command(subcommand)]
     Backup(trefoil_cli::BackupCommand),

@@ -9,8 +9,8 @@ use trefoil_backup::manifest::Source;
 use trefoil_backup::{Error, Location};
 use trefoil_clock::{Epoch, Hlc, Lsn, Position, Shards};
 
-use super::progress::{Progress, say};
 use crate::connection::Connection;
+use crate::progress::{Progress, say};
 use crate::record::Record;
 use crate::target::{Target, split_address};
 use crate::units::bytes;

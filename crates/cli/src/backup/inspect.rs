@@ -12,9 +12,9 @@ use trefoil_backup::prune::{Pruning, Scope};
 use trefoil_backup::search::{Filter, Query, search};
 
 use super::options::Archive;
-use super::progress::{Progress, say};
 use crate::paint::{Look, usual};
 use crate::print;
+use crate::progress::{Progress, say};
 use crate::units::bytes;
 
 #[derive(Args, Debug)]

@@ -3,7 +3,6 @@
 mod create;
 mod inspect;
 mod options;
-mod progress;
 mod restore;
 mod undo;
 

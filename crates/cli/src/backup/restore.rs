@@ -8,7 +8,7 @@ use trefoil_backup::point::format_time;
 use trefoil_backup::restore::{Member, Restore, Restored};
 
 use super::options::{Archive, RestorePoint};
-use super::progress::{Progress, say};
+use crate::progress::{Progress, say};
 
 const NEW_CLUSTER: &str = "New multi-leader or leaderless cluster (default: a standalone node)";
 

@@ -11,8 +11,8 @@ use trefoil_backup::undo::{OldKey, Verdict, each_batch};
 use trefoil_wire::resp::client::Value;
 
 use super::options::{Archive, RestorePoint};
-use super::progress::{Progress, say};
 use crate::connection::Connection;
+use crate::progress::{Progress, say};
 use crate::target::Target;
 
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -114,6 +114,12 @@ impl Regions {
         self.rejected_by.fetch_and(!mask_bit(peer), Relaxed);
     }
 
+    /// The client address at which `peer` was last seen leading.
+    #[must_use]
+    pub fn home(&self, peer: RegionId) -> Option<Arc<Home>> {
+        lock(&self.homes).get(&peer).cloned()
+    }
+
     /// The data shards that a member serves, as far as this node knows.
     #[must_use]
     pub fn served_by(&self, member: RegionId) -> Shards {

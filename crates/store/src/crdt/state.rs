@@ -77,6 +77,8 @@ pub(crate) struct StripeMeta {
     deferred: DeferredWrites,
     /// Set while a state transfer has put this stripe ahead of the replica's version vector.
     pub(crate) ahead: Option<Box<PartialSync>>,
+    /// The last merged record that may have written a key without changing its stored value.
+    pub(crate) last_invisible_merge: Lsn,
 }
 
 impl StripeMeta {

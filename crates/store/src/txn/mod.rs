@@ -53,8 +53,9 @@ pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, merge_catalog_state};
 pub(crate) use merged::keep;
 pub use merged::{
-    Comparison, Fit, Foreign, Merged, begin_reign, clear_strays, compare, hold, merge, merge_state,
-    prefetch_told, set_handler, stand, tell_digest, tell_holdings, tell_stripe,
+    Comparison, Fit, Foreign, KeyDigest, KeySample, Merged, begin_reign, clear_strays, compare,
+    hold, key_digests, merge, merge_state, prefetch_told, set_handler, stand, stripe_digest,
+    tell_digest, tell_holdings, tell_stripe,
 };
 pub use mutate::{Deadline, INDEX_BYTES, NewString};
 pub use read::{Meta, StringView, WrongType};

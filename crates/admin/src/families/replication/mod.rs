@@ -8,6 +8,7 @@ mod lag;
 mod members;
 mod peer;
 mod promise;
+mod repair;
 #[cfg(test)]
 mod testing;
 mod verify;
@@ -39,6 +40,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         peer::PEER,
         promise::PROMISE,
         diverged::RECEIPTS,
+        repair::REPAIR,
         verify::VERIFY,
     ],
 }];
@@ -81,6 +83,9 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Stream a consistent copy of the data: `trefoil backup create`.",
             "RECEIPTS",
             "    Past log truncations and the acknowledgement policy at the time.",
+            "REPAIR MEMBERS | DIGEST <stripe> | KEYS <stripe> | SAMPLE <db> <key> | READ <db> <key> |",
+            "WRITE <db> <key> <token> <payload>",
+            "    Compare and replace this node's copies of keys: `trefoil repair`.",
             "VERIFY",
             "    Compare this region's data with each other region and report the first \
              differing key.",

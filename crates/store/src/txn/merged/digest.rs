@@ -60,7 +60,7 @@ impl Digest {
 }
 
 /// Stands for a value, however it lies in memory.
-fn number(value: &Carried) -> u64 {
+pub(super) fn number(value: &Carried) -> u64 {
     let mut bytes = Vec::new();
     value.encode(0, b"", &mut bytes);
     let effect = Effect::decode(&mut &bytes[..]).expect("it was encoded just now");
@@ -71,10 +71,53 @@ fn number(value: &Carried) -> u64 {
         put_bytes(&mut bytes, &place.to_bytes());
         put_bytes(&mut bytes, held.as_deref().unwrap_or_default());
     }
-    // FNV-1a, 64 bits, of Fowler, Noll and Vo.
+    fnv(&bytes)
+}
+
+/// The 64-bit FNV-1a hash.
+pub(super) fn fnv(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
+}
+
+/// A key with a hash of its value and deadline.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct KeyDigest {
+    /// The key's database.
+    pub db: u8,
+    /// The key's name.
+    pub key: Box<[u8]>,
+    /// The hash, which does not depend on the value's layout in memory.
+    pub digest: u64,
+}
+
+/// The keys of a stripe in all databases, sorted. The caller holds the shared side of the exclusive
+/// gate.
+///
+/// # Panics
+/// The keyspace has no CRDT state.
+#[must_use]
+pub fn key_digests(keyspace: &Keyspace, stripe: u16) -> Vec<KeyDigest> {
+    let mut digests = Vec::new();
+    for table in keyspace.tables() {
+        let (db, keys) = (keyspace.db_of(table), Digest::of(keyspace, table, stripe).keys);
+        digests.extend(keys.into_iter().map(|(key, digest)| KeyDigest { db, key, digest }));
+    }
+    digests.sort();
+    digests
+}
+
+/// One hash for the result of [`key_digests`].
+#[must_use]
+pub fn stripe_digest(keys: &[KeyDigest]) -> u64 {
+    let mut bytes = Vec::new();
+    for KeyDigest { db, key, digest } in keys {
+        bytes.push(*db);
+        put_bytes(&mut bytes, key);
+        bytes.extend_from_slice(&digest.to_le_bytes());
+    }
+    fnv(&bytes)
 }
 
 /// Adds what a stripe holds to `out`, as a [`Note::Digest`]. The caller sees to it that no exclusive transaction runs meanwhile.

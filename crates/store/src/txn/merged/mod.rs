@@ -14,6 +14,7 @@ mod digest;
 mod lists;
 mod memory;
 mod plain;
+mod repair;
 mod replayed;
 mod show;
 mod sketch;
@@ -44,7 +45,8 @@ use super::mutate::edited_item;
 use super::{Deadline, Mode, Outcome, StripeId, Txn, Writer};
 pub use ahead::prefetch_told;
 pub use conflict::set_handler;
-pub use digest::{Comparison, compare, tell_digest};
+pub use digest::{Comparison, KeyDigest, compare, key_digests, stripe_digest, tell_digest};
+pub use repair::KeySample;
 use show::Stored;
 pub(crate) use standing::keep;
 pub use standing::{begin_reign, clear_strays, stand, tell_holdings};
@@ -480,6 +482,7 @@ impl Txn<'_> {
         let nothing = Delta { is_whole: true, ..Delta::default() };
         self.table = table;
         for stripe in (0..STRIPES).filter(|stripe| shards.has(crdt.shard_of(*stripe))) {
+            self.note_invisible_merge(crdt, stripe);
             let mut lately_written = crdt.keys(table, stripe);
             catch_up(crdt, &mut lately_written, None);
             let mut keys: Vec<Box<[u8]>> = lately_written.known.keys().map(Box::from).collect();
@@ -536,7 +539,12 @@ impl Txn<'_> {
         drop(keys);
         let changes = hear(&mut dots, clocks, &Stored::new(found, self.keyspace.hasher()));
         if matches!(self.mode, Mode::Merging) {
+            let version = |found: Option<(_, Entry)>| found.map(|(_, entry)| entry.version());
+            let before = version(found);
             self.show(&key, &changes, &dots);
+            if version(self.look_up(&key)) == before {
+                self.note_invisible_merge(crdt, key.stripe());
+            }
         }
         self.note_conflicts(crdt, bytes, delta, &dots);
         if !dots.is_empty() {

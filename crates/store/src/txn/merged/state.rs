@@ -232,6 +232,7 @@ impl Txn<'_> {
         let mut names: BTreeSet<Box<[u8]>> = keys.known.keys().map(Box::from).collect();
         drop(keys);
         let before = std::mem::replace(&mut self.table, state.table);
+        self.note_invisible_merge(crdt, state.stripe.into());
         self.held(state.stripe).state().index.for_each(|pointer| {
             names.insert(Entry::from_pointer(pointer).key().into());
         });

@@ -1,6 +1,7 @@
 //! Regions that write the same keys, with real transactions: they end with the same, and so do their followers.
 
 mod histories;
+mod repair;
 mod streams;
 
 use std::ops::ControlFlow;
@@ -152,6 +153,7 @@ impl Region {
                     continue;
                 }
                 Ok(Effect::Note(Note::Progress { .. } | Note::State { .. })) => continue,
+                Ok(Effect::Note(Note::Spans { shards })) if shards.is_empty() => continue,
                 _ => {}
             }
             let dot = Dot { stamp: stamp.hlc, origin: self.origin };

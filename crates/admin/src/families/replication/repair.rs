@@ -1,0 +1,157 @@
+//! REPLICATION REPAIR: the steps with which `trefoil repair` compares and fixes replicas.
+//!
+//! Each step acts on this node alone and keeps no state. No step is forwarded or waits for a quorum.
+
+use std::sync::Arc;
+
+use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
+use trefoil_node::node::Node;
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::regions::Regions;
+use trefoil_replica::wal::LogHealth;
+use trefoil_store::key::STRIPES;
+use trefoil_store::record::codec::TABLES;
+use trefoil_store::txn::{KeyDigest, Txn, key_digests, stripe_digest};
+
+use super::ABOUT;
+use crate::families::fields::Fields;
+
+pub(super) const REPAIR: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "repair",
+        flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE).with(Flags::NO_MULTI),
+        arity: -3,
+        summary: "Runs one step of `trefoil repair` on this node.",
+        complexity: "O(N) in the size of one stripe or key",
+        ..ABOUT
+    },
+    repair,
+);
+
+const SINGLE_LEADER: &str = "ERR repair needs multi-leader or leaderless mode. A follower copies \
+    its leader's log: compare the two with DEBUG DIGEST, and replace a follower that differs with \
+    one that has an empty data directory";
+
+fn repair(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    let regions = node.regions.as_ref().ok_or(CommandError::Other(SINGLE_LEADER))?;
+    let verb = call.args.get(2).to_ascii_uppercase();
+    if (&verb[..], call.args.len()) == (b"MEMBERS", 3) {
+        members(&node, regions).write(&mut call.reply());
+        return Ok(Flow::Continue);
+    }
+    if !node.replication.is_leading() || call.worker.writer.following_ms.is_some() {
+        return Err(CommandError::Other("READONLY run REPAIR on this region's leader"));
+    }
+    if !call.worker.may_touch_data() {
+        return Ok(Flow::Retry);
+    }
+    match (&verb[..], call.args.len()) {
+        (b"DIGEST", 4) => match digests(call, regions)? {
+            Some(keys) => call.reply().integer(stripe_digest(&keys).cast_signed()),
+            None => call.reply().null(),
+        },
+        (b"KEYS", 4) => list_keys(call, regions)?,
+        (b"SAMPLE" | b"READ", 5) => sample(call, regions, &verb)?,
+        (b"WRITE", 7) => write(call, regions)?,
+        _ => return Err(CommandError::Syntax),
+    }
+    Ok(Flow::Continue)
+}
+
+fn members(node: &Node, regions: &Regions) -> Fields {
+    let map = regions.map();
+    let peer = |member| {
+        let mut fields = Fields::default();
+        fields.text("name", map.name(member));
+        if let Some(home) = regions.home(member) {
+            fields.text("host", home.host.as_str());
+            fields.number("port", home.port.into());
+        }
+        fields
+    };
+    let mut fields = Fields::default();
+    fields.text("name", map.name(map.own()));
+    fields.flag("leading", node.replication.is_leading());
+    if let Some(leader) = node.replication.leader() {
+        fields.text("host", leader.host.as_str());
+        fields.number("port", leader.port.into());
+    }
+    fields.optional("n", map.copies().map(|copies| copies as u64));
+    fields.number("stripes", STRIPES as u64);
+    fields.maps("peers", map.others().map(peer).collect());
+    fields
+}
+
+/// Parses a numeric argument that must be below `limit`.
+fn index(call: &NodeCall<'_>, at: usize, limit: usize) -> Result<usize, CommandError> {
+    let number = parse_u64(call.args.get(at)).ok_or(CommandError::NotInteger)?;
+    usize::try_from(number).ok().filter(|number| *number < limit).ok_or(CommandError::OutOfRange)
+}
+
+fn serves(node: &Node, regions: &Regions, stripe: usize) -> bool {
+    regions.shards().has(node.keyspace.shard_of(stripe))
+}
+
+/// The digests of the requested stripe's keys, or `None` if this node is not its replica.
+fn digests(call: &NodeCall<'_>, regions: &Regions) -> Result<Option<Vec<KeyDigest>>, CommandError> {
+    let (node, stripe) = (&call.worker.node, index(call, 3, STRIPES)?);
+    Ok(serves(node, regions, stripe).then(|| key_digests(&node.keyspace, stripe as u16)))
+}
+
+fn list_keys(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError> {
+    let keys = digests(call, regions)?.unwrap_or_default();
+    let mut reply = call.reply();
+    let array = reply.begin_aggregate();
+    for KeyDigest { db, key, digest } in &keys {
+        reply.integer((*db).into());
+        reply.bulk(key);
+        reply.integer(digest.cast_signed());
+    }
+    reply.end_array(array, 3 * keys.len());
+    Ok(())
+}
+
+/// Replies with nil if this node is not the key's replica. READ adds the value.
+fn sample(call: &mut NodeCall<'_>, regions: &Regions, verb: &[u8]) -> Result<(), CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    let (db, key) = (index(call, 3, TABLES.into())? as u8, node.keyspace.key(call.args.get(4)));
+    let sample = Txn::single(&node.keyspace, &mut call.worker.writer, db, &key).sample(&key);
+    if !serves(&node, regions, key.stripe()) {
+        call.reply().null();
+        return Ok(());
+    }
+    let ends = sample.clock.ends().map(|end| format!("{}:{}", end.origin.0, end.stamp.0));
+    let mut fields = Fields::default();
+    fields.text("token", sample.token.as_str());
+    fields.list("clock", ends.collect());
+    fields.optional("digest", sample.digest());
+    if verb == b"READ" {
+        fields.text("payload", sample.payload(key.bytes()));
+    }
+    fields.write(&mut call.reply());
+    Ok(())
+}
+
+/// Replies with 1 if the key was replaced, and with 0 if the caller must sample it again.
+fn write(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError> {
+    let node = Arc::clone(&call.worker.node);
+    let (db, key) = (index(call, 3, TABLES.into())? as u8, node.keyspace.key(call.args.get(4)));
+    if node.log.health() != LogHealth::Writing {
+        return Err(CommandError::Other("ERR the log cannot be written; nothing was repaired"));
+    }
+    let is_paused = node.held(call.worker.writer.now_ms).is_some()
+        || node.control_plane.lease.expired_for_ms().is_some()
+        || node.log.is_behind();
+    if is_paused || !serves(&node, regions, key.stripe()) {
+        call.reply().integer(0);
+        return Ok(());
+    }
+    let mut txn = Txn::single(&node.keyspace, &mut call.worker.writer, db, &key);
+    let is_replaced = txn.repair(&key, call.args.get(5), call.args.get(6)).map_err(|error| {
+        CommandError::Detailed(format!("ERR invalid repair payload ({error}); nothing was changed"))
+    })?;
+    call.depends_on = txn.commit().depends_on;
+    call.reply().integer(is_replaced.into());
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! Reads and replaces one key's stored value, for `trefoil repair`.
+//!
+//! Replicas that have applied the same writes to a key must store the same value. If one does not,
+//! its value is replaced in place. That record has no dot and is not sent to other replicas, so it
+//! cannot compete with a concurrent write or undo a delete. Deciding which value is right, and
+//! proving that the histories are equal, is the caller's job (ADR 25).
+
+use trefoil_clock::{Shards, VersionVector};
+
+use crate::crdt::effects::KeyWrite;
+use crate::crdt::{CrdtState, DotMap};
+use crate::key::Key;
+use crate::record::{Cause, DecodeError, Effect, Note};
+use crate::txn::{Carried, Mode, Touch, Txn};
+
+use super::catch_up;
+use super::digest::{fnv, number};
+
+/// One replica's state of a key at one moment.
+#[derive(Clone, Debug)]
+pub struct KeySample {
+    /// Differs in a later sample if a write to the key was applied in between, even one without a
+    /// visible effect. Some writes to other keys of the stripe change it too.
+    pub token: String,
+    /// The records that the key's stripe reflects.
+    pub clock: VersionVector,
+    value: Option<Carried>,
+}
+
+impl KeySample {
+    /// A hash of the value and its deadline, or `None` if the key does not exist.
+    #[must_use]
+    pub fn digest(&self) -> Option<u64> {
+        self.value.as_ref().map(number)
+    }
+
+    /// The payload for [`Txn::repair`]: an effect that stores or deletes the key, and a checksum.
+    #[must_use]
+    pub fn payload(&self, key: &[u8]) -> Vec<u8> {
+        let mut payload = Vec::new();
+        match &self.value {
+            Some(value) => value.encode(0, key, &mut payload),
+            None => Effect::Delete { table: 0, key, cause: Cause::Command }.encode(&mut payload),
+        }
+        payload.extend_from_slice(&fnv(&payload).to_le_bytes());
+        payload
+    }
+}
+
+impl<'a> Txn<'a> {
+    /// Samples a key without expiring it.
+    ///
+    /// # Panics
+    /// The keyspace has no CRDT state.
+    pub fn sample(&mut self, key: &Key<'_>) -> KeySample {
+        let crdt = self.crdt();
+        let value = self.look_up(key).and_then(|(_, entry)| Carried::of_entry(entry));
+        let own = crdt.clock_within(crdt.about(key.stripe()));
+        let clock = crdt.keys(self.table, key.stripe()).clock(&own);
+        KeySample { token: self.token(key), clock, value }
+    }
+
+    /// Replaces a key with another replica's [`KeySample::payload`], as this transaction's only
+    /// change. Returns false without a change if `token` is outdated or the key has unstable writes.
+    ///
+    /// # Errors
+    /// The payload is damaged or belongs to another key; nothing was changed.
+    ///
+    /// # Panics
+    /// The keyspace has no CRDT state.
+    pub fn repair(
+        &mut self,
+        key: &Key<'_>,
+        token: &[u8],
+        payload: &[u8],
+    ) -> Result<bool, DecodeError> {
+        let effect = self.decode_payload(key, payload)?;
+        if self.token(key).as_bytes() != token || !self.is_stable(key) {
+            return Ok(false);
+        }
+        self.mode = Mode::Merging;
+        self.begin(payload.len() + 16);
+        Note::Spans { shards: Shards::NONE }.encode(self.writer.log.effects());
+        // Replaying a delete logs it, but replaying a put does not.
+        if !matches!(effect, Effect::Delete { .. }) {
+            self.encode(&effect);
+        }
+        Ok(self.replay(key, &effect, Touch::Again))
+    }
+
+    /// Invalidates the tokens of a stripe's keys. The current record may have written one of them
+    /// without changing it here, for example by deleting a key that this replica had lost.
+    pub(super) fn note_invisible_merge(&self, crdt: &CrdtState, stripe: usize) {
+        if let Some(stamp) = self.stamp {
+            crdt.keys(self.table, stripe).last_invisible_merge = stamp.lsn;
+        }
+    }
+
+    fn crdt(&self) -> &'a CrdtState {
+        self.keyspace.crdt().expect("a keyspace of several regions")
+    }
+
+    fn token(&mut self, key: &Key<'_>) -> String {
+        let version = match self.look_up(key) {
+            Some((_, entry)) => entry.version(),
+            None => self.held(key.stripe() as u16).state().last_delete,
+        };
+        let unseen = self.crdt().keys(self.table, key.stripe()).last_invisible_merge;
+        // LSNs can be reused after a failover, which also changes the origin.
+        format!("{}-{version}-{}", self.crdt().known().origin.0, unseen.0)
+    }
+
+    /// Whether the key has no metadata that is still to be dropped. Such metadata can hold a copy
+    /// of the wrong value, which the next merge would bring back.
+    fn is_stable(&self, key: &Key<'_>) -> bool {
+        let crdt = self.crdt();
+        let mut keys = crdt.keys(self.table, key.stripe());
+        catch_up(crdt, &mut keys, Some(key.bytes()));
+        let Some(dots) = keys.known.get(key.bytes()) else { return true };
+        let mut compacted = DotMap::clone(&dots);
+        compacted.compact(&keys.clock(&crdt.clock()));
+        compacted == *dots
+    }
+
+    /// Validates a payload like a remote record, and moves its effect to the selected table.
+    fn decode_payload<'p>(
+        &self,
+        key: &Key<'_>,
+        payload: &'p [u8],
+    ) -> Result<Effect<'p>, DecodeError> {
+        let (mut bytes, checksum) = payload.split_last_chunk().ok_or(DecodeError::Truncated)?;
+        if fnv(bytes) != u64::from_le_bytes(*checksum) || self.check_room([bytes.len()]).is_err() {
+            return Err(DecodeError::NotAValue);
+        }
+        let mut effect = Effect::decode(&mut bytes)?;
+        match &mut effect {
+            Effect::PutString { table, key: name, .. }
+            | Effect::PutCollection { table, key: name, .. }
+            | Effect::Delete { table, key: name, .. }
+                if *name == key.bytes() && bytes.is_empty() =>
+            {
+                *table = self.table;
+            }
+            _ => return Err(DecodeError::NotAPut),
+        }
+        let latest = self.keyspace.sequencer().last().hlc;
+        DotMap::default().whole(KeyWrite::of(&effect).places).check(latest)?;
+        Ok(effect)
+    }
+}
