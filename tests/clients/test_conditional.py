@@ -177,8 +177,8 @@ class Racer:
                 stop.wait(0.2)
 
 
-def linked_nodes(node, request):
-    """Three nodes, and the links from each to each other one."""
+def linked_nodes(node, request, quorum):
+    """Three nodes, and the link for each ordered pair of them."""
     ports = [free_port() for _ in range(3)]
     links = {pair: SlowLink(0) for pair in itertools.permutations(range(3), 2)}
     for (_, to), link in links.items():
@@ -187,13 +187,13 @@ def linked_nodes(node, request):
     nodes = []
     for at, port in enumerate(ports):
         members = ",".join(f"n{to}=127.0.0.1:{port if to == at else links[at, to].port}" for to in range(3))
-        nodes.append(node(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", r=2, w=2))
+        nodes.append(node(region=f"n{at}", regions=members, peer=f"127.0.0.1:{port}", r=quorum, w=quorum))
     until(lambda: all(row["state"] == "streaming" for it in nodes for row in it.lag()), "links")
     return nodes, links
 
 
 def test_a_replica_with_a_follower_runs_no_conditional_command_for_a_peer(node, request):
-    (first, second, third), links = linked_nodes(node, request)
+    (first, second, third), links = linked_nodes(node, request, quorum=2)
     follower = node(join=second.options["peer"], region="n1", regions=second.options["regions"])
     caught_up(second, follower)
     assert first.ask("SETNX", "warm", 1) and primary_of([first, second, third]) is first
@@ -206,8 +206,25 @@ def test_a_replica_with_a_follower_runs_no_conditional_command_for_a_peer(node, 
         third.one(retry=Retry(NoBackoff(), 0)).setnx("lock", 1)
 
 
+def check(history, folder):
+    (folder / "history.json").write_text(json.dumps(history))
+    return subprocess.run([CHECKER, "--history", folder / "history.json"], capture_output=True, text=True)
+
+
+def test_the_checker_rejects_two_winners_under_weakened_quorums(node, tmp_path, request):
+    nodes, links = linked_nodes(node, request, quorum=1)
+    for link in links.values():
+        link.sever()
+    racers = [Racer(at, it) for at, it in enumerate(nodes[:2])]
+    for racer in racers:
+        assert racer.call({"SetIfAbsent": str(racer.number)}, "SETNX", "lock", racer.number)
+    assert check(racers[0].history, tmp_path).returncode == 0
+    checked = check(racers[0].history + racers[1].history, tmp_path)
+    assert checked.returncode == 1 and "lock" in checked.stdout, checked.stdout + checked.stderr
+
+
 def test_histories_are_linearizable_under_kills_and_partitions(node, tmp_path, request):
-    nodes, links = linked_nodes(node, request)
+    nodes, links = linked_nodes(node, request, quorum=2)
     jobs = [str(job) for job in range(1_000)]
     nodes[0].ask("RPUSH", "jobs", *jobs)
     racers, stop = [Racer(at, it) for at, it in enumerate(nodes)], threading.Event()
@@ -240,8 +257,7 @@ def test_histories_are_linearizable_under_kills_and_partitions(node, tmp_path, r
     filled = {"client": 0, "node": 0, "key": "jobs", "action": {"Set": " ".join(jobs)}, "invoked_us": 0}
     history = [{**filled, "end": {"Returned": {"at_us": 1, "reply": "Done"}}}]
     history += [operation for racer in racers for operation in racer.history]
-    (tmp_path / "history.json").write_text(json.dumps(history))
-    checked = subprocess.run([CHECKER, "--history", tmp_path / "history.json"], capture_output=True, text=True)
+    checked = check(history, tmp_path)
     assert checked.stdout == "linearizable\n", checked.stdout + checked.stderr
     assert sum(racer.wins for racer in racers) > 20
 

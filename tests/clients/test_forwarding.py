@@ -4,6 +4,7 @@ import contextlib
 import os
 import random
 import resource
+import select
 import subprocess
 
 import pytest
@@ -96,6 +97,30 @@ def test_a_pipeline_keeps_its_order_per_key_and_in_its_replies(sharded):
     with RawConnection(sharded.entry.port) as client:
         send(client, *lines)
         assert [client.reply()[: len(reply)] for reply in expected] == expected
+
+
+def test_a_pipeline_shares_its_read_barriers(sharded):
+    def barriers():
+        return sum(node.info()["read_barriers"] for node in sharded.nodes)
+
+    before = barriers()
+    with RawConnection(sharded.entry.port) as client:
+        send(client, *[f"{verb} batch{at}" for at in range(1000) for verb in ("INCR", "GET")])
+        assert [client.reply() for _ in range(2000)] == [b":1\r\n", b"$1\r\n1\r\n"] * 1000
+    assert 0 < barriers() - before < 200
+
+
+def test_all_writes_of_a_pipeline_run_before_the_first_is_acknowledged(tmp_path):
+    with deploy("leaderless", tmp_path, ack_timeout=60_000) as world, RawConnection(world.entry.port) as client:
+        assert call(client, "CONSISTENCY R 1 W 2") == OK
+        for node in world.nodes[:-1]:
+            node.ask("CLIENT", "PAUSE", 60_000, "WRITE")
+        end = world.entry.end()
+        send(client, *[f"SET k{at} v" for at in range(500)])
+        until(lambda: world.entry.end() >= end + 500, "500 unacknowledged writes")
+        assert not select.select([client.socket], [], [], 0)[0], "a reply came without its quorum"
+        world.origin.ask("CLIENT", "UNPAUSE")
+        assert [client.reply() for _ in range(500)] == [OK] * 500
 
 
 def test_a_forwarded_pop_keeps_its_place_between_local_commands(tmp_path):

@@ -45,6 +45,11 @@ impl ReadBarriers {
         self.first.load(Ordering::SeqCst)
     }
 
+    /// The number of barriers sent in this epoch.
+    pub(super) fn count(&self) -> u64 {
+        self.sent.load(Ordering::SeqCst).saturating_sub(self.skipped())
+    }
+
     pub(super) fn is_current(&self, barrier: u64) -> bool {
         barrier > self.first.load(Ordering::Relaxed)
     }

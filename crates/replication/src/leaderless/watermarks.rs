@@ -267,6 +267,11 @@ impl Watermarks {
         self.barriers.request(replicas, shards)
     }
 
+    /// The number of read barriers sent in the current epoch.
+    pub fn barriers_sent(&self) -> u64 {
+        self.barriers.count()
+    }
+
     /// Whether `barrier` was requested in the current epoch.
     pub fn is_current(&self, barrier: u64) -> bool {
         self.barriers.is_current(barrier)

@@ -165,6 +165,7 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     lines.field("quorum_w", regions.quorum.need(writes).needed);
     lines.field("replicas", regions.quorum.replicas());
     lines.field("primary_shards", regions.quorum_core().primaries.active().len());
+    lines.field("read_barriers", regions.quorum.barriers_sent());
     lines.field("replicas_reachable", regions.quorum.reachable(regions.quorum.served()));
     if let (Some(holdings), true) = (node.keyspace.holdings(), map.copies().is_some()) {
         let belong = map.shards_of(map.own()).among(Shards::DATA);
