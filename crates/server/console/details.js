@@ -1,0 +1,206 @@
+// The panels about the data: guarantee, failovers, conflicts, hints, backups and shard placement.
+
+/** @import { Failover, Group, Receipt, Shard, Status } from "./status.js" */
+/** @import { Child, Tone } from "./dom.js" */
+import { badge, empty, heading, html, literal, table, withAttributes } from "./dom.js";
+import { bytes, count, date, duration, plural } from "./format.js";
+
+/**
+ * @param {number | null} records
+ * @param {number | null} ms
+ */
+function exposure(records, ms) {
+  if (records == null) return ms ? `up to ${duration(ms)} of writes` : "unknown";
+  if (records === 0) return "nothing right now";
+  return plural(records, "record") + (ms ? `, up to ${duration(ms)} of writes` : "");
+}
+
+/**
+ * @param {string} term
+ * @param {Child | Child[]} description
+ */
+function fact(term, description) {
+  return [html("dt", term), html("dd", description)];
+}
+
+/**
+ * @param {Group} group
+ * @param {Status["mode"]} mode
+ */
+function guaranteeFacts({ guarantee, acks, fsync, failover }, mode) {
+  if (!guarantee) return empty(mode === "leaderless" ? "Unknown: no answer." : "Unknown until a leader answers.");
+  const hasLeader = mode !== "leaderless";
+  const settings = [hasLeader && acks && `acks ${acks}`, fsync && `fsync ${fsync}`, hasLeader && `failover ${failover}`];
+  const survives = guarantee["acknowledged-writes-survive"].map((text) => html("li", text));
+  const onFailover = exposure(guarantee["may-be-lost-on-failover-records"], guarantee["may-be-lost-on-failover-ms"]);
+  const onPowerLoss = exposure(guarantee["may-be-lost-on-power-loss-records"], guarantee["may-be-lost-on-power-loss-ms"]);
+  return html(
+    "dl.facts",
+    fact("Policy", html("span.spaced", settings.map((setting) => setting && html("code", setting)))),
+    fact("Writes", html(`span.state.${guarantee.writes === "accepted" ? "good" : "bad"}`, guarantee.writes)),
+    fact("Acknowledged", guarantee.acknowledgements),
+    hasLeader && fact("At risk in a failover", onFailover),
+    fact("At risk in a power loss", onPowerLoss),
+    html("dd.wide", html("ul", survives)),
+  );
+}
+
+/** @param {Status} status */
+export function guarantee(status) {
+  /** @type {{ names: string[], facts: Element }[]} Groups with the same guarantee are shown once. */
+  const distinct = [];
+  for (const group of status.groups) {
+    const facts = guaranteeFacts(group, status.mode);
+    const same = distinct.find((other) => other.facts.isEqualNode(facts));
+    if (same) same.names.push(group.name);
+    else distinct.push({ names: [group.name], facts });
+  }
+  const blocks = distinct.flatMap(({ names, facts }) => [
+    distinct.length > 1 && html("h3.spaced", names.map(literal)),
+    facts,
+  ]);
+  return [heading("Guarantee in force"), html("div.scroll", blocks)];
+}
+
+/** @param {Receipt} receipt */
+function receiptBlock(receipt) {
+  const acknowledged = receipt["acknowledged-records"];
+  const unnamed = receipt.keys - receipt["keys-named"].length;
+  const archive = receipt["dropped-at-ms"]
+    ? html("p.muted", `The archive was deleted on ${date(receipt["dropped-at-ms"])}.`)
+    : html("p.muted", "To inspect the archive, run ", html("code", `trefoil diverged show ${receipt.id}`));
+  return html(
+    `div.receipt.${acknowledged === 0 ? "plain" : "warn"}`,
+    html(
+      "p",
+      html("strong", `Receipt ${receipt.id}: `),
+      `${plural(receipt.records, "record")} cut from `,
+      literal(receipt.node),
+      acknowledged == null ? "." : `, ${count(acknowledged)} of them acknowledged.`,
+    ),
+    html("p.spaced.keys", receipt["keys-named"].map(literal), unnamed > 0 && `and ${plural(unnamed, "other key")}`),
+    archive,
+  );
+}
+
+/**
+ * @param {Receipt} receipt
+ * @param {Failover} failover
+ */
+function belongsTo(receipt, failover) {
+  return receipt.group === failover.group && receipt["failover-epoch"] === failover.epoch;
+}
+
+/** @param {Status} status */
+export function failovers(status) {
+  const isEmpty = status.failovers.length + status.receipts.length === 0;
+  if (isEmpty && status.mode === "leaderless") return null;
+  if (isEmpty) return [heading("Failover history"), empty("No failover on record.")];
+  const events = status.failovers.map((failover) => {
+    const region = status.mode === "single-leader" ? "" : `${failover.group} · `;
+    return html(
+      "li",
+      html("p", literal(failover.from), " → ", literal(failover.to), html("time.muted", failover["at-ms"] ? date(failover["at-ms"]) : "")),
+      html("p.muted", `${region}epoch ${failover.epoch}, from LSN ${count(failover["first-lsn"])}`),
+      status.receipts.filter((receipt) => belongsTo(receipt, failover)).map(receiptBlock),
+    );
+  });
+  const others = status.receipts.filter((receipt) => !status.failovers.some((one) => belongsTo(receipt, one)));
+  return [
+    heading("Failover history", "Newest first"),
+    html("div.scroll", html("ol.timeline", events), others.map(receiptBlock)),
+  ];
+}
+
+/** @param {Status} status */
+export function conflicts({ conflicts }) {
+  if (!conflicts) return null;
+  const rows = conflicts.recent.map((conflict) => [
+    [literal(conflict.key), conflict.field && html("small", "field ", literal(conflict.field))],
+    String(conflict.db),
+    literal(conflict["kept-region"]),
+    literal(conflict["lost-region"]),
+    date(conflict["kept-at-ms"]),
+  ]);
+  const none = empty(conflicts.total ? "This node's conflict log is empty." : "No value has lost to a concurrent write.");
+  return [
+    heading("Conflicts", conflicts.total > 0 && `${count(conflicts.total)} in total`),
+    rows.length ? table(["Key", ">DB", "Kept", "Lost", "Written"], rows) : none,
+  ];
+}
+
+/** @param {Status} status */
+export function hints(status) {
+  if (status.mode !== "leaderless") return null;
+  const rows = status.hints.map((hint) => [
+    literal(hint.node),
+    html("span.spaced", hint.for.map(literal)),
+    count(hint.shards),
+    count(hint.records),
+    bytes(hint.bytes),
+  ]);
+  return [
+    heading("Hinted handoff"),
+    rows.length
+      ? table(["Held by", "For", ">Shards", ">Records", ">Size"], rows)
+      : empty("No node holds writes for an unreachable replica."),
+  ];
+}
+
+/** @type {Record<string, Tone | undefined>} */
+const BACKUP_TONES = { ok: "good", starting: "plain", off: "plain", failing: "bad" };
+
+/** @param {Status} status */
+export function backups(status) {
+  const rows = status.groups.flatMap(({ name, backup }) => {
+    if (!backup) return [];
+    const state = [
+      html(`span.state.${BACKUP_TONES[backup.state] ?? "warn"}`, backup.state),
+      backup.gaps > 0 && html("small", plural(backup.gaps, "gap")),
+      backup["last-error"] && html("small", backup["last-error"]),
+    ];
+    const ages = [backup["lag-ms"], backup["newest-write-age-ms"], backup["base-age-ms"]];
+    return [[literal(name), state, ...ages.map(duration)]];
+  });
+  return [
+    heading("Backups"),
+    rows.length
+      ? table(["Source", "State", ">Archive lag", ">Newest write", ">Base backup"], rows)
+      : empty("No reachable node archives its log. To take backups, start the nodes with ", html("code", "--backup-to LOCATION"), "."),
+  ];
+}
+
+/**
+ * @param {Shard} shard
+ * @param {string} node
+ */
+function copyState({ assigned, serving }, node) {
+  if (assigned.includes(node)) return serving.includes(node) ? "serving" : "incoming";
+  return serving.includes(node) ? "outgoing" : "absent";
+}
+
+/** @param {Status} status */
+export function placement({ placement, nodes }) {
+  if (!placement) return null;
+  const { shards, moving, n } = placement;
+  const names = new Set([...nodes.map((node) => node.name), ...shards.flatMap((one) => [...one.assigned, ...one.serving])]);
+  const rows = [...names].flatMap((name) => {
+    const cells = shards.map((shard) => {
+      const state = copyState(shard, name);
+      return withAttributes(html(`i.${state}`), { title: `Shard ${shard.shard}: ${state}` });
+    });
+    const isDown = nodes.some((node) => node.name === name && node.state === "unreachable");
+    const served = shards.filter((shard) => shard.serving.includes(name)).length;
+    return [
+      html("span", literal(name), isDown && badge("bad", "unreachable")),
+      html(isDown ? "div.cells.down" : "div.cells", cells),
+      html("span.muted", plural(served, "shard")),
+    ];
+  });
+  const legend = ["serving", "incoming", "outgoing"].map((state) => html("span", html(`i.${state}`), state));
+  return [
+    heading("Shard placement", `${plural(shards.length, "shard")}, n ${n}, ${moving ? count(moving) : "none"} moving`),
+    html("div.shards", rows),
+    html("p.legend", legend),
+  ];
+}

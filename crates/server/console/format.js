@@ -1,0 +1,89 @@
+// Turns the status model's numbers and states into words and colors.
+
+/** @import { Link, Member, Status } from "./status.js" */
+/** @import { Tone } from "./dom.js" */
+/** @typedef {number | null | undefined} Amount */
+
+export const UNKNOWN = "–";
+
+const INTEGER = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
+const DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+
+/** @param {Amount} value */
+export function count(value) {
+  return value == null ? UNKNOWN : INTEGER.format(value);
+}
+
+/**
+ * @param {number} value
+ * @param {string} noun
+ */
+export function plural(value, noun) {
+  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
+/** @param {Amount} ms */
+export function duration(ms) {
+  if (ms == null) return UNKNOWN;
+  if (ms < 1000) return `${Math.round(ms)} ms`;
+  if (ms < 10_000) return `${Number((ms / 1000).toFixed(1))} s`;
+  const seconds = Math.floor(ms / 1000);
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 2 * 3600) return `${Math.floor(seconds / 60)} min`;
+  if (seconds < 2 * 86_400) return `${Math.floor(seconds / 3600)} h`;
+  return `${Math.floor(seconds / 86_400)} days`;
+}
+
+/** @param {Amount} value */
+export function bytes(value) {
+  if (value == null) return UNKNOWN;
+  if (value < 1024) return `${value} B`;
+  const units = ["KiB", "MiB", "GiB", "TiB"];
+  const power = Math.min(Math.floor(Math.log2(value) / 10), units.length);
+  return `${(value / 1024 ** power).toFixed(1)} ${units[power - 1]}`;
+}
+
+/** @param {Amount} unixMs */
+export function date(unixMs) {
+  return unixMs == null || Number.isNaN(new Date(unixMs).getTime()) ? UNKNOWN : DATE.format(unixMs);
+}
+
+/**
+ * The largest of the known values, or null if none is known.
+ * @param {Amount[]} values
+ */
+export function largest(values) {
+  const known = values.filter((value) => value != null);
+  return known.length ? Math.max(...known) : null;
+}
+
+/**
+ * @param {Member} node
+ * @returns {Tone}
+ */
+export function nodeTone(node) {
+  if (node.state === "unreachable") return "bad";
+  return node.healthy && node.state !== "lagging" ? "good" : "warn";
+}
+
+/**
+ * @param {Link} link
+ * @param {Status} status
+ * @returns {Tone}
+ */
+export function linkTone(link, status) {
+  if (!link.up) return "bad";
+  // A link to a paused node stays connected for a while, but nothing is applied.
+  const receiver = status.nodes.find((node) => node.name === link.to);
+  const isStalled = receiver?.state === "unreachable" || (link.kind === "follower" && receiver?.state === "lagging");
+  return link.state === "streaming" && !isStalled ? "good" : "warn";
+}
+
+/**
+ * @param {Tone[]} tones
+ * @returns {Tone}
+ */
+export function worstTone(tones) {
+  if (tones.includes("bad")) return "bad";
+  return tones.includes("warn") ? "warn" : "good";
+}

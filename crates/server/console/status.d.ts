@@ -1,0 +1,137 @@
+// The parts of GET /api/status that the console reads. Every string is untrusted text.
+
+export type Health = "healthy" | "degraded" | "down";
+
+export interface Status {
+  health: Health;
+  summary: string;
+  mode: "single-leader" | "multi-leader" | "leaderless";
+  cluster: string;
+  asked: string;
+  "at-ms": number;
+  alerts: Alert[];
+  nodes: Member[];
+  links: Link[];
+  groups: Group[];
+  failovers: Failover[];
+  receipts: Receipt[];
+  conflicts: { total: number; recent: Conflict[] } | null;
+  hints: Hint[];
+  placement: { n: number; moving: number; shards: Shard[] } | null;
+  membership: { change: string | null } | null;
+}
+
+export interface Alert {
+  kind: string;
+  health: Health;
+  text: string;
+  advice: string;
+  command: string;
+}
+
+export interface Member {
+  name: string;
+  group: string;
+  region: string;
+  zone: string;
+  role: "leader" | "follower" | "witness" | "replica";
+  state: string;
+  healthy: boolean;
+  error: string | null;
+  address: string;
+  http: string | null;
+  "lag-ms": number | null;
+  "lag-records": number | null;
+  version: string | null;
+  "uptime-s": number | null;
+  memory: number | null;
+  clients: number | null;
+  keys: number | null;
+}
+
+export interface Link {
+  from: string;
+  to: string;
+  kind: "follower" | "peer";
+  up: boolean;
+  state: string;
+  "lag-ms": number | null;
+  "lag-records": number | null;
+  "lag-bytes": number | null;
+  error: string | null;
+}
+
+export interface Group {
+  name: string;
+  leader: string | null;
+  epoch: number | null;
+  failover: string;
+  acks: string | null;
+  fsync: string | null;
+  guarantee: Guarantee | null;
+  backup: Backup | null;
+}
+
+export interface Guarantee {
+  acknowledgements: string;
+  writes: string;
+  "acknowledged-writes-survive": string[];
+  "may-be-lost-on-power-loss-records": number | null;
+  "may-be-lost-on-power-loss-ms": number | null;
+  "may-be-lost-on-failover-records": number | null;
+  "may-be-lost-on-failover-ms": number | null;
+}
+
+export interface Backup {
+  state: string;
+  "newest-write-age-ms": number | null;
+  "lag-ms": number | null;
+  "base-age-ms": number | null;
+  gaps: number;
+  "last-error": string | null;
+}
+
+export interface Failover {
+  group: string;
+  epoch: number;
+  from: string;
+  to: string;
+  "first-lsn": number;
+  "at-ms": number | null;
+}
+
+export interface Receipt {
+  node: string;
+  group: string;
+  id: string;
+  "failover-epoch": number | null;
+  "cut-at-ms": number;
+  records: number;
+  "acknowledged-records": number | null;
+  keys: number;
+  "keys-named": string[];
+  "dropped-at-ms": number | null;
+}
+
+export interface Conflict {
+  db: number;
+  key: string;
+  field: string;
+  "kept-region": string;
+  "kept-at-ms": number;
+  "lost-region": string;
+}
+
+export interface Hint {
+  node: string;
+  for: string[];
+  shards: number;
+  records: number;
+  bytes: number;
+}
+
+export interface Shard {
+  shard: number;
+  assigned: string[];
+  serving: string[];
+}

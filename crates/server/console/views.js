@@ -1,0 +1,144 @@
+// The panels about the cluster's present state: overview, alerts, nodes and links.
+
+/** @import { Health, Member, Status } from "./status.js" */
+/** @import { Child, Tone } from "./dom.js" */
+import { badge, command, heading, html, literal, table, withAttributes } from "./dom.js";
+import { UNKNOWN, bytes, count, duration, largest, linkTone, nodeTone, plural } from "./format.js";
+
+/** @type {Record<Health, { tone: Tone, title: string, severity: string }>} */
+const HEALTH = {
+  healthy: { tone: "good", title: "Healthy", severity: "Note" },
+  degraded: { tone: "warn", title: "Degraded", severity: "Warning" },
+  down: { tone: "bad", title: "Down", severity: "Critical" },
+};
+
+const HOST_AND_PORT = /^([\w.-]+|\[[\da-f:.]+\]):\d+$/i;
+
+/** @param {Status} status */
+export function identity(status) {
+  return [
+    badge("plain", status.mode),
+    html("span.muted", status.cluster && `Cluster ${status.cluster.slice(0, 8)} · `, `seen from ${status.asked}`),
+  ];
+}
+
+/**
+ * @param {string} label
+ * @param {string} value
+ * @param {Tone} [tone]
+ */
+function figure(label, value, tone = "plain") {
+  return html(`div.figure.${tone}`, html("dt", label), html("dd", value));
+}
+
+/**
+ * @param {string} label
+ * @param {boolean[]} checks
+ */
+function ratio(label, checks) {
+  const passed = checks.filter(Boolean).length;
+  return figure(label, `${passed} / ${checks.length}`, passed < checks.length ? "warn" : "plain");
+}
+
+/** @param {Status} status */
+export function overview(status) {
+  const { tone, title } = HEALTH[status.health];
+  const backups = status.groups.flatMap((group) => group.backup ?? []);
+  const backupTone = backups.every((backup) => backup.state === "ok") ? "plain" : "warn";
+  // Only leaders report on backups, so a missing leader leaves them unknown.
+  const noBackups = status.groups.some((group) => group.guarantee) ? "Off" : UNKNOWN;
+  const backupLag = backups.length ? duration(largest(backups.map((backup) => backup["lag-ms"]))) : noBackups;
+  const change = status.membership?.change;
+  return [
+    html(
+      `div.health.${tone}`,
+      html("h1", title),
+      html("p", status.summary),
+      change && html("p", `Membership change: ${change}`),
+    ),
+    html(
+      "dl.figures",
+      ratio("Healthy nodes", status.nodes.map((node) => node.healthy)),
+      status.links.length > 0 && ratio("Links up", status.links.map((link) => link.up)),
+      figure("Highest lag", duration(largest(status.nodes.map((node) => node["lag-ms"])))),
+      figure("Backup lag", backupLag, backupTone),
+    ),
+  ];
+}
+
+/** @param {Status} status */
+export function alerts(status) {
+  if (status.alerts.length === 0) return null;
+  return status.alerts.map((alert) => {
+    const { tone, severity } = HEALTH[alert.health];
+    const alertTone = tone === "good" ? "plain" : tone;
+    const element = html(
+      `div.alert.${alertTone}`,
+      html("div", badge(alertTone, severity), html("strong", alert.text), alert.advice && html("p", alert.advice)),
+      command(alert.command),
+    );
+    return withAttributes(element, { "data-kind": alert.kind });
+  });
+}
+
+/**
+ * A link to a node's own console, if it has a well-formed HTTP address.
+ * @param {Member} node
+ * @returns {Child}
+ */
+function consoleLink(node) {
+  if (!node.http || !HOST_AND_PORT.test(node.http)) return null;
+  return withAttributes(html("a", literal(node.name)), { href: `http://${node.http}/console/`, rel: "noreferrer" });
+}
+
+/**
+ * Where to look when the node that serves this page is gone.
+ * @param {Status} status
+ */
+export function otherConsoles(status) {
+  const others = status.nodes.filter((node) => node.address !== status.asked).map(consoleLink).filter(Boolean);
+  return others.length > 0 && html("p.spaced", "Open the console on another node:", others);
+}
+
+/** @param {Status} status */
+export function nodes(status) {
+  /** @param {Member} node */
+  const place = (node) => [...new Set([status.mode === "leaderless" ? "" : node.region, node.zone])].filter(Boolean);
+  const hasPlaces = status.nodes.some((node) => place(node).length > 0);
+  const columns = ["Node", "Address", ...(hasPlaces ? ["Location"] : []), "Role", "State"];
+  const rows = status.nodes.map((node) => [
+    consoleLink(node) ?? literal(node.name),
+    node.address || UNKNOWN,
+    ...(hasPlaces ? [place(node).join(" / ") || UNKNOWN] : []),
+    node.role === "leader" ? html("strong", node.role) : node.role,
+    [html(`span.state.${nodeTone(node)}`, node.state), node.error && html("small", node.error)],
+    duration(node["lag-ms"]),
+    count(node["lag-records"]),
+    count(node.keys),
+    bytes(node.memory),
+    count(node.clients),
+    duration(node["uptime-s"] == null ? null : node["uptime-s"] * 1000),
+    node.version || UNKNOWN,
+  ]);
+  return [
+    heading("Nodes"),
+    table([...columns, ">Lag", ">Records behind", ">Keys", ">Memory", ">Clients", ">Uptime", ">Version"], rows),
+  ];
+}
+
+/** @param {Status} status */
+export function links(status) {
+  if (status.links.length === 0) return null;
+  const downFirst = [...status.links].sort((one, other) => Number(one.up) - Number(other.up));
+  const rows = downFirst.map((link) => [
+    [literal(link.from), " → ", literal(link.to)],
+    [html(`span.state.${linkTone(link, status)}`, link.state), link.error && html("small", link.error)],
+    duration(link["lag-ms"]),
+    count(link["lag-records"]),
+    bytes(link["lag-bytes"]),
+  ]);
+  return [
+    heading("Replication links", plural(rows.length, "link")),
+    table(["Link", "State", ">Lag", ">Records", ">Bytes"], rows),
+  ];
+}
