@@ -20,14 +20,16 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "share/fish/vendor_completions.d/trefoil.fish"),
 ];
 
-const DOCUMENTS: [&str; 9] = [
+const DOCUMENTS: [&str; 11] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "COMPATIBILITY.md",
     "CONTRIBUTING.md",
     "LICENSE",
     "README.md",
+    "crates/server/console/vendor/uPlot.LICENSE",
     "docs",
+    "packaging/monitoring",
     "packaging/trefoil.conf",
     "packaging/debian/trefoil.service",
 ];

@@ -1,0 +1,211 @@
+# Tests for `promtool test rules`. Each alert is checked before it fires, while it fires and after it resolves.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: a node that cannot be scraped
+    interval: 1m
+    input_series:
+      - series: up{job="trefoil", instance="a"}
+        values: 1 0 0 1
+      - series: up{job="other", instance="b"}
+        values: 0x3
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilNodeDown, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilNodeDown
+        exp_alerts:
+          - exp_labels: { job: trefoil, instance: a, severity: warning }
+            exp_annotations:
+              summary: Prometheus cannot scrape a.
+              action: Run `trefoil status` against another node, then restart or replace this one.
+      - { eval_time: 3m, alertname: TrefoilNodeDown, exp_alerts: [] }
+
+  - name: no leader, but not during a short failover
+    interval: 1m
+    input_series:
+      - series: trefoil_replication_has_leader{instance="a"}
+        values: 1 0 0 1
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilNoLeader, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilNoLeader
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: Node a has no leader.
+              action: Run `trefoil failover --plan` to see which node can be elected.
+      - { eval_time: 3m, alertname: TrefoilNoLeader, exp_alerts: [] }
+
+  - name: lag over the configured objective (a) or the default (b), but not within the objective (c)
+    interval: 1m
+    input_series:
+      - series: trefoil_follower_lagging{instance="a", address="f"}
+        values: 0 1 1 0
+      - series: trefoil_follower_lag_seconds{instance="a", address="f"}
+        values: 0 30 30 0
+      - series: trefoil_follower_lag_seconds{instance="b", address="f"}
+        values: 0 11 11 9
+      - series: trefoil_follower_lag_seconds{instance="c", address="f"}
+        values: 30x3
+      - series: trefoil_replication_lag_objective_seconds{instance="c"}
+        values: 60x3
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilFollowerLag, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilFollowerLag
+        exp_alerts:
+          - exp_labels: { instance: a, address: f, severity: warning }
+            exp_annotations:
+              summary: Follower f lags behind a by more than the objective.
+              action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
+          - exp_labels: { instance: b, address: f, severity: warning }
+            exp_annotations:
+              summary: Follower f lags behind b by more than the objective.
+              action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
+      - { eval_time: 3m, alertname: TrefoilFollowerLag, exp_alerts: [] }
+
+  - name: the same three cases for lag between regions
+    interval: 1m
+    input_series:
+      - series: trefoil_region_lag_seconds{instance="a", region="eu"}
+        values: 0 3 3 1
+      - series: trefoil_replication_lag_objective_seconds{instance="a"}
+        values: 2x3
+      - series: trefoil_region_lag_seconds{instance="b", region="eu"}
+        values: 0 11 11 9
+      - series: trefoil_region_lag_seconds{instance="c", region="eu"}
+        values: 30x3
+      - series: trefoil_replication_lag_objective_seconds{instance="c"}
+        values: 60x3
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilRegionLag, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilRegionLag
+        exp_alerts:
+          - exp_labels: { instance: a, region: eu, severity: warning }
+            exp_annotations:
+              summary: Writes from eu reach a later than the objective.
+              action: Run `REPLICATION LAG` on the node, and check the network, the clocks and `region-bandwidth`.
+          - exp_labels: { instance: b, region: eu, severity: warning }
+            exp_annotations:
+              summary: Writes from eu reach b later than the objective.
+              action: Run `REPLICATION LAG` on the node, and check the network, the clocks and `region-bandwidth`.
+      - { eval_time: 3m, alertname: TrefoilRegionLag, exp_alerts: [] }
+
+  - name: degraded acks, now (a) or between two scrapes (b)
+    interval: 1m
+    input_series:
+      - series: trefoil_replication_degraded{instance="a"}
+        values: 0 1 0x8
+      - series: trefoil_replication_degraded{instance="b"}
+        values: 0x10
+      - series: trefoil_replication_degraded_acks_total{instance="b"}
+        values: 3 9x9
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilDegradedAcks, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilDegradedAcks
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: Leader a acknowledges writes that a failover can lose.
+              action: Run `trefoil status`, and bring back the missing followers.
+          - exp_labels: { instance: b, severity: critical }
+            exp_annotations:
+              summary: Leader b acknowledges writes that a failover can lose.
+              action: Run `trefoil status`, and bring back the missing followers.
+      - { eval_time: 8m, alertname: TrefoilDegradedAcks, exp_alerts: [] }
+
+  - name: refused writes
+    interval: 1m
+    input_series:
+      - series: trefoil_replication_blocked{instance="a"}
+        values: 0 1 1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilWritesRefused, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilWritesRefused
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: Leader a refuses writes because too few followers are connected.
+              action: Run `trefoil status`, and bring back the missing followers.
+      - { eval_time: 3m, alertname: TrefoilWritesRefused, exp_alerts: [] }
+
+  - name: a follower that is detached and then lost
+    interval: 1m
+    input_series:
+      - series: trefoil_follower_state{instance="a", address="f", state="streaming"}
+        values: 1 0 0 1
+      - series: trefoil_follower_state{instance="a", address="f", state="detached"}
+        values: 0 1 0 0
+      - series: trefoil_follower_state{instance="a", address="f", state="lost"}
+        values: 0 0 1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilFollowerLinkDown, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilFollowerLinkDown
+        exp_alerts:
+          - exp_labels: { instance: a, address: f, severity: warning }
+            exp_annotations:
+              summary: Follower f is not connected to a.
+              action: Run `trefoil status`. If the follower is gone for good, run `trefoil cluster remove`.
+      - { eval_time: 3m, alertname: TrefoilFollowerLinkDown, exp_alerts: [] }
+
+  - name: a link to another region, on the leader (a) but not on its follower (b)
+    interval: 1m
+    input_series:
+      - series: trefoil_region_up{instance="a", region="eu"}
+        values: 1 0 0 1
+      - series: trefoil_region_up{instance="b", region="eu"}
+        values: 0x3
+      - series: trefoil_replication_role{instance="a", role="leader"}
+        values: 1x3
+      - series: trefoil_replication_role{instance="b", role="leader"}
+        values: 0x3
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilRegionLinkDown, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilRegionLinkDown
+        exp_alerts:
+          - exp_labels: { instance: a, region: eu, severity: warning }
+            exp_annotations:
+              summary: The replication link from eu to a is down.
+              action: Run `REPLICATION LAG` on the node to see the link's last error.
+      - { eval_time: 3m, alertname: TrefoilRegionLinkDown, exp_alerts: [] }
+
+  - name: hints that grow (a), but not ones that stay (b) or drain (c)
+    interval: 1m
+    input_series:
+      - series: trefoil_hints_records{instance="a"}
+        values: 0+100x12 0
+      - series: trefoil_hints_records{instance="b"}
+        values: 500x13
+      - series: trefoil_hints_records{instance="c"}
+        values: 5000-100x13
+    alert_rule_test:
+      - { eval_time: 10m, alertname: TrefoilHintsGrowing, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: TrefoilHintsGrowing
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: Node a holds 1200 hinted records, and the number is growing.
+              action: Run `HINTS` on the node, then restart or replace the replicas that it lists.
+      - { eval_time: 13m, alertname: TrefoilHintsGrowing, exp_alerts: [] }
+
+  - name: a late backup
+    interval: 1m
+    input_series:
+      - series: trefoil_backup_ok{instance="a"}
+        values: 1 0x5 1
+    alert_rule_test:
+      - { eval_time: 5m, alertname: TrefoilBackupLate, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: TrefoilBackupLate
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: The backup of a is late or failing.
+              action: Run `INFO persistence` on the node, and read `backup_last_error`.
+      - { eval_time: 7m, alertname: TrefoilBackupLate, exp_alerts: [] }

@@ -1,0 +1,100 @@
+# Prometheus alert rules for Trefoil. Add this file to `rule_files`; see docs/console.md.
+# Test a change with `promtool test rules alerts.test.yml`.
+groups:
+  - name: trefoil
+    rules:
+      - alert: TrefoilNodeDown
+        expr: up{job=~"trefoil.*"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Prometheus cannot scrape {{ $labels.instance }}.
+          action: Run `trefoil status` against another node, then restart or replace this one.
+
+      - alert: TrefoilNoLeader
+        expr: trefoil_replication_has_leader == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.instance }} has no leader.
+          action: Run `trefoil failover --plan` to see which node can be elected.
+
+      # The objective is the leader's max-lag-* parameters. Without max-lag-ms, 10 s applies.
+      - alert: TrefoilFollowerLag
+        expr: |
+          trefoil_follower_lagging == 1
+          or (trefoil_follower_lag_seconds > 10 unless on (job, instance) trefoil_replication_lag_objective_seconds)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Follower {{ $labels.address }} lags behind {{ $labels.instance }} by more than the objective.
+          action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
+
+      - alert: TrefoilRegionLag
+        expr: |
+          trefoil_region_lag_seconds > on (job, instance) group_left trefoil_replication_lag_objective_seconds
+          or (trefoil_region_lag_seconds > 10 unless on (job, instance) trefoil_replication_lag_objective_seconds)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Writes from {{ $labels.region }} reach {{ $labels.instance }} later than the objective.
+          action: Run `REPLICATION LAG` on the node, and check the network, the clocks and `region-bandwidth`.
+
+      # The counter catches degraded periods that begin and end between two scrapes.
+      - alert: TrefoilDegradedAcks
+        expr: trefoil_replication_degraded == 1 or increase(trefoil_replication_degraded_acks_total[5m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: Leader {{ $labels.instance }} acknowledges writes that a failover can lose.
+          action: Run `trefoil status`, and bring back the missing followers.
+
+      - alert: TrefoilWritesRefused
+        expr: trefoil_replication_blocked == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Leader {{ $labels.instance }} refuses writes because too few followers are connected.
+          action: Run `trefoil status`, and bring back the missing followers.
+
+      - alert: TrefoilFollowerLinkDown
+        expr: max without (state) (trefoil_follower_state{state=~"detached|lost"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Follower {{ $labels.address }} is not connected to {{ $labels.instance }}.
+          action: Run `trefoil status`. If the follower is gone for good, run `trefoil cluster remove`.
+
+      # Only a region's leader has links to other regions. Every leaderless node reports the leader role.
+      - alert: TrefoilRegionLinkDown
+        expr: trefoil_region_up == 0 and on (job, instance) trefoil_replication_role{role="leader"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The replication link from {{ $labels.region }} to {{ $labels.instance }} is down.
+          action: Run `REPLICATION LAG` on the node to see the link's last error.
+
+      - alert: TrefoilHintsGrowing
+        expr: trefoil_hints_records > 0 and delta(trefoil_hints_records[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} holds {{ $value }} hinted records, and the number is growing.
+          action: Run `HINTS` on the node, then restart or replace the replicas that it lists.
+
+      - alert: TrefoilBackupLate
+        expr: trefoil_backup_ok == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The backup of {{ $labels.instance }} is late or failing.
+          action: Run `INFO persistence` on the node, and read `backup_last_error`.
