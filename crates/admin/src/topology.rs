@@ -18,7 +18,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::control_plane::MemberStatus;
 use trefoil_replica::replication::{FollowerRow, Replication, Role};
 
-/// A member that the raft leader has not heard for so long is taken for down, milliseconds.
+/// A member counts as down after this many milliseconds without contact with the Raft leader.
 const SILENT_MS: u64 = 2_000;
 
 /// A node that serves clients.
@@ -28,15 +28,15 @@ pub(crate) struct Seat {
     pub(crate) node: NodeId,
     /// Where its clients connect.
     pub(crate) host: String,
-    /// The port for that.
+    /// The client port.
     pub(crate) port: u16,
     /// The port for other nodes; 0: not known.
     pub(crate) peer_port: u16,
     /// It does not answer, as far as this node knows.
     pub(crate) is_down: bool,
-    /// When it was heard last, milliseconds ago; 0 if that is not known.
+    /// Milliseconds since the last contact; 0 if unknown.
     pub(crate) silent_ms: u64,
-    /// How far it is, as far as this node knows.
+    /// Its last known log position.
     pub(crate) offset: Lsn,
 }
 
@@ -45,20 +45,20 @@ pub(crate) struct Seat {
 pub(crate) struct Topology {
     /// This node.
     pub(crate) own: NodeId,
-    /// Who leads, or led last. None: not known.
+    /// The current or most recent leader, if one is known.
     pub(crate) leader: Option<NodeId>,
-    /// In which epoch.
+    /// The leader's epoch.
     pub(crate) epoch: Epoch,
-    /// It may lead: its epoch was not revoked.
+    /// The leader's epoch has not been revoked.
     pub(crate) is_granted: bool,
-    /// All of them, by their ids.
+    /// All nodes, ordered by id.
     pub(crate) seats: Vec<Seat>,
-    /// How many of them vote on who leads.
+    /// The number of voters.
     pub(crate) voters: usize,
 }
 
 impl Topology {
-    /// As this node sees it. `local`: where the client that asks has connected to.
+    /// Builds this node's view. `local` is the address that the client connected to.
     pub(crate) fn of(node: &Node, local: SocketAddr) -> Topology {
         match node.control_plane.view() {
             Some(view) if node.control_plane.is_managed() => {
@@ -69,12 +69,12 @@ impl Topology {
         }
     }
 
-    /// Who leads.
+    /// The leader.
     pub(crate) fn leader(&self) -> Option<&Seat> {
         self.leader.and_then(|leader| self.seat(leader))
     }
 
-    /// Where that node is.
+    /// Finds a node by id.
     pub(crate) fn seat(&self, node: NodeId) -> Option<&Seat> {
         self.seats.iter().find(|seat| seat.node == node)
     }
@@ -89,7 +89,7 @@ impl Topology {
         self.seats.iter().filter(|seat| seat.node != self.own)
     }
 
-    /// So many voters have to agree.
+    /// The size of a majority of the voters.
     pub(crate) fn quorum(&self) -> usize {
         self.voters / 2 + 1
     }
@@ -100,7 +100,7 @@ impl Topology {
     }
 }
 
-/// What is agreed upon.
+/// Builds the topology from the cluster state.
 fn agreed(node: &Node, view: &ControlView, seen: &[MemberStatus]) -> Topology {
     let shard = view.state.shards.get(&view.shard);
     let rows = node.replication.followers();
@@ -131,7 +131,7 @@ fn agreed(node: &Node, view: &ControlView, seen: &[MemberStatus]) -> Topology {
     }
 }
 
-/// What REPLICAOF made: a leader knows its followers, a follower its leader.
+/// Builds the topology from REPLICAOF links: a leader knows its followers, and a follower its leader.
 fn by_hand(node: &Node, local: SocketAddr) -> Topology {
     let replication = &node.replication;
     let own = replication.identity().node;
@@ -160,7 +160,7 @@ fn by_hand(node: &Node, local: SocketAddr) -> Topology {
     } else {
         let link = replication.leader();
         leader = link.map(|link| {
-            // Whoever has not said yet who it is has no name.
+            // The leader's id is unknown until the handshake completes.
             let node = link.node.unwrap_or(NodeId(0));
             seats.push(seat(node, link.host, link.port, link.end));
             node
@@ -230,11 +230,11 @@ pub(crate) fn client_address(member: &Member) -> String {
     }
 }
 
-/// Whether the node is what Redis calls a master: it leads, or will go on to.
+/// Whether the node is a master in Redis's terms: it is the leader, or is becoming it.
 pub(crate) fn is_master(replication: &Replication) -> bool {
     match replication.role() {
         Role::Leading | Role::Recovering => true,
-        // Whoever asks for a master must not be sent to one that was deposed.
+        // Clients that look for a master must not be sent to a deposed leader.
         Role::Following | Role::Deposed => false,
         Role::Loading => replication.leader().is_none(),
     }

@@ -54,7 +54,7 @@ pub fn spell(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     Ok(spelled)
 }
 
-/// Whether somebody may want to hear of changes.
+/// Whether any keyspace notifications are enabled.
 pub fn is_on(classes: u64) -> bool {
     classes & (BY_KEY | BY_EVENT) != 0
 }

@@ -1,4 +1,5 @@
-//! Which regions write the keyspace, as every node of all of them is told: the parameters `region` and `regions`.
+//! The members of a multi-leader or leaderless cluster, from the parameters `region` and `regions` or from live
+//! membership.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +12,18 @@ use trefoil_store::crdt::ShardOwnership;
 /// The highest replication factor.
 const N_MAX: usize = 8;
 
-/// Where a node can be reached by others.
+/// A node's host and peer port.
 pub type Address = (String, u16);
 
-/// See the module. Regions are numbered in the order in which they are named, so one that is gone for ever keeps its name, without
-/// a node.
+/// The cluster's members and their addresses. A member's id is its position in the list, so a retired member keeps its
+/// name, without nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegionMap {
     names: Vec<String>,
-    /// Nodes of each region; none: it is gone.
+    /// The nodes of each member; empty for a retired one.
     nodes: Vec<Vec<Address>>,
     members: Membership,
-    /// This one comes to others that have data.
+    /// This member is joining a cluster that already has data.
     joins: bool,
     live: Option<LiveMap>,
 }
@@ -151,7 +152,8 @@ impl RegionMap {
         match self.copies() {
             None => keyspace.written_by_regions(origin),
             Some(_) => {
-                // What lay here when all began. Anything else is taken over from others: by who is new, and in place of who is gone.
+                // The shards stored here from the start. A new member, or one that replaces a retired member, copies
+                // its shards from the others.
                 let begins =
                     self.placement().map_or(Shards::DATA, |it| it.of(self.own(), |_| true));
                 let serves = if self.joins { Shards::NONE } else { begins };
@@ -185,13 +187,13 @@ impl RegionMap {
         (2..=N_MAX).filter(|&n| sizes(n).any(|members| matches(n, members))).collect()
     }
 
-    /// What a region is called.
+    /// A member's name.
     #[must_use]
     pub fn name(&self, region: RegionId) -> &str {
         self.names.get(region.0 as usize).map_or("?", String::as_str)
     }
 
-    /// All names in their order: who listens and who tells have to agree on them. Behind that of a region that is gone stands `=`.
+    /// The names in order, with `=` after each retired one. Both ends of a link must agree on them.
     #[must_use]
     pub fn names(&self) -> String {
         let mark = |region| if self.is_gone(region) { "=" } else { "" };
@@ -199,7 +201,7 @@ impl RegionMap {
         names.collect::<Vec<_>>().join(",")
     }
 
-    /// Whether whoever has such a list of names does not hear any more who is gone here.
+    /// Whether a peer with this list of names has also retired every member that is retired here.
     pub fn gives_up_the_same(&self, names: &[u8]) -> bool {
         let mut theirs = names.split(|byte| *byte == b',');
         self.all().all(|region| {
@@ -208,8 +210,8 @@ impl RegionMap {
         })
     }
 
-    /// Whether another list of names says the same of all regions that both know. One of them may go on: new regions are named at the
-    /// end, on one node after the other.
+    /// Whether another list agrees with this one on the members that both know. Either may be longer, because new
+    /// members are appended one node at a time.
     pub fn agrees_with(&self, names: &[u8]) -> bool {
         let others = names.split(|byte| *byte == b',');
         let is_same =
@@ -234,7 +236,7 @@ pub fn is_valid_successor(old: &str, new: &str) -> bool {
         && old_nodes.iter().zip(&nodes).all(|(old, new)| !old.is_empty() || new.is_empty())
 }
 
-/// The parameter `regions`.
+/// Validates the parameter `regions`.
 pub fn check(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     const WRONG: &str = "argument must list names and peer addresses, in the same order on every node: \
          us=host:port,eu=host:port";
@@ -246,14 +248,14 @@ pub fn check(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     }
 }
 
-/// Names and addresses. None: it is empty, or makes no sense.
+/// Parses names and addresses. Returns `None` for an empty or invalid list.
 fn parse(text: &str) -> Option<(Vec<String>, Vec<Vec<Address>>)> {
     let (mut names, mut nodes): (Vec<String>, Vec<Vec<Address>>) = Default::default();
     for word in text.split(',').filter(|_| !text.is_empty()) {
         let (name, address) = word.split_once('=')?;
         let is_known = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         let is_name = |part: &str| !part.is_empty() && part.bytes().all(is_known);
-        // A zone may stand before it.
+        // The name may have a zone prefix.
         if name.split('/').count() > 2 || !name.split('/').all(is_name) {
             return None;
         }
@@ -270,7 +272,7 @@ fn parse(text: &str) -> Option<(Vec<String>, Vec<Vec<Address>>)> {
     (2..=MEMBERS_MAX).contains(&names.len()).then_some((names, nodes))
 }
 
-/// Whether a text may name a host: nothing in it confuses a line of INFO or of the configuration.
+/// Whether a text is a valid host: it has no characters that would break INFO or the configuration file.
 pub fn is_host(text: &str) -> bool {
     (1..=255).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

@@ -36,13 +36,13 @@ pub use timing::TimingSettings;
 
 /// Values in force.
 pub struct Settings {
-    /// Bytes of data from which on keys are evicted or writes refused; 0: no limit.
+    /// The memory limit in bytes, above which keys are evicted or writes refused; 0 for none.
     pub maxmemory: AtomicU64,
-    /// Which keys go then: an index into the registry's list of policies.
+    /// The eviction policy: an index into the registry's list.
     pub maxmemory_policy: AtomicU8,
     /// Keys looked at for each eviction.
     pub maxmemory_samples: AtomicU64,
-    /// How long a string, and a bulk of a request, may get, bytes.
+    /// The maximum length of a string or a request argument, in bytes.
     pub proto_max_bulk_len: AtomicU64,
     /// Bytes of requests that a connection may have waiting.
     pub client_query_buffer_limit: AtomicU64,
@@ -50,7 +50,7 @@ pub struct Settings {
     pub output_hard_bytes: [AtomicU64; 3],
     /// Bytes at which it is closed after a while; 0: never.
     pub output_soft_bytes: [AtomicU64; 3],
-    /// That while, seconds.
+    /// How long the soft limit may be exceeded, in seconds.
     pub output_soft_seconds: [AtomicU64; 3],
     /// Connections at most.
     pub maxclients: AtomicU64,
@@ -68,7 +68,7 @@ pub struct Settings {
     pub acllog_max_len: AtomicU64,
     /// 1 if new users may use all channels, 0 if none.
     pub acl_pubsub_default: AtomicU8,
-    /// Whether snapshots are taken by themselves.
+    /// Whether snapshots are taken automatically.
     pub snapshots: AtomicBool,
     /// Shown only: the timers run ten times a second.
     pub hz: AtomicU64,
@@ -76,9 +76,9 @@ pub struct Settings {
     pub active_expire_effort: AtomicU64,
     /// DEBUG SET-ACTIVE-EXPIRE.
     pub active_expire: AtomicBool,
-    /// How slowly counters of uses rise.
+    /// The logarithmic factor of the LFU counters.
     pub lfu_log_factor: AtomicU64,
-    /// Minutes without use after which they fall by one; 0: never.
+    /// Idle minutes after which an LFU counter falls by one; 0 for never.
     pub lfu_decay_minutes: AtomicU64,
     /// When the log is synced: an index into [`crate::FSYNC`].
     pub fsync: AtomicU8,
@@ -96,9 +96,9 @@ pub struct Settings {
     pub tls_key_file: RwLock<Vec<u8>>,
     /// Path of the authorities that clients' certificates are checked against.
     pub tls_ca_cert_file: RwLock<Vec<u8>>,
-    /// Whether clients must show a certificate: 0 no, 1 yes, 2 if they like.
+    /// Whether clients must present a certificate: 0 no, 1 yes, 2 optional.
     pub tls_auth_clients: AtomicU8,
-    /// Where HTTP is answered, `host:port`, or `off`.
+    /// The HTTP listener's `host:port`, or `off`.
     pub http: RwLock<Vec<u8>>,
     /// Worker threads; 0: one per core.
     pub threads: AtomicU64,
@@ -135,20 +135,20 @@ pub struct Settings {
     /// The number of databases that clients can use.
     pub databases: AtomicU64,
     save_points: RwLock<Vec<SavePoint>>,
-    /// Parameters that somebody has set, be it to their default.
+    /// The parameters that were set explicitly, even if to their default.
     given: RwLock<BTreeSet<&'static str>>,
-    /// What was set of parameters that nothing reads yet.
+    /// The values of parameters that have no effect.
     remembered: RwLock<BTreeMap<&'static str, Value>>,
     config_file: OnceLock<PathBuf>,
 }
 
-/// Limits as Redis names them: elements, then bytes of the longest one.
+/// The limits of compact encodings: the number of elements, then the longest element in bytes.
 pub struct EncodingSettings {
-    /// Of hashes.
+    /// The limits for hashes.
     pub hash: [AtomicU64; 2],
-    /// Of sets.
+    /// The limits for sets.
     pub set: [AtomicU64; 2],
-    /// Of sorted sets.
+    /// The limits for sorted sets.
     pub sorted_set: [AtomicU64; 2],
     /// Members of a set of integers.
     pub intset_entries: AtomicU64,
@@ -156,7 +156,7 @@ pub struct EncodingSettings {
     pub stream_node_entries: AtomicU64,
     /// The largest sparse HyperLogLog, in bytes.
     pub hll_sparse_bytes: AtomicU64,
-    /// Of lists, a signed number.
+    /// The limit for lists, a signed number.
     pub list: AtomicU64,
 }
 
@@ -176,7 +176,7 @@ impl Default for EncodingSettings {
 }
 
 impl Settings {
-    /// Snapshots by time and changes.
+    /// The conditions for automatic snapshots.
     #[must_use]
     pub fn save_points(&self) -> Vec<SavePoint> {
         self.save_points.read().unwrap_or_else(PoisonError::into_inner).clone()
@@ -193,7 +193,7 @@ impl Settings {
         self.config_file.get().cloned()
     }
 
-    /// Told once, at the start. A second time changes nothing.
+    /// Sets the path once, at startup. Later calls have no effect.
     pub fn set_config_file(&self, path: PathBuf) {
         let _already_told = self.config_file.set(path);
     }
@@ -293,7 +293,7 @@ pub enum Fsync {
     Always = 0,
     /// Once a second.
     Everysec = 1,
-    /// When the operating system likes.
+    /// Whenever the operating system writes back.
     No = 2,
 }
 
@@ -302,9 +302,9 @@ pub enum Fsync {
 pub struct LagLimits {
     /// Records that are not applied.
     pub records: u64,
-    /// Bytes of log that they are.
+    /// The size of those records, in bytes.
     pub bytes: u64,
-    /// Age of what readers see, milliseconds.
+    /// The age of the visible data, in milliseconds.
     pub millis: u64,
 }
 

@@ -17,7 +17,7 @@ pub enum Value {
     OutputLimits([OutputLimit; 3]),
 }
 
-/// Take a snapshot once that much has changed in that time.
+/// A snapshot is taken after this many changes in this much time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SavePoint {
     /// Seconds since the last snapshot.

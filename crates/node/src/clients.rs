@@ -1,10 +1,9 @@
-//! The registry of connections, for CLIENT LIST and KILL: read from any worker without stopping the
-//! one that serves a connection.
+//! The registry of connections, for CLIENT LIST and CLIENT KILL. Any worker can read it without locking out the worker
+//! that serves a connection.
 //!
-//! A record is written by its own worker with relaxed stores, and only when something changed; what
-//! another worker reads of it may be a turn old.
+//! Only its own worker writes a record, with relaxed stores, so other workers may see values that are one turn old.
 //!
-//! Invariant: ids are never reused, and rise in the order of arrival.
+//! Invariant: ids increase in order of arrival and are never reused.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,7 +33,7 @@ impl Default for Clients {
 }
 
 impl Clients {
-    /// A connection was accepted: `slot` is its place in the worker's list, `now_ms` Unix time.
+    /// Registers a new connection. `slot` is its index in the worker's list, and `now_ms` is Unix time.
     pub fn register(
         &self,
         (worker, slot): (u32, u32),
@@ -55,7 +54,7 @@ impl Clients {
         self.next_id.load(Relaxed)
     }
 
-    /// It is closed, or about to be.
+    /// Removes a connection that is closing.
     pub fn remove(&self, id: u64) -> Option<Arc<ClientRecord>> {
         self.lock().remove(&id)
     }
@@ -66,19 +65,19 @@ impl Clients {
         self.lock().get(&id).cloned()
     }
 
-    /// All of them, oldest first.
+    /// All connections, oldest first.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<ClientRecord>> {
         self.lock().values().cloned().collect()
     }
 
-    /// How many there are.
+    /// The number of connections.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lock().len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no connections.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -89,15 +88,15 @@ impl Clients {
     }
 }
 
-/// What all workers know of a connection.
+/// The part of a connection's state that all workers can read.
 pub struct ClientRecord {
-    /// Where it is.
+    /// The connection's worker, slot and id.
     pub address: Address,
-    /// The other end.
+    /// The client's socket address.
     pub peer: SocketAddr,
-    /// Our end.
+    /// The server's socket address.
     pub local: SocketAddr,
-    /// Since when, Unix milliseconds.
+    /// When it was accepted, in Unix milliseconds.
     pub created_ms: u64,
     /// Channels it is subscribed to.
     pub channels: AtomicU32,
@@ -111,21 +110,21 @@ pub struct ClientRecord {
     pub watched: AtomicU32,
     /// The client that receives its invalidations; 0: itself, -1: tracking is off.
     pub redirect: AtomicI64,
-    /// Bytes of replies that its peer has not taken.
+    /// Bytes of replies that the client has not read.
     pub output_bytes: AtomicU64,
     /// When it last sent something, Unix seconds.
     last_seen_s: AtomicU32,
     /// The id of its last command in the table, or [`NO_COMMAND`].
     last_command: AtomicU16,
     marks: AtomicU16,
-    /// A number of [`Wait`].
+    /// A [`Wait`] as an integer.
     wait: AtomicU8,
     db: AtomicU8,
     resp: AtomicU8,
     labels: Mutex<Labels>,
 }
 
-/// What a connection calls itself.
+/// The names attached to a connection.
 #[derive(Clone, Default)]
 pub struct Labels {
     /// The ACL user, once the connection has logged in.
@@ -145,15 +144,15 @@ impl Labels {
     }
 }
 
-/// How it stands with a WAIT or WAITAOF of a connection.
+/// The state of a connection's WAIT or WAITAOF.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Wait {
-    /// There is none.
+    /// The connection is not waiting.
     None = 0,
-    /// It waits.
+    /// The connection is waiting.
     Waits = 1,
-    /// CLIENT UNBLOCK: as if the time were up.
+    /// Ended by CLIENT UNBLOCK, as if it had timed out.
     TimedOut = 2,
     /// CLIENT UNBLOCK with an error.
     Refused = 3,
@@ -229,7 +228,7 @@ impl ClientRecord {
         }
     }
 
-    /// It ran this command last, in this second.
+    /// Records the last command and its time in Unix seconds.
     pub fn seen(&self, command: u16, now_s: u32) {
         self.last_command.store(command, Relaxed);
         self.last_seen_s.store(now_s, Relaxed);
@@ -247,7 +246,7 @@ impl ClientRecord {
         (now_ms / 1_000).saturating_sub(self.created_ms / 1_000)
     }
 
-    /// It selected this database.
+    /// Records the selected database.
     pub fn set_db(&self, db: u8) {
         self.db.store(db, Relaxed);
     }
@@ -258,28 +257,28 @@ impl ClientRecord {
         self.db.load(Relaxed)
     }
 
-    /// It speaks this protocol now.
+    /// Records the protocol version.
     pub fn set_protocol(&self, protocol: Protocol) {
         self.resp.store(if protocol == Protocol::Resp3 { 3 } else { 2 }, Relaxed);
     }
 
-    /// Sets a property. Only its own worker does.
+    /// Sets a mark. Only the connection's worker calls this.
     pub fn mark(&self, mark: Mark) {
         self.marks.store(self.marks.load(Relaxed) | mark.0, Relaxed);
     }
 
-    /// Takes a property away. Only its own worker does.
+    /// Clears a mark. Only the connection's worker calls this.
     pub fn unmark(&self, mark: Mark) {
         self.marks.store(self.marks.load(Relaxed) & !mark.0, Relaxed);
     }
 
-    /// It waits for followers or the disk. Only its own worker says so.
+    /// Marks the connection as waiting for followers or the disk. Only its own worker calls this.
     pub(crate) fn begin_to_wait(&self) {
         self.wait.store(Wait::Waits as u8, Relaxed);
         self.mark(Mark::BLOCKED);
     }
 
-    /// It waits no more. How it stood until now: once, whoever asks again hears that there is none.
+    /// Ends the wait and returns its previous state. A second call returns `Wait::None`.
     pub fn end_waiting(&self) -> Wait {
         self.unmark(Mark::BLOCKED);
         match self.wait.swap(Wait::None as u8, Relaxed) {
@@ -290,30 +289,30 @@ impl ClientRecord {
         }
     }
 
-    /// Whether somebody has ended its wait.
+    /// Whether CLIENT UNBLOCK has ended the wait.
     pub fn is_unblocked(&self) -> bool {
         self.wait.load(Relaxed) > Wait::Waits as u8
     }
 
-    /// Ends its wait, from any worker. Whether it waited.
+    /// Ends the wait from any worker. Returns whether the connection was waiting.
     pub fn unblock(&self, how: Wait) -> bool {
         let waits = Wait::Waits as u8;
         self.wait.compare_exchange(waits, how as u8, Relaxed, Relaxed).is_ok()
     }
 
-    /// Whether it has a property.
+    /// Whether a mark is set.
     #[must_use]
     pub fn is_marked(&self, mark: Mark) -> bool {
         self.marks.load(Relaxed) & mark.0 != 0
     }
 
-    /// What it calls itself.
+    /// A copy of the connection's labels.
     #[must_use]
     pub fn labels(&self) -> Labels {
         self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Changes what it calls itself.
+    /// Changes the connection's labels.
     pub fn relabel(&self, change: impl FnOnce(&mut Labels)) {
         change(&mut self.labels.lock().unwrap_or_else(PoisonError::into_inner));
     }

@@ -18,13 +18,13 @@ pub struct Part {
     pub within: Shards,
     /// The command, encoded.
     pub command: Vec<u8>,
-    /// Which of the keys it is about.
+    /// The indexes of the original command's keys that this part covers.
     pub keys: Vec<usize>,
 }
 
 /// The remaining parts of a split command, and the replies so far.
 pub struct ScatterGather {
-    /// Those that are yet to be sent.
+    /// The parts that have not been sent.
     parts: VecDeque<Part>,
     /// The keys of each part that awaits its reply, in the order of sending.
     keys: VecDeque<Vec<usize>>,
@@ -32,21 +32,21 @@ pub struct ScatterGather {
     merge: Merge,
 }
 
-/// What comes of several replies.
+/// How the replies to the parts are combined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Merge {
     /// Their sum.
     Sum,
-    /// That all have succeeded.
+    /// Success if all parts succeeded.
     Succeeded,
     /// All elements, in the order of the keys if there are any.
     All,
-    /// One that is a value.
+    /// Any non-nil reply.
     Any,
 }
 
 impl Merge {
-    /// What a command's tips say.
+    /// Derives the rule from a command's tips.
     pub(crate) fn of(tips: &[&str]) -> Merge {
         let policy = tips.iter().find_map(|tip| tip.strip_prefix("response_policy:"));
         match policy {
@@ -63,7 +63,7 @@ impl ScatterGather {
         ScatterGather { parts: parts.into(), keys: VecDeque::new(), answers: Vec::new(), merge }
     }
 
-    /// The part that is next.
+    /// Takes the next part to send.
     pub fn next_part(&mut self) -> Option<Part> {
         let mut part = self.parts.pop_front()?;
         self.keys.push_back(std::mem::take(&mut part.keys));
@@ -120,7 +120,7 @@ fn integer(answer: &Value) -> Option<i64> {
     }
 }
 
-/// Commands that are spread answer with nothing else.
+/// Writes a value. Only the types that split commands return are handled.
 fn show(value: &Value, out: &mut Reply<'_>) {
     match value {
         Value::Bulk(bytes) => out.bulk(bytes),

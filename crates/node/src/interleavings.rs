@@ -27,7 +27,7 @@ pub(crate) fn interleavings() -> usize {
     std::env::var("TREFOIL_INTERLEAVINGS").map_or(4_000, |text| text.parse().expect("a number"))
 }
 
-/// How a worker sleeps and is woken, as the shell's mailboxes do it.
+/// Models how the server's mailboxes put a worker to sleep and wake it.
 #[derive(Default)]
 struct Bell {
     rung: Mutex<bool>,
@@ -107,7 +107,7 @@ const NAMES: [&[u8]; 2] = [b"a", b"b"];
 const FOR_EVER: Wait = Wait { kind: ValueKind::List, timeout_ms: None };
 
 impl Stock {
-    /// Puts a value into a key, and serves who waits for it.
+    /// Puts a value into a key and serves its blocked clients.
     fn put(&self, at: usize, value: u8) {
         let mut values = self.keys[at].lock().expect("no panic");
         values.push(value);
@@ -121,7 +121,7 @@ impl Stock {
         }
     }
 
-    /// Takes a value out of either key, or waits for one. None: its time was up.
+    /// Pops a value from either key, or blocks. Returns `None` on a timeout.
     fn take(&self, worker: usize, is_patient: bool) -> Option<u8> {
         let end = SocketAddr::from(([127, 0, 0, 1], 1));
         let record = Clients::default().register((worker as u32, 0), end, end, 0);
@@ -155,8 +155,8 @@ impl Stock {
     }
 }
 
-/// Fails if `Waiter::claim` looks and stores in two steps (a value is lost, or taken for one who is gone), and if
-/// a client is put among the waiters after it has let go of the keys (it sleeps for ever).
+/// Fails if `Waiter::claim` loads and stores in two steps (a value is lost, or popped for a client that has left), or
+/// if a client is registered after its keys are unlocked (it never wakes).
 #[test]
 fn shuttle_who_waits_is_served_once_and_nothing_is_lost() {
     let check = || {

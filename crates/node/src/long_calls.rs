@@ -31,12 +31,12 @@ pub struct LongCalls {
 #[derive(Default)]
 struct State {
     next: Option<(Box<LongCall>, Arc<Completion>)>,
-    /// The thread waits for something to do.
+    /// The thread is waiting for a command.
     is_idle: bool,
     is_stopped: bool,
 }
 
-/// A command on its way.
+/// A submitted command.
 pub(crate) struct LongCall {
     pub(crate) request: Request,
     pub(crate) db: u8,
@@ -52,7 +52,7 @@ pub(crate) struct LongCall {
 /// A long command's cost and retry state.
 #[derive(Clone, Copy)]
 pub(crate) struct Effort {
-    /// Elements that it goes through, about.
+    /// The approximate number of elements that it visits.
     pub(crate) elements: u64,
     /// Attempts discarded because the keys changed meanwhile.
     pub(crate) failures: u32,
@@ -65,9 +65,9 @@ pub(crate) struct Finished {
     pub(crate) apart: Apart,
     pub(crate) writer: Writer,
     pub(crate) reply: Vec<u8>,
-    /// True: it found nothing, and would wait.
+    /// `Ok(true)` if the command found nothing and would block.
     pub(crate) result: Result<bool, CommandError>,
-    /// The newest that it saw.
+    /// The newest record that the command read.
     pub(crate) depends_on: Lsn,
     pub(crate) effort: Effort,
     /// How long it ran, nanoseconds.
@@ -136,7 +136,7 @@ impl LongCalls {
         Ok(promised)
     }
 
-    /// The thread: runs what is handed over, until the node stops.
+    /// The thread's loop: runs submitted commands until the node stops.
     pub fn run(&self, post: &dyn Post) {
         while let Some((call, promised)) = self.wait() {
             *lock(&promised.finished) = Some(call.run());
@@ -159,7 +159,7 @@ impl LongCalls {
         }
     }
 
-    /// Ends the thread. No worker runs any more.
+    /// Stops the thread. Call it after the workers have stopped.
     pub fn stop(&self) {
         lock(&self.state).is_stopped = true;
         self.filled.notify_one();

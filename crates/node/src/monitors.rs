@@ -1,10 +1,10 @@
-//! MONITOR: connections that are shown every command.
+//! MONITOR: connections that receive every command.
 //!
-//! A worker collects what it shows during a turn and hands it over at its end, so the commands of a
-//! worker are in their order, and those of several workers about in that of time.
+//! A worker collects its lines during a turn and sends them at the end. One worker's commands are therefore in order,
+//! and different workers' commands are in approximate time order.
 //!
-//! Invariant: nobody waits for a monitor. What its worker has not taken yet is bounded; beyond
-//! 32 MiB it is closed, and what it has not read is bounded as for subscribers.
+//! Invariant: nothing waits for a monitor. It is closed when more than 32 MiB are queued for its worker, and its unread
+//! output has the same limit as a subscriber's.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,10 +14,10 @@ use trefoil_wire::resp::SharedBytes;
 
 use crate::mail::{Address, Lines, Mail, Monitor, Post};
 
-/// Bytes that may be on their way to a monitor.
+/// The most bytes that may be queued for a monitor.
 const BYTES_MAX: usize = 32 << 20;
 
-/// All that are there.
+/// The connections in MONITOR mode.
 #[derive(Default)]
 pub struct Monitors(Mutex<Vec<Arc<Monitor>>>);
 
@@ -26,30 +26,30 @@ impl Monitors {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether there is none.
+    /// Whether there are no monitors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.lock().is_empty()
     }
 
-    /// Runs something that depends on whether there is none. Who comes or goes meanwhile waits, so the last one
-    /// to run has seen the last change.
+    /// Calls `run` with whether the list is empty, while holding its lock. The last caller therefore sees the last
+    /// change.
     pub(crate) fn while_none_comes(&self, run: impl FnOnce(bool)) {
         let monitors = self.lock();
         run(monitors.is_empty());
     }
 
-    /// A connection is to be shown every command from now on. It must not be one of them yet.
+    /// Adds a connection, which must not be a monitor already.
     pub fn add(&self, address: Address) {
         self.lock().push(Arc::new(Monitor { address, under_way: AtomicUsize::new(0) }));
     }
 
-    /// It is not any more.
+    /// Removes a monitor.
     pub fn remove(&self, address: Address) {
         self.lock().retain(|monitor| monitor.address != address);
     }
 
-    /// Shows lines to all of them, and closes those that are too far behind.
+    /// Sends lines to all monitors, and closes those that lag too far.
     pub fn show(&self, post: &dyn Post, lines: Vec<u8>) {
         let lines: SharedBytes = Arc::new(lines);
         self.lock().retain(|monitor| {

@@ -1,8 +1,11 @@
-//! Who listens to what, for all workers.
+//! The pub/sub subscriptions of all workers.
 //!
-//! Invariants: a publisher holds the channel's lock while it puts the message into all mailboxes, so
-//! all subscribers, those of patterns included, see the messages of a channel in one order; locks
-//! are taken in the order shard, patterns, mailbox; a name without subscribers is not kept.
+//! Invariants:
+//!
+//! * A publisher holds the channel's lock while it posts to all mailboxes, so all subscribers, including pattern
+//!   subscribers, see a channel's messages in the same order.
+//! * Lock order: shard, patterns, mailbox.
+//! * A name without subscribers is removed.
 
 use std::hash::BuildHasher;
 use std::sync::{Arc, PoisonError};
@@ -35,7 +38,7 @@ struct Channels {
 
 type Shard = CachePadded<Mutex<HashMap<Arc<[u8]>, Subscribers>>>;
 
-/// Subscribers of one name, by worker: what a publisher hands to a worker is there already.
+/// The subscribers of one name, grouped by worker so that a publisher can share each list without copying it.
 #[derive(Default)]
 struct Subscribers(Vec<(u32, Arc<Vec<Address>>)>);
 
@@ -128,7 +131,7 @@ impl Default for Hub {
 }
 
 impl Hub {
-    /// A hub that nobody listens to.
+    /// Creates a hub without subscriptions.
     #[must_use]
     pub fn new() -> Hub {
         Hub { plain: Channels::new(), shard: Channels::new(), patterns: RwLock::new(Vec::new()) }
@@ -177,7 +180,7 @@ impl Hub {
         }
     }
 
-    /// Sends a message to all who listen. How many there are.
+    /// Sends a message to all subscribers and returns their number.
     pub fn publish(
         &self,
         post: &dyn Post,
@@ -197,7 +200,7 @@ impl Hub {
         (channel, payload): (&[u8], &[u8]),
         depends_on: Lsn,
     ) -> usize {
-        // Held to the end: the order of the lock is the order of the messages.
+        // Held to the end, because the lock order determines the message order.
         let shard = self.of(kind).lock(channel);
         let mut receivers = 0;
         if let Some((name, subscribers)) = shard.get_key_value(channel) {
@@ -232,7 +235,7 @@ impl Hub {
         receivers
     }
 
-    /// How many would get a message.
+    /// The number of clients that would receive a message.
     #[must_use]
     pub fn receivers(&self, kind: Kind, channel: &[u8]) -> usize {
         let direct = self.subscribers(kind, channel);
@@ -244,13 +247,13 @@ impl Hub {
         direct + matching.map(|(_, subscribers)| subscribers.len()).sum::<usize>()
     }
 
-    /// How many listen to a channel, without those of patterns.
+    /// The number of a channel's subscribers, not counting patterns.
     #[must_use]
     pub fn subscribers(&self, kind: Kind, channel: &[u8]) -> usize {
         self.of(kind).lock(channel).get(channel).map_or(0, Subscribers::len)
     }
 
-    /// Channels with subscribers, those that match if a pattern is given, in order.
+    /// The sorted names of the channels with subscribers, optionally filtered by a pattern.
     #[must_use]
     pub fn channels(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Arc<[u8]>> {
         self.of(kind).names(pattern)

@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use trefoil_commands::{Access, Command, DataHandler, Flags, KeySpec, Spec};
 use trefoil_wire::{Args, Span};
 
-/// The code of a command, and what it runs under.
+/// A command's handler and its locking.
 #[derive(Clone, Copy)]
 pub enum Run {
     /// Works on data: the handler, and which locks it needs.
     Data(DataHandler, Locking),
-    /// Works on the connection or the node: an index into the handlers that were installed.
+    /// A connection or server command: an index into the installed handlers.
     Node(usize),
 }
 
@@ -27,7 +27,7 @@ pub enum Locking {
     Single,
     /// The stripes of all its keys.
     Several,
-    /// None: it walks, a stripe at a time.
+    /// It scans the keyspace, locking one stripe at a time.
     Walks,
     /// The exclusive gate.
     Exclusive,
@@ -35,17 +35,17 @@ pub enum Locking {
 
 /// A command in the table.
 pub struct Entry {
-    /// Its place in the table: an index into counters.
+    /// Its index in the table and in the counters.
     pub id: u16,
     /// Its declaration.
     pub spec: Spec,
-    /// Its code.
+    /// Its handler.
     pub run: Run,
     /// `config|get` for subcommands, else the name.
     pub full_name: String,
-    /// Commands that are its first argument.
+    /// The subcommands, selected by the first argument.
     pub subcommands: Vec<Entry>,
-    /// The same command for calls that do less.
+    /// Variants for calls that need fewer locks or permissions.
     pub forms: Vec<Entry>,
 }
 
@@ -63,7 +63,7 @@ impl Entry {
         !self.subcommands.is_empty() || !self.forms.is_empty()
     }
 
-    /// What a call of this one of several means: a form, or a subcommand, or itself without arguments.
+    /// Resolves a call to a form, to a subcommand, or to this entry if it has no arguments.
     #[must_use]
     pub fn within(&self, args: Args<'_>) -> Option<&Entry> {
         match self.spec.form(args) {
@@ -73,7 +73,7 @@ impl Entry {
         }
     }
 
-    /// The indexes of the keys in a call. Channels are none.
+    /// The argument indexes of a call's keys. Channels are not keys.
     pub fn key_indexes<'a>(&self, args: Args<'a>) -> impl Iterator<Item = usize> + use<'a> {
         let keys = self.spec.keys.iter().filter(|keys| keys.access != Access::Channel);
         keys.flat_map(move |keys| keys.indexes(args))
@@ -205,8 +205,7 @@ impl Table {
         self.find_slowly(name)
     }
 
-    /// The command that a call means: a container's subcommand if it names one. None: there is no
-    /// such command, or no such subcommand.
+    /// Resolves a call to its command or subcommand. Returns `None` if either is unknown.
     #[must_use]
     pub fn resolve(&self, args: Args<'_>) -> Option<&Entry> {
         let entry = self.find(args.name())?;
@@ -224,12 +223,12 @@ impl Table {
         }
     }
 
-    /// All commands, subcommands within them.
+    /// All top-level commands.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// The same one by one, subcommands behind their containers.
+    /// All commands, each followed by its subcommands.
     pub fn with_subcommands(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().flat_map(|entry| std::iter::once(entry).chain(&entry.subcommands))
     }
@@ -239,7 +238,7 @@ impl Table {
         self.entries_total
     }
 
-    /// Never.
+    /// Always false.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

@@ -1,7 +1,7 @@
-//! A node for tests: lines in, replies out, without sockets, threads or a disk.
+//! A node for tests that runs command lines and returns replies, without sockets, threads or a disk.
 //!
-//! The log's queue is filled and never written; mail between workers is kept for the test to look
-//! at. Each command runs in a turn of its own.
+//! The log queue is never written out, and mail between workers is kept for inspection. Each command runs in its own
+//! turn.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,12 +35,12 @@ pub struct TestNode {
 pub struct TestClient {
     /// The connection's state.
     pub session: Session,
-    /// What came of the last command.
+    /// The outcome of the last command.
     pub flow: Flow,
     out: ReplyBuf,
 }
 
-/// Mail that was posted and not looked at.
+/// Posted mail that the test has not taken.
 #[derive(Default)]
 struct Outbox(Mutex<Vec<(u32, Mail)>>);
 
@@ -100,8 +100,8 @@ impl TestNode {
         }
     }
 
-    /// Runs a line (words between blanks, or between double quotes) and returns the reply with
-    /// blanks for line ends; empty if there is none.
+    /// Runs a line of space-separated or double-quoted words. Returns the reply with spaces for line endings, or an
+    /// empty string.
     pub fn run(&mut self, client: &mut TestClient, line: &str) -> String {
         let words = words(line);
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
@@ -112,7 +112,7 @@ impl TestNode {
     /// Runs a command and returns its reply as it is.
     pub fn run_words(&mut self, client: &mut TestClient, words: &[&[u8]]) -> Vec<u8> {
         let worker = &mut self.workers[client.session.address.worker as usize];
-        // What a worker has done outside the gate is adopted in its next turn.
+        // The result of a long command is installed in the worker's next turn.
         for _ in 0..3 {
             worker.begin_turn(self.now_ms);
             client.run_within_turn(worker, words);
@@ -141,7 +141,7 @@ impl TestClient {
         self.flow = worker.run(&mut self.session, args, &prepared, &mut self.out).flow;
     }
 
-    /// What it was sent since the last reply was taken.
+    /// Takes the output written since the last call.
     pub fn take(&mut self) -> Vec<u8> {
         let mut reply = Vec::new();
         while !self.out.is_empty() {

@@ -33,12 +33,12 @@ const GENERATION: &str = "node.generation";
 const BOOT: &str = "log.boot";
 const MEMBER_KIND: &str = "node.kind";
 
-/// Where a leader is reached.
+/// A leader's network address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderAddress {
     /// Its host.
     pub host: String,
-    /// A port of it.
+    /// Its client or peer port.
     pub port: u16,
     /// The protocol spoken on `port`.
     pub door: PortKind,
@@ -60,9 +60,9 @@ pub enum SavedRole {
     Leader,
     /// It follows.
     Follower {
-        /// Whom.
+        /// The leader's address.
         leader: LeaderAddress,
-        /// It has not been taken in yet: its own history may be given up for the leader's.
+        /// No leader has accepted it yet, and the leader's history may replace its own.
         adopts: bool,
     },
 }
@@ -76,10 +76,10 @@ pub fn save_identity<D: Disk>(disk: &D, identity: Identity) -> io::Result<()> {
     save(disk, "node.id", &format!("node {node}\ncluster {cluster}\n"))
 }
 
-/// The nodes whose acknowledgements count, and how many commits needed.
+/// The persisted electable set and its acknowledgement rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SavedMembers {
-    /// The rule under which they were acknowledged last.
+    /// The rule under which writes were last acknowledged.
     pub acks: Acks,
     /// The nodes, ascending.
     pub nodes: Vec<NodeId>,
@@ -91,10 +91,11 @@ impl Default for SavedMembers {
     }
 }
 
-/// Reads the role. None: none was given yet.
+/// Reads the role, or `None` if none was stored.
 ///
 /// # Errors
-/// The file can't be read, or makes no sense.
+///
+/// The file is unreadable or malformed.
 pub fn load_role<D: Disk>(disk: &D) -> io::Result<Option<SavedRole>> {
     load(disk, ROLE, parse_role)
 }
@@ -119,10 +120,11 @@ pub fn save_role<D: Disk>(disk: &D, role: &SavedRole) -> io::Result<()> {
     save(disk, ROLE, &text)
 }
 
-/// Reads the members; without a file there are none.
+/// Reads the electable set, which is empty if there is no file.
 ///
 /// # Errors
-/// The file can't be read, or makes no sense.
+///
+/// The file is unreadable or malformed.
 pub fn load_members<D: Disk>(disk: &D) -> io::Result<SavedMembers> {
     Ok(load(disk, MEMBERS, parse_members)?.unwrap_or_default())
 }
@@ -139,10 +141,11 @@ pub fn save_members<D: Disk>(disk: &D, members: &SavedMembers) -> io::Result<()>
     save(disk, MEMBERS, &text)
 }
 
-/// Reads how often the node has started; 0: never.
+/// Reads how many times the node has started, or 0 if never.
 ///
 /// # Errors
-/// The file can't be read, or makes no sense.
+///
+/// The file is unreadable or malformed.
 pub fn load_generation<D: Disk>(disk: &D) -> io::Result<u64> {
     let parse = |text: &str| text.strip_prefix("generation ")?.trim().parse().ok();
     Ok(load(disk, GENERATION, parse)?.unwrap_or(0))
@@ -156,21 +159,21 @@ pub fn save_generation<D: Disk>(disk: &D, generation: u64) -> io::Result<()> {
     save(disk, GENERATION, &format!("generation {generation}\n"))
 }
 
-/// In which boot of the machine the log was known to be intact.
+/// Whether the log was known to be intact, and during which boot of the machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Boot {
-    /// It may lack what was acknowledged.
+    /// The log may lack acknowledged records.
     Doubtful,
-    /// It lacks nothing.
+    /// The log has all acknowledged records.
     Intact {
-        /// The name of the boot, if it has one.
+        /// The boot's id, if known.
         name: Option<String>,
-        /// Nothing is acknowledged before it is synced.
+        /// Whether records are synced before they are acknowledged.
         synced: bool,
     },
 }
 
-/// Reads it. None: nothing was kept.
+/// Reads the boot marker, or `None` if none was stored.
 pub(super) fn load_boot<D: Disk>(disk: &D) -> io::Result<Option<Boot>> {
     load(disk, BOOT, |text| {
         let mut lines = text.lines();
@@ -189,7 +192,7 @@ pub(super) fn load_boot<D: Disk>(disk: &D) -> io::Result<Option<Boot>> {
     })
 }
 
-/// Keeps it.
+/// Stores the boot marker.
 pub(super) fn save_boot<D: Disk>(disk: &D, boot: &Boot) -> io::Result<()> {
     let text = match boot {
         Boot::Doubtful => "doubtful\n".to_owned(),
@@ -201,10 +204,11 @@ pub(super) fn save_boot<D: Disk>(disk: &D, boot: &Boot) -> io::Result<()> {
     save(disk, BOOT, &text)
 }
 
-/// Whether the directory is that of a node that holds no data.
+/// Whether the directory belongs to a witness.
 ///
 /// # Errors
-/// The file can't be read, or makes no sense.
+///
+/// The file is unreadable or malformed.
 pub fn load_witness<D: Disk>(disk: &D) -> io::Result<bool> {
     let parse = |text: &str| (text.trim() == "witness").then_some(());
     Ok(load(disk, MEMBER_KIND, parse)?.is_some())
@@ -221,7 +225,8 @@ pub fn save_witness<D: Disk>(disk: &D) -> io::Result<()> {
 /// Reads the acknowledgement policy as release 0.1.0 stored it. The manifest holds it now.
 ///
 /// # Errors
-/// The file can't be read, or makes no sense.
+///
+/// The file is unreadable or malformed.
 pub fn load_policy<D: Disk>(disk: &D) -> io::Result<Option<AckPolicy>> {
     load(disk, POLICY, parse_policy)
 }

@@ -24,12 +24,12 @@ pub struct ExclusiveGate {
 /// Which other workers are to be woken.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Wake {
-    /// Nobody waits.
+    /// No worker is waiting.
     #[default]
     None,
     /// The thread that is waiting for exclusive access.
     One(usize),
-    /// They were kept out, and may come in again.
+    /// All workers, because the gate has reopened.
     All,
 }
 
@@ -43,21 +43,19 @@ impl Wake {
     }
 }
 
-/// What claiming came to.
+/// The result of claiming the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Claim {
-    /// Nobody else is inside, and nobody comes in.
+    /// Access is exclusive.
     Alone,
-    /// It is claimed; others have still to leave.
+    /// The gate is claimed, but other threads are still inside.
     Pending,
     /// Another worker has claimed it.
     Refused,
 }
 
 impl ExclusiveGate {
-    /// An open gate for this many parties: the workers, and perhaps one that [visits].
-    ///
-    /// [visits]: ExclusiveGate::visit
+    /// Creates an open gate with a slot for each worker, and optionally one for a thread that calls `visit`.
     #[must_use]
     pub fn new(workers: usize) -> ExclusiveGate {
         ExclusiveGate {
@@ -66,8 +64,8 @@ impl ExclusiveGate {
         }
     }
 
-    /// Enters the shared side. Some: not entered, because this worker wants to be alone, and it may
-    /// have seen us inside for a moment.
+    /// Takes shared access. If the gate is claimed, backs out and returns the claimant, which must be woken because it
+    /// may have seen this worker inside.
     #[inline]
     fn enter(&self, worker: usize) -> Option<usize> {
         self.inside[worker].store(true, SeqCst);
@@ -79,7 +77,7 @@ impl ExclusiveGate {
         Some(claimant)
     }
 
-    /// Leaves the shared side. Some: the worker that waits for this.
+    /// Releases shared access. Returns the claimant to wake, if there is one.
     #[inline]
     fn leave(&self, worker: usize) -> Option<usize> {
         self.inside[worker].store(false, SeqCst);
@@ -117,13 +115,13 @@ impl ExclusiveGate {
 #[derive(Debug)]
 pub struct GateHandle {
     worker: usize,
-    /// Within the shared side.
+    /// This thread has shared access.
     inside: bool,
-    /// The gate is ours, or will be once the others have left.
+    /// This thread has claimed the gate, and has exclusive access once the others have left.
     claiming: bool,
-    /// A command of this turn wanted to be alone and could not be yet.
+    /// A command in this turn needed exclusive access and has not got it yet.
     wanted: bool,
-    /// It never enters or claims, because its seat is in use by another pass.
+    /// The handle never enters or claims, because another handle is using its slot.
     is_barred: bool,
     wake: Wake,
 }
@@ -155,7 +153,7 @@ impl GateHandle {
         self.inside
     }
 
-    /// Whether the gate is this worker's, or will be once the others have left.
+    /// Whether this worker has claimed the gate. Others may still be inside.
     #[must_use]
     pub fn is_claiming(&self) -> bool {
         self.claiming
@@ -188,7 +186,7 @@ impl GateHandle {
         }
     }
 
-    /// Ends a turn. Says which workers are to be woken.
+    /// Ends a turn and returns the workers to wake.
     #[inline]
     pub fn end(&mut self, gate: &ExclusiveGate) -> Wake {
         self.leave(gate);

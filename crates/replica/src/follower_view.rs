@@ -8,7 +8,7 @@ use crate::replication::LinkState;
 /// The cached status. It is refreshed only on followers.
 #[derive(Default)]
 pub struct FollowerView {
-    /// Which state of [`crate::replication::Replication`] the rest is of.
+    /// The version of [`crate::replication::Replication`] that the other fields were copied from.
     version: u64,
     /// The epoch history of the local log.
     pub epochs: EpochTable,
@@ -18,16 +18,16 @@ pub struct FollowerView {
     pub is_linked: bool,
     /// The last record that the leader is known to have.
     pub leader_end: Lsn,
-    /// What readers see.
+    /// The last record visible to readers.
     pub applied: Lsn,
-    /// What is seen is known to be committed.
+    /// The visible data is known to be committed.
     pub is_ready: bool,
-    /// When the newest probe was sent whose answer readers see, Unix milliseconds.
+    /// The send time of the newest probe whose answer is applied, in Unix milliseconds.
     pub fresh_at_ms: u64,
 }
 
 impl FollowerView {
-    /// Brings it up to date, inside the exclusive gate: what is applied does not go back until the
+    /// Refreshes the cache. Call it inside the exclusive gate, so that the applied position can't decrease before the
     /// turn ends.
     pub fn refresh(&mut self, replica: &Replica) {
         let replication = &replica.replication;

@@ -1,7 +1,7 @@
-//! The protocols between workers under many interleavings: run by `cargo xtask test --only shuttle`.
+//! Tests the synchronization between workers under many thread interleavings. Run with `cargo xtask test --only
+//! shuttle`.
 //!
-//! A lost wake-up shows as a deadlock, which shuttle reports. Each test says which line was broken to
-//! see it fail.
+//! A lost wakeup shows as a deadlock, which shuttle reports. Each test's comment names the bugs that make it fail.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize as Counter;
@@ -21,7 +21,7 @@ pub(crate) fn interleavings() -> usize {
     std::env::var("TREFOIL_INTERLEAVINGS").map_or(4_000, |text| text.parse().expect("a number"))
 }
 
-/// How a worker sleeps and is woken, as the shell's mailboxes do it.
+/// Lets a worker sleep and be woken, like the server's mailboxes.
 #[derive(Default)]
 pub(crate) struct Bell {
     rung: Mutex<bool>,
@@ -43,7 +43,7 @@ impl Bell {
     }
 }
 
-/// Workers behind one gate, and what is known of them without it.
+/// Workers that share a gate, with independent counters to check its exclusion.
 struct Workers {
     gate: ExclusiveGate,
     bells: Vec<Bell>,
@@ -67,7 +67,7 @@ impl Workers {
         })
     }
 
-    /// A worker with one connection: turns until all its commands ran.
+    /// A worker with one connection. Runs turns until all its commands have run.
     fn run(&self, worker: usize, jobs: &[Job]) {
         let mut pass = GateHandle::new(worker);
         let mut left = jobs;
@@ -121,9 +121,9 @@ impl Workers {
     }
 }
 
-/// Fails without the store of `false` or without the wake in `GateHandle::enter`'s refused case (a
-/// claimant saw the worker inside for a moment and sleeps for ever), without the wake in
-/// `GateHandle::leave`, without `Wake::All` in `give_up`, and if `claim` looks only at its own seat.
+/// Fails if a refused `GateHandle::enter` omits the store of `false` or the wakeup (a claimant that briefly saw the
+/// worker inside then sleeps forever), if `GateHandle::leave` omits the wakeup, if `give_up` omits `Wake::All`, or if
+/// `claim` checks only its own slot.
 #[test]
 fn shuttle_alone_is_alone_and_nobody_waits_for_ever() {
     let check = || {
@@ -147,7 +147,7 @@ fn shuttle_alone_is_alone_and_nobody_waits_for_ever() {
     shuttle::check_pct(check, interleavings(), 3);
 }
 
-/// One worker claims the gate, `then` its connection is closed; the other must not be kept out.
+/// One worker claims the gate, and `then` closes its connection. The other must not stay locked out.
 fn claim_and_close(then: fn(&Workers, &mut GateHandle)) {
     shuttle::check_random(
         move || {
@@ -169,13 +169,13 @@ fn claim_and_close(then: fn(&Workers, &mut GateHandle)) {
     );
 }
 
-/// Fails if `abandon` does not give up.
+/// Fails if `abandon` does not release the claim.
 #[test]
 fn shuttle_a_claim_dies_with_its_connection() {
     claim_and_close(|workers, pass| workers.wake(pass.abandon(&workers.gate)));
 }
 
-/// Fails if `end` keeps a claim that nobody wanted in the turn.
+/// Fails if `end` keeps a claim that no command needed during the turn.
 #[test]
 fn shuttle_a_claim_that_nobody_repeats_is_given_up() {
     claim_and_close(|workers, pass| {
@@ -189,7 +189,7 @@ fn batch(lsn: u64) -> LogBatch {
     LogBatch { runs: vec![Run { base, count: 1, start: 0, len: 1 }], bytes: vec![1] }
 }
 
-/// Fails if `push` looks at `asleep` before it has queued its batch, and if it never notifies.
+/// Fails if `push` reads `asleep` before queueing its batch, or never notifies.
 #[test]
 fn shuttle_the_log_thread_gets_every_batch() {
     let check = || {

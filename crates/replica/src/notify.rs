@@ -1,10 +1,10 @@
-//! Keyspace notifications: what changed, told on the channels `__keyspace@db__:key` and `__keyevent@db__:event`.
+//! Keyspace notifications, published on the channels `__keyspace@db__:key` and `__keyevent@db__:event`.
 //!
-//! They are read back from what a command has logged, so no command can forget them. The event is named by the
-//! change itself or, where that can't tell, by the command's declaration ([`Events`]). They are messages like all
-//! others: clients of followers get them too, behind the records that they tell of.
+//! Events are derived from the effects that a command logged, so no command can omit them. An event is named after its
+//! effect or, where that is ambiguous, by the command's declaration ([`Events`]). They are ordinary pub/sub messages,
+//! so subscribers on followers get them too, after the records that they describe.
 //!
-//! It is not a log: who does not listen misses them.
+//! Notifications are not stored: a client that is not subscribed misses them.
 
 use trefoil_commands::Events;
 use trefoil_config::event_classes::{BY_EVENT, BY_KEY, EVICTED, EXPIRED, GENERIC, NEW, class_of};
@@ -24,7 +24,7 @@ impl Event {
     }
 }
 
-/// What an edit is called by itself.
+/// The default event names of an edit.
 fn edit_names(kind: Kind, edit: Edit<'_>) -> &'static [&'static str] {
     match (kind, edit) {
         (Kind::Stream, _) => stream_edit_names(edit),
@@ -36,7 +36,7 @@ fn edit_names(kind: Kind, edit: Edit<'_>) -> &'static [&'static str] {
         (_, Edit::RemoveRange(..)) => &["rpop"],
         (Kind::SortedSet, Edit::Remove(_)) => &["zrem"],
         (Kind::Set, Edit::Remove(_)) => &["srem"],
-        // Commands that take fields out say so.
+        // Commands that remove fields declare their own event name.
         (_, Edit::Remove(_)) => &["hexpired"],
         (_, Edit::Score(..)) => &["zadd"],
         (_, Edit::Add(_)) => &["sadd"],
@@ -61,7 +61,7 @@ fn stream_edit_names(edit: Edit<'_>) -> &'static [&'static str] {
     }
 }
 
-/// What the edits of a collection are called, each name once.
+/// The events of a collection's edits, without duplicates.
 fn edited(edits: Edits<'_>, call: Events) -> Vec<Event> {
     let mut names: Vec<&'static str> = Vec::new();
     for edit in edits.iter() {
@@ -82,7 +82,7 @@ fn edited(edits: Edits<'_>, call: Events) -> Vec<Event> {
     names.into_iter().map(|name| Event::new(class_of(edits.kind()), name)).collect()
 }
 
-/// What an effect means for its key. `call`: how the command calls what it has done.
+/// The events of one effect. `call` holds the event names that the command declares.
 fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
     let Events { change, removal } = call;
     let carries = change.ends_with('_');
@@ -102,7 +102,7 @@ fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
         Effect::Append { .. } => vec![Event::new(class_of(Kind::String), own("append"))],
         Effect::SetRange { .. } => vec![Event::new(class_of(Kind::String), own("setrange"))],
         Effect::RaiseRegisters { .. } => vec![Event::new(class_of(Kind::String), "pfadd")],
-        // It belongs to what was made.
+        // The deadline is part of the command's own event.
         Effect::SetDeadline { .. } if !change.is_empty() => Vec::new(),
         Effect::SetDeadline { deadline, .. } => {
             vec![Event::new(GENERIC, if deadline.is_some() { "expire" } else { "persist" })]
@@ -111,7 +111,7 @@ fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
         Effect::Delete { cause: Cause::Command, .. } if carries => {
             vec![Event::new(GENERIC, format!("{change}from"))]
         }
-        // The last element went, and the key with it.
+        // Removing the last element deleted the key.
         Effect::Delete { cause: Cause::Command, .. } if !removal.is_empty() => {
             let kinds = [Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet];
             let of_group = kinds.into_iter().find(|kind| removal.starts_with(initial(*kind)));
@@ -127,7 +127,7 @@ fn events(effect: &Effect<'_>, call: Events) -> Vec<Event> {
     }
 }
 
-/// Names of events begin like those of the commands.
+/// The first letters of a type's event names, which match those of its commands.
 fn initial(kind: Kind) -> &'static [char] {
     match kind {
         Kind::String => &[],
@@ -139,7 +139,7 @@ fn initial(kind: Kind) -> &'static [char] {
     }
 }
 
-/// Whether it made a key that was not there. What is carried is always new where it arrives.
+/// Whether the effect created its key. A moved or copied value always counts as new at its destination.
 fn creates(effect: &Effect<'_>, call: Events) -> bool {
     match *effect {
         Effect::PutString { creates, .. } => creates || call.change.ends_with('_'),
@@ -149,7 +149,7 @@ fn creates(effect: &Effect<'_>, call: Events) -> bool {
     }
 }
 
-/// The messages about records of a writer that runs no commands.
+/// The notifications for records that no local command wrote, such as merged ones.
 pub(crate) fn of_others(
     classes: u64,
     log: &LogBuffer,
@@ -160,8 +160,8 @@ pub(crate) fn of_others(
     records.flat_map(|effects| messages(classes, effects, Events::default(), db_of)).collect()
 }
 
-/// The messages about effects of a command: channel and payload. `call`: how it calls them. `db_of` tells which
-/// database a table is.
+/// The notifications for a command's effects, as (channel, payload). `call` holds the command's event names, and
+/// `db_of` maps a table to its database.
 pub fn messages(
     classes: u64,
     effects: &[u8],
@@ -169,7 +169,7 @@ pub fn messages(
     db_of: impl Fn(u8) -> Option<u8>,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut rest, mut told) = (effects, Vec::new());
-    // What was deleted last, and how much had been told before. If it is made anew, it was overwritten.
+    // The key just deleted, and the event count before that. If the key is recreated next, it counts as overwritten.
     let mut deleted: Option<((u8, &[u8]), usize)> = None;
     while let Some(effect) = (!rest.is_empty()).then(|| Effect::decode(&mut rest).ok()).flatten() {
         let Some((table, key)) = effect.key() else { continue };
@@ -185,7 +185,7 @@ pub fn messages(
         told.extend(events(&effect, call).into_iter().map(|event| (table, key, event)));
     }
     if call.change.ends_with('_') {
-        // First where it came from, then where it is, whatever was done first.
+        // Report the source before the destination, whatever the order of the effects.
         told.sort_by_key(|(.., event)| {
             (event.name.ends_with("_to"), event.name.ends_with("_from"))
         });

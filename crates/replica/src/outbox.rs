@@ -1,7 +1,7 @@
-//! Messages on their way to followers, whose clients listen as well.
+//! The queue of pub/sub messages for subscribers on other nodes.
 //!
-//! No record: who is not attached misses them, as a client that is not connected does. Bounded: what
-//! does not fit is dropped and counted.
+//! Messages are not logged, so a detached follower misses them, as a disconnected client does. The queue is bounded:
+//! messages that don't fit are dropped and counted.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,19 +9,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::{Lsn, NodeId};
 
-/// Bytes of messages that may wait.
+/// The maximum bytes of queued messages.
 const BYTES_MAX: usize = 32 << 20;
 
 /// A published message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Posted {
-    /// What kind of channel.
+    /// The kind of channel.
     pub kind: Kind,
     /// The channel.
     pub channel: Box<[u8]>,
-    /// What was published.
+    /// The message.
     pub payload: Box<[u8]>,
-    /// Not to be seen before this record is.
+    /// The message must not be delivered before this record is visible.
     pub after: Lsn,
 }
 
@@ -37,7 +37,7 @@ pub type Queued = (Posted, Option<NodeId>);
 /// Published messages waiting to be sent to other nodes.
 #[derive(Default)]
 pub struct Outbox {
-    /// Somebody takes them.
+    /// Whether the queue has a consumer.
     wanted: AtomicBool,
     waiting: Mutex<(VecDeque<Queued>, usize)>,
     /// Messages that did not fit.
@@ -49,14 +49,14 @@ impl Outbox {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether there is anybody to send messages to.
+    /// Whether there is any node to send messages to.
     #[inline]
     #[must_use]
     pub fn is_wanted(&self) -> bool {
         self.wanted.load(Ordering::Relaxed)
     }
 
-    /// Set by the peer thread: messages are taken, or not any more.
+    /// Enables the queue, or disables and clears it. Called by the peer thread.
     pub fn set_wanted(&self, wanted: bool) {
         self.wanted.store(wanted, Ordering::Relaxed);
         if !wanted {
@@ -70,7 +70,7 @@ impl Outbox {
         self.lock().0.is_empty()
     }
 
-    /// Adds a message, unless too much waits.
+    /// Queues a message, or drops it if the queue is full.
     pub fn put(&self, posted: Posted) {
         self.put_from(posted, None);
     }
@@ -87,7 +87,7 @@ impl Outbox {
         waiting.0.push_back((posted, origin));
     }
 
-    /// Takes the oldest message, if it may be seen when `applied` is.
+    /// Takes the oldest message if the record that it waits for is at most `applied`.
     pub fn take(&self, applied: Lsn) -> Option<Posted> {
         self.take_with_origin(applied).map(|(posted, _)| posted)
     }
@@ -101,10 +101,10 @@ impl Outbox {
     }
 }
 
-/// The two kinds of channels. Their names do not meet.
+/// The two kinds of channels, which have separate namespaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// SUBSCRIBE, PUBLISH; patterns see these.
+    /// SUBSCRIBE and PUBLISH. Patterns match only these.
     Plain,
     /// SSUBSCRIBE, SPUBLISH.
     Shard,

@@ -46,14 +46,14 @@ pub enum StartError {
     /// No snapshot could be used, and the log alone does not begin early enough.
     #[error("{log}. These snapshots are also unusable: {}", list(.rejected))]
     NoSnapshot {
-        /// What the log says.
+        /// The error from reading the log.
         log: Box<RecoverError>,
-        /// The snapshots.
+        /// The rejected snapshots.
         rejected: Vec<Rejected>,
     },
 }
 
-/// A snapshot that was passed over.
+/// A snapshot that recovery could not use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rejected {
     /// The file.
@@ -73,7 +73,7 @@ fn list(rejected: &[Rejected]) -> String {
 pub struct Report {
     /// Keys in the snapshot that was loaded.
     pub snapshot_keys: u64,
-    /// Its start, 0 without one.
+    /// That snapshot's start, or 0 without one.
     pub snapshot_lsn: Lsn,
     /// Its file, if there is one.
     pub snapshot_name: Option<String>,
@@ -84,17 +84,17 @@ pub struct Report {
     /// Nothing is served until this record is applied (safety rule 13). It can exceed the log's end
     /// only if the snapshot came from another node.
     pub ready_after: Lsn,
-    /// What the log held.
+    /// The result of scanning the log.
     pub log: Recovered,
-    /// Whose data it is.
+    /// The node and cluster that own the data.
     pub identity: Identity,
-    /// The epoch that begins now, or goes on.
+    /// The epoch that starts or continues now.
     pub epoch: Epoch,
-    /// Why it does, or why the next one would.
+    /// The cause of that epoch, or of the next one that this node would start.
     pub cause: EpochCause,
-    /// All epochs, this one included: a snapshot keeps them.
+    /// The epoch table, including this epoch. Snapshots store it.
     pub epochs: EpochTable,
-    /// An epoch that was never used, as far as this disk tells.
+    /// An epoch higher than any found on this disk.
     pub next_epoch: Epoch,
 }
 
@@ -104,7 +104,7 @@ pub struct Started<D: Disk> {
     pub keyspace: Keyspace,
     /// The log.
     pub writer: Writer<D>,
-    /// What was found.
+    /// The recovery summary.
     pub report: Report,
 }
 
@@ -112,24 +112,24 @@ pub struct Started<D: Disk> {
 pub struct Loaded<D: Disk> {
     /// The log.
     pub writer: Writer<D>,
-    /// What was found.
+    /// The recovery summary.
     pub report: Report,
 }
 
-/// How to start.
+/// Options for recovery.
 #[derive(Clone)]
 pub struct StartOptions {
-    /// Who this node is.
+    /// This node's identity.
     pub identity: Identity,
     /// Hashes keys.
     pub hasher: KeyHasher,
-    /// Writers of counters: workers and one for everybody else. As many threads load a snapshot.
+    /// Counter slots: one per worker and one for all other threads. Also the number of threads that load a snapshot.
     pub tallies: usize,
     /// How the log is written.
     pub log: WriterOptions,
 }
 
-/// Loads what the disk holds, for a node that leads: in a new epoch, unless its last stop was clean.
+/// Recovers a leader from disk. Starts a new epoch unless the last stop was clean.
 pub fn start<D: Disk>(disk: D, options: StartOptions) -> Result<Started<D>, StartError> {
     let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
     let keyspace = Keyspace::new(options.hasher, sequencer, options.tallies);
@@ -164,8 +164,7 @@ pub fn load_into<D: Disk>(
     if end >= seed_end {
         forget_seeds(&disk)?;
     }
-    // What an older snapshot and a log that fits it make of the data is a state that once was, not
-    // necessarily the last one.
+    // An older snapshot and its log give a past state of the data, but not necessarily the latest.
     let is_newest = rejected.is_empty() && voided.is_empty();
     let Epochs { table: epochs, next: next_epoch } = Epochs::find(&disk, &snapshot.epochs, &log)?;
     let cause = match epochs.last() {

@@ -17,11 +17,11 @@ pub struct Busy;
 /// The snapshot thread's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotWork {
-    /// Take one.
+    /// Take a snapshot.
     Take,
-    /// Look whether one is due.
+    /// Check whether an automatic snapshot is due.
     Nothing,
-    /// End.
+    /// Exit.
     Stop,
 }
 
@@ -37,22 +37,22 @@ pub struct SnapshotStatus {
     last_duration_ms: AtomicU64,
     covered: AtomicU64,
     covered_log_bytes: AtomicU64,
-    /// When one is taken by itself, besides by the size of the log (the option `save`).
+    /// The `save` option: when to snapshot automatically, in addition to the trigger on log size.
     pub save_points: RwLock<Vec<SavePoint>>,
 }
 
 #[derive(Default)]
 struct State {
     wanted: bool,
-    /// Another one after the one in progress.
+    /// Another snapshot is scheduled after the running one.
     again: bool,
     stop: bool,
-    /// The data is about to be exchanged: none may be taken.
+    /// Snapshots are suspended because the data is about to be replaced.
     held: bool,
     begun: u64,
     finished: u64,
     last_ok: bool,
-    /// Sessions that wait for a ticket.
+    /// Waiting sessions, each with the number of its snapshot.
     waiting: Vec<(u64, u64)>,
 }
 
@@ -61,7 +61,7 @@ impl SnapshotStatus {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for a snapshot of the state from now on.
+    /// Requests a snapshot that starts now or later.
     pub fn ask(&self) -> Result<(), Busy> {
         self.ask_with(&mut self.lock()).map(|_| ())
     }
@@ -84,14 +84,14 @@ impl SnapshotStatus {
         Ok(state.begun + 1)
     }
 
-    /// The result of the snapshot that this session waits for; asks for one if it waits for none.
-    /// None: it is not finished.
+    /// Polls a session's snapshot, and requests one on the first call. Returns whether it succeeded, or `None` while it
+    /// is running.
     pub fn result_for(&self, session: u64) -> Result<Option<bool>, Busy> {
         let mut state = self.lock();
         match state.waiting.iter().position(|&(waiting, _)| waiting == session) {
             None => {
                 let ticket = self.ask_with(&mut state)?;
-                // Of sessions that were closed while they waited.
+                // Drop the entries of sessions that closed while waiting.
                 let finished = state.finished;
                 state.waiting.retain(|&(_, ticket)| ticket >= finished);
                 state.waiting.push((session, ticket));
@@ -105,7 +105,7 @@ impl SnapshotStatus {
         }
     }
 
-    /// For the snapshot thread: waits until it is asked for something, at most `patience`.
+    /// For the snapshot thread: waits up to `patience` for a request.
     pub fn wait(&self, patience: Duration) -> SnapshotWork {
         let idle = |state: &mut State| (!state.wanted || state.held) && !state.stop;
         let waited = self.asked.wait_timeout_while(self.lock(), patience, idle);
@@ -119,7 +119,8 @@ impl SnapshotStatus {
         }
     }
 
-    /// For the snapshot thread: it begins, Unix milliseconds. False: it must not.
+    /// For the snapshot thread: records a start at `now_ms` (Unix milliseconds). Returns false if snapshots are
+    /// suspended.
     #[must_use]
     pub fn on_begun(&self, now_ms: u64) -> bool {
         let mut state = self.lock();
@@ -156,7 +157,7 @@ impl SnapshotStatus {
         self.last_success_s.store(now_ms / 1_000, Relaxed);
     }
 
-    /// Ends the snapshot thread; a snapshot in progress is given up.
+    /// Stops the snapshot thread, aborting any running snapshot.
     pub fn stop(&self) {
         self.lock().stop = true;
         self.asked.notify_all();
@@ -176,14 +177,14 @@ impl SnapshotStatus {
         self.asked.notify_all();
     }
 
-    /// Whether a snapshot that is being taken is to be given up.
+    /// Whether the running snapshot must be aborted.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         let state = self.lock();
         state.stop || state.held
     }
 
-    /// Whether the thread is to end.
+    /// Whether the snapshot thread must exit.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.lock().stop
@@ -213,13 +214,13 @@ impl SnapshotStatus {
         self.last_attempt_ms.load(Relaxed)
     }
 
-    /// How long the last one took, milliseconds. None: there was none.
+    /// How many milliseconds the last one took, or `None` if there was none.
     #[must_use]
     pub fn last_duration_ms(&self) -> Option<u64> {
         (self.last_attempt_ms() > 0).then(|| self.last_duration_ms.load(Relaxed))
     }
 
-    /// Where the last valid one began: records after it are the changes since.
+    /// The start of the last valid snapshot. Later records count as changes since.
     #[must_use]
     pub fn covered(&self) -> Lsn {
         Lsn(self.covered.load(Relaxed))

@@ -1,5 +1,5 @@
-//! The locks and atomics of the protocols between workers: the standard ones, or shuttle's when a
-//! test explores their interleavings (`--cfg shuttle`, see `cargo xtask test`).
+//! Locks and atomics for synchronization between workers: the standard library's, or shuttle's in interleaving tests
+//! (`--cfg shuttle`, see `cargo xtask test`).
 
 #[cfg(not(shuttle))]
 pub(crate) use std::sync::{
@@ -13,8 +13,7 @@ pub(crate) use shuttle::sync::{
     atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
 };
 
-/// Locks something that belongs to no such protocol. After a panic its data can still be used: nobody leaves
-/// it half changed.
+/// Locks a mutex that shuttle does not model. Ignores poisoning, because no user leaves the data half changed.
 pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

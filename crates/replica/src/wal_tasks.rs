@@ -14,10 +14,11 @@ use crate::recovery::{StartOptions, load_into};
 use crate::replica::Replica;
 use crate::wal::{LogDriver, LogFailure, Outcome, Task};
 
-/// Carries out a task that [`super::Turn::Asked`] brought.
+/// Runs a task that the log driver returned in `Turn::Asked`.
 ///
 /// # Errors
-/// The log can't be written any more: the process ends.
+///
+/// The log can no longer be written, and the process must stop.
 pub fn carry_out<D: Disk>(
     task: Task,
     driver: &mut LogDriver<D>,
@@ -61,8 +62,8 @@ fn cut<D: Disk>(
         return Ok(Outcome::Failed(error.to_string()));
     }
     if !leaves_something {
-        // All snapshots end later, and the log does not reach back to its beginning: what is left of
-        // this history can't be loaded. It is put aside, and the leader sends all.
+        // All snapshots end later and the log does not reach back to the start, so the remaining history can't be
+        // loaded. Set it aside, and let the leader send everything.
         let (identity, old) = (options.identity, OldData::Aside);
         let with = Replacement { part: None, identity, used_epoch: used_epoch(replica), old };
         return replace(&with, driver, (replica, disk), options);
@@ -77,7 +78,7 @@ fn cut<D: Disk>(
     Ok(Outcome::Done)
 }
 
-/// Keeps the records behind `to`, which are about to be cut off.
+/// Archives the records after `to`, which are about to be truncated.
 fn archive<D: Disk>(
     to: Lsn,
     driver: &mut LogDriver<D>,
@@ -90,7 +91,7 @@ fn archive<D: Disk>(
         archive.last,
         archive.name
     );
-    // The archive is what counts; without a receipt people still find it.
+    // Only the archive is essential. Operators can find it without a receipt.
     if let Err(error) = file_receipt(disk, &archive, Cut::now(replica, &archive)) {
         tracing::error!("cannot write the receipt for archive {}: {error}", archive.name);
     }
@@ -118,11 +119,12 @@ fn used_epoch(replica: &Replica) -> Epoch {
     replica.replication.epoch()
 }
 
-/// Replaces everything that is on disk, then loads that.
+/// Replaces the data on disk, then reloads it.
 ///
 /// # Errors
-/// It was begun and could not be completed. The log's files may have other names by now, so nothing that
-/// would be written could be relied on: the process ends, and its next start completes it.
+///
+/// The replacement started but could not finish. The log's files may already be renamed, so further writes would be
+/// unreliable. The process must stop, and its next start completes the replacement.
 fn replace<D: Disk>(
     with: &Replacement,
     driver: &mut LogDriver<D>,
@@ -146,7 +148,7 @@ fn replace<D: Disk>(
     Ok(reload(driver, (replica, disk), options))
 }
 
-/// Loads the data anew from what is on disk, and goes on with the log there.
+/// Reloads the data from disk and continues with the log found there.
 fn reload<D: Disk>(
     driver: &mut LogDriver<D>,
     (replica, disk): (&Replica, &D),

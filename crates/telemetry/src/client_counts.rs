@@ -1,7 +1,7 @@
-//! How many clients there are, without a lock: the acceptor adds, each worker takes its own away.
+//! Lock-free connection counts. The acceptor increments them, and each worker decrements its own.
 //!
-//! Invariant: a connection is counted for its worker before the worker has it, and until after it is
-//! closed, so that `maxclients` is never exceeded.
+//! Invariant: a connection is counted before its worker receives it and until it is closed, so `maxclients` is never
+//! exceeded.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -43,8 +43,8 @@ impl ClientCounts {
         self.refused.load(Relaxed)
     }
 
-    /// Counts a new connection for the worker that has the fewest, which gets it. None: there are
-    /// `max` already. Only one thread may call this.
+    /// Assigns a new connection to the worker with the fewest. Returns `None` if `max` are open. Only one thread may
+    /// call this.
     pub fn admit(&self, max: u64) -> Option<usize> {
         if self.open() >= max {
             self.refused.fetch_add(1, Relaxed);

@@ -10,7 +10,7 @@ use trefoil_store::Count;
 
 use crate::timing::{Distribution, Histogram};
 
-/// Samples of rates: this many, this far apart at least.
+/// Rates are computed from this many samples, taken at least this far apart.
 const SAMPLES: usize = 16;
 const SAMPLE_EVERY_MS: u64 = 100;
 /// Error codes that are counted, and the longest of them: `DEBUG ERROR` answers with anything.
@@ -20,20 +20,20 @@ const ERROR_CODE_LENGTH_MAX: usize = 32;
 /// One worker's statistics for one command.
 #[derive(Default)]
 pub struct Calls {
-    /// It ran, well or not.
+    /// Calls that ran, successfully or not.
     pub run: Count,
-    /// It answered an error.
+    /// Calls that replied with an error.
     pub failed: Count,
-    /// It was refused before it ran.
+    /// Calls that were refused before running.
     pub rejected: Count,
-    /// How long it ran in all, nanoseconds.
+    /// The total running time, in nanoseconds.
     pub nanos: Count,
-    /// How long it ran how often. None: it never ran.
+    /// The distribution of running times; unset until the first call.
     histogram: OnceLock<Box<Histogram>>,
 }
 
 impl Calls {
-    /// It ran for so long. Only by the owner.
+    /// Records a call's duration. Only the owning worker calls this.
     #[inline]
     pub fn on_ran(&self, nanos: u64, tracks_latency: bool) {
         self.run.add(1);
@@ -133,7 +133,7 @@ impl Counters {
         sum(self.calls.iter().map(|calls| count(&calls[usize::from(id)])))
     }
 
-    /// How long calls of a command took, on all workers.
+    /// A command's latency distribution over all workers.
     #[must_use]
     pub fn latency(&self, id: u16) -> Distribution {
         let calls = self.calls.iter().filter_map(|calls| calls[usize::from(id)].histogram.get());

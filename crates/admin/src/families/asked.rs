@@ -47,7 +47,7 @@ pub(super) fn ask(
 ) -> Result<Option<Done>, CommandError> {
     let now_ms = call.worker.writer.now_ms;
     let node = Arc::clone(&call.worker.node);
-    // Before it is looked: what is answered behind this wakes us again.
+    // Register before checking, so that a later answer wakes this worker.
     call.worker.expect_change_since(node.replication.changes());
     let Some(waiting) = &call.session.waiting else {
         let asked = Asked::Answer(give(call, request())?);
@@ -82,7 +82,7 @@ pub(super) fn ask(
     }
 }
 
-/// What the session waits for from now on.
+/// Stores the state of the session's request.
 fn note(call: &mut NodeCall<'_>, asked: Asked) {
     let now_ms = call.worker.writer.now_ms;
     if let Some(waiting) = &mut call.session.waiting {
@@ -93,7 +93,7 @@ fn note(call: &mut NodeCall<'_>, asked: Asked) {
     }
 }
 
-/// Whether it may be another answer in a moment.
+/// Whether a retry may soon give a different result.
 pub(super) fn is_early(error: &RequestError) -> bool {
     matches!(error, RequestError::NotFit(Lack::NoCandidate | Lack::Settling | Lack::Asked(_)))
 }
@@ -116,7 +116,7 @@ pub(super) fn give(call: &NodeCall<'_>, request: Request) -> Result<u64, Command
     Ok(id)
 }
 
-/// An answer, or why nothing came of it.
+/// Converts the control plane's answer to a command result.
 fn read(answer: Answer) -> Result<Done, CommandError> {
     answer.map_err(refusal)
 }

@@ -220,7 +220,7 @@ fn tell_handler(call: &mut NodeCall<'_>, node: &Node, map: &RegionMap) {
     fields.write(&mut reply);
 }
 
-/// Who made a record, and when.
+/// Adds the region and time of a write.
 fn who(fields: &mut Fields, map: &RegionMap, dot: Dot, [region, ms]: [&'static str; 2]) {
     fields.text(region, map.name(dot.origin.region()));
     fields.number(ms, dot.stamp.millis());

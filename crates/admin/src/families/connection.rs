@@ -126,7 +126,7 @@ fn reset(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// What the client library said of itself stays: it is still the same library.
+/// Resets the session. The library name and version stay, since the client is the same.
 fn be_as_new(session: &mut Session) {
     session.reset_transaction();
     session.reset_freshness();

@@ -96,7 +96,7 @@ const TOKEN: Command<NodeHandler> = Command::new(
     Spec {
         name: "token",
         arity: 2,
-        // Followers ask for it behind every write.
+        // Followers send it after every forwarded write.
         flags: BASE.flags.with(Flags::SKIP_MONITOR),
         summary: "Returns the session's position as a token for SESSION RESUME.",
         ..BASE
@@ -124,13 +124,13 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let shown = if view.is_ready { view.applied } else { replication.shown() };
         let is_behind = seen.lsn > shown;
         let seen = seen.max(view.epochs.position(shown));
-        // What other regions are to have heard is told by what is here.
+        // A token for other regions is built from this node's data, which must include the session's writes.
         if node.regions.is_some() && is_behind {
             return wait(worker, session);
         }
         seen
     };
-    // It holds all that is shown by now.
+    // The current version vector covers everything that the session has read.
     let (region, clock) = (own_region(&node), node.keyspace.clock());
     let token = Token { region, clock, ..Token::new(replication.cluster(), position) };
     let token = token.encode();
@@ -184,11 +184,11 @@ fn own_region(node: &Node) -> RegionId {
     node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own())
 }
 
-/// The token is from another region: what the session has seen there has to have come here.
+/// Resumes from another region's token, once the writes that it covers have been replicated here.
 fn resume_from_elsewhere(call: &mut NodeCall<'_>, token: &Token) -> Result<Flow, CommandError> {
     let (worker, session) = (&mut *call.worker, &mut *call.session);
     let node = Arc::clone(&worker.node);
-    // What does not lie here is read elsewhere.
+    // Shards that this node does not store are read on their replicas.
     let here = node.regions.as_ref().map_or(Shards::ALL, |regions| regions.shards());
     if !node.keyspace.clock_within(here).includes(&token.clock.within(here)) {
         return wait(worker, session);
@@ -204,7 +204,7 @@ fn resume_from_elsewhere(call: &mut NodeCall<'_>, token: &Token) -> Result<Flow,
     Ok(Flow::Continue)
 }
 
-/// What the session has seen is not here yet: for a while it is waited for.
+/// Waits a limited time for the writes that the session has observed.
 fn wait(worker: &mut Worker, session: &mut Session) -> Result<Flow, CommandError> {
     const BEHIND: CommandError = CommandError::Other(
         "TRYAGAIN this node has not caught up with the session yet; see REPLICATION LAG",
@@ -219,7 +219,7 @@ fn wait(worker: &mut Worker, session: &mut Session) -> Result<Flow, CommandError
     }
 }
 
-/// Whether a leader's data has what a token tells of.
+/// Checks that the leader's history contains the token's position.
 fn check_branch(
     seen: Position,
     end: Lsn,
@@ -244,7 +244,7 @@ const ROUTE: Command<NodeHandler> = Command::new(
     route,
 );
 
-/// Followers first, so that the leader is relieved.
+/// Picks a node for a user, preferring followers to offload the leader.
 fn route(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let user = call.args.get(2);
     let rows = call.worker.node.replication.followers();
@@ -267,8 +267,8 @@ fn route(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// How much a node wants a user: rendezvous hashing, so that a node's end moves only its own users.
-/// FNV-1a over both, mixed once more; the same on every node and in every release.
+/// A node's rendezvous hash for a user, so that losing a node moves only its own users. It is FNV-1a with a final mix,
+/// and must be the same on every node and in every release.
 fn weight(node: NodeId, user: &[u8]) -> u64 {
     let bytes = node.0.to_le_bytes().into_iter().chain(user.iter().copied());
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

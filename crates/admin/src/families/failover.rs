@@ -82,7 +82,7 @@ fn is(call: &NodeCall<'_>, at: usize, word: &str) -> bool {
     at < call.args.len() && call.args.get(at).eq_ignore_ascii_case(word.as_bytes())
 }
 
-/// What Redis's form of the command says.
+/// The arguments of Redis's form of the command.
 struct Words<'c> {
     to: Option<(&'c [u8], u16)>,
     force: Force,
@@ -120,7 +120,7 @@ impl<'c> Words<'c> {
         Ok(words)
     }
 
-    /// What goes together, in Redis's words.
+    /// Rejects invalid combinations with Redis's errors.
     fn check(&self) -> Result<(), CommandError> {
         if self.aborts
             && (self.to.is_some() || self.force == Force::Yes || self.timeout_ms.is_some())

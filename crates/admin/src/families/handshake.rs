@@ -1,4 +1,4 @@
-//! AUTH and HELLO: who the client is, and which protocol it speaks.
+//! AUTH and HELLO: authentication and protocol selection.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
 use trefoil_config::version;
@@ -90,7 +90,7 @@ const HELLO: Command<NodeHandler> = Command::new(
     hello,
 );
 
-/// What HELLO was asked for.
+/// The options of HELLO.
 #[derive(Default)]
 struct Wanted<'a> {
     protocol: Option<Protocol>,

@@ -153,7 +153,7 @@ impl Mode {
     }
 }
 
-/// What can be altered: parameters of the configuration, while there is one keyspace.
+/// The alterable options. While there is one keyspace, they are configuration parameters.
 const OPTIONS: &[&str] =
     &["fsync", "acks", "ack-level", "on-lost-acks", "degrade-after", "r", "w", "sloppy"];
 

@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
     monitor,
 )];
 
-/// Asked for a second time it says nothing, as in Redis.
+/// A second MONITOR gets no reply, as in Redis.
 fn monitor(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if call.worker.is_in_exec() {
         return Err(CommandError::Other("ERR MONITOR isn't allowed for DENY BLOCKING client"));

@@ -12,7 +12,7 @@ use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::replication::{PeerCommand, Replication};
 use trefoil_replication::single_leader::AckPolicy;
 
-/// How long a command waits for that.
+/// The timeout for the peer thread's answer.
 const PATIENCE_MS: u64 = 10_000;
 
 const NOT_YET: CommandError = CommandError::Other(
@@ -28,7 +28,7 @@ pub(super) fn carry_out(
     let now_ms = call.worker.writer.now_ms;
     let node = Arc::clone(&call.worker.node);
     let until_ms = call.session.waiting.as_ref().map(|waiting| waiting.until_ms);
-    // Before it is looked whether it is done: what changes behind this wakes us again.
+    // Register before checking, so that a later change wakes this worker.
     call.worker.expect_change_since(node.replication.changes());
     if until_ms.is_none() {
         node.replication.orders.put(order());

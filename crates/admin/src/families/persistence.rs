@@ -13,7 +13,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] =
 pub(super) const IN_PROGRESS: CommandError =
     CommandError::Other("ERR Background save already in progress");
 
-/// Of what takes a snapshot.
+/// The flags of commands that take a snapshot.
 const SNAPSHOTS: Flags = Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::NO_ASYNC_LOADING);
 
 const SAVE: Command<NodeHandler> = Command::new(
@@ -136,7 +136,7 @@ fn bgrewriteaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// What SHUTDOWN was told.
+/// The options of SHUTDOWN.
 #[derive(Default)]
 struct ShutdownOptions {
     save: bool,
@@ -169,8 +169,8 @@ impl ShutdownOptions {
     }
 }
 
-/// Stops at once, or with SAVE when the snapshot is taken. There are no followers to wait for, so
-/// NOW changes nothing, and nothing is in progress that ABORT could stop but the wait for SAVE.
+/// Stops at once, or after a snapshot with SAVE. It never waits for followers, so NOW has no effect, and ABORT can only
+/// end the wait for SAVE.
 fn shutdown(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let options = ShutdownOptions::parse(call)?;
     let snapshots = &call.worker.node.snapshots;
@@ -184,7 +184,7 @@ fn shutdown(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     if options.save {
         match snapshots.result_for(call.session.address.id) {
-            // A snapshot for somebody else may lack what came since: wait, then take our own.
+            // A snapshot that is already running may lack recent writes, so wait and take another.
             Err(Busy) | Ok(None) => return Ok(Flow::Retry),
             Ok(Some(false)) if !options.force => {
                 let text = "ERR Errors trying to SHUTDOWN. Check logs.";

@@ -52,7 +52,7 @@ const SLAVEOF: Command<NodeHandler> = Command::new(
     replicaof,
 );
 
-/// Who leads a cluster is agreed upon.
+/// The error for manual role changes in a cluster, whose leader is elected.
 pub(super) const MANAGED: CommandError =
     CommandError::Other("ERR roles are assigned by the cluster; use FAILOVER to change the leader");
 
@@ -88,7 +88,7 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Err(LIVE_MEMBER);
     }
     let follows = |replication: &Replication| {
-        // A leader that can't be followed is asked anew: then our own history may be given up.
+        // Repeating the command for a leader that was refused permits discarding this node's history.
         let leads_us = |link: LeaderLink| {
             link.port == port && link.host.eq_ignore_ascii_case(&host) && link.trouble.is_none()
         };
@@ -232,7 +232,7 @@ pub(super) fn state_for_info(state: FollowerState) -> &'static str {
     }
 }
 
-/// What a follower's readers see.
+/// The newest record visible to a follower's readers.
 pub(super) fn applied(node: &Node) -> Lsn {
     node.applier.applied()
 }
@@ -252,7 +252,7 @@ mod tests {
         Some(LeaderLink { host, port: 6379, state, node: None, end, heard_ms: 0, trouble: None })
     }
 
-    /// The orders but those that a new configuration gives.
+    /// The peer thread's commands, except those caused by configuration changes.
     fn orders(node: &TestNode) -> Vec<PeerCommand> {
         let orders = &node.node.replication.orders;
         std::iter::from_fn(|| orders.take())

@@ -30,7 +30,7 @@ const SUBCOMMAND: Spec = Spec {
     ..Spec::BASE
 };
 
-/// Entries that are shown when nobody says how many.
+/// The default number of entries.
 const SHOWN: usize = 10;
 
 const GET: Command<NodeHandler> = Command::new(

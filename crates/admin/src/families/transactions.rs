@@ -11,7 +11,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[DISCARD, EXEC, MULTI, UNW
 
 const FLAGS: Flags = Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE).with(Flags::FAST);
 
-/// Of those that may end what a script that runs for too long keeps from ending.
+/// The flags of the commands that are allowed while a script is busy.
 const ALWAYS: Flags = FLAGS.with(Flags::ALLOW_BUSY);
 
 const MULTI: Command<NodeHandler> = Command::new(

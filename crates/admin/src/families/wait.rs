@@ -111,12 +111,12 @@ fn refuse_on_follower(call: &mut NodeCall<'_>, text: &'static str) -> Result<(),
     if is_master(&call.worker.node.replication) {
         return Ok(());
     }
-    // Whoever began to wait before the role changed must not be told a count of another history.
+    // A client that began to wait before a role change must not get a count from another history.
     let was_waiting = call.session.waiting.take().is_some();
     Err(CommandError::Other(if was_waiting { UNBLOCKED } else { text }))
 }
 
-/// What was written must still be there, or counting who has it means nothing.
+/// Fails if the session's writes were lost in a failover, which makes counting their replicas meaningless.
 fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     let (worker, session) = (&mut *call.worker, &mut *call.session);
     let role_generation = worker.node.replication.role_generation();
@@ -124,7 +124,7 @@ fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
         session.waiting = None;
         return Err(CommandError::Other(UNBLOCKED));
     }
-    // Who wrote through this node while it followed has a clock.
+    // A client that wrote through this node while it was a follower has a session clock.
     if session.waiting.is_none() && session.freshness.is_some() {
         worker.follower.refresh(&worker.node);
         let seen = session.seen(&worker.node, &worker.follower);
@@ -135,9 +135,9 @@ fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// How many followers that get records have come so far.
+/// Counts the streaming followers that satisfy `has`.
 fn count(call: &mut NodeCall<'_>, has: impl Fn(&FollowerRow) -> bool) -> i64 {
-    // Before the rows: what changes behind this wakes us again.
+    // Read before the rows, so that a later change wakes this worker.
     let changes = call.worker.node.replication.changes();
     call.worker.expect_change_since(changes);
     let rows = call.worker.node.replication.followers();
@@ -148,14 +148,14 @@ fn integer(call: &NodeCall<'_>, at: usize) -> Result<i64, CommandError> {
     parse_i64(call.args.get(at)).ok_or(CommandError::NotInteger)
 }
 
-/// Milliseconds; 0: for ever.
+/// Parses a timeout in milliseconds; 0 means no limit.
 fn timeout(call: &NodeCall<'_>, at: usize) -> Result<u64, CommandError> {
     let number = parse_i64(call.args.get(at))
         .ok_or(CommandError::Other("ERR timeout is not an integer or out of range"))?;
     u64::try_from(number).map_err(|_| CommandError::Other("ERR timeout is negative"))
 }
 
-/// What was written when the command came.
+/// The last record at the time when the command arrived.
 fn target(call: &NodeCall<'_>) -> Lsn {
     match &call.session.waiting {
         Some(waiting) => waiting.target,
@@ -163,8 +163,7 @@ fn target(call: &NodeCall<'_>) -> Lsn {
     }
 }
 
-/// Whether the time is up. Begins to wait when it is asked for the first time. Within a transaction
-/// nothing waits.
+/// Whether the timeout has passed. The first call starts the wait. Inside a transaction it never waits.
 fn is_over(call: &mut NodeCall<'_>, timeout_ms: u64) -> bool {
     if call.worker.is_in_exec() {
         return true;
@@ -185,7 +184,7 @@ fn is_over(call: &mut NodeCall<'_>, timeout_ms: u64) -> bool {
     now_ms >= waiting.until_ms || call.session.record.is_unblocked()
 }
 
-/// The wait is over: well, or because somebody ended it with an error.
+/// Ends the wait. Fails if CLIENT UNBLOCK ended it with an error.
 fn end(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     let how = call.session.record.end_waiting();
     call.session.waiting = None;

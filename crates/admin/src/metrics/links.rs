@@ -1,4 +1,4 @@
-//! How links stand: each follower as its leader sees it, and the leader as its follower sees it.
+//! Replication links: each follower as its leader sees it, and the leader as its follower sees it.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! A metric as it is declared, and how its values get into an answer.
+//! Metric declarations and the encoding of their samples.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,39 +32,39 @@ impl Seen<'_> {
     }
 }
 
-/// How values come and go.
+/// The metric's type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     /// Only rises; its name ends in `_total`.
     Counter,
     /// A value at a moment.
     Gauge,
-    /// Always 1; the labels are what it says. Its name ends in `_info`.
+    /// Always 1, with the information in its labels. Its name ends in `_info`.
     Info,
 }
 
-/// What a value counts, the end of its name.
+/// The metric's unit, which is a suffix of its name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Measure {
-    /// Things.
+    /// A count without a unit.
     Plain,
     Bytes,
     Seconds,
 }
 
-/// Where values are read.
+/// The function that reads a metric.
 #[derive(Clone, Copy)]
 pub(super) enum Source {
-    /// There, even while data is loaded (then there is no node).
+    /// Available even while data is loading, when there is no node yet.
     Always(fn(Option<&Seen<'_>>, &mut Samples<'_>) -> fmt::Result),
-    /// In a node.
+    /// Needs a running node.
     Node(fn(&Seen<'_>, &mut Samples<'_>) -> fmt::Result),
 }
 
 /// A metric, declared once.
 #[derive(Clone, Copy)]
 pub(super) struct Metric {
-    /// Without what measure and kind add to it.
+    /// The name without the suffixes for unit and type.
     pub(super) name: &'static str,
     pub(super) kind: Kind,
     pub(super) measure: Measure,
@@ -181,7 +181,7 @@ impl From<f64> for Number {
     }
 }
 
-/// A sum of tallies; below zero for a moment while its parts change.
+/// A sum of per-worker counts, which can briefly be negative while they change.
 impl From<i64> for Number {
     fn from(value: i64) -> Number {
         Number::Whole(u64::try_from(value).unwrap_or(0))
@@ -216,7 +216,7 @@ impl Samples<'_> {
         put(&mut self.encoder.encode_family(&labels)?, self.metric.kind, value.into())
     }
 
-    /// 1 for the one of several states that is now, 0 for the others; the state is the last label.
+    /// Writes 1 for the current state and 0 for the others. The state is the last label.
     pub(super) fn put_state(&mut self, values: &[&str], all: &[&str], now: &str) -> fmt::Result {
         for state in all {
             self.put_for(&[values, &[state]].concat(), *state == now)?;

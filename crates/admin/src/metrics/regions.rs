@@ -1,4 +1,4 @@
-//! Other regions that write the same keyspace, as this node hears them.
+//! Replication from other regions or leaderless nodes.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The node's place among others: role, epoch, what is committed, what could not be acknowledged.
+//! The node's role, epoch and commit position, and failed acknowledgements.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -97,7 +97,7 @@ pub(super) const METRICS: &[Metric] = &[
     ),
 ];
 
-/// The last record that the node has. A follower's are numbered elsewhere.
+/// The node's last record. A follower takes its LSNs from the leader.
 fn end(node: &Node) -> Lsn {
     node.keyspace.sequencer().last_lsn().max(node.log.appended())
 }

@@ -417,7 +417,7 @@ fn acks(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     Ok(acks.to_string().into_bytes())
 }
 
-/// Each of them goes into a message of words between blanks.
+/// Validates names that appear in space-separated messages.
 fn names(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     const WRONG: &str = "argument must be names of printable characters, separated by spaces";
     let text = std::str::from_utf8(text).map_err(|_| WRONG)?;
@@ -425,7 +425,7 @@ fn names(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     if names.iter().all(|name| is_host(name)) { Ok(names.join(" ").into()) } else { Err(WRONG) }
 }
 
-/// `off` is kept as it is said. A host's name is looked up when it is used.
+/// Accepts `off` or an address. A host name is resolved when it is used.
 pub(super) fn address_or_off(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     if text.eq_ignore_ascii_case(b"off") {
         return Ok(b"off".to_vec());

@@ -12,7 +12,7 @@ pub struct FreshnessSettings {
     pub default_consistency: AtomicU8,
     /// The bound that goes with `bounded`, milliseconds.
     pub default_bound_ms: AtomicU64,
-    /// How long a read waits until it is as fresh as its session before the leader is asked.
+    /// How long a read waits for the session's writes before it is forwarded to the leader.
     pub session_wait_ms: AtomicU64,
     /// How long SESSION RESUME waits for what a session has seen in another region.
     pub region_wait_ms: AtomicU64,
@@ -20,7 +20,7 @@ pub struct FreshnessSettings {
     pub session_scope: AtomicU8,
     /// How a follower handles writes: a [`FollowerWrites`].
     pub follower_writes: AtomicU8,
-    /// How long an answer of the leader is waited for, milliseconds; 0: for ever.
+    /// The timeout of a forwarded command, in milliseconds; 0 for none.
     pub forward_timeout_ms: AtomicU64,
     /// How long commands wait for an election, in milliseconds.
     pub leader_wait_ms: AtomicU64,

@@ -14,13 +14,13 @@ use crate::region_map::RegionMap;
 
 /// Values in force.
 pub struct ReplicationSettings {
-    /// Who acknowledges: a text that [`Acks::parse`] reads.
+    /// The acknowledgement policy, in the syntax of [`Acks::parse`].
     pub acks: RwLock<Vec<u8>>,
     /// What is acknowledged: an [`AckLevel`].
     pub ack_level: AtomicU8,
-    /// What happens while too few are attached: a [`OnLost`].
+    /// What happens while too few followers are connected: an [`OnLost`].
     pub on_lost_acks: AtomicU8,
-    /// How long too few must have been attached before it degrades.
+    /// How long too few followers must have been connected before the policy degrades.
     pub degrade_after_ms: AtomicU64,
     /// Lag that raises an alert, records; 0: none.
     pub max_lag_records: AtomicU64,
@@ -30,7 +30,7 @@ pub struct ReplicationSettings {
     pub max_lag_ms: AtomicU64,
     /// Log that is kept for followers, bytes.
     pub max_retained_log: AtomicU64,
-    /// A link is given up that was silent for so long, seconds.
+    /// A silent link is closed after this many seconds.
     pub repl_timeout_seconds: AtomicU64,
     /// Where other nodes connect, `host:port`; empty: nowhere.
     pub peer: RwLock<Vec<u8>>,
@@ -48,13 +48,13 @@ pub struct ReplicationSettings {
     pub join: RwLock<Vec<u8>>,
     /// The leader to follow, `host port` as clients reach it; empty: none.
     pub replicaof: RwLock<Vec<u8>>,
-    /// The password that this node shows its leader as a client; empty: none.
+    /// The password for this node's leader; empty for none.
     pub masterauth: RwLock<Vec<u8>>,
     /// The user that goes with it; empty: `default`.
     pub masteruser: RwLock<Vec<u8>>,
     /// Writes are refused with fewer followers than this; 0: never.
     pub min_replicas_to_write: AtomicU64,
-    /// A follower counts for that if it was heard of within so many seconds; 0: writes are never refused.
+    /// A follower counts if it has responded within this many seconds; 0 turns the check off.
     pub min_replicas_max_lag_seconds: AtomicU64,
     /// Whether a follower answers reads while it has no link to its leader.
     pub serve_stale_data: AtomicBool,
@@ -62,7 +62,7 @@ pub struct ReplicationSettings {
     pub replica_priority: AtomicU64,
     /// The port that a follower's clients use; 0: the one that it listens on.
     pub announce_port: AtomicU64,
-    /// A label.
+    /// This node's region.
     pub region: RwLock<Vec<u8>>,
     /// All regions that write the keyspace, as [`crate::region_map::RegionMap`] reads them; empty: this one alone.
     pub regions: RwLock<Vec<u8>>,
@@ -84,20 +84,20 @@ pub struct ReplicationSettings {
     pub read_quorum: AtomicU8,
     /// The write quorum W, including this node: an index into [`QUORUMS`].
     pub write_quorum: AtomicU8,
-    /// A label.
+    /// This node's zone.
     pub zone: RwLock<Vec<u8>>,
-    /// Automatic failovers within a minute after which the next one waits; 0: none does.
+    /// Automatic failovers per minute before the next one is delayed; 0 for no limit.
     pub failover_per_minute_max: AtomicU64,
     /// What the node does for its cluster: [`MEMBER_KINDS`].
     pub member_kind: AtomicU8,
-    /// What clients of Sentinel call the leader: names, separated by blanks.
+    /// The Sentinel service names, separated by spaces.
     pub sentinel_name: RwLock<Vec<u8>>,
 }
 
 /// The words of `n`.
 pub const COPIES: &[&str] = &["all", "2", "3", "4", "5", "6", "7", "8"];
 
-/// The words of `member-kind`: it holds data and may vote; it votes only.
+/// The values of `member-kind`. A witness votes but holds no data.
 pub const MEMBER_KINDS: &[&str] = &["data", "witness"];
 
 impl ReplicationSettings {
@@ -140,7 +140,7 @@ impl ReplicationSettings {
         }
     }
 
-    /// What clients of Sentinel call the leader.
+    /// The Sentinel service names.
     #[must_use]
     pub fn sentinel_names(&self) -> Vec<String> {
         text(&self.sentinel_name).split_ascii_whitespace().map(str::to_owned).collect()
@@ -173,7 +173,7 @@ impl ReplicationSettings {
     }
 }
 
-/// A text that is no place for odd bytes.
+/// Reads a parameter as UTF-8 text.
 fn text(of: &RwLock<Vec<u8>>) -> String {
     let bytes = of.read().unwrap_or_else(PoisonError::into_inner);
     String::from_utf8_lossy(&bytes).into_owned()

@@ -125,7 +125,7 @@ fn parse_first_arg(name: &[u8]) -> Result<(u16, Vec<u8>), Reason> {
 /// The categories of access control, in Redis's order.
 pub fn categories(entry: &Entry) -> impl Iterator<Item = &'static str> + use<> {
     let (spec, flags) = (&entry.spec, entry.spec.flags);
-    // A container that can't be called by itself is in no chapter.
+    // A container command that cannot be called without a subcommand has no group category.
     let is_container = spec.arity < -1 && !entry.subcommands.is_empty();
     let has_elements = flags.has(Flags::ELEMENTS);
     let is_of = |group: Group| spec.group == group && !is_container && !has_elements;
@@ -165,7 +165,7 @@ fn is_about_connections(spec: &Spec) -> bool {
     spec.flags.has(Flags::CONNECTION) || waits && spec.keys.is_empty()
 }
 
-/// Commands of the server's chapter that are about the data: FLUSHALL, SWAPDB, DBSIZE.
+/// Whether a command of the server group acts on data: FLUSHALL, SWAPDB, DBSIZE.
 fn is_about_all(spec: &Spec) -> bool {
     spec.group == Group::Server
         && spec.keys.is_empty()

@@ -7,8 +7,8 @@ use super::{ClientRecord, Mark};
 use crate::table::TABLE;
 
 impl ClientRecord {
-    /// Appends the line, without its end. What is counted differently here than in Redis, or not at
-    /// all (buffers of queries, the kernel's descriptor), is 0.
+    /// Appends the line without a line ending. Fields that have no equivalent here, such as query buffers and the file
+    /// descriptor, are 0.
     pub fn describe(&self, now_ms: u64, line: &mut Vec<u8>) {
         let labels = self.labels();
         let (id, slot) = (self.address.id, self.address.slot);

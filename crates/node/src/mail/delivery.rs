@@ -14,7 +14,7 @@ use crate::mail::Address;
 /// Shorter messages are copied into each connection's output, longer ones referenced.
 const SHARED_LEN_MIN: usize = 4_096;
 
-/// What a subscriber listens to. The name is shared with the hub.
+/// The subscription that a message matched. The name is shared with the hub.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Source {
     /// A channel.
@@ -27,20 +27,20 @@ pub enum Source {
 
 /// A published message on its way to subscribers.
 pub struct Delivery {
-    /// Who gets it.
+    /// The recipients.
     pub to: Arc<Vec<Address>>,
     /// Narrows `to` for messages that differ between TLS and plain clients.
     pub(crate) audience: Audience,
-    /// It may leave once this record is durable.
+    /// The message may be sent once this record is durable.
     pub depends_on: Lsn,
-    /// Why they get it: who has unsubscribed since gets nothing.
+    /// The matching subscription. A client that has unsubscribed since does not get the message.
     pub(crate) source: Source,
-    /// Everything behind the header.
+    /// The encoded message after its header.
     pub(crate) body: SharedBytes,
 }
 
 impl Delivery {
-    /// What follows the header.
+    /// The encoded message after its header.
     #[must_use]
     pub fn body(&self) -> &SharedBytes {
         &self.body
@@ -63,7 +63,7 @@ impl Delivery {
     }
 }
 
-/// The elements of a message, behind the header.
+/// Encodes the elements of a message, without the header.
 pub(crate) fn encode(elements: &[&[u8]]) -> SharedBytes {
     let mut body = Vec::with_capacity(elements.iter().map(|element| element.len() + 16).sum());
     let mut digits = itoa::Buffer::new();

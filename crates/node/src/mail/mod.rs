@@ -1,4 +1,4 @@
-//! Messages between workers. How they travel, and how a sleeping worker is woken, is the shell's.
+//! Messages between workers. The server implements their transport and the wake-up of sleeping workers.
 
 pub mod delivery;
 pub mod transfer;
@@ -13,7 +13,7 @@ use trefoil_wire::resp::SharedBytes;
 use crate::mail::delivery::Delivery;
 use crate::mail::transfer::Transfer;
 
-/// What a worker is told by another thread.
+/// A message to a worker from another thread.
 pub enum Mail {
     /// Take a turn: a gate opened, or more of the log is durable.
     Wake,
@@ -23,39 +23,39 @@ pub enum Mail {
     Invalidated(Address),
     /// Invalidations that another connection redirects to this one.
     Redirected(Address, Invalidation),
-    /// This connection's command has what it waited for, or is to wait no more: it is run again.
+    /// The connection's blocked command was served or cancelled, and must run again.
     Resume(Address),
-    /// Another region has written where somebody may wait.
+    /// Merged remote writes changed keys that may have blocked clients.
     Arrived(Vec<Arrival>),
-    /// What ran, for a connection that gave MONITOR.
+    /// Output for a connection in MONITOR mode.
     Monitored(Lines),
     /// These connections of this worker are to be closed.
     Kill(Vec<Address>),
 }
 
-/// Where a connection is.
+/// Identifies a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Address {
-    /// The worker that it stays on.
+    /// The worker that owns the connection.
     pub worker: u32,
-    /// Its place in that worker's list; reused after it is closed.
+    /// The index in that worker's list, which is reused after the connection closes.
     pub slot: u32,
-    /// The session's id; never reused. Tells whether the place still holds the same connection.
+    /// The session's id. It is never reused, so it shows whether the slot still holds the same connection.
     pub id: u64,
 }
 
-/// Carries mail.
+/// Delivers mail and wakes threads.
 pub trait Post: Send + Sync {
     /// Puts mail into a worker's mailbox and wakes it.
     fn post(&self, worker: u32, mail: Mail);
 
-    /// Makes the peer thread look at its orders, the log and the applier again.
+    /// Wakes the peer thread to check its commands, the log and the applier.
     fn wake_peers(&self) {}
 
-    /// Makes workers take a turn whose clients wait for a record to be released or applied.
+    /// Wakes the workers whose clients wait for a record to be committed or applied.
     fn wake_waiting(&self) {}
 
-    /// Makes the control thread look at what the cluster is asked.
+    /// Wakes the control thread to handle cluster requests.
     fn wake_control(&self) {}
 
     /// Runs a transfer of MIGRATE on another thread.
@@ -77,10 +77,10 @@ pub enum Invalidation {
     RedirectBroken(u64),
 }
 
-/// A connection that gave MONITOR.
+/// A connection in MONITOR mode.
 pub(crate) struct Monitor {
     pub(crate) address: Address,
-    /// Bytes that are on their way to it.
+    /// Bytes queued for the monitor that its worker has not taken.
     pub(crate) under_way: AtomicUsize,
 }
 
@@ -91,13 +91,13 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// Who gets them.
+    /// The recipient.
     #[must_use]
     pub fn address(&self) -> Address {
         self.to.address
     }
 
-    /// They have arrived.
+    /// Takes the lines and removes them from the monitor's queued bytes.
     #[must_use]
     pub fn take(self) -> SharedBytes {
         self.to.under_way.fetch_sub(self.lines.len(), Relaxed);

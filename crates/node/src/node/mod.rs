@@ -38,19 +38,19 @@ pub struct Node {
     pub(crate) id: NodeId,
     /// Users and the log of denials.
     pub acl: Acl,
-    /// How many connections there are.
+    /// Connection counts.
     pub client_counts: ClientCounts,
     /// The registry of connections.
     pub clients: Arc<Clients>,
     /// How workers reach each other.
     pub post: Arc<dyn Post>,
-    /// What is counted besides the data.
+    /// Statistics for INFO and the metrics.
     pub counters: Counters,
-    /// Who is shown every command.
+    /// The connections in MONITOR mode.
     pub monitors: Arc<Monitors>,
-    /// Another one with every start: 40 hexadecimal digits.
+    /// A random id of this process: 40 hexadecimal digits.
     pub run_id: String,
-    /// Who listens to which channels.
+    /// The pub/sub subscriptions.
     pub hub: Arc<Hub>,
     /// Published messages on their way to this node's leader or peers.
     pub broadcasts: Outbox,
@@ -58,7 +58,7 @@ pub struct Node {
     pub sentinel_hub: Arc<Hub>,
     /// The keys that clients may have cached.
     pub tracking: Arc<Tracking>,
-    /// Commands that take long.
+    /// The background runner of long commands.
     pub long_calls: LongCalls,
     /// The script cache and the running scripts.
     pub scripting: Scripting,
@@ -116,7 +116,7 @@ impl Node {
     }
 }
 
-/// From the hasher's own keys, which the operating system's randomness seeds.
+/// Derives the id from a hasher's keys, which the operating system seeds randomly.
 fn new_run_id() -> String {
     use std::hash::{BuildHasher as _, RandomState};
     let words: [u64; 3] = std::array::from_fn(|i| RandomState::new().hash_one(i));

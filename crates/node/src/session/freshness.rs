@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::session::tracking::ReadTracker;
 use crate::session::{Restrictions, Session};
 
-/// Whom a node has failed stays with another one for so long, milliseconds.
+/// How long a connection keeps its new target after forwarding to a node has failed, in milliseconds.
 const STAYS_MS: u64 = 60_000;
 
 /// Per-connection consistency state. It is boxed because connections to a leader need none.
@@ -26,30 +26,30 @@ pub struct Freshness {
     /// CONSISTENCY; None: the default is in force.
     pub consistency: Option<Consistency>,
     clock: Option<Arc<Clock>>,
-    /// The clock that it had under another name.
+    /// The session clock under the connection's previous name.
     former: Option<Arc<Clock>>,
     probe: Probe,
-    /// How many of the node's floors its clock has been raised to.
+    /// The number of the node's floor that the clock was last raised to.
     floors: u64,
-    /// Since when the next read waits, Unix milliseconds.
+    /// When the pending read began to wait, in Unix milliseconds.
     pub waits_since_ms: Option<u64>,
     /// The node that has this connection's forwarded commands and watched keys.
     pub(crate) at: Option<NodeId>,
     /// The command that is about to be forwarded.
     pub(crate) forwarded: Option<ForwardedRequest>,
-    /// Commands at the leader whose replies have not come.
+    /// The number of forwarded commands without a reply.
     pub(crate) in_flight: u32,
     /// Bytes of commands that may have to be sent again.
     pub(crate) kept_bytes: usize,
-    /// Commands that the leader did not carry out are tried again.
+    /// The backoff for commands that the leader did not execute.
     put_off: Option<RetryBackoff>,
-    /// Until then it stays with whoever serves it, Unix milliseconds.
+    /// The connection keeps its current target until this time, in Unix milliseconds.
     stays_until_ms: u64,
-    /// The connection to the leader is to be given up: what is watched over it does not matter any more.
+    /// The forwarding stream must be closed, because its watched keys no longer matter.
     gives_up: bool,
     /// Set if the client is a forwarding node: the role generation in which it connected.
     pub peer_generation: Option<u64>,
-    /// CONSISTENCY R and W: words of [`trefoil_config::settings::QUORUMS`]; None: the keyspace's are in force.
+    /// CONSISTENCY R and W, as indexes into [`trefoil_config::settings::QUORUMS`]. `None` selects the keyspace's value.
     pub quorums: [Option<u8>; 2],
     /// The shards that the last command touched, under partial replication.
     pub(crate) shards: Option<Shards>,
@@ -67,17 +67,17 @@ pub struct Freshness {
     pub recorded_reads: Option<ReadTracker>,
 }
 
-/// Whether it is known where the leader stood after the connection was made.
+/// The state of the first-read probe, which asks for the leader's position after the connection opens.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Probe {
-    /// Nobody was asked.
+    /// No probe was sent.
     #[default]
     None,
-    /// The leader is asked.
+    /// The probe is in flight.
     Asked(ProbeTicket),
-    /// It had acknowledged no more than this, which is not applied here yet.
+    /// The leader's position, which this node has not applied yet.
     Behind(Lsn),
-    /// What it had acknowledged then is applied here.
+    /// This node has applied the leader's position.
     Done,
 }
 
@@ -121,13 +121,13 @@ impl Session {
             .filter(|_| self.needs_leader() || self.watched() > 0)
     }
 
-    /// How fresh its reads are to be.
+    /// The session's read consistency level.
     pub fn consistency(&self, settings: &Settings) -> Consistency {
         let chosen = self.freshness.as_ref().and_then(|freshness| freshness.consistency);
         chosen.unwrap_or_else(|| settings.freshness.consistency())
     }
 
-    /// How many replicas take part in its commands.
+    /// The session's read and write quorums.
     pub fn quorums(&self, node: &Node) -> Quorums {
         let Quorums { reads, writes } = node.quorums();
         let (Some(freshness), Some(regions)) = (&self.freshness, &node.regions) else {
@@ -166,7 +166,7 @@ impl Session {
         }
     }
 
-    /// What it wrote or saw through this node.
+    /// The newest position that the session has written or read through this node.
     pub fn seen(&mut self, node: &Node, view: &FollowerView) -> Position {
         let (id, floors) = (self.address.id, node.sessions.floors());
         let freshness = self.freshness.get_or_insert_default();
@@ -201,7 +201,7 @@ impl Session {
         Arc::clone(freshness.clock.insert(clock))
     }
 
-    /// Whose session it is. None: nobody else's.
+    /// The key under which connections share a session clock, or `None` for a private clock.
     fn key(&self, settings: &Settings) -> Option<Key> {
         if settings.freshness.is_scope_connection() {
             return None;
@@ -210,7 +210,7 @@ impl Session {
         Some(if name.is_empty() { Key::Host(self.record.peer.ip()) } else { Key::Name(name) })
     }
 
-    /// It has another name from now on: its session is joined with that of the name.
+    /// Merges the session clock with that of the connection's new name.
     pub fn on_renamed(&mut self) {
         if let Some(freshness) = &mut self.freshness
             && let Some(clock) = freshness.clock.take()
@@ -219,7 +219,7 @@ impl Session {
         }
     }
 
-    /// SESSION RESUME: it continues where another one was. A clock that is lost is given up.
+    /// SESSION RESUME: continues from a token's position. A clock on a lost branch is discarded.
     pub fn resume(&mut self, node: &Node, view: &FollowerView, at: Position) {
         let seen = self.seen(node, view);
         if view.has_lost(seen)
@@ -228,7 +228,7 @@ impl Session {
             freshness.clock = None;
         }
         self.clock(node, view).raise(at);
-        // The token says all that the session has seen.
+        // The token covers everything that the session has observed.
         if let Some(freshness) = &mut self.freshness {
             freshness.probe = Probe::Done;
         }
@@ -301,13 +301,13 @@ impl Session {
         self.freshness.as_ref().is_some_and(|freshness| now_ms < freshness.stays_until_ms)
     }
 
-    /// Whether this leader is not to be asked yet.
+    /// Whether the backoff for this leader is still running.
     pub(crate) fn is_backing_off(&self, leader: NodeId, now_ms: u64) -> bool {
         let put_off = self.freshness.as_ref().and_then(|freshness| freshness.put_off);
         put_off.is_some_and(|it| it.holds(leader, now_ms))
     }
 
-    /// A leader has carried out what it was sent.
+    /// Resets the backoff after a leader has executed a forwarded command.
     pub fn on_forward_succeeded(&mut self) {
         self.on_outstanding_answered();
         if let Some(freshness) = &mut self.freshness {
@@ -315,18 +315,18 @@ impl Session {
         }
     }
 
-    /// Whether it watches keys at the leader, so that the connection to it is needed.
+    /// Whether the session watches keys on the leader, and so needs its forwarding stream.
     #[must_use]
     pub fn needs_leader(&self) -> bool {
         self.restrictions.has(Restrictions::AT_LEADER)
     }
 
-    /// WATCH was given to the leader. What is read until EXEC is to be the leader's.
+    /// Notes a forwarded WATCH. Reads go to the leader until EXEC.
     pub(crate) fn begin_watching(&mut self) {
         self.restrictions.set(Restrictions::AT_LEADER);
     }
 
-    /// Whatever was watched at the leader is not any more.
+    /// Notes that the session no longer watches keys on the leader.
     pub(crate) fn end_watching(&mut self) {
         self.restrictions.clear(Restrictions::AT_LEADER);
     }
@@ -347,7 +347,7 @@ impl Session {
         }
     }
 
-    /// Whether the other end is a node that forwards what its clients send.
+    /// Whether the client is another node that forwards commands.
     #[must_use]
     pub fn is_peer(&self) -> bool {
         self.freshness.as_ref().is_some_and(|freshness| freshness.peer_generation.is_some())

@@ -1,6 +1,6 @@
-//! A session: what the node remembers of one connection.
+//! A session: the node's state for one connection.
 //!
-//! Small, because ten thousand idle ones must be cheap: what few connections need is boxed.
+//! Idle connections must be cheap, so rarely used state is boxed.
 
 mod cancel;
 mod forwarded;
@@ -37,7 +37,7 @@ pub use freshness::Freshness;
 pub use login::{Caller, Identity, Login};
 pub use routes::Routes;
 
-/// Why a session is not served the plain way. One branch tells whether any holds.
+/// The conditions that take a session off the fast path. One branch tests all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Restrictions(u16);
 
@@ -50,36 +50,36 @@ impl Restrictions {
     pub const SUBSCRIBED: Restrictions = Restrictions(4);
     /// CLIENT REPLY OFF, or SKIP: replies are dropped.
     pub const SILENT: Restrictions = Restrictions(8);
-    /// CLIENT NO-TOUCH: reads are no uses.
+    /// CLIENT NO-TOUCH: reads do not update access times.
     pub const NO_TOUCH: Restrictions = Restrictions(16);
-    /// Commands are at the leader: what comes behind them follows them or waits.
+    /// Forwarded commands are in flight. Later commands must be forwarded too, or wait.
     pub const IN_FLIGHT: Restrictions = Restrictions(32);
-    /// WATCH or MULTI was given to the leader.
+    /// WATCH or MULTI was forwarded to the leader.
     pub const AT_LEADER: Restrictions = Restrictions(64);
-    /// A command waits for data: the next one that runs is the same, see [`Session::waiting`].
+    /// A command is blocked, and is the next one to run again; see [`Session::waiting`].
     pub const WAITS: Restrictions = Restrictions(128);
     /// Connected to the Sentinel port.
     pub const SENTINEL: Restrictions = Restrictions(1 << 15);
 
-    /// Whether there is none.
+    /// Whether no restriction is set.
     #[inline]
     #[must_use]
     pub fn is_none(self) -> bool {
         self.0 == 0
     }
 
-    /// Whether this one holds.
+    /// Whether a restriction is set.
     #[must_use]
     pub fn has(self, one: Restrictions) -> bool {
         self.0 & one.0 != 0
     }
 
-    /// Adds one.
+    /// Sets a restriction.
     pub fn set(&mut self, one: Restrictions) {
         self.0 |= one.0;
     }
 
-    /// Takes one away.
+    /// Clears a restriction.
     pub fn clear(&mut self, one: Restrictions) {
         self.0 &= !one.0;
     }
@@ -87,86 +87,86 @@ impl Restrictions {
 
 /// The state of one client connection.
 pub struct Session {
-    /// Where the connection is; its id is never reused while the process lives.
+    /// The connection's worker, slot and id.
     pub address: Address,
     /// The selected database.
     pub db: u8,
     /// RESP2 until HELLO says otherwise.
     pub protocol: Protocol,
-    /// What keeps it from being served the plain way.
+    /// The conditions that take it off the fast path.
     pub restrictions: Restrictions,
     /// The ACL user that its commands run as.
     pub login: Login,
-    /// What came behind the commands that were parsed is no frame: told once they ran, then closed.
+    /// A protocol error after the parsed commands. It is reported once they have run, and closes the connection.
     pub protocol_error: Option<ProtocolError>,
-    /// What other workers know of it.
+    /// The state that other workers can read.
     pub record: Arc<ClientRecord>,
     /// The table's id of the last command.
     pub command: u16,
-    /// The last command, and when, Unix seconds, as the record has them.
+    /// The last command and its time in Unix seconds, as stored in `record`.
     published: (u16, u32),
     /// Which replies are dropped.
     pub silence: Silence,
-    /// Several commands have come at once.
+    /// Several commands arrived together.
     pub is_pipelined: bool,
     /// The pending script gave up its stripe locks and has to run behind the exclusive gate.
     pub(crate) restarts_script: bool,
-    /// How far REPLICATION DIVERGED APPLY has come.
+    /// The progress of REPLICATION DIVERGED APPLY.
     pub reapply: Option<Box<Reapply>>,
-    /// The same of REPLICATION DIVERGED DIFF.
+    /// The progress of REPLICATION DIVERGED DIFF.
     pub diff: Option<Box<Diff>>,
     /// What WAIT, WAITAOF, BLPOP and others wait for.
     pub waiting: Option<Box<Waiting>>,
-    /// What comes of a command that takes long; goes with [`Restrictions::WAITS`].
+    /// The pending result of a long command; goes with [`Restrictions::WAITS`].
     pub promised: Option<Arc<Completion>>,
     /// A MIGRATE in progress; goes with [`Restrictions::WAITS`].
     pub(crate) migration: Option<Box<Migration>>,
-    /// What WATCH and MULTI began.
+    /// The WATCH and MULTI state.
     pub transaction: Option<Box<Transaction>>,
-    /// What it listens to.
+    /// Its pub/sub subscriptions.
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
     /// Set while CLIENT TRACKING is on.
     pub tracking: Option<Box<ClientTracking>>,
     /// Set by REPLCONF, SYNC and PSYNC.
     pub redis_handshake: Option<Box<Handshake>>,
-    /// On a follower: how fresh its reads are to be, and what it has seen.
+    /// Consistency settings, the session clock and forwarding state.
     pub freshness: Option<Box<Freshness>>,
     routes: Option<Box<Routes>>,
 }
 
-/// A command that is run again until the time is up.
+/// The state of a command that is retried until its deadline.
 pub struct Waiting {
-    /// Until then, Unix milliseconds.
+    /// The deadline, in Unix milliseconds.
     pub until_ms: u64,
-    /// For this record to be durable.
+    /// The record that must become durable.
     pub target: Lsn,
-    /// The reign in which it began to wait: in another one, that record may be another.
+    /// The role generation when the wait began. In another generation, `target` may name a different record.
     pub role_generation: u64,
-    /// For the answer to a request to the cluster.
+    /// The state of its request to the control plane.
     pub asked: Asked,
-    /// When it was asked last, Unix milliseconds.
+    /// When the request was last sent, in Unix milliseconds.
     pub asked_ms: u64,
-    /// For data; goes with [`Restrictions::WAITS`].
+    /// Set if it is blocked on keys; goes with [`Restrictions::WAITS`].
     pub(crate) waiter: Option<Arc<Waiter>>,
-    /// Sessions that wait, this one included.
+    /// The count of waiting sessions, including this one.
     counted: Arc<AtomicU64>,
     /// The connection, if it waits for followers or the disk.
     record: Option<Arc<ClientRecord>>,
 }
 
-/// What a command waits for that has asked the cluster.
+/// The state of a command's request to the control plane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Asked {
-    /// It has not, or has its answer.
+    /// No request is pending.
     Nothing,
-    /// The answer to the request of this number.
+    /// Waiting for the answer to the request with this number.
     Answer(u64),
-    /// To ask again: it was too early.
+    /// The request came too early and must be repeated.
     Again,
 }
 
 impl Waiting {
-    /// Counts itself among the waiting ones until it is dropped.
+    /// Starts a wait, which is included in `counted` until it is dropped.
     #[must_use]
     pub fn new(until_ms: u64, target: Lsn, counted: &Arc<AtomicU64>) -> Waiting {
         counted.fetch_add(1, Relaxed);
@@ -184,7 +184,7 @@ impl Waiting {
         }
     }
 
-    /// The same for a connection that CLIENT UNBLOCK may find by its record.
+    /// Lets CLIENT UNBLOCK end the wait through the connection's record.
     pub fn told_by(mut self, record: &Arc<ClientRecord>) -> Waiting {
         record.begin_to_wait();
         self.record = Some(Arc::clone(record));
@@ -209,14 +209,14 @@ pub enum Silence {
     None,
     /// SKIP was given: the next command's reply is dropped.
     Next,
-    /// The command that runs now is that one.
+    /// The current command's reply is dropped.
     This,
     /// OFF: all are dropped.
     Always,
 }
 
 impl Session {
-    /// It is shown no more commands.
+    /// Leaves MONITOR mode.
     pub fn end_monitoring(&self, node: &Node) {
         if self.record.is_marked(Mark::MONITOR) {
             self.record.unmark(Mark::MONITOR);
@@ -225,14 +225,14 @@ impl Session {
         }
     }
 
-    /// Its place among [`trefoil_config::OUTPUT_CLASSES`], by which its unread replies are limited.
+    /// The index into [`trefoil_config::OUTPUT_CLASSES`] that selects its output buffer limit.
     #[inline]
     #[must_use]
     pub fn output_class(&self) -> usize {
         if self.is_listener() { 2 } else { 0 }
     }
 
-    /// Whether it gets messages without asking each time.
+    /// Whether it receives unsolicited messages.
     #[inline]
     #[must_use]
     pub fn is_listener(&self) -> bool {
@@ -281,8 +281,7 @@ impl Session {
         self.record.set_protocol(protocol);
     }
 
-    /// Something came in during this turn. Stores into the record only if the second or the command
-    /// is another than last time.
+    /// Records activity. The shared record is written only if the second or the command has changed.
     #[inline]
     pub fn publish(&mut self, now_ms: u64) {
         let now = (self.command, (now_ms / 1_000) as u32);
@@ -294,7 +293,7 @@ impl Session {
 }
 
 impl Node {
-    /// What a new session may not do yet.
+    /// The restrictions of a new session.
     #[must_use]
     pub fn first_restrictions(&self) -> Restrictions {
         let mut restrictions = Restrictions::default();

@@ -2,15 +2,15 @@
 
 use trefoil_clock::NodeId;
 
-/// The same leader is not asked again sooner, milliseconds.
+/// The minimum time between attempts on the same leader, in milliseconds.
 const PAUSE_MS: u64 = 20;
-/// Who was not put off for so long begins anew, milliseconds.
+/// The backoff resets after this many milliseconds without a refusal.
 const FORGOTTEN_MS: u64 = 1_000;
 
 /// The retry state of one connection. Times are Unix milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RetryBackoff {
-    /// Who did not carry them out.
+    /// The node that did not execute the commands.
     by: NodeId,
     since_ms: u64,
     again_ms: u64,
@@ -24,7 +24,7 @@ impl RetryBackoff {
         now_ms: u64,
         patience_ms: u64,
     ) -> Option<RetryBackoff> {
-        // A clock that was set back must not make anybody wait for longer.
+        // A clock that steps back must not extend the wait.
         let goes_on =
             |it: &RetryBackoff| it.since_ms <= now_ms && now_ms <= it.again_ms + FORGOTTEN_MS;
         let since_ms = before.filter(goes_on).map_or(now_ms, |it| it.since_ms);
@@ -40,7 +40,7 @@ impl RetryBackoff {
         self.again_ms += attempt_ms;
     }
 
-    /// Whether this leader is not to be asked yet.
+    /// Whether it is too early to retry on this leader.
     pub(crate) fn holds(&self, leader: NodeId, now_ms: u64) -> bool {
         self.by == leader && now_ms < self.again_ms && self.since_ms <= now_ms
     }

@@ -1,7 +1,7 @@
-//! What one session listens to.
+//! The pub/sub subscriptions of one session.
 //!
-//! Invariants: a name is in here exactly if the hub has the session among its subscribers; a session
-//! with any subscription has `Restrictions::SUBSCRIBED`.
+//! Invariants: a name is listed here exactly if the hub lists the session as its subscriber. A session with any
+//! subscription has `Restrictions::SUBSCRIBED`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,7 +23,7 @@ pub struct Subscriptions {
     shard_channels: HashSet<Arc<[u8]>>,
 }
 
-/// What SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE are about.
+/// The kind of a subscription: SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Topic {
     /// Channels.
@@ -99,7 +99,7 @@ impl Session {
         }
     }
 
-    /// What it is subscribed to, in order.
+    /// The sorted names that it subscribes to.
     pub fn subscribed_to(&self, topic: Topic) -> Vec<Arc<[u8]>> {
         let mut names: Vec<Arc<[u8]>> = match (&self.subscriptions, topic) {
             (None, _) => Vec::new(),
@@ -111,7 +111,7 @@ impl Session {
         names
     }
 
-    /// The number that a reply to a change of this kind of subscription shows.
+    /// The count in the reply to a subscribe or unsubscribe command of this kind.
     pub fn subscription_count(&self, topic: Topic) -> usize {
         self.subscriptions.as_ref().map_or(0, |all| match topic {
             Topic::Channel | Topic::Pattern => all.channels.len() + all.patterns.len(),

@@ -1,10 +1,7 @@
-//! What a session remembers between WATCH or MULTI and EXEC: watched keys and queued commands.
+//! A session's watched keys and queued commands, from WATCH or MULTI until EXEC. `Worker::exec` runs them.
 //!
-//! It is not the execution, that is `Worker::exec`.
-//!
-//! Invariants: while there is a queue the session has `Restrictions::IN_MULTI`, and no command is
-//! added to a queue that is broken; a queued command's database is known when it is queued, because
-//! only SELECT changes it.
+//! Invariants: a session with a queue has `Restrictions::IN_MULTI`. A broken queue accepts no commands. A command's
+//! database is known when it is queued, because only SELECT changes it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -21,9 +18,9 @@ use crate::table::{Entry, Locking, OwnedArgs, Run};
 #[derive(Default)]
 pub struct Transaction {
     watched: Vec<Watched>,
-    /// The reign in which the first of them was watched: versions mean nothing in another.
+    /// The role generation of the first WATCH. Key versions are not comparable across generations.
     role_generation: u64,
-    /// Keys were watched, and it is not known any more whether they are unchanged.
+    /// The watched keys may have changed unnoticed, so EXEC must abort.
     watch_lost: bool,
     queue: Option<Queue>,
 }
@@ -31,24 +28,24 @@ pub struct Transaction {
 /// A key as WATCH saw it.
 struct Watched {
     db: u8,
-    /// Where the database's name led to then.
+    /// The table that the database number mapped to at that time.
     table: u8,
     key: Box<[u8]>,
-    /// None: it was not there, or had expired.
+    /// `None` if the key was missing or expired.
     version: Option<u64>,
 }
 
 /// The commands between MULTI and EXEC.
 pub struct Queue {
     commands: Vec<Queued>,
-    /// The arguments of all of them, one after another.
+    /// The concatenated arguments of all commands.
     bytes: Vec<u8>,
     spans: Vec<Span>,
-    /// What any of them declares.
+    /// The union of the commands' flags.
     flags: Flags,
-    /// One of them walks, or is about the server, so that EXEC has to be alone.
+    /// A command scans the keyspace or administers the server, so EXEC needs the exclusive gate.
     needs_gate: bool,
-    /// A command was refused: EXEC will only say so.
+    /// A command was refused, so EXEC will abort.
     broken: bool,
     /// The database of the next command.
     db: u8,
@@ -57,7 +54,7 @@ pub struct Queue {
 struct Queued {
     entry: &'static Entry,
     db: u8,
-    /// Where its arguments begin in `bytes`, and their range of `spans`.
+    /// The offset of its arguments in `bytes`. The next fields give their range in `spans`.
     bytes_start: usize,
     spans: (usize, usize),
 }
@@ -123,26 +120,26 @@ impl Session {
         self.record.watched.store(0, Relaxed);
     }
 
-    /// Nobody watches any more what was watched at a leader: the next EXEC comes to nothing.
+    /// Notes that the watches on the leader are gone, so the next EXEC aborts.
     pub fn lose_watch(&mut self) {
         self.transaction.get_or_insert_default().watch_lost = true;
     }
 
-    /// Whether keys were watched that nobody has watched since.
+    /// Whether a watch was lost, or was made in another role generation.
     pub(crate) fn has_lost_watch(&self, role_generation: u64) -> bool {
         self.transaction
             .as_ref()
             .is_some_and(|transaction| transaction.has_lost_watch(role_generation))
     }
 
-    /// The queue leaves for the leader; here the transaction is over.
+    /// Takes the queue for forwarding, which ends the local transaction.
     pub(crate) fn take_queue(&mut self) -> Option<Box<Queue>> {
         let queue = self.transaction.as_mut()?.queue.take();
         self.reset_transaction();
         queue.map(Box::new)
     }
 
-    /// It comes back, since the leader did not execute it.
+    /// Restores a queue that the leader did not execute.
     pub fn put_queue_back(&mut self, queue: Queue) {
         self.begin_transaction();
         self.record.queued.store(queue.len() as i32, Relaxed);
@@ -151,14 +148,14 @@ impl Session {
 }
 
 impl Transaction {
-    /// Keys are watched from now on, in this reign.
+    /// Starts watching keys in this role generation.
     pub fn begin_watching(&mut self, role_generation: u64) {
         if self.watched.is_empty() {
             self.role_generation = role_generation;
         }
     }
 
-    /// Whether it is not known any more if the watched keys are unchanged.
+    /// Whether the watched keys may have changed unnoticed.
     pub(crate) fn has_lost_watch(&self, role_generation: u64) -> bool {
         self.watch_lost || (!self.watched.is_empty() && self.role_generation != role_generation)
     }
@@ -185,16 +182,14 @@ impl Transaction {
         }
     }
 
-    /// Whether all watched keys are as they were. A key that was absent and is absent is, whatever
-    /// happened in between.
+    /// Whether all watched keys are unchanged. A key that was missing and is missing again counts as unchanged.
     pub(crate) fn is_untouched(&self, txn: &mut Txn<'_>) -> bool {
         self.watched.iter().all(|watched| {
             txn.select(watched.db);
             let key = txn.key(&watched.key);
             match (txn.peek(&key), watched.version) {
                 (None, None) => true,
-                // One record may have given two tables' keys the same version, and a swap their
-                // places.
+                // One record can give keys in two tables the same version, and SWAPDB can exchange the tables.
                 (Some(meta), Some(version)) => {
                     meta.version == version && txn.keyspace().table_of(watched.db) == watched.table
                 }
@@ -217,7 +212,7 @@ impl Queue {
         }
     }
 
-    /// Adds a command. A broken queue takes no more: it will not run.
+    /// Adds a command, unless the queue is broken.
     pub(crate) fn push(&mut self, entry: &'static Entry, args: Args<'_>, databases: u8) {
         if self.broken {
             return;
@@ -233,7 +228,7 @@ impl Queue {
         self.flags = self.flags.with(entry.spec.flags);
         self.needs_gate |= match entry.run {
             Run::Data(_, locking) => matches!(locking, Locking::Walks | Locking::Exclusive),
-            // It may look into stripes by itself.
+            // It may lock stripes itself.
             Run::Node(_) => {
                 matches!(entry.spec.group, Group::Server | Group::Cluster | Group::Scripting)
                     || entry.spec.flags.has(Flags::EXCLUSIVE)
@@ -262,18 +257,18 @@ impl Queue {
         *self = queue;
     }
 
-    /// Bytes that it holds.
+    /// The queue's size in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.bytes.len() + size_of_val(&self.spans[..]) + size_of_val(&self.commands[..])
     }
 
-    /// What any of the commands declares.
+    /// The union of the commands' flags.
     #[must_use]
     pub fn flags(&self) -> Flags {
         self.flags
     }
 
-    /// The database that is selected behind the commands.
+    /// The database that is selected after the last command.
     pub(crate) fn db(&self) -> u8 {
         self.db
     }

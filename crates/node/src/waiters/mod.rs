@@ -1,12 +1,13 @@
-//! Clients that wait for a list, a sorted set or a stream, by the keys that they wait for.
+//! The clients that are blocked on a list, a sorted set or a stream, indexed by key.
 //!
-//! Whoever changes such a key serves them, in the order in which they came, before it lets go of the key's stripe
-//! (`worker::serve`). A client is told by mail to its worker, which then runs the command again: that finds the
-//! answer.
+//! The worker that changes such a key serves its clients in FIFO order before it unlocks the stripe (`worker::serve`).
+//! It then mails each client's worker, which runs the command again and finds the stored reply.
 //!
-//! Invariants: a client is put here while the stripes of all its keys are held, so whoever brings something
-//! later sees it; the state of a [`Waiter`] is claimed before anything is taken out for it, so nothing is taken
-//! for one whose time is up; locks are taken in the order stripe, queue, mailbox, and one queue at a time.
+//! Invariants:
+//!
+//! * A client is added while the stripes of all its keys are locked, so every later write sees it.
+//! * A [`Waiter`] is claimed before anything is popped for it, so nothing is popped for a client that has timed out.
+//! * Lock order: stripe, queue, mailbox. Only one queue is locked at a time.
 
 mod waiter;
 
@@ -30,17 +31,17 @@ pub struct Waiters {
     shards: Box<[CachePadded<Mutex<Queues>>]>,
 }
 
-/// Who is to be served next.
+/// The result of claiming a key's next blocked client.
 pub(crate) enum Next {
-    /// Nobody waits.
+    /// No client is blocked.
     Nobody,
-    /// One who needs more than is held: nobody behind him is served before him.
+    /// The next client needs a stripe that is not locked. Later clients must not overtake it.
     OutOfReach,
-    /// This one; nobody else serves him.
+    /// The caller must serve this client; no other worker will.
     Claimed(Arc<Waiter>),
 }
 
-/// Who waits for a key, in the order in which they came; of all databases, since few share names.
+/// The blocked clients of each key in FIFO order. Databases share a queue, since they rarely share names.
 type Queues = HashMap<Vec<u8>, VecDeque<Arc<Waiter>>>;
 
 impl Default for Waiters {
@@ -51,14 +52,14 @@ impl Default for Waiters {
 }
 
 impl Waiters {
-    /// Puts a client behind those that wait for its keys already. The caller holds the keys' stripes.
+    /// Appends a client to the queue of each of its keys. The caller holds the keys' stripes.
     pub(crate) fn add(&self, waiter: &Arc<Waiter>) {
         for key in waiter.keys() {
             self.lock(key).entry_ref(key).or_default().push_back(Arc::clone(waiter));
         }
     }
 
-    /// Forgets a client that waits no more.
+    /// Removes a client that is no longer blocked.
     pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
         for key in waiter.keys() {
             let mut queues = self.lock(key);
@@ -70,8 +71,8 @@ impl Waiters {
         }
     }
 
-    /// Claims the one who has waited longest for such a value of a key, if `reaches` says that all he needs is
-    /// held. The caller holds the key's stripe, and takes out of the key what it has.
+    /// Claims the first client that waits for this kind of value, if `reaches` can lock all its keys. The caller holds
+    /// the key's stripe and must then serve the client.
     pub(crate) fn claim_next(
         &self,
         (db, key): (u8, &[u8]),
@@ -89,7 +90,7 @@ impl Waiters {
         }
     }
 
-    /// The one who has waited longest for such a value of a key.
+    /// The first client that waits for this kind of value on a key.
     pub(crate) fn first(&self, db: u8, key: &[u8], kind: Kind) -> Option<Arc<Waiter>> {
         let mut queues = self.lock(key);
         let queue = queues.get_mut(key)?;
@@ -125,13 +126,13 @@ impl Waiters {
             .collect()
     }
 
-    /// How many keys anybody waits for.
+    /// The number of keys with blocked clients.
     pub fn keys(&self) -> usize {
         let shards = self.shards.iter();
         shards.map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len()).sum()
     }
 
-    /// The keys of these databases that anybody waits for.
+    /// The keys with blocked clients in these databases.
     pub(crate) fn keys_of(&self, databases: [u8; 2]) -> Vec<(u8, Box<[u8]>)> {
         let mut keys = Vec::new();
         for shard in &self.shards {
@@ -143,7 +144,7 @@ impl Waiters {
         keys
     }
 
-    /// The client with this id, if it waits. Looks at all: for those who ask by hand.
+    /// Finds a blocked client by id. It scans all queues, so it is only for CLIENT UNBLOCK and the like.
     pub fn find(&self, id: u64) -> Option<Arc<Waiter>> {
         self.shards.iter().find_map(|shard| {
             let queues = shard.lock().unwrap_or_else(PoisonError::into_inner);

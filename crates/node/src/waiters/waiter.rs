@@ -1,4 +1,4 @@
-//! One client that waits, and what it has come to.
+//! One blocked client and the outcome of its wait.
 
 use std::sync::PoisonError;
 
@@ -30,23 +30,23 @@ pub struct Waiter {
     answer: Mutex<Option<Answer>>,
 }
 
-/// What has become of a client that began to wait. Whoever changes it from `Waiting` decides.
+/// The state of a blocked client. The first thread to change it from `Waiting` decides the outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum State {
-    /// Nothing yet.
+    /// Still blocked.
     Waiting,
-    /// The command runs for it, on the worker that has brought what it waits for; the answer comes.
+    /// The worker that wrote the key is running the command, and will store the reply.
     Served,
-    /// Its time is up, or somebody has ended it as if it were.
+    /// It timed out, or CLIENT UNBLOCK ended it the same way.
     TimedOut,
     /// CLIENT UNBLOCK ... ERROR.
     Refused,
-    /// It is gone, or runs its command anew.
+    /// The client has disconnected, or will run its command again.
     Withdrawn,
 }
 
-/// A command of its own, without the buffer that it came in.
+/// An owned copy of a command.
 pub struct Request {
     pub(crate) entry: &'static Entry,
     bytes: Vec<u8>,
@@ -56,9 +56,9 @@ pub struct Request {
 /// The reply to a client that was served.
 pub struct Answer {
     pub(crate) reply: Vec<u8>,
-    /// It may leave once this is durable, ...
+    /// The reply may be sent once this record is durable.
     pub(crate) depends_on: Lsn,
-    /// ... which is a record of this reign.
+    /// The role generation in which that record was written.
     pub(crate) role_generation: u64,
 }
 
@@ -119,7 +119,7 @@ impl Waiter {
         }
     }
 
-    /// The keys that it waits for: not those that something would be put into.
+    /// The keys that it blocks on, without destination keys.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let args = self.request.args();
         let source = self.request.entry.spec.keys.first();
@@ -134,7 +134,7 @@ impl Waiter {
         State::of(self.state.load(SeqCst))
     }
 
-    /// Decides what becomes of it. False: somebody else has decided already.
+    /// Sets the outcome. Returns false if another thread has already set one.
     pub fn claim(&self, state: State) -> bool {
         let waiting = State::Waiting as u8;
         self.state.compare_exchange(waiting, state as u8, SeqCst, SeqCst).is_ok()

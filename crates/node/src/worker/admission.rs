@@ -1,7 +1,7 @@
-//! Whether a command may run now: the checks that plain sessions on a quiet node never pay for.
+//! Admission: decides whether a command may run now.
 //!
-//! Called only when the session is restricted in some way or the node is special (see
-//! [`crate::session::Restrictions`], [`crate::node::Node::special`]).
+//! These checks are off the fast path. They run only if the session has [`crate::session::Restrictions`] or the node is
+//! in a special state.
 
 mod pipeline;
 
@@ -23,7 +23,8 @@ use crate::worker::Flow;
 const NOAUTH: &str = "NOAUTH Authentication required.";
 
 impl Worker {
-    /// What came of the command already, if it is not to be run the plain way.
+    /// Returns the command's outcome if it was refused, queued, delayed or forwarded, or `None` if it should run
+    /// normally.
     #[cold]
     pub(super) fn admit(
         &mut self,
@@ -95,10 +96,9 @@ impl Worker {
         self.admit_by_quorum(session, entry, out)
     }
 
-    /// Begins a pause. False: a command that began before it may still be running on another worker;
-    /// to be tried again when woken.
+    /// Starts a pause. Returns false if an earlier command may still be running on another worker; retry when woken.
     pub fn pause(&mut self, held: Held, until_ms: u64) -> bool {
-        // EXEC is alone already.
+        // EXEC already holds the exclusive gate.
         let is_in_exec = self.is_in_exec();
         if !is_in_exec && !self.try_exclusive() {
             return false;
@@ -111,7 +111,7 @@ impl Worker {
         true
     }
 
-    /// Runs something that writes, and may touch all data. None: not now, to be tried again when woken.
+    /// Runs a write under the exclusive gate. Returns `None` if the gate is not available yet; retry when woken.
     pub fn run_alone<T>(&mut self, run: impl FnOnce(&Node, &mut Writer) -> T) -> Option<T> {
         if !self.try_exclusive() {
             return None;
@@ -124,7 +124,7 @@ impl Worker {
         done
     }
 
-    /// Refuses what is no command, or has too few or too many arguments.
+    /// Refuses an unknown command or a wrong number of arguments.
     #[cold]
     pub(super) fn reject(&mut self, session: &mut Session, text: &str, out: &mut ReplyBuf) -> Ran {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
@@ -144,8 +144,7 @@ impl Worker {
         Ran::independent(Flow::Continue)
     }
 
-    /// Runs a command of a session that drops its replies, or whose reads are no uses. The command
-    /// may end or begin either.
+    /// Runs a command under CLIENT REPLY OFF or SKIP, or CLIENT NO-TOUCH. The command may change those modes.
     fn run_aside(
         &mut self,
         session: &mut Session,
@@ -158,7 +157,7 @@ impl Worker {
         if before == Silence::Next {
             session.silence = Silence::This;
         }
-        // TOUCH is a use on purpose.
+        // TOUCH updates access times even under NO-TOUCH.
         let touches = entry.spec.name == "touch";
         self.writer.no_touch = session.restrictions.has(Restrictions::NO_TOUCH) && !touches;
         session.restrictions.clear(Restrictions::SILENT);
@@ -194,7 +193,7 @@ impl Worker {
     }
 }
 
-/// What a RESP2 session may do while it is subscribed: it could not tell other replies from messages.
+/// Whether a subscribed RESP2 session may run the command. It could not tell other replies from messages.
 fn is_for_subscribers(entry: &Entry) -> bool {
     const ALLOWED: [&str; 9] = [
         "subscribe",
@@ -218,9 +217,8 @@ fn not_for_subscribers(entry: &Entry) -> String {
     )
 }
 
-/// Whether a command waits. Under `All`, those about the connection itself that scripts may not
-/// use (CLIENT, AUTH, HELLO, RESET, QUIT) do not: somebody must be able to end the pause. The next
-/// pause waits for the end of this one.
+/// Whether a pause holds this command back. Under `All`, connection commands that scripts may not use (CLIENT, AUTH,
+/// HELLO, RESET, QUIT) still run, so that a client can end the pause. Another CLIENT PAUSE waits.
 pub(super) fn is_paused(held: Held, entry: &Entry) -> bool {
     let (flags, group) = (entry.spec.flags, entry.spec.group);
     match held {

@@ -28,7 +28,7 @@ use crate::waiters::Request;
 use crate::worker::{Flow, NodeCall, NodeHandler};
 
 impl Worker {
-    /// Looks a command up and starts to bring its key's stripe into the cache.
+    /// Looks a command up and prefetches its key's stripe.
     #[inline]
     pub fn prepare(&self, session: &Session, args: Args<'_>) -> Prepared {
         let Some(entry) = TABLE.find(args.name()) else { return Prepared::default() };
@@ -45,7 +45,7 @@ impl Worker {
         prepared
     }
 
-    /// Starts to bring the entries of their keys into the cache, all buckets first: by the time the last one is asked for, the first has come.
+    /// Prefetches the buckets of all keys and then their entries, so that the cache misses overlap.
     #[inline]
     pub fn prefetch<const N: usize>(&self, prepared: &[Prepared], pinned: &Guard) {
         let (keyspace, mut buckets) = (&self.node.keyspace, [None; N]);
@@ -61,7 +61,7 @@ impl Worker {
         }
     }
 
-    /// Commands are run from now on: what was done until now is no part of them.
+    /// Restarts the command timer, so that earlier work is not charged to a command.
     #[inline]
     pub fn begin_commands(&mut self) {
         self.stopwatch.start();
@@ -143,7 +143,7 @@ impl Worker {
                 if self.leased && entry.spec.name == "exec" {
                     depends_on = depends_on.max(UNDER_LEASE);
                 }
-                // It may have changed the policy, for the replies behind it as well.
+                // The command may have changed the commit policy, which applies to later replies too.
                 self.gated |= self.node.is_gated();
                 if flow != Flow::Retry {
                     self.on_ran(entry, session, args, begun);
@@ -177,7 +177,7 @@ impl Worker {
                 None => return Ran::independent(Flow::Retry),
             },
         };
-        // What is done apart is not known to be anybody's, so it could not be merged.
+        // Edits of detached keys carry no CRDT metadata, so they could not be merged.
         let insists = self.insists || self.node.regions.is_some();
         let hold = if locks == Locks::Everything || insists { Hold::Long } else { Hold::Brief };
         let node = &*self.node;
@@ -204,7 +204,7 @@ impl Worker {
         }));
         let mut flow = Flow::Continue;
         if let Ok(Ok(Some(wait))) = result {
-            // While the keys are held: whoever brings something to them knows that it is waited for.
+            // Register while the keys are locked, so that the next write sees the blocked client.
             let request = Request::blocked(entry, args, wait, &mut txn);
             begin_to_wait(node, session, request, wait, writer_ms);
             out.truncate_to(start);
@@ -231,7 +231,7 @@ impl Worker {
         Ran { flow, depends_on }
     }
 
-    /// What a command has brought or written is known to those who wait for it or listen.
+    /// Serves blocked clients and sends keyspace notifications for a command's writes.
     #[inline]
     pub(super) fn settle(&mut self, events: Events, written: Option<Lsn>, own_len: usize) {
         let classes = self.node.settings.notify.load(Relaxed);
@@ -245,15 +245,15 @@ impl Worker {
     }
 }
 
-/// Whether a command may hold its key while it does what so many words ask for: each may name an element to be shown,
-/// every second one bring one.
+/// Estimates from the argument count whether the command is short enough to run under its key's lock. A read visits one
+/// element per argument, and a write one per two.
 #[inline]
 fn check_words(hold: Hold, entry: &Entry, args: Args<'_>) -> Result<(), CommandError> {
     let words = args.len() as u64;
     if entry.spec.flags.has(Flags::WRITE) { hold.writes(words / 2) } else { hold.reads(words) }
 }
 
-/// Serves who waits for what a transaction has brought. How many bytes of its effects are its own.
+/// Serves the clients that are blocked on keys that the transaction wrote. Returns the length of its own effects.
 #[inline]
 pub(super) fn serve_arrived(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) -> usize {
     if txn.arrivals().is_empty() {

@@ -21,7 +21,7 @@ impl Worker {
         Ran::independent(Flow::Continue)
     }
 
-    /// The command is not run.
+    /// Refuses a command without running it.
     #[cold]
     pub(super) fn deny(
         &mut self,
@@ -34,7 +34,7 @@ impl Worker {
         self.refuse(session, text, out)
     }
 
-    /// The command ran and found a mistake. What the connection does next.
+    /// Replies with the error of a command that ran, and returns what the connection does next.
     #[cold]
     pub(super) fn fail(
         &mut self,
@@ -56,7 +56,7 @@ pub(super) fn wrong_arity(name: &str) -> String {
     format!("ERR wrong number of arguments for '{name}' command")
 }
 
-/// Redis's words, with at most 128 bytes of name and of arguments.
+/// Redis's error text, with at most 128 bytes each of name and arguments.
 #[cold]
 pub(super) fn unknown_command(args: Args<'_>) -> String {
     let shown = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(128)]).into_owned();

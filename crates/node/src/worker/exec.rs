@@ -1,12 +1,10 @@
-//! EXEC: the queued commands as one transaction, so one record: all of it or nothing, whatever
-//! happens.
+//! EXEC: runs the queued commands as one transaction, which is logged as one atomic record.
 //!
-//! The stripes of all queued and all watched keys are locked together; with more than
-//! [`STRIPES_MAX`], or with a command that walks or is about the server, it runs alone. While it runs,
-//! the worker has a stand-in for its writer, because the transaction has borrowed the real one:
-//! commands about the connection can run in between, and the record stays one.
+//! The stripes of all queued and watched keys are locked together. With more than [`STRIPES_MAX`] stripes, or with a
+//! keyspace scan or a server command, EXEC takes the exclusive gate. The transaction borrows the worker's writer, so
+//! the worker gets a substitute that lets connection commands run in between.
 //!
-//! Invariant: nothing of the transaction is consumed before it runs, so it can be tried again.
+//! Invariant: the queue is not consumed before it runs, so EXEC can be retried.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -31,10 +29,10 @@ use crate::session::transaction::{Queue, QueuedCall, Transaction};
 use crate::table::{Entry, Run};
 use crate::worker::{Flow, NodeCall, NodeHandler};
 
-/// More stripes than this are not locked one by one.
+/// A transaction with more stripes takes the exclusive gate instead.
 pub(super) const STRIPES_MAX: usize = 64;
 
-/// A record that has so many bytes takes no further command's effects: the log's frames end at 4 GiB.
+/// A record of this size accepts no further commands, because log frames are limited to 4 GiB.
 pub const RECORD_LEN_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
 
 const RECORD_TOO_LONG: CommandError =
@@ -48,7 +46,7 @@ const CANNOT_WAIT: CommandError =
     CommandError::Other("ERR the command would block, which is not allowed inside a transaction");
 
 impl Worker {
-    /// Queues a command of a session within MULTI, or refuses it and with it the transaction.
+    /// Queues a command inside MULTI, or refuses it and marks the transaction as failed.
     pub(super) fn queue(
         &mut self,
         session: &mut Session,
@@ -83,7 +81,7 @@ impl Worker {
         Ran::independent(Flow::Continue)
     }
 
-    /// Runs what was queued since MULTI and forgets it.
+    /// Runs and clears the commands queued since MULTI.
     pub fn exec(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Result<Ran, CommandError> {
         let Some(queue) = session.queue() else {
             return Err(CommandError::Other("ERR EXEC without MULTI"));
@@ -160,7 +158,7 @@ impl Worker {
         if limit != 0 && self.pass.is_inside() { self.make_room(limit) } else { Room::Enough }
     }
 
-    /// Puts the stripes that are needed into `self.stripes`. Whether EXEC has to be alone.
+    /// Collects the needed stripes in `self.stripes`. Returns whether EXEC needs the exclusive gate instead.
     fn collect_stripes(&mut self, session: &Session) -> bool {
         self.stripes.clear();
         let (Some(transaction), Some(queue)) = (&session.transaction, session.queue()) else {
@@ -192,8 +190,8 @@ impl Worker {
         Ran { flow, depends_on }
     }
 
-    /// Runs `body` in one transaction, on `self.stripes` unless the worker is alone. Also returns the
-    /// record that the reply depends on.
+    /// Runs `body` in one transaction, locking `self.stripes` unless the worker holds the exclusive gate. Also returns
+    /// the record that the reply depends on.
     pub(super) fn in_transaction<T>(
         &mut self,
         db: u8,
@@ -218,17 +216,17 @@ impl Worker {
             serve(&node, &mut txn, &mut self.served);
             self.tell_taken(classes);
         }
-        // Still under the locks: messages come in the order of the changes.
+        // Sent under the locks, so that messages have the same order as the changes.
         self.send_publications();
         let mut depends_on = txn.commit().depends_on;
         self.stripes = stripes;
         let mut stand_in = std::mem::replace(&mut self.writer, writer);
-        // It may have begun a pause.
+        // The transaction may have started a pause.
         self.writer.hides_expired |= stand_in.hides_expired;
-        // Command by command, while it ran.
+        // Notifications were sent for each command as it ran.
         self.told_len = self.writer.log.len();
         if !stand_in.log.is_empty() {
-            // A command about the server changed data by itself: a record of its own.
+            // A server command changed data in a separate record.
             depends_on = node.keyspace.sequencer().last_lsn();
             self.node.log.push(stand_in.log.take(LogBatch::default()));
         }
@@ -258,7 +256,7 @@ impl Worker {
             }
             match result.and_then(|_| Ok(out.check_len()?)) {
                 Ok(()) => {}
-                // The rest is done all the same, as a whole.
+                // The remaining commands still run, to keep the transaction atomic.
                 Err(error @ CommandError::ReplyTooLong) => {
                     out.truncate_to(reply_start);
                     too_long = Some(error);
@@ -316,7 +314,7 @@ impl Worker {
             Run::Node(index) => {
                 crate::cache_mode::check(&self.node.settings, call.entry, call.args)?;
                 let handler = self.handler(index, call.entry, session);
-                // It must not meet a stripe that this very thread holds.
+                // The command must not try to lock a stripe that this thread holds.
                 txn.let_go();
                 self.run_queued_node(handler, session, call.args, out)
             }
@@ -335,7 +333,7 @@ impl Worker {
         let db = session.db;
         catch_unwind(AssertUnwindSafe(|| {
             let out = Reply::new(out, session.protocol);
-            // Who would wait gets the answer of those that can't.
+            // Inside a transaction, a blocking command behaves like its non-blocking form.
             let (hold, first_key, wait) = (Hold::Long, None, None);
             handler(&mut Call { args, txn, out, db, string_len_max, hold, first_key, wait })
         }))
@@ -357,7 +355,7 @@ impl Worker {
     }
 }
 
-/// EXEC itself was refused.
+/// The error for an EXEC that is refused.
 pub(super) fn aborted(reason: &str) -> CommandError {
     CommandError::Detailed(format!("EXECABORT Transaction discarded because of: {reason}"))
 }

@@ -22,7 +22,7 @@ pub enum ReadRoute {
 }
 
 impl Worker {
-    /// Decides about a read, within a turn.
+    /// Routes a read. Call it within a turn.
     pub(crate) fn route_read(&mut self, session: &mut Session) -> ReadRoute {
         let consistency = session.consistency(&self.node.settings);
         let verdict = match consistency {
@@ -61,8 +61,8 @@ impl Worker {
         self.verdict(decision)
     }
 
-    /// A follower that is not fresh enough finds out whether it is. One that lags more than the
-    /// configuration allows does not answer.
+    /// Routes a bounded-staleness read. A follower that may be too stale probes the leader, and one that lags beyond
+    /// the configured limit does not serve the read.
     fn judge_bounded_read(&mut self, bound_ms: u64) -> ReadRoute {
         let limits = self.node.settings.replication.lag_limits();
         let behind = self.follower.leader_end.0.saturating_sub(self.follower.applied.0);
@@ -103,11 +103,11 @@ impl Worker {
         }
     }
 
-    /// Waits until the time is up, then lets the leader answer.
+    /// Delays the read until the timeout, and then forwards it to the leader.
     pub fn wait_or_forward(&self, session: &mut Session, patience_ms: u64) -> ReadRoute {
         let freshness = session.freshness.get_or_insert_default();
         let since_ms = *freshness.waits_since_ms.get_or_insert(self.writer.now_ms);
-        // A clock that was set back must not make anybody wait for longer.
+        // A clock that steps back must not extend the wait.
         if self.writer.now_ms >= since_ms && self.writer.now_ms - since_ms < patience_ms {
             return ReadRoute::Wait;
         }

@@ -1,4 +1,4 @@
-//! What a command about the connection or the node sees of a call.
+//! The interface between a worker and the handlers of connection and server commands.
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,27 +12,27 @@ use crate::session::Session;
 use crate::table::{Entry, TABLE, Table};
 use crate::worker::Worker;
 
-/// The code of a command about the connection or the node.
+/// The handler of a connection or server command.
 pub type NodeHandler = fn(&mut NodeCall<'_>) -> Result<Flow, CommandError>;
 
 /// What the connection does after a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flow {
-    /// The next command.
+    /// Run the next command.
     Continue,
     /// It is closed once the replies are sent.
     Close,
     /// Nothing was done; the command is run again when the worker is woken.
     Retry,
-    /// Nothing was done; the command is run again when [`crate::mail::Mail::Resume`] comes, when the time
-    /// is up that [`crate::session::Session::waiting`] has, or when the role changes.
+    /// The command is blocked. It runs again on [`crate::mail::Mail::Resume`], at the deadline in
+    /// [`crate::session::Session::waiting`], or when the role changes.
     Wait,
-    /// The leader is to do it: the shell sends it there, see
-    /// [`crate::session::Session::take_forwarded_request`], and passes the reply on.
+    /// The server must forward the command and relay the reply; see
+    /// [`crate::session::Session::take_forwarded_request`].
     Forward,
 }
 
-/// One call.
+/// One call of a connection or server command.
 pub struct NodeCall<'c> {
     /// The worker that runs it.
     pub worker: &'c mut Worker,
@@ -42,7 +42,7 @@ pub struct NodeCall<'c> {
     pub args: Args<'c>,
     /// Where the reply goes.
     pub out: &'c mut ReplyBuf,
-    /// The reply may leave once this is durable; zero at first.
+    /// The reply may be sent once this record is durable. It starts as zero.
     pub depends_on: Lsn,
 }
 

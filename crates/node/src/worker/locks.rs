@@ -9,10 +9,10 @@ use super::{Worker, exec};
 use crate::session::Session;
 use crate::table::{Entry, Locking};
 
-/// A command with more keys runs alone, though they may lie in few stripes.
+/// A command with more keys takes the exclusive gate, even if they share a few stripes.
 const KEYS_MAX: usize = 1_000;
 
-/// Keys of one command that are brought into the cache before it runs.
+/// The most keys of one command that are prefetched.
 const PREFETCHED_MAX: usize = 16;
 
 /// What a command holds while it runs.
@@ -27,8 +27,8 @@ pub(super) enum Locks {
 }
 
 impl Worker {
-    /// Puts the stripes of a command's keys into `self.stripes`, or makes this worker alone if that is
-    /// what it needs. None: not now.
+    /// Collects the stripes of a command's keys in `self.stripes`, or takes the exclusive gate. Returns `None` if the
+    /// command must be retried.
     pub(super) fn lock_more(
         &mut self,
         session: &Session,
@@ -56,8 +56,7 @@ impl Worker {
         Some(Locks::Everything)
     }
 
-    /// Puts the stripes of a command's keys into `self.stripes`, and starts to bring what lies there into
-    /// the cache: all buckets first, then the entries.
+    /// Collects the stripes of a command's keys in `self.stripes`, and prefetches their buckets and then their entries.
     pub(super) fn find_stripes(&mut self, session: &Session, args: Args<'_>, entry: &Entry) {
         self.stripes.clear();
         let keyspace = &self.node.keyspace;
@@ -83,18 +82,18 @@ impl Worker {
         self.pass.is_inside()
     }
 
-    /// The same for a command that only looks: within a transaction this worker is alone.
+    /// Like `may_touch_data`, for a read. Within a transaction the worker holds the exclusive gate.
     #[must_use]
     pub fn may_look_at_data(&self) -> bool {
         self.may_touch_data() || self.is_in_exec()
     }
 
-    /// Whether the node has stopped to lead since the command was admitted.
+    /// Whether the node has lost leadership since the command was admitted.
     pub(super) fn may_not_write(&self, entry: &Entry) -> bool {
         self.writer.following_ms.is_some() && entry.spec.flags.has(Flags::WRITE)
     }
 
-    /// Whether no other worker runs commands from now on. If not: `Flow::Retry`.
+    /// Tries to take the exclusive gate. On false, return `Flow::Retry`.
     pub(super) fn try_exclusive(&mut self) -> bool {
         let alone = self.pass.try_exclusive(&self.node.exclusive);
         if alone {
@@ -111,7 +110,7 @@ impl Worker {
         self.notice_role();
     }
 
-    /// The gate was left for a moment, in which the role may have changed.
+    /// Rereads the role, which may have changed while the worker was outside the gate.
     pub(super) fn notice_role(&mut self) {
         self.writer.following_ms = self.node.following_ms();
         self.notice_redis_source();

@@ -1,4 +1,4 @@
-//! Commands that would hold their keys for too long: done on keys that were set apart, see [`crate::long_calls`].
+//! Runs commands that would hold their locks too long on detached copies of their keys; see [`crate::long_calls`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,17 +17,17 @@ use crate::table::{Entry, Run};
 use crate::waiters::Request;
 use crate::worker::Flow;
 
-/// Elements from which on a command is worth the way to another thread: about a millisecond.
+/// A command with at least this many elements (about a millisecond) moves to the background thread.
 const HANDED_OVER_MIN: u64 = 20_000;
 
-/// Keys that change so many times while a command works on them are held while it does.
+/// After this many conflicts with concurrent writes, the command runs under its locks.
 const FAILURES_MAX: u32 = 3;
 
-/// Replies of so many bytes are passed on without a copy.
+/// Replies of at least this size are passed on without copying.
 const SHARED_REPLY_MIN: usize = 16 << 10;
 
 impl Worker {
-    /// Runs a command that goes through so many elements.
+    /// Runs a command that visits about `elements` elements.
     #[cold]
     pub(super) fn run_long(
         &mut self,
@@ -53,7 +53,7 @@ impl Worker {
     ) -> Ran {
         let call = self.set_apart(session, (entry, args), effort);
         if effort.elements < HANDED_OVER_MIN {
-            // What others have written since is not published before this worker's own records are.
+            // Later records of other workers cannot be published before this worker's.
             self.publish();
             return self.adopt(session, (entry, args), call.run(), out);
         }
@@ -66,8 +66,8 @@ impl Worker {
         Ran::independent(flow)
     }
 
-    /// Runs a command while nobody but this worker's own clients waits: the log has what was written before, and who
-    /// wants to be alone can be. What comes of it is adopted in the next turn, since by now anything may have changed.
+    /// Runs a command on this thread but outside the gate, so that only this worker's clients wait. Earlier records are
+    /// published first. The result is validated and installed in the next turn.
     fn run_outside(&mut self, session: &Session, call: LongCall) -> Arc<Completion> {
         let wake = self.end_turn();
         self.node.wake(wake);
@@ -103,7 +103,7 @@ impl Worker {
         })
     }
 
-    /// The keys take over what a command has come to apart, and its client gets the reply.
+    /// Installs the result of a detached command in its keys and writes the reply.
     fn adopt(
         &mut self,
         session: &mut Session,
@@ -115,7 +115,7 @@ impl Worker {
             finished;
         let mut is_valid = result != Ok(true);
         if is_valid && !writer.log.is_empty() {
-            // So that its record need not be copied while the keys are held.
+            // Publish first, so that the record need not be copied under the locks.
             self.publish();
             self.find_stripes(session, args, entry);
             let node = Arc::clone(&self.node);
@@ -145,7 +145,7 @@ impl Worker {
         Ran { flow, depends_on }
     }
 
-    /// Runs a command whose keys change all the time: they are held until it is done.
+    /// Runs a command under its locks, because its keys keep changing.
     fn insist(
         &mut self,
         session: &mut Session,
@@ -161,7 +161,7 @@ impl Worker {
         ran
     }
 
-    /// What has come of a command that was handed over. None: it is to be run anew.
+    /// Takes the result of a background command. Returns `None` if the command must run again.
     pub(super) fn resume_long(
         &mut self,
         session: &mut Session,
@@ -178,7 +178,7 @@ impl Worker {
         }
         session.restrictions.clear(Restrictions::WAITS);
         let finished = session.promised.take()?.take()?;
-        // What a follower may read was judged when its keys were set apart.
+        // A follower checked the read's consistency when the keys were detached.
         let is_of_now = finished.effort.role_generation == self.node.replication.role_generation();
         let may_write =
             self.writer.following_ms.is_none() && self.node.log.health() == LogHealth::Writing;

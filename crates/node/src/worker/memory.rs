@@ -24,15 +24,15 @@ const EVICTIONS_MAX: usize = 64;
 /// Whether there is memory for a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Room {
-    /// There is, or there will be: keys are being evicted.
+    /// There is enough memory, or eviction is making room.
     Enough,
     /// CRDT metadata is about to be dropped: a write should be retried in a later turn.
     Soon,
-    /// There is none, and nothing may be evicted.
+    /// Memory is full and nothing may be evicted.
     None,
 }
 
-/// The policy behind an index into [`trefoil_config::POLICIES`]; None: nothing is evicted.
+/// The policy for an index into [`trefoil_config::POLICIES`], or `None` for no eviction.
 fn policy(index: u8) -> Option<Policy> {
     use Population::{AllKeys, WithDeadline};
     let (population, ranking) = match index {
@@ -106,8 +106,7 @@ impl Worker {
 
     #[cold]
     fn evict(&mut self, limit: u64) -> Room {
-        // An eviction is a write: none while writes are refused, have to wait or are paused, or are
-        // another node's.
+        // An eviction is a write, so it is skipped while writes are refused, delayed, paused or forwarded.
         let log = &self.node.log;
         if self.writer.following_ms.is_some()
             || self.node.follows_redis()

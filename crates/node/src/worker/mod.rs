@@ -1,12 +1,11 @@
-//! A worker: runs the commands of its connections, one after another.
+//! A worker runs the commands of its connections in order.
 //!
-//! Sans-IO: a shell reads bytes, calls [`Worker::begin_turn`], [`Worker::prepare`] and
-//! [`Worker::run`] for each command, then [`Worker::end_turn`], then writes. Nothing here waits: a
-//! command that cannot run now says [`Flow::Retry`].
+//! It does no I/O. The server reads bytes, calls [`Worker::begin_turn`], then [`Worker::prepare`] and [`Worker::run`]
+//! for each command, then [`Worker::end_turn`], and writes the replies. A worker never blocks: a command that cannot
+//! run yet returns [`Flow::Retry`].
 //!
-//! Invariants: data is touched only between `begin_turn` and `end_turn`, inside the shared side of
-//! the exclusive gate or alone; what a turn wrote is handed to the log before any of its replies is
-//! sent.
+//! Invariants: data is accessed only between `begin_turn` and `end_turn`, with shared or exclusive access to the gate.
+//! A turn's records are handed to the log before any of its replies is sent.
 
 mod admission;
 mod authorize;
@@ -66,67 +65,68 @@ pub use waits::UNBLOCKED_BY_CLIENT;
 
 /// The state of one thread that executes commands.
 pub struct Worker {
-    /// What it shares with the others.
+    /// The state shared with other workers.
     pub node: Arc<Node>,
-    /// Its number.
+    /// The worker's index.
     pub index: usize,
-    /// Its counters, its clock and its part of the log.
+    /// Its counters, clock and log buffer.
     pub writer: Writer,
     /// Calls of each command, by [`Entry::id`].
     calls: Arc<[Calls]>,
     /// Replies of this turn wait for the log.
     pub gated: bool,
-    /// Its dealings with the exclusive gate.
+    /// Its handle on the exclusive gate.
     pass: GateHandle,
-    /// While EXEC runs: what it publishes, sent once it is known what that depends on.
+    /// During EXEC: the published messages, held until the record that they depend on is known.
     publications: Option<Vec<Publication>>,
     stripes: Vec<StripeId>,
-    /// A command holds its keys until it is done, however long it takes.
+    /// The current command keeps its locks however long it takes.
     insists: bool,
-    /// Clients that commands of this turn have served; they hear of it when the log has that.
+    /// Blocked clients served in this turn. They are woken once the records are in the log queue.
     served: Vec<Served>,
     scripts: script::Scripts,
     spare: LogBatch,
     /// The progress of background work.
     pub chores: tick::Chores,
-    /// Data is served under a lease: replies wait until it was looked at.
+    /// The node serves under a lease, so replies wait until the lease has been checked.
     leased: bool,
-    /// Since when commands find nobody who leads, Unix milliseconds.
+    /// Since when commands have found no leader, in Unix milliseconds.
     unled_since_ms: Option<u64>,
-    /// [`trefoil_replica::replication::Replication::changes`] before a command decided to wait for one, since this was looked at.
+    /// The value of [`trefoil_replica::replication::Replication::changes`] before a command decided to wait for a
+    /// change.
     changes_seen: Option<u64>,
-    /// The same before this turn looked at who leads.
+    /// The same counter, read before this turn checked the role.
     changes_before: u64,
-    /// A command of this turn is to be tried again in a moment, whatever happens meanwhile.
+    /// A command of this turn must be retried after a short delay.
     puts_off: bool,
     /// The step-downs as shard primary for which blocked clients have been rerouted.
     step_downs: u64,
-    /// Bytes of data that other workers count, if it was asked for in this turn.
+    /// The other workers' bytes of data, cached for this turn.
     others_bytes: Option<i64>,
-    /// Bytes of records that notifications have told of, of those that wait to be published.
+    /// The length of the unpublished records for which keyspace notifications were sent.
     told_len: usize,
-    /// Keys that may be evicted, and the policy they were found by.
+    /// Eviction candidates and the policy that selected them.
     pool: Pool,
     evicts_by: Option<Policy>,
     /// Times its commands.
     stopwatch: Stopwatch,
-    /// Whether their times are counted one by one.
+    /// Whether each command's latency is recorded.
     tracks_latency: bool,
-    /// Since when it is alone.
+    /// When it took the exclusive gate.
     alone_since: Lap,
-    /// What monitors are to be shown of this turn.
+    /// This turn's output for monitors.
     monitored: Vec<u8>,
     /// While a reply may be dropped (CLIENT REPLY): copies of its pushes, which are still sent.
     pub kept_pushes: Option<trefoil_wire::resp::ReplyBuf>,
-    /// When the counters are looked at next, Unix milliseconds.
+    /// When rates and peaks are sampled next, in Unix milliseconds.
     next_sample_ms: u64,
     /// The version of the epoch table that [`Writer::cas_issuer`] was derived from.
     cas_issuer_version: u64,
-    /// While the node does not lead: what reads are judged by in this turn.
+    /// On a follower: the replication state against which this turn's reads are checked.
     pub follower: FollowerView,
 }
 
-/// What is known of a command before its turn comes.
+/// The result of looking up a command before it runs.
 #[derive(Clone, Copy, Default)]
 pub struct Prepared {
     entry: Option<&'static Entry>,
@@ -134,12 +134,12 @@ pub struct Prepared {
     db: u8,
 }
 
-/// What running a command came to.
+/// The outcome of running a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ran {
     /// What the connection does next.
     pub flow: Flow,
-    /// The reply may leave once this is durable; asked for only while [`Worker::gated`].
+    /// The reply may be sent once this record is durable. It matters only while [`Worker::gated`].
     pub depends_on: Lsn,
 }
 
@@ -155,7 +155,7 @@ impl Worker {
     pub fn new(node: Arc<Node>, index: usize, seed: u32) -> Worker {
         let mut writer = Writer::new(index, seed);
         if node.regions.is_some() {
-            // Elsewhere it is logged with what came of it.
+            // In the merging modes a record also carries the resulting effects.
             writer.record_len_max /= 3;
         }
         Worker {
@@ -203,8 +203,7 @@ impl Worker {
             self.sample(now_ms);
         }
         self.pass.begin(&self.node.exclusive);
-        // Inside, where no pause begins, and the role stays what it is: one that begins to lead has its gate by
-        // then.
+        // Read inside the gate, where no pause can start and the role cannot change.
         self.writer.hides_expired = self.node.held(now_ms).is_some();
         self.notice_redis_source();
         self.leased = self.node.control_plane.lease.is_required();
@@ -219,7 +218,7 @@ impl Worker {
         }
     }
 
-    /// Ends it: what was written goes to the log. Says which workers are to be woken.
+    /// Ends the turn and hands its records to the log. Returns the workers to wake.
     pub fn end_turn(&mut self) -> Wake {
         if !self.writer.arrivals.is_empty() {
             self.serve_left();
@@ -230,7 +229,7 @@ impl Worker {
         self.pass.end(&self.node.exclusive)
     }
 
-    /// Counts what is reported as rates and peaks.
+    /// Samples rates and peaks.
     #[cold]
     fn sample(&mut self, now_ms: u64) {
         self.next_sample_ms = now_ms + SAMPLE_EVERY_MS;
@@ -244,7 +243,7 @@ impl Worker {
         self.node.log.want_sync();
     }
 
-    /// A turn may write more than is good to keep.
+    /// Hands records to the log in mid-turn once the buffer is large.
     #[inline]
     fn publish_much(&mut self) {
         if self.writer.log.len() > UNPUBLISHED_MAX {
@@ -268,48 +267,47 @@ impl Worker {
         }
     }
 
-    /// Whether replies to commands on data wait for a lease, whatever they depend on.
+    /// Whether replies to data commands wait for a lease check, whatever record they depend on.
     #[inline]
     #[must_use]
     pub fn is_leased(&self) -> bool {
         self.leased
     }
 
-    /// Whether more is applied by now than reads of this turn were judged by.
+    /// Whether the follower has applied more since this turn's reads were checked.
     #[must_use]
     pub fn has_seen_less_than_applied(&self) -> bool {
         self.writer.following_ms.is_some()
             && self.node.keyspace.sequencer().last_lsn() > self.follower.applied
     }
 
-    /// A command waits for what changes after this turn began.
+    /// Registers a command as waiting for a replication change after the start of this turn.
     pub fn expect_change(&mut self) {
         self.expect_change_since(self.changes_before);
     }
 
-    /// A command waits for what changes: behind this one, as [`trefoil_replica::replication::Replication::changes`] counts
-    /// them, each wakes it again.
+    /// Registers a command as waiting until [`trefoil_replica::replication::Replication::changes`] exceeds `seen`.
     pub fn expect_change_since(&mut self, seen: u64) {
         let others = self.changes_seen.unwrap_or(u64::MAX);
         self.changes_seen = Some(seen.min(others));
         self.node.replication.expect_change();
     }
 
-    /// Whether something has changed that a command waits for, since it decided to.
+    /// Whether an awaited change happened after a command decided to wait.
     pub fn has_missed_a_change(&mut self) -> bool {
         self.changes_seen.take().is_some_and(|seen| seen != self.node.replication.changes())
     }
 
-    /// Whether a command waits for a moment to pass, and for nothing that would wake it.
+    /// Whether a command needs a timed retry, since no event will wake it.
     pub fn has_put_off(&mut self) -> bool {
         std::mem::take(&mut self.puts_off)
     }
 }
 
-/// What is served under a lease depends on one record at least, so that it waits.
+/// A reply under a lease depends on at least this record, so that it is held for the lease check.
 const UNDER_LEASE: Lsn = Lsn(1);
 
-/// Bytes of records that a turn hands over before it ends.
+/// A turn hands its records to the log early once they exceed this many bytes.
 const UNPUBLISHED_MAX: usize = 1 << 20;
 
 /// How often rates and peaks are counted.

@@ -1,4 +1,4 @@
-//! A closer look at commands that took long, and at all of them while somebody monitors.
+//! Records commands for the slow log, the latency statistics and MONITOR.
 
 use std::io::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,22 +13,22 @@ use super::Worker;
 use crate::session::Session;
 use crate::table::Entry;
 
-/// As much as Redis keeps.
+/// The slow log truncates arguments as Redis does.
 pub(super) const SLOW: Limits = Limits { args: 32, arg_len: 128, len: usize::MAX };
-/// More than people read, less than what hurts.
+/// MONITOR truncates only very large commands.
 const MONITORED: Limits = Limits { args: usize::MAX, arg_len: 64 << 10, len: 1 << 20 };
-/// Bytes that are shown to monitors before the turn ends.
+/// Monitor output is sent in mid-turn once it exceeds this many bytes.
 const UNSHOWN_MAX: usize = 1 << 20;
 
 impl Worker {
-    /// A command has run that began then.
+    /// Records a command that started at `begun`.
     #[inline]
     pub(super) fn on_ran(&mut self, entry: &Entry, session: &Session, args: Args<'_>, begun: Lap) {
         let nanos = self.stopwatch.end(begun);
         self.note_ran(entry, session, args, nanos);
     }
 
-    /// A command has run for so long, here or on another thread.
+    /// Records a command's duration, whichever thread ran it.
     #[inline]
     pub(super) fn note_ran(
         &mut self,
@@ -69,7 +69,7 @@ impl Worker {
         }
     }
 
-    /// Adds the line that monitors are shown of a command.
+    /// Appends a command's MONITOR line.
     pub(super) fn monitor(&mut self, entry: &Entry, session: &Session, args: Args<'_>) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
@@ -88,7 +88,7 @@ impl Worker {
         }
     }
 
-    /// Shows monitors what ran since this was done last.
+    /// Sends the pending lines to the monitors.
     pub(super) fn show_monitored(&mut self) {
         if !self.monitored.is_empty() {
             self.node.monitors.show(&*self.node.post, std::mem::take(&mut self.monitored));

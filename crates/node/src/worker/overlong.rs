@@ -1,7 +1,7 @@
-//! Replies that are longer than their client may leave unread: it is told so and closed.
+//! Replies that exceed the client's output limit. The client gets an error and is disconnected.
 //!
-//! Most commands show data that is there, once. Some make a reply of any length out of little: they draw members again
-//! and again, or are asked for one key many times. Those ask [`ReplyBuf::check_len`] as they go, and give up.
+//! Most replies are bounded by the stored data. Some are not, such as random members with repetition or one key
+//! requested many times. Those commands call [`ReplyBuf::check_len`] as they go.
 //!
 //! [`ReplyBuf::check_len`]: trefoil_wire::resp::ReplyBuf::check_len
 
@@ -14,8 +14,7 @@ use crate::session::Session;
 use crate::worker::Flow;
 
 impl Worker {
-    /// Bytes that a reply may copy: the hard limit of `client-output-buffer-limit` or, if there is none, what the
-    /// longest string has.
+    /// The most bytes that a reply may copy: the hard `client-output-buffer-limit`, or else the maximum string length.
     #[inline]
     pub(super) fn reply_len_max(&self, session: &Session) -> u64 {
         let settings = &self.node.settings;

@@ -1,6 +1,7 @@
-//! Where not every node has everything: a command on keys that do not lie here goes to a node that has them all.
+//! Routing under partial replication: a command on keys that this node does not store goes to a node that stores them
+//! all.
 //!
-//! Invariants: a command runs here only if all its keys lie here; replies keep the order of the commands.
+//! Invariants: a command runs here only if all its keys are stored here. Replies keep the order of the commands.
 
 use std::sync::Arc;
 
@@ -31,7 +32,7 @@ const APART: &str = "CROSSSLOT Keys in request are not stored on the same node: 
 pub(super) const AWAY: &str = "NOQUORUM no replica of this key is reachable; nothing was done";
 
 impl Worker {
-    /// What came of the command already, if it can't be run here or not yet.
+    /// Returns the command's outcome if it was forwarded, delayed or refused, or `None` if it runs here.
     pub(super) fn admit_by_place(
         &mut self,
         session: &mut Session,
@@ -100,7 +101,7 @@ impl Worker {
         Some(self.send_to(session, entry, kind, (home.node, Some(home))))
     }
 
-    /// The command is about more than lies on one node: several are asked.
+    /// Splits a command whose keys are stored on several nodes.
     fn spread(
         &mut self,
         session: &mut Session,
@@ -122,7 +123,7 @@ impl Worker {
         }
         let keys: Vec<usize> = entry.key_indexes(args).collect();
         if keys.first().is_some_and(|first| *first != 1) {
-            // Behind the name stand words that are about all keys.
+            // The arguments before the first key apply to all keys, so the command cannot be split.
             return self.turn_down(session, entry, APART, out);
         }
         let parts = homes.into_iter().map(|(home, within)| part(args, &keys, (home, within)));
@@ -144,29 +145,29 @@ impl Worker {
     }
 }
 
-/// The node that a session stays with, if another one that has the same does not do as well, and what decides among others.
+/// Returns the node that the session should stay with, if any, and a tie-breaker among equivalent nodes.
 fn preferred(session: &Session, node: &Node, shards: Shards, now_ms: u64) -> (Option<NodeId>, u64) {
     let quorums = session.quorums(node);
     let replicas = node.regions.as_ref().map_or(0, |regions| regions.quorum.replicas());
     let sees_all =
         !quorums.are_local() && usize::from(quorums.reads) + usize::from(quorums.writes) > replicas;
-    // What it has sent and is not answered would have to come first.
+    // Switching nodes would have to wait for the commands in flight.
     let is_free = !session.is_pipelined && !session.restrictions.has(Restrictions::IN_FLIGHT);
     if sees_all && is_free && !session.stays(now_ms) {
-        // Where all go who want the same nobody has to ask others each time.
+        // Sending all of a shard's commands to one replica lets it keep its read lease.
         return (None, shards.bits().trailing_zeros().into());
     }
-    // Who counts only those nearby is to go to one of them.
+    // A zone-local quorum must be coordinated within the zone.
     let at = session.freshness.as_ref().and_then(|freshness| freshness.at);
     (at.filter(|_| !quorums.are_local()), session.address.id)
 }
 
-/// What of a command with these keys is for a node that answers for some shards.
+/// Builds the subcommand for the node that serves the shards `within`.
 fn part(args: Args<'_>, keys: &[usize], (home, within): (Arc<Home>, Shards)) -> Part {
     let (mut words, mut own) = (vec![args.name()], Vec::new());
     for (nth, &at) in keys.iter().enumerate() {
         if within.has(shard_of_slot(slot_of(args.get(at)))) {
-            // With a key goes what stands before the next one.
+            // Each key takes the arguments up to the next key.
             let end = keys.get(nth + 1).copied().unwrap_or(args.len());
             words.extend((at..end).map(|at| args.get(at)));
             own.push(nth);
@@ -180,7 +181,7 @@ fn part(args: Args<'_>, keys: &[usize], (home, within): (Arc<Home>, Shards)) -> 
     Part { home, within, command, keys: own }
 }
 
-/// What a transaction is about, and whether some of it may be about anything that is here.
+/// The shards of a transaction's keys, and whether one of its commands may touch any local key.
 pub(super) fn shards_of_queue(session: &Session) -> (Shards, bool) {
     let calls = session.queue().into_iter().flat_map(|queue| queue.calls());
     calls.fold((Shards::NONE, false), |(all, shows_all), call| {
@@ -190,7 +191,7 @@ pub(super) fn shards_of_queue(session: &Session) -> (Shards, bool) {
     })
 }
 
-/// What a command is about. Nothing: it has no keys.
+/// The shards of a command's keys; empty if it has none.
 pub(super) fn shards_of(entry: &Entry, args: Args<'_>) -> Shards {
     if Kind::of(entry) == Kind::Scan {
         return parse_u64(args.get(1)).map_or(Shards::NONE, |it| shard_of_cursor(it).into());

@@ -1,4 +1,4 @@
-//! Messages to channels, and the end of a session.
+//! Publishing messages and keyspace notifications, and closing a session.
 
 use trefoil_commands::Events;
 use trefoil_replica::notify;
@@ -17,12 +17,12 @@ pub(super) struct Publication {
 }
 
 impl Worker {
-    /// Whether EXEC runs: the command is one of a transaction.
+    /// Whether the current command runs inside EXEC.
     pub fn is_in_exec(&self) -> bool {
         self.publications.is_some()
     }
 
-    /// Sends a message to all who listen; within a transaction, when that ends. How many there are.
+    /// Publishes a message, at the end of the transaction if there is one. Returns the number of subscribers.
     pub fn publish_message(&mut self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
         if let Some(publications) = &mut self.publications {
             let receivers = self.node.hub.receivers(kind, channel);
@@ -52,9 +52,9 @@ impl Worker {
         }
     }
 
-    /// Tells on channels of all records that were written since this was done last. `newest`: how the command that
-    /// wrote the newest one calls what it did, and how many bytes of its effects are its own; the others are of keys
-    /// that went by themselves.
+    /// Sends keyspace notifications for the records written since the last call. `newest` holds the event names of the
+    /// command that wrote the newest record and the length of its own effects. Other effects are expirations and
+    /// evictions.
     #[cold]
     pub(super) fn tell_of_records(&mut self, classes: u64, newest: Option<(Events, usize)>) {
         let log = &self.writer.log;
@@ -73,7 +73,7 @@ impl Worker {
         self.send_notifications(&messages);
     }
 
-    /// The same of a part of a record that is not complete yet.
+    /// Sends the notifications for part of an unfinished record.
     pub(super) fn tell(&mut self, classes: u64, call: Events, changes: &[u8]) {
         let keyspace = &self.node.keyspace;
         let db_of = |table| Some(keyspace.db_of(table));
@@ -95,7 +95,7 @@ impl Worker {
         }
     }
 
-    /// Everything that the node remembers of a session goes; its connection is closed.
+    /// Releases all state of a session whose connection has closed.
     pub fn close(&mut self, session: &mut Session) {
         session.end_waiting(&self.node);
         self.node.forget_held(session.address.id);

@@ -1,5 +1,5 @@
-//! What a command waits for where several replicas write: that enough of them can be reached, and have told what they held when
-//! it came.
+//! Quorum admission in the merging modes: a command needs enough reachable replicas, and a read barrier or a read
+//! lease.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -19,7 +19,7 @@ pub(super) const WATCH: &str =
     "ERR WATCH in leaderless mode needs majority read and write quorums and sloppy no";
 
 impl Worker {
-    /// What came of the command already, if other replicas have a say in it.
+    /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.
     pub(super) fn admit_by_quorum(
         &mut self,
         session: &mut Session,
@@ -43,14 +43,14 @@ impl Worker {
             _ => return None,
         };
         if self.writer.following_ms.is_some() {
-            // Only who leads a region hears the others.
+            // Only a region's leader receives the other regions' logs.
             return (reads > 1).then(|| self.forward(session, entry, kind, out));
         }
         let about = session.freshness.as_ref().and_then(|freshness| freshness.shards);
         let shards = about.unwrap_or(regions.quorum.served());
         let needed = Quorums { reads, writes: if is_write { writes } else { reads } };
         if let Some(lack) = regions.quorum.unavailable(needed, shards) {
-            // Others are about to stand in for those that are away, in whatever zone.
+            // With sloppy quorums, nodes in any zone can stand in for unreachable replicas.
             let is_sloppy = self.node.settings.replication.sloppy.load(Relaxed);
             let may_come =
                 !lack.need.is_local && regions.quorum.unavailable(needed, Shards::COMMON).is_none();
@@ -60,7 +60,7 @@ impl Worker {
             let text = format!("NOQUORUM {lack}; nothing was done");
             return Some(self.turn_down_or_abort(session, entry, &text, out));
         }
-        // Behind the arrival of the command.
+        // Read after the command arrived, as a lease check requires.
         let steady_ms = self.node.control_plane.lease.now_ms();
         if is_write {
             regions.quorum.on_write(shards, steady_ms);
@@ -79,7 +79,7 @@ impl Worker {
         self.await_answers(session, entry, (reads, shards), out)
     }
 
-    /// Lets a command wait until as many replicas as it needs have told what they held of these shards when it came.
+    /// Delays a command until a read quorum has sent everything that it held for these shards when the command arrived.
     fn await_answers(
         &mut self,
         session: &mut Session,
@@ -92,7 +92,7 @@ impl Worker {
         let freshness = session.freshness.get_or_insert_default();
         let is_asked = regions.quorum.is_current(freshness.question);
         if !is_asked || !freshness.asked_about.includes(shards) {
-            // What comes with it may be about anything, and is to have its answer, too.
+            // Later commands of the pipeline may use any shard, so the barrier covers them too.
             let about = if is_pipelined { regions.quorum.served().with(shards) } else { shards };
             let (question, is_new) = regions.quorum.request_barrier(reads, about);
             (freshness.question, freshness.asked_about) = (question, about);
@@ -116,7 +116,7 @@ impl Worker {
         Some(self.turn_down_or_abort(session, entry, &text, out))
     }
 
-    /// Whether the command is to be tried again when others have told more: not for ever.
+    /// Whether the command may keep waiting for other replicas. The wait has a timeout.
     pub(super) fn waits_for_others(&mut self, session: &mut Session) -> bool {
         let patience_ms = match self.node.settings.freshness.ack_timeout_ms.load(Relaxed) {
             0 => u64::MAX,

@@ -1,11 +1,10 @@
-//! Admission by role: what a node does with a command while it does not lead, or may not write.
+//! Admission by role: handles commands while the node is not the leader or may not write.
 //!
-//! On a follower writes go to the leader, reads are answered here once they are fresh enough, and a
-//! transaction is executed by the leader. While nobody leads, what is about data waits for that, for a
-//! while: it is run here then, or goes to whoever leads.
+//! A follower forwards writes and transactions to the leader, and serves reads once it is fresh enough. While there is
+//! no leader, data commands wait for a limited time, and then run here or on the new leader.
 //!
-//! Invariants: nothing that changes data runs here unless the node leads; replies keep the order of
-//! the commands, so behind a command at the leader everything follows it there or waits.
+//! Invariants: only the leader changes data. Replies keep the order of the commands, so after a forwarded command,
+//! later ones are forwarded too or wait.
 
 mod kind;
 mod peer;
@@ -43,7 +42,7 @@ const NO_LEADER: &str = "MASTERDOWN this follower does not know its leader yet; 
 pub(super) const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 pub(super) const READONLY: &str = "READONLY You can't write against a read only replica.";
-/// For sessions that have seen what is no part of the history.
+/// The error for a session that has observed writes that a failover lost.
 pub const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
      session with SESSION RESUME, RESET or a new connection";
 const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
@@ -53,7 +52,7 @@ const LAPSED: &str =
 const WITNESS: &str =
     "ERR this node is a witness and holds no data; connect to a data node (see CLUSTER NODES)";
 const UNLED: &str = "MASTERDOWN there is currently no leader; nothing was done";
-/// For those that wait when the role changes.
+/// The error for blocked clients when the role changes.
 pub const UNBLOCKED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
                                     (master -> replica?)";
 const NOT_EXECUTED: &str =
@@ -61,14 +60,13 @@ const NOT_EXECUTED: &str =
 const NOT_QUEUED: &str = "ERR on a follower this command is not allowed within MULTI, because it acts on the local \
      node or connection";
 
-/// Commands of one connection that may be at the leader at the same time.
+/// The most forwarded commands in flight for one connection.
 const IN_FLIGHT_MAX: u32 = 1_024;
-/// Bytes of them that are kept until they are answered, from which on the next ones wait.
+/// The most bytes of such commands kept for resending. Further commands wait.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
 impl Worker {
-    /// What came of the command already, if its session or the node's role does not let it run the
-    /// plain way.
+    /// Returns the command's outcome if the session or the role prevents it from running normally.
     pub(super) fn admit_by_role(
         &mut self,
         session: &mut Session,
@@ -104,8 +102,8 @@ impl Worker {
         }
     }
 
-    /// WAIT, WAITAOF: the role has changed. What they wait for is not known here any more, unless it is
-    /// certain to be part of what the next leader has: then that one is asked.
+    /// Ends a WAIT or WAITAOF after a role change. It is forwarded only if the new leader certainly has the awaited
+    /// record.
     fn unblock(&mut self, session: &mut Session, entry: &Entry, out: &mut ReplyBuf) -> Option<Ran> {
         if session.waiting.is_none() || Kind::of(entry) != Kind::Asks {
             return None;
@@ -117,7 +115,7 @@ impl Worker {
         Some(self.turn_down(session, entry, UNBLOCKED, out))
     }
 
-    /// The cluster is about to agree on who leads: what is about data waits for that, for a while.
+    /// Holds data commands for a limited time while a leader is being elected.
     fn admit_unled(
         &mut self,
         session: &mut Session,
@@ -138,7 +136,7 @@ impl Worker {
         self.refuse_unled(session, entry, text, out)
     }
 
-    /// It has waited for long enough.
+    /// Refuses a command that has waited too long for a leader.
     fn refuse_unled(
         &mut self,
         session: &mut Session,
@@ -154,7 +152,7 @@ impl Worker {
         Some(self.turn_down(session, entry, NOT_EXECUTED, out))
     }
 
-    /// Whether a command may go on waiting for somebody to lead, or for a leader's followers.
+    /// Whether a command may keep waiting for a leader, or for the leader's followers.
     fn may_wait_for_leader(&mut self) -> bool {
         if !self.node.control_plane.is_managed() {
             return false;
@@ -166,7 +164,7 @@ impl Worker {
         now_ms.saturating_sub(since_ms) < wait_ms
     }
 
-    /// If somebody leads again, the next time that nobody does begins anew.
+    /// Resets the no-leader timer once there is a leader.
     #[cold]
     pub(super) fn notice_leader(&mut self) {
         let led = match self.node.replication.role() {
@@ -207,14 +205,14 @@ impl Worker {
         let executes = entry.spec.name == "exec"
             && session.queue().is_some_and(|queue| queue.flags().has(Flags::WRITE));
         let writes = entry.spec.flags.has(Flags::WRITE);
-        // Of one that has just begun to lead the followers are about to attach.
+        // A new leader's followers are about to connect.
         if (writes || executes) && self.may_wait_for_leader() {
             return Some(Ran::independent(Flow::Retry));
         }
         (writes || executes).then(|| self.turn_down_or_abort(session, entry, NOREPLICAS, out))
     }
 
-    /// Nothing is served, but for what is about the connection or the node.
+    /// Admits only connection and server commands.
     fn admit_idle(
         &mut self,
         session: &mut Session,
@@ -278,7 +276,7 @@ impl Worker {
         }
     }
 
-    /// Whether what the session has seen is no part of the history: to count who has it means nothing.
+    /// Whether the session has observed writes that a failover lost, which makes counting their replicas meaningless.
     fn has_lost_branch(&mut self, session: &mut Session) -> bool {
         let seen = session.seen(&self.node, &self.follower);
         self.follower.has_lost(seen)
@@ -314,7 +312,7 @@ impl Worker {
         session.consistency(&self.node.settings) == Consistency::Linearizable
     }
 
-    /// Behind commands that are at the leader: goes after them, or waits until they are answered.
+    /// Handles a command after forwarded ones: it is forwarded too, or waits for their replies.
     fn follow(
         &mut self,
         session: &mut Session,
@@ -335,7 +333,7 @@ impl Worker {
         Ran::independent(Flow::Retry)
     }
 
-    /// The leader is to do it.
+    /// Forwards a command to the leader.
     pub(super) fn forward(
         &mut self,
         session: &mut Session,
@@ -357,7 +355,7 @@ impl Worker {
         self.send_to(session, entry, kind, (leader, None))
     }
 
-    /// Another node is to do it: the leader, or one that has what does not lie here.
+    /// Forwards a command to the leader or to a replica of its shard.
     pub(super) fn send_to(
         &mut self,
         session: &mut Session,
@@ -371,7 +369,7 @@ impl Worker {
             return Ran::independent(Flow::Retry);
         }
         let freshness = session.freshness.get_or_insert_default();
-        // What is at another node is answered first, or comes back.
+        // Commands in flight on another node must be answered or returned first.
         let waits = freshness.in_flight > 0 && freshness.at != Some(to);
         if waits || freshness.in_flight >= IN_FLIGHT_MAX || freshness.kept_bytes >= KEPT_BYTES_MAX {
             return Ran::independent(Flow::Retry);
@@ -421,7 +419,7 @@ impl Worker {
         }
     }
 
-    /// Refuses what is no command, or has too few or too many arguments, in its turn.
+    /// Refuses an unknown command or a wrong number of arguments, in reply order.
     #[cold]
     pub(super) fn refuse_mistake(
         &mut self,
@@ -435,7 +433,7 @@ impl Worker {
         self.reject(session, text, out)
     }
 
-    /// The command is not run, and a transaction that is being queued will not be either.
+    /// Refuses a command, and marks an open transaction as failed.
     pub(super) fn turn_down(
         &mut self,
         session: &mut Session,
@@ -447,7 +445,7 @@ impl Worker {
         self.reject(session, text, out)
     }
 
-    /// The same, and if it is EXEC its transaction is over.
+    /// Like `turn_down`, but a refused EXEC also ends its transaction.
     pub(super) fn turn_down_or_abort(
         &mut self,
         session: &mut Session,
@@ -464,7 +462,7 @@ impl Worker {
     }
 }
 
-/// Whether a command is about data, so that only who leads may run it. What is only queued is not.
+/// Whether a command accesses data and so needs a leader. Queueing it inside MULTI does not.
 fn needs_leader(session: &Session, entry: &Entry) -> bool {
     let is_queued = session.restrictions.has(Restrictions::IN_MULTI)
         && !entry.spec.flags.has(Flags::NOT_QUEUED);

@@ -1,11 +1,11 @@
-//! Serves clients that wait for a list, a sorted set or a stream, on the worker that has brought it.
+//! Serves blocked clients on the worker that wrote their key.
 //!
-//! A transaction notes where something has come that may be waited for. Before it lets go of its stripes, the
-//! commands of those who wait there run within it, first come, first served: nobody else sees what they take
-//! out, and all of it is one record. What EXEC has put somewhere and taken away again wakes nobody.
+//! A transaction records the keys that may have blocked clients. Before it unlocks its stripes, it runs those clients'
+//! commands in FIFO order, so no other client sees the popped elements and everything is one record. An element that
+//! EXEC adds and removes again wakes no client.
 //!
-//! Who needs a stripe that is not held (BLMOVE's destination, for instance) gets it if it is free, and nobody has changed the
-//! key there meanwhile. If not, the transaction ends, and he is served in one of his own, with all that he needs locked in order.
+//! A command that needs another stripe, such as BLMOVE's destination, takes it if it is free and the key there has not
+//! changed meanwhile. Otherwise the client is served in a separate transaction that locks all its stripes in order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -29,16 +29,16 @@ use crate::waiters::{Answer, Next, State, Waiter};
 pub(super) struct Served {
     waiter: Arc<Waiter>,
     answer: Answer,
-    /// What its command has logged, until that was told on channels; empty if nobody wants to hear it.
+    /// The command's effects, kept for keyspace notifications. Empty if those are off.
     changes: Vec<u8>,
 }
 
-/// Serves who waits for what the transaction, or one before it, has brought. Places that are out of reach are
-/// left in [`Txn::arrivals`].
+/// Serves the clients blocked on keys that this or an earlier transaction wrote. Keys whose stripes cannot be locked
+/// stay in [`Txn::arrivals`].
 #[cold]
 pub(super) fn serve(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Served>) {
     let mut left = Vec::new();
-    // What is moved from one list to another may be waited for there.
+    // A BLMOVE can fill a list that has blocked clients of its own.
     while !txn.arrivals().is_empty() {
         for arrival in std::mem::take(txn.arrivals()) {
             match &arrival {
@@ -66,7 +66,7 @@ fn recheck_all(node: &Node, txn: &mut Txn<'_>, databases: [u8; 2]) {
     }
 }
 
-/// Serves who waits for a key, for as long as it has something. False: a stripe is out of reach.
+/// Serves a key's blocked clients while it has elements. Returns false if a stripe could not be locked.
 fn serve_key(
     node: &Node,
     txn: &mut Txn<'_>,
@@ -131,7 +131,7 @@ fn stripes(node: &Node, waiter: &Waiter) -> impl Iterator<Item = StripeId> {
     waiter.request.keys().map(move |key| StripeId::of(keyspace, db, &keyspace.key(key)))
 }
 
-/// Runs the command of a client that has waited.
+/// Runs a blocked client's command.
 fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
     // From here on the changes are made for other clients.
     crate::tracking::set_noloop_writer(None);
@@ -160,16 +160,16 @@ fn run_for(node: &Node, txn: &mut Txn<'_>, waiter: &Waiter) -> Answer {
 }
 
 impl Worker {
-    /// Serves those whom a transaction could not reach. Nothing is held now, so all stripes that one of them
-    /// needs can be waited for in their order.
+    /// Serves the clients whose stripes a transaction could not lock. No lock is held now, so the stripes can be locked
+    /// in order.
     #[cold]
     pub(super) fn serve_left(&mut self) {
         if !self.pass.is_inside() {
-            // At the end of a turn that is.
+            // This happens at the end of a turn.
             return;
         }
         if self.writer.following_ms.is_some() {
-            // The next leader has what was brought, and those who wait go there.
+            // The new leader has the elements, and the blocked clients move there.
             self.writer.arrivals.clear();
         }
         let node = Arc::clone(&self.node);
@@ -191,14 +191,14 @@ impl Worker {
             serve(&node, &mut txn, &mut self.served);
             let written = txn.commit().written;
             if event_classes::is_on(classes) {
-                // All of it was done for others.
+                // All of these effects belong to the blocked clients.
                 self.tell_of_records(classes, written.map(|_| (Events::default(), 0)));
                 self.tell_taken(classes);
             }
         }
     }
 
-    /// Tells on channels what was taken out for clients.
+    /// Sends keyspace notifications for the elements popped for blocked clients.
     pub(super) fn tell_taken(&mut self, classes: u64) {
         let mut served = std::mem::take(&mut self.served);
         for one in served.iter_mut().filter(|one| !one.changes.is_empty()) {
@@ -210,7 +210,7 @@ impl Worker {
         self.served = served;
     }
 
-    /// Gives those who were served their answers, which depend on records that the log has now.
+    /// Delivers the replies of served clients. Their records are in the log queue by now.
     pub(super) fn tell_served(&mut self) {
         for Served { waiter, answer, .. } in self.served.drain(..) {
             waiter.answer(answer);

@@ -1,8 +1,6 @@
-//! What a worker does because time passes: deletes keys that have expired though nobody asks for
-//! them, and frees what large collections have left.
+//! A worker's periodic work: active expiry, and lazy freeing of large collections.
 //!
-//! Each tick brings an allowance, a part of the time until the next one. It is spent in slices
-//! between which commands are served, and only while it is worth it: a walk that meets few expired
+//! Each tick grants a time budget. It is spent in slices with commands served in between. A scan that finds few expired
 //! keys stops until the next tick.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,37 +12,37 @@ use trefoil_telemetry::timing::Event;
 
 use super::Worker;
 
-/// A quarter of the time between two ticks at the highest effort, a tenth of that at the lowest.
+/// The budget per unit of effort: a quarter of a tick at the highest effort, and a tenth of that at the lowest.
 const ALLOWANCE_PER_EFFORT: Duration = Duration::from_micros(2_500);
 const EFFORT_MAX: u64 = 10;
-/// Commands wait this long for chores at most, about.
+/// The approximate maximum delay that this work adds to a command.
 const SLICE: Duration = Duration::from_micros(500);
-/// Steps between two looks at the clock.
+/// Steps between two clock reads.
 const STEPS_PER_LOOK: usize = 16;
-/// And this long for what deleted collections have left, which may take seconds in all.
+/// The slice for lazy freeing, which can take seconds in total.
 const CLEARING_SLICE: Duration = Duration::from_micros(100);
-/// Rows that are freed between two looks.
+/// Rows freed between two clock reads.
 const ROWS_PER_LOOK: usize = 32;
-/// A walk goes on while at least one in so many keys it met had expired.
+/// A scan continues while at least one key in this many has expired.
 const WORTH_ONE_IN: usize = 10;
-/// Keys and steps that a tick looks at in any case.
+/// The minimum number of keys and steps in a tick.
 const KEYS_MIN: usize = 64;
 const STEPS_MIN: usize = 512;
 
-/// What is left to do of this tick's chores.
+/// The remaining background work of this tick.
 #[derive(Default)]
 pub struct Chores {
     cursor: ExpiryCursor,
-    /// Zero: nothing.
+    /// The remaining budget.
     allowance: Duration,
-    /// Of this tick.
+    /// The steps taken in this tick.
     steps: usize,
     pub looked_at: usize,
     deleted: usize,
 }
 
 impl Chores {
-    /// Whether the walk has shown that it is not worth going on.
+    /// Whether the scan finds too few expired keys to continue.
     fn is_idle(&self) -> bool {
         (self.looked_at >= KEYS_MIN || self.steps >= STEPS_MIN)
             && self.deleted * WORTH_ONE_IN < self.looked_at.max(1)
@@ -74,12 +72,12 @@ impl Worker {
         !self.chores.allowance.is_zero() || self.clears_away()
     }
 
-    /// The first worker does it for all: they share what is to be freed.
+    /// Whether this worker frees deleted collections. The first worker does so for all.
     fn clears_away(&self) -> bool {
         self.index == 0 && self.node.keyspace.has_rubble()
     }
 
-    /// Does a slice of it, within a turn.
+    /// Does one slice of background work. Call it within a turn.
     pub fn do_chores(&mut self) {
         let begun = Instant::now();
         self.do_slice();
@@ -116,7 +114,7 @@ impl Worker {
                 chores.steps += 1;
                 chores.looked_at += step.looked_at;
                 chores.deleted += step.deleted;
-                // One walk a tick, unless it found a lot.
+                // One pass per tick, unless it found many expired keys.
                 if chores.is_idle() || (step.wrapped && chores.deleted == 0) {
                     chores.allowance = Duration::ZERO;
                     return;

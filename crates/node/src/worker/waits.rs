@@ -1,8 +1,7 @@
-//! Commands that wait for data: how that begins, and how it ends.
+//! Starts and ends the wait of a blocking command.
 //!
-//! The command stays with its connection and is run again when something has come of it. If that is an answer,
-//! it is taken before anything else is asked, a pause or a change of the role included: what was taken out for
-//! a client is gone.
+//! The command stays with its connection and runs again when the wait ends. A stored reply is delivered before any
+//! other check, even during a pause or after a role change, because its element has already been popped.
 
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ pub const UNBLOCKED_BY_CLIENT: &str = "UNBLOCKED client unblocked via CLIENT UNB
 const UNKNOWN: &str = "UNKNOWN the leader changed after the command ran; the element may or may not have been \
      removed";
 
-/// A command has found nothing, and its session waits from now on. The transaction still holds its keys.
+/// Blocks a session whose command found nothing. The transaction still holds the keys' locks.
 #[cold]
 pub(super) fn begin_to_wait(
     node: &Node,
@@ -48,7 +47,7 @@ pub(super) fn begin_to_wait(
 }
 
 impl Session {
-    /// Ends its wait for data, unless something has come of it already. What has.
+    /// Withdraws the session's blocked command. Returns the waiter if it already has another outcome.
     pub(super) fn end_waiting(&mut self, node: &Node) -> Option<Arc<Waiter>> {
         let waiter = self.waiting.as_mut()?.waiter.take()?;
         self.waiting = None;
@@ -62,7 +61,7 @@ impl Session {
 }
 
 impl Worker {
-    /// What has come of a session's wait for data. None: its command is to be run anew.
+    /// Handles the outcome of a blocked command. Returns `None` if the command must run again.
     #[cold]
     pub(super) fn resume(
         &mut self,
@@ -103,7 +102,7 @@ impl Worker {
         Some(Ran::independent(Flow::Continue))
     }
 
-    /// The answer of another worker, unless what it depends on may not have come to be.
+    /// Delivers a reply from another worker, unless its record may have been lost in a role change.
     fn pass_on(&mut self, session: &Session, answer: &Answer, out: &mut ReplyBuf) -> Ran {
         let replication = &self.node.replication;
         let is_of_now = answer.role_generation == replication.role_generation();

@@ -1,4 +1,4 @@
-//! The applier beside a worker under many interleavings, see [`crate::interleavings`].
+//! Tests the applier and a worker under many thread interleavings. See [`crate::interleavings`].
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ fn replica() -> (Arc<Replica>, Arc<Bell>) {
     (Replica::for_tests(Arc::clone(&bell)), bell)
 }
 
-/// One record: a put, or what has to be applied alone.
+/// A message with one record.
 fn message(lsn: u64, effect: &Effect<'_>) -> Arc<Received> {
     let mut effects = Vec::new();
     effect.encode(&mut effects);
@@ -62,11 +62,11 @@ fn start(replica: &Arc<Replica>, bell: &Arc<Bell>) -> thread::JoinHandle<()> {
 #[derive(Clone, Copy, PartialEq)]
 enum Job {
     BeAlone,
-    /// Until this record is applied.
+    /// Waits until this record is applied.
     ReadBehind(Lsn),
 }
 
-/// A worker with one connection: turns until it got what it wants, asleep in between.
+/// A worker with one connection. Runs turns until its jobs are done, and sleeps between them.
 fn work(replica: &Replica, bell: &Bell, jobs: &[Job]) {
     let (mut pass, mut left) = (GateHandle::new(0), jobs);
     loop {
@@ -95,8 +95,8 @@ fn work(replica: &Replica, bell: &Bell, jobs: &[Job]) {
     }
 }
 
-/// Fails if `push` or `set_commit` notifies nobody, if `wait` forgets that it was rung, if `step` does
-/// not pass on whom the gate says to wake, and if `tell` does not call after the last slice.
+/// Fails if `push` or `set_commit` does not notify, if `wait` loses a wakeup, if `step` drops the gate's wakeups, or if
+/// `tell` skips the callback after the last slice.
 #[test]
 fn shuttle_what_is_committed_is_applied_and_a_parked_reader_hears_of_it() {
     let check = || {
@@ -123,8 +123,8 @@ fn shuttle_what_is_committed_is_applied_and_a_parked_reader_hears_of_it() {
     shuttle::check_pct(check, interleavings() / 2, 3);
 }
 
-/// Fails if `pause` does not ring, if `wait` sleeps on with a claim while it is paused, if `end` keeps
-/// the claim, if `disengage` wakes nobody, and if `resume` does not ring.
+/// Fails if `pause`, `disengage` or `resume` does not notify, if `wait` keeps sleeping with a claim while paused, or if
+/// `end` keeps the claim.
 #[test]
 fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
     let check = || {

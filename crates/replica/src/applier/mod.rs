@@ -24,19 +24,19 @@ pub use crate::apply_queue::batch::ApplyFailure;
 use crate::exclusive::GateHandle;
 use crate::replica::Replica;
 
-/// While there is more to do, others are told at the latest after so many slices.
+/// While there is a backlog, waiters are notified at least once per this many slices.
 const SLICES_PER_CALL: u32 = 8;
 
 /// The result of a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Everything that may be applied is.
+    /// All committed records are applied.
     Idle,
     /// Waiting for the exclusive gate, which will wake it.
     Blocked,
 }
 
-/// What a slice came to.
+/// The result of applying one slice.
 enum Slice {
     Done,
     Blocked,
@@ -47,9 +47,9 @@ pub struct Applier {
     replica: Arc<Replica>,
     writer: Writer,
     pass: GateHandle,
-    /// The next record can only be applied alone.
+    /// The next record needs exclusive access.
     needs_alone: bool,
-    /// Called when more is applied; cheap if nobody waits for that.
+    /// Called when the applied position advances. Cheap if there are no waiters.
     on_applied: Box<dyn Fn() + Send>,
     slices_untold: u32,
 }
@@ -69,10 +69,11 @@ impl Applier {
         }
     }
 
-    /// The thread: applies until the queue is stopped.
+    /// Applies records until the queue is stopped.
     ///
     /// # Errors
-    /// Nothing more can be applied; whatever is applied is whole.
+    ///
+    /// A record can't be applied. No record is applied in part.
     pub fn run(&mut self) -> Result<(), ApplyFailure> {
         let mut patience = IdleWait::Ready;
         while self.replica.applier.wait(patience) {
@@ -85,10 +86,11 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies what may be applied, a slice at a time, between which others may come in.
+    /// Applies the committed records a slice at a time, leaving the gate between slices.
     ///
     /// # Errors
-    /// Nothing more can be applied.
+    ///
+    /// A record can't be applied.
     pub fn step(&mut self) -> Result<Step, ApplyFailure> {
         while let Some(mut share) = self.replica.applier.share() {
             let slice = self.slice(&mut share);
@@ -112,7 +114,7 @@ impl Applier {
         Ok(Step::Idle)
     }
 
-    /// Gives up what it may claim.
+    /// Releases any claim on the gate, and notifies waiters.
     fn end(&mut self) {
         if std::mem::take(&mut self.needs_alone) {
             self.pass.begin(&self.replica.exclusive);
@@ -122,7 +124,7 @@ impl Applier {
         self.tell(true);
     }
 
-    /// One stay inside the gate.
+    /// Enters the gate, applies one slice and leaves.
     fn slice(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
         let replica = Arc::clone(&self.replica);
         self.pass.begin(&replica.exclusive);
@@ -162,7 +164,7 @@ impl Applier {
         }
     }
 
-    /// Applies the next record alone, if that can be now.
+    /// Applies the next record with exclusive access, if that is available now.
     fn apply_alone(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
         let replica = Arc::clone(&self.replica);
         if !self.pass.try_exclusive(&replica.exclusive) {
@@ -184,14 +186,14 @@ impl Applier {
         Ok(Slice::Done)
     }
 
-    /// Keys expire by the time of the newest record that is applied, or by a later heartbeat's.
+    /// Advances the expiry clock, which follows the newest applied record or a later heartbeat.
     fn note_time(&self, last: Option<&Record<'_>>) {
         if let Some(last) = last {
             self.replica.replication.observe_stream_ms(last.stamp.hlc.millis());
         }
     }
 
-    /// Says that more is applied, at once or when it is worth a wake.
+    /// Notifies waiters of progress once the queue is drained or enough slices have accumulated.
     fn tell(&mut self, drained: bool) {
         if self.slices_untold >= SLICES_PER_CALL || (drained && self.slices_untold > 0) {
             self.slices_untold = 0;

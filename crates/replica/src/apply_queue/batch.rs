@@ -10,24 +10,24 @@ use trefoil_store::record::{DecodeError, Stamp};
 use crate::data_dir::SHARD;
 use crate::wal::Received;
 
-/// A slice of records applied before the gate is left for a moment: a tenth of a millisecond, about.
+/// Limits of a slice, the records applied per entry into the gate. One takes about 0.1 ms.
 const SLICE_RECORDS: usize = 256;
 const SLICE_BYTES: usize = 32 << 10;
 
-/// Where the next record of a message is.
+/// The position of the next record in a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Cursor {
     run: usize,
-    /// Bytes of the run before the record.
+    /// The record's byte offset in the run.
     at: usize,
-    /// Its number; behind the last record of a run, the number after that.
+    /// The record's LSN. At the end of a run, the next LSN.
     pub(super) lsn: Lsn,
-    /// The stamp that its own counts from.
+    /// The timestamp that the record's own is encoded relative to.
     hlc: Hlc,
 }
 
 impl Cursor {
-    /// The first record of a message that has one.
+    /// The cursor at a message's first record, if it has one.
     pub(super) fn first_of(received: &Received) -> Option<Cursor> {
         Cursor::at_run(received, 0)
     }
@@ -42,7 +42,7 @@ impl Cursor {
 pub(crate) struct ApplyBatch {
     pub(super) received: Arc<Received>,
     pub(crate) cursor: Cursor,
-    /// Up to here, at least the next one.
+    /// The last record that may be applied. Never before the cursor.
     pub(super) until: Lsn,
     /// The last record that is applied.
     pub(crate) applied: Lsn,
@@ -82,7 +82,7 @@ impl ApplyBatch {
         Ok((records, cursor))
     }
 
-    /// The part of the cursor's run that is behind the cursor.
+    /// The rest of the cursor's run.
     fn run_behind(&self, cursor: Cursor) -> Result<Option<Run<'_>>, ApplyFailure> {
         let Some(run) = self.received.runs.get(cursor.run) else { return Ok(None) };
         let header = RunHeader {
@@ -100,26 +100,26 @@ impl ApplyBatch {
     }
 }
 
-/// Why nothing more can be applied. What was applied stays; the next record was not touched.
+/// Why applying has to stop. Earlier records stay applied, and the next one is untouched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ApplyFailure {
-    /// A message is not what its head says.
+    /// A message does not match its header.
     #[error("the leader's records can't be applied: {0}")]
     Damaged(RunError),
-    /// A record is not understood.
+    /// A record can't be decoded.
     #[error("record {lsn} of the leader can't be applied: {error}")]
     Malformed {
-        /// Which.
+        /// The record.
         lsn: Lsn,
-        /// Why.
+        /// The cause.
         error: DecodeError,
     },
     /// A record is missing.
     #[error("record {expected} is missing before record {found}, nothing more can be applied")]
     Gap {
-        /// The one that is missing.
+        /// The missing record.
         expected: Lsn,
-        /// The one that came.
+        /// The record received instead.
         found: Lsn,
     },
 }

@@ -17,7 +17,7 @@ use crate::apply_queue::batch::{ApplyBatch, Cursor};
 use crate::sync::{AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering};
 use crate::wal::Received;
 
-/// Bytes that may wait before nothing more is to be received.
+/// Queued bytes above which the follower stops receiving.
 const BYTES_MAX: usize = 64 << 20;
 /// The lowest limit that a small `maxmemory` leads to.
 const BYTES_MAX_FLOOR: u64 = 4 << 20;
@@ -27,7 +27,7 @@ pub struct ApplyQueue {
     state: Mutex<State>,
     /// The applier sleeps here.
     bell: Condvar,
-    /// Those who pause it wait here.
+    /// Threads that pause the applier wait here.
     idle: Condvar,
     bytes: AtomicUsize,
     /// The queue is full above this. At most [`BYTES_MAX`].
@@ -39,19 +39,19 @@ struct State {
     waiting: VecDeque<Waiting>,
     /// Records up to this one may be applied.
     commit: Lsn,
-    /// Somebody rang since the applier last went to sleep.
+    /// A wakeup arrived since the applier last woke.
     rung: bool,
     paused: bool,
-    /// The applier has a share, or claims the gate.
+    /// The applier has a batch, or claims the gate.
     engaged: bool,
     stopped: bool,
 }
 
-/// A message, and how much of it is to be applied.
+/// A queued message and the range of it that remains to be applied.
 struct Waiting {
     received: Arc<Received>,
     cursor: Cursor,
-    /// What is behind this record was cut off.
+    /// The last record to apply. Any later ones were truncated.
     last: Lsn,
 }
 
@@ -60,17 +60,17 @@ struct Waiting {
 pub(super) enum IdleWait {
     /// Waiting for committed records.
     Ready,
-    /// The exclusive gate is closed to it.
+    /// Waiting for the exclusive gate.
     Blocked,
 }
 
 impl State {
-    /// Whether the applier can do something.
+    /// Whether the applier has work and is not paused.
     fn has_share(&self) -> bool {
         !self.paused && self.is_committed()
     }
 
-    /// Whether something that waits may be applied.
+    /// Whether the next queued record is committed.
     fn is_committed(&self) -> bool {
         self.waiting.front().is_some_and(|next| next.cursor.lsn <= self.commit)
     }
@@ -101,14 +101,14 @@ impl ApplyQueue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last record that readers see, with all before it.
+    /// The last record visible to readers. All earlier ones are visible too.
     #[inline]
     #[must_use]
     pub fn applied(&self) -> Lsn {
         Lsn(self.applied.load(Ordering::Acquire))
     }
 
-    /// Bytes of messages that wait, the one that is being applied included.
+    /// Bytes of queued messages, including the one being applied.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
@@ -131,7 +131,7 @@ impl ApplyQueue {
         self.bytes_max.store(bytes, Ordering::Relaxed);
     }
 
-    /// Adds the records that follow what was pushed before.
+    /// Queues a message whose records continue those pushed before.
     pub fn push(&self, received: Arc<Received>) {
         let Some(cursor) = Cursor::first_of(&received) else { return };
         self.bytes.fetch_add(received.bytes.len(), Ordering::Relaxed);
@@ -143,7 +143,7 @@ impl ApplyQueue {
         }
     }
 
-    /// Records up to this one are committed. A lower one than before changes nothing.
+    /// Advances the commit position. A lower value is ignored.
     pub fn set_commit(&self, commit: Lsn) {
         let mut state = self.lock();
         if commit > state.commit {
@@ -160,7 +160,7 @@ impl ApplyQueue {
         self.bell.notify_one();
     }
 
-    /// Ends the applier's thread; what waits is left.
+    /// Stops the applier's thread without draining the queue.
     pub fn stop(&self) {
         self.lock().stopped = true;
         self.bell.notify_one();
@@ -225,7 +225,7 @@ impl ApplyQueue {
         let mut state = self.lock();
         loop {
             let ready = patience == IdleWait::Ready && state.has_share();
-            // A claim is to be given up, or a share.
+            // The applier must release its claim or its batch.
             let called_off = state.engaged && (state.paused || !state.has_share());
             if state.stopped {
                 return false;

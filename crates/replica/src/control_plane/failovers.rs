@@ -12,7 +12,7 @@ use super::{Answer, Requests};
 /// The `master_failover_state` of INFO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailoverState {
-    /// There is none.
+    /// No failover is in progress.
     None,
     /// The successor is catching up.
     WaitingForSync,
@@ -21,7 +21,7 @@ pub enum FailoverState {
 }
 
 impl FailoverState {
-    /// As INFO says it.
+    /// The value that INFO shows.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -7,17 +7,17 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Needed by nobody.
+/// The value of `until_ms` while no lease is required.
 const FREE: u64 = u64::MAX;
 
 /// The time until which this node may reply as the leader.
 #[derive(Default)]
 pub struct Lease {
-    /// Milliseconds of the clock.
+    /// The expiry time, in milliseconds on `clock`.
     until_ms: AtomicU64,
-    /// Since when it is known to have lapsed, milliseconds of the clock; 0: it has not.
+    /// When the expiry was noticed, in milliseconds on `clock`, or 0.
     lapsed_since_ms: AtomicU64,
-    /// A clock that runs while the machine sleeps, and that nobody sets.
+    /// A monotonic clock that keeps running while the machine is suspended.
     clock: OnceLock<fn() -> u64>,
 }
 
@@ -28,18 +28,18 @@ impl Lease {
         Lease { until_ms: AtomicU64::new(FREE), ..Lease::default() }
     }
 
-    /// The shell's clock. Set once, before a lease is required.
+    /// Sets the lease clock. Call it once, before a lease is required.
     pub fn set_clock(&self, clock: fn() -> u64) {
         let _ = self.clock.set(clock);
     }
 
-    /// Milliseconds of the clock.
+    /// The time on the lease clock, in milliseconds.
     pub fn now_ms(&self) -> u64 {
-        // Without a clock every lease is over.
+        // Without a clock, every lease counts as expired.
         self.clock.get().map_or(FREE, |clock| clock())
     }
 
-    /// Whether replies wait for it.
+    /// Whether replies need the lease.
     #[inline]
     #[must_use]
     pub fn is_required(&self) -> bool {
@@ -54,12 +54,12 @@ impl Lease {
         until_ms == FREE || self.now_ms() < until_ms
     }
 
-    /// From now on it is needed, and not held.
+    /// Makes the lease required and not yet held.
     pub fn require(&self) {
         self.until_ms.store(0, Ordering::Release);
     }
 
-    /// This node does not lead, or leads alone: it is not needed.
+    /// Stops requiring the lease, because this node is not the leader or is standalone.
     pub fn release(&self) {
         self.until_ms.store(FREE, Ordering::Release);
         self.lapsed_since_ms.store(0, Ordering::Release);

@@ -39,10 +39,10 @@ pub struct ControlPlane {
     /// The member table across regions or leaderless nodes.
     pub live: LiveMembers,
     managed: AtomicBool,
-    /// What an async leader may be ahead of its best follower, records; the highest number: no limit.
+    /// The most records that an asynchronous leader may be ahead of its best follower. `u64::MAX` means no limit.
     max_loss: AtomicU64,
     view: Mutex<Option<Arc<ControlView>>>,
-    /// The newest epoch that this node saw granted, and when it did, milliseconds of the lease's clock.
+    /// The newest epoch that this node saw granted, and when, in milliseconds on the lease clock.
     role_generation: Mutex<Option<(Epoch, u64)>>,
 }
 
@@ -71,7 +71,7 @@ impl ControlPlane {
         self.managed.load(Ordering::Acquire)
     }
 
-    /// Told at the start, and by the control thread.
+    /// Called at startup and by the control thread.
     pub fn set_managed(&self, managed: bool) {
         self.managed.store(managed, Ordering::Release);
     }
@@ -96,7 +96,7 @@ impl ControlPlane {
         Some(self.max_loss.load(Ordering::Acquire)).filter(|&records| records != u64::MAX)
     }
 
-    /// An epoch that was there when this node began is of unknown age.
+    /// Records when a new epoch was granted. The age of an epoch that predates this process is unknown.
     fn note_reign(&self, view: &ControlView) {
         let epoch = |view: &ControlView| view.state.shards.get(&view.shard).map(|it| it.epoch);
         let before = self.view().and_then(|before| epoch(&before));

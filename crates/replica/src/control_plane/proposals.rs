@@ -27,7 +27,7 @@ pub struct ShardStatus {
 pub struct Electable {
     /// The epoch that it is for.
     pub epoch: Epoch,
-    /// The set, the leader among them.
+    /// The electable nodes, including the leader.
     pub nodes: BTreeSet<NodeId>,
     /// The rule.
     pub acks: Acks,
@@ -42,7 +42,7 @@ pub struct Resigned {
     pub end: Position,
     /// The requested successor, if any.
     pub to: Option<NodeId>,
-    /// Why.
+    /// The reason for resigning.
     pub reason: ResignReason,
 }
 
@@ -55,7 +55,7 @@ struct All {
     standing: ShardStatus,
     electable: Option<Electable>,
     resigned: Option<Resigned>,
-    /// A handover could not be done in time.
+    /// A handover timed out.
     kept: bool,
 }
 
@@ -87,7 +87,7 @@ impl PendingProposals {
         self.with(|all| all.electable.take())
     }
 
-    /// Gives leadership back.
+    /// Submits the leader's resignation.
     pub fn resign(&self, resigned: Resigned) {
         self.with(|all| all.resigned = Some(resigned));
     }
@@ -97,7 +97,7 @@ impl PendingProposals {
         self.with(|all| all.resigned.take())
     }
 
-    /// Leadership could not be handed over in time.
+    /// Reports that a handover timed out and this node remains the leader.
     pub fn keep_leading(&self) {
         self.with(|all| all.kept = true);
     }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use trefoil_cluster::control::{Done, Request, RequestError};
 
-/// Requests that wait at the same time, and answers that nobody has fetched.
+/// The limit on queued requests, and on unclaimed results.
 const KEPT_MAX: usize = 256;
 
 /// The result of a request.
@@ -14,7 +14,7 @@ pub type Answer = Result<Done, RequestError>;
 
 /// A request on its way to the control thread.
 pub struct QueuedRequest<R = Request> {
-    /// Its number on this node.
+    /// Its id on this node.
     pub id: u64,
     /// The requested operation.
     pub request: R,
@@ -57,13 +57,13 @@ impl<R, A> Requests<R, A> {
     pub fn answer(&self, id: u64, answer: A) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.answers.insert(id, answer);
-        // Whose client has gone does not come for its answer.
+        // Evict old results, whose clients have probably disconnected.
         while all.answers.len() > KEPT_MAX {
             all.answers.pop_first();
         }
     }
 
-    /// The answer, if it is there.
+    /// Takes a request's result, if it is ready.
     pub fn fetch(&self, id: u64) -> Option<A> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).answers.remove(&id)
     }

@@ -15,15 +15,15 @@ use trefoil_store::txn::{StripeId, Txn, Writer, WrongType};
 use super::DivergedError;
 use super::show::{SHOWN_MAX, line};
 
-/// Changes of a part that are told of one key.
+/// The maximum number of partial updates reported per key.
 const PARTS_MAX: usize = 8;
 
-/// The beginning of a value, and how long it is.
+/// A value's prefix and total length.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ValuePreview {
-    /// At most so much as is shown.
+    /// The prefix, limited to the length that is displayed.
     pub head: Vec<u8>,
-    /// Bytes of all of it.
+    /// The length of the whole value.
     pub len: u64,
 }
 
@@ -34,7 +34,7 @@ impl ValuePreview {
         glimpse
     }
 
-    /// Writes over it from there on, as SETRANGE does.
+    /// Overwrites the value at `offset`, like SETRANGE.
     fn put(&mut self, offset: u64, bytes: &[u8]) {
         let from = usize::try_from(offset).unwrap_or(SHOWN_MAX).min(SHOWN_MAX);
         let to = from.saturating_add(bytes.len()).min(SHOWN_MAX);
@@ -51,7 +51,7 @@ impl ValuePreview {
 pub enum Lost {
     /// A value.
     Value(ValuePreview),
-    /// It deleted it.
+    /// The key was deleted.
     Deleted,
     /// The first partial updates, as commands. The value that they applied to is unknown.
     Parts(Vec<String>),
@@ -60,16 +60,16 @@ pub enum Lost {
 /// The effect that reapplying would have on a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It would be written: nobody has changed it since.
+    /// The key would be written, because it has not changed since the fork.
     Writes,
-    /// Nothing: it has been changed since.
+    /// Skipped: the key has changed since the fork.
     Changed,
     /// Skipped: the value is already the same, or no client made the change.
     Nothing,
 }
 
 impl Verdict {
-    /// As the reply says it.
+    /// The name used in the reply.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -83,19 +83,19 @@ impl Verdict {
 /// A key that the lost branch changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyDiff {
-    /// How often.
+    /// The number of changes.
     pub changes: u64,
-    /// In which record last.
+    /// The record of the last change.
     pub last: Lsn,
-    /// When, Unix milliseconds.
+    /// The time of the last change, in Unix milliseconds.
     pub last_ms: u64,
-    /// What it is there.
+    /// Its final state in the archive.
     pub lost: Lost,
-    /// What it is here; None: it is not there.
+    /// Its current value, or `None` if it does not exist.
     pub now: Option<ValuePreview>,
-    /// What would come of it.
+    /// The effect of reapplying.
     pub verdict: Verdict,
-    /// Whether it would be there after the changes so far.
+    /// Whether it would exist after the changes read so far.
     is_there: bool,
     /// Whether the newer history has changed it.
     has_changed: bool,
@@ -110,14 +110,15 @@ pub struct Diff {
     pub keys: BTreeMap<(u8, Box<[u8]>), KeyDiff>,
     /// Changes of whole databases.
     pub whole: u64,
-    /// Changes of keys beyond the first so many.
+    /// Changes omitted because of the key limit.
     pub left_off: u64,
 }
 
 impl Diff {
-    /// Opens an archive. Of the keys the first so many are told.
+    /// Opens an archive, to report at most `keys_max` keys.
     ///
     /// # Errors
+    ///
     /// The archive can't be read.
     pub fn new(
         disk: &FsDisk,
@@ -129,9 +130,10 @@ impl Diff {
         Ok(Diff { reader, fork, keys_max, keys: BTreeMap::new(), whole: 0, left_off: 0 })
     }
 
-    /// Goes through the next run. False: that was all.
+    /// Processes the next run. Returns false at the end of the archive.
     ///
     /// # Errors
+    ///
     /// The archive can't be read.
     pub fn step(
         &mut self,
@@ -173,7 +175,7 @@ struct Place<'p> {
 }
 
 impl Place<'_> {
-    /// A key as it is here.
+    /// Starts a key's diff from its current state.
     fn look(&mut self, db: u8, table: u8, bytes: &[u8]) -> KeyDiff {
         let key = self.keyspace.key(bytes);
         let mut stripes = vec![StripeId::new(table, key.stripe() as u16)];
@@ -234,7 +236,7 @@ impl KeyDiff {
         }
     }
 
-    /// By the rules of [`super::Reapply`].
+    /// Classifies an effect by the rules of [`super::Reapply`].
     fn judge(&mut self, effect: &Effect<'_>, now_ms: u64) -> Verdict {
         if self.has_changed {
             return Verdict::Changed;
@@ -263,7 +265,7 @@ impl KeyDiff {
         }
     }
 
-    /// Whether the value that was lost is the one that is here.
+    /// Whether the lost value equals the current one.
     #[must_use]
     pub fn is_same(&self) -> bool {
         match (&self.lost, &self.now) {

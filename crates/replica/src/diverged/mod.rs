@@ -23,13 +23,13 @@ pub use receipt::{Cut, KEYS_NAMED_MAX, Receipt, file_receipt, mark_dropped, rece
 pub use show::quoted_part;
 pub use show::{crdt_line, line, show};
 
-/// Why an archive is not read.
+/// Why an archive can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum DivergedError {
     /// There is no archive with this id.
     #[error("there is no diverged archive '{0}'")]
     Unknown(String),
-    /// The data directory can't be looked at.
+    /// The data directory can't be opened.
     #[error(transparent)]
     Dir(#[from] DirError),
     /// A file can't be read or written.
@@ -38,7 +38,7 @@ pub enum DivergedError {
     /// The archive is damaged.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// Its checksums hold, and its records make no sense.
+    /// The checksums are valid, but a record is malformed.
     #[error("a record of the archive can't be read: {0}")]
     Run(#[from] RunError),
     /// An effect is malformed.
@@ -46,7 +46,7 @@ pub enum DivergedError {
     Effect(#[from] DecodeError),
 }
 
-/// The node's data directory, to look at archives.
+/// Opens the node's data directory for reading archives.
 pub fn disk(settings: &Settings) -> Result<FsDisk, DivergedError> {
     let bytes = settings.data_dir.read().unwrap_or_else(PoisonError::into_inner);
     let dir = PathBuf::from(String::from_utf8_lossy(&bytes).into_owned());
@@ -64,7 +64,7 @@ pub fn id(archive: &str) -> String {
     numbers.split('-').map(short).collect::<Vec<_>>().join("-")
 }
 
-/// The archive that goes by this id.
+/// Finds the archive with this id.
 pub fn find(disk: &FsDisk, wanted: &str) -> Result<DivergedName, DivergedError> {
     let mut archives = list_diverged(disk)?.into_iter();
     archives

@@ -18,15 +18,15 @@ use super::DivergedError;
 /// Counts of the work done so far.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Reapplied {
-    /// Records that were looked at.
+    /// Records read.
     pub records: u64,
     /// Changes that were made.
     pub applied: u64,
     /// Changes that were not made, because the key has changed since.
     pub changed: u64,
-    /// Changes that are never made again.
+    /// Changes of kinds that are never reapplied.
     pub ignored: u64,
-    /// A reply depends on this record.
+    /// The record that must commit before the reply is sent.
     pub depends_on: Lsn,
 }
 
@@ -35,13 +35,13 @@ pub struct Reapply {
     reader: DivergedReader<FsFile>,
     /// The last record that both histories have.
     fork: Lsn,
-    /// Versions that were written here, by table and key.
+    /// The versions that this operation wrote, by table and key.
     own: HashMap<(u8, Box<[u8]>), u64>,
-    /// So far.
+    /// The counts so far.
     pub report: Reapplied,
 }
 
-/// What becomes of a change.
+/// The outcome of reapplying one change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Disposition {
     Applied,
@@ -57,7 +57,7 @@ impl Reapply {
         Ok(Reapply { reader, fork, own: HashMap::new(), report: Reapplied::default() })
     }
 
-    /// Goes through the next run. False: that was all.
+    /// Processes the next run. Returns false at the end of the archive.
     pub fn step(
         &mut self,
         keyspace: &Keyspace,
@@ -91,7 +91,7 @@ fn apply_run(run: &Run<'_>, target: &mut Target<'_>) -> Result<(), DivergedError
 }
 
 impl Target<'_> {
-    /// What of a record can be written again is one record again.
+    /// Reapplies a record's eligible effects atomically, as one new record.
     fn apply_record(&mut self, effects: &[Effect<'_>]) {
         self.report.records += 1;
         let keyspace = self.keyspace;

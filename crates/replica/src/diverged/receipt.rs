@@ -15,17 +15,17 @@ use super::show::quoted;
 use super::{DivergedError, id};
 use crate::replica::Replica;
 
-/// Keys that a receipt names.
+/// The maximum number of keys that a receipt lists.
 pub const KEYS_NAMED_MAX: usize = 100;
 
 /// The circumstances of a truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cut {
-    /// About when, Unix milliseconds: by the newest stamp that was seen.
+    /// The approximate time in Unix milliseconds, taken from the newest timestamp seen.
     pub at_ms: u64,
-    /// When writes were acknowledged.
+    /// The acknowledgement policy at the time.
     pub policy: AckPolicy,
-    /// Clients have been told that records up to this one are kept.
+    /// Records up to this one had been acknowledged to clients.
     pub acknowledged: Lsn,
 }
 
@@ -49,15 +49,15 @@ impl Cut {
 pub struct Receipt {
     /// The archive's id.
     pub id: String,
-    /// When it was cut off, Unix milliseconds.
+    /// The time of the truncation, in Unix milliseconds.
     pub cut_at_ms: u64,
-    /// The policy then.
+    /// The `acks` policy at that time.
     pub acks: String,
     /// The acknowledgement level at that time.
     pub ack_level: String,
-    /// Records, those without a change included.
+    /// Records lost, including empty ones.
     pub records: u64,
-    /// How many of them clients had been told are kept.
+    /// How many of them had been acknowledged to clients.
     pub acknowledged: u64,
     /// Keys that they changed.
     pub keys: u64,
@@ -65,16 +65,16 @@ pub struct Receipt {
     pub bytes: u64,
     /// The first of those keys, in quotes.
     pub keys_named: Vec<String>,
-    /// When the archive was dropped; 0: it was not.
+    /// When the archive was dropped, or 0 if it was not.
     pub dropped_at_ms: u64,
 }
 
 const SUFFIX: &str = ".receipt";
 const PART: &str = "receipt.part";
-/// A receipt is shorter: keys in it are cut.
+/// The read limit. Receipts stay below it because their keys are truncated.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Writes the receipt of an archive, of which the log has just told. Reads the whole archive.
+/// Writes the receipt for a newly created archive. Reads the whole archive.
 pub fn file_receipt<D: Disk>(
     disk: &D,
     archive: &DivergedName,
@@ -153,7 +153,7 @@ fn read<D: Disk>(disk: &D, name: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes[..filled]).into_owned())
 }
 
-/// Notes that the archive is gone. Nothing happens if there is no receipt.
+/// Records in the receipt that its archive was dropped. Does nothing if there is no receipt.
 pub fn mark_dropped<D: Disk>(disk: &D, archive: &DivergedName, now_ms: u64) -> io::Result<()> {
     let text = match read(disk, &format!("{}{SUFFIX}", archive.name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -163,7 +163,7 @@ pub fn mark_dropped<D: Disk>(disk: &D, archive: &DivergedName, now_ms: u64) -> i
     write(disk, &archive.name, &receipt)
 }
 
-/// All receipts, by the names of their archives.
+/// All receipts, ordered by archive name.
 pub fn receipts<D: Disk>(disk: &D) -> io::Result<Vec<Receipt>> {
     let mut found = Vec::new();
     for name in disk.list()? {
@@ -176,7 +176,7 @@ pub fn receipts<D: Disk>(disk: &D) -> io::Result<Vec<Receipt>> {
     Ok(found)
 }
 
-/// A line that is not known is passed over: a newer release may have written it.
+/// Parses a receipt. Unknown lines are skipped, because a newer release may have written them.
 fn parse(id: String, text: &str) -> Receipt {
     let mut receipt = Receipt { id, ..Receipt::default() };
     for (name, value) in text.lines().filter_map(|line| line.split_once(' ')) {

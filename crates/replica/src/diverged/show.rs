@@ -10,7 +10,7 @@ use super::DivergedError;
 /// Bytes of a value that are shown.
 pub(super) const SHOWN_MAX: usize = 256;
 
-/// The first changes of an archive.
+/// Formats the first `lines_max` changes of an archive.
 pub fn show<D: Disk>(
     disk: &D,
     archive: &DivergedName,
@@ -34,7 +34,7 @@ pub fn show<D: Disk>(
     Ok(lines)
 }
 
-/// A change as the command that would make it, behind the number of its table.
+/// Formats an effect as its table number and the equivalent command.
 #[must_use]
 pub fn line(effect: &Effect<'_>) -> String {
     describe(effect, |value| value)
@@ -168,12 +168,12 @@ fn edited(key: &str, edit: Edit<'_>) -> String {
     }
 }
 
-/// In double quotes, as redis-cli takes it; long ones are cut, which is said.
+/// Quotes bytes as redis-cli accepts them. Long values are truncated, with a note of their length.
 pub(super) fn quoted(bytes: &[u8]) -> String {
     quoted_part(bytes, bytes.len() as u64)
 }
 
-/// The same of the beginning of what is `len` bytes long.
+/// Like `quoted`, for a prefix of a value that is `len` bytes long.
 pub fn quoted_part(bytes: &[u8], len: u64) -> String {
     let shown = &bytes[..bytes.len().min(SHOWN_MAX)];
     let mut text = String::from("\"");

@@ -35,10 +35,10 @@ pub(super) struct Attempts<'a, D: Disk> {
     keyspace: &'a Keyspace,
     disk: &'a D,
     options: &'a StartOptions,
-    /// Snapshots that end behind it do not fit the log.
+    /// Snapshots that end after this record don't match the log.
     up_to: Lsn,
     rejected: Vec<Rejected>,
-    /// Cuts of history that are known.
+    /// The log truncations found so far.
     voids: Voids,
 }
 
@@ -52,13 +52,13 @@ impl<'a, D: Disk> Attempts<'a, D> {
         Attempts { keyspace, disk, options, up_to, rejected, voids }
     }
 
-    /// Until one succeeds, or none can.
+    /// Makes attempts until one succeeds or none can.
     pub(super) fn run(mut self) -> Result<Loaded, StartError> {
         remove_unfinished(self.disk)?;
         loop {
             let snapshot = self.load_snapshot()?;
             let floor = match snapshot.name {
-                // The log of the snapshot's end is another node's, and yet to come from there.
+                // The log up to the snapshot's end has yet to arrive from the leader.
                 Some(_) if snapshot.is_seed => snapshot.start_lsn,
                 Some(_) => snapshot.end.0,
                 None => self.newest_end()?,
@@ -76,7 +76,7 @@ impl<'a, D: Disk> Attempts<'a, D> {
         Ok(list_snapshots(self.disk)?.first().map_or(Lsn::ZERO, |newest| newest.end_lsn))
     }
 
-    /// Goes back to an older snapshot if the log lost its end after this one was taken.
+    /// Falls back to an older snapshot if the log lost its tail after this one was taken.
     fn pass_over(
         &mut self,
         snapshot: LoadedSnapshot,
@@ -84,7 +84,7 @@ impl<'a, D: Disk> Attempts<'a, D> {
     ) -> Result<(), StartError> {
         let end = snapshot.end.0;
         let found = match error {
-            // Behind the snapshot's end, not before its start.
+            // The log is too short for the snapshot's end, as opposed to starting too late.
             RecoverError::Scan(ScanError::Missing { found, needed, .. })
                 if snapshot.name.is_some() && found < needed && found < end =>
             {
@@ -105,7 +105,7 @@ impl<'a, D: Disk> Attempts<'a, D> {
         Ok(())
     }
 
-    /// Loads the newest usable snapshot that fits the log, into a keyspace that holds nothing else.
+    /// Resets the keyspace and loads the newest usable snapshot that matches the log.
     fn load_snapshot(&mut self) -> Result<LoadedSnapshot, StartError> {
         loop {
             self.keyspace.reset();
@@ -150,9 +150,9 @@ impl<'a, D: Disk> Attempts<'a, D> {
 
 type ApplyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What came of applying the log's records.
+/// The result of replaying the log.
 enum Replayed {
-    /// All that count were applied, and nothing else.
+    /// Replay applied exactly the valid records.
     Whole(Box<Recovered>),
     /// Replay applied records that a later truncation note invalidates.
     Void(Voids),
@@ -167,9 +167,9 @@ struct Replay<'a> {
     from: Lsn,
     /// The last record that was applied.
     applied: Lsn,
-    /// Whether void records were applied: the rest is only read to know all cuts.
+    /// Whether truncated records were applied. The rest of the log is then read only to find all truncations.
     spoiled: bool,
-    /// A record that could not be applied. It may be void: then no wonder.
+    /// A record that could not be applied. This is harmless if it turns out to be truncated.
     failed: Option<Failed>,
 }
 
@@ -197,7 +197,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// The log's records have to reach `floor`.
+    /// Replays the log, which must reach `floor`.
     fn run<D: Disk>(&mut self, disk: &D, floor: Lsn) -> Result<Replayed, RecoverError> {
         let at = |lsn| Positions::from_iter([(stream(), lsn)]);
         let (from, identity) = (at(self.from), self.options.identity);

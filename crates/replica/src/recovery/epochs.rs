@@ -13,9 +13,9 @@ use crate::data_dir::{SHARD, stream};
 
 /// The epochs found on disk.
 pub(super) struct Epochs {
-    /// Those of the history that counts.
+    /// The epochs of the current history.
     pub(super) table: EpochTable,
-    /// One that was never used.
+    /// An epoch that was never used.
     pub(super) next: Epoch,
 }
 
@@ -26,7 +26,7 @@ impl Epochs {
         log: &Recovered,
     ) -> std::io::Result<Epochs> {
         let mut table = EpochTable::default();
-        // From its first note on, the log tells of all that follow.
+        // The log lists every epoch from its first epoch note onward.
         for entry in of_snapshot.iter().chain(log.epochs.get(&SHARD).into_iter().flatten()) {
             continue_with(&mut table, *entry);
         }
@@ -39,7 +39,7 @@ impl Epochs {
     }
 }
 
-/// Adds an epoch, in place of those that begin at or behind its first record.
+/// Adds an epoch, replacing those that start at or after its first record.
 fn continue_with(table: &mut EpochTable, entry: EpochEntry) {
     let before = table.entries().iter().rev().find(|other| other.first_lsn < entry.first_lsn);
     if before.is_none_or(|before| before.epoch < entry.epoch) {
@@ -48,12 +48,13 @@ fn continue_with(table: &mut EpochTable, entry: EpochEntry) {
 }
 
 impl<D: Disk> Loaded<D> {
-    /// Begins an epoch of this node behind the last record, durably; none after a clean stop as the
-    /// leader, which continues the old one and notes that.
+    /// Durably starts a new epoch of this node after the last record. After a clean stop as the leader, continues the
+    /// old epoch instead and logs that.
     ///
     /// # Errors
-    /// [`StartError::Hole`] also if the data came from another node and not all records of it: then only
-    /// that node's history can be followed.
+    ///
+    /// Writing fails, or the log has not reached the end of a snapshot from another node ([`StartError::Hole`]). This
+    /// node can then only follow that node's history.
     pub fn lead(&mut self) -> Result<(), StartError> {
         let end = self.end();
         let report = &mut self.report;
@@ -63,8 +64,8 @@ impl<D: Disk> Loaded<D> {
         if report.cause == EpochCause::CleanRestart
             && let Some(entry) = report.epochs.last()
         {
-            // The log ends with the mark of the clean stop no more: what follows may reach followers
-            // and be lost here, and then the next start must not take the stop for a clean one.
+            // Supersede the clean-stop marker. Later records may reach followers and be lost here, and the next start
+            // must not then treat the stop as clean.
             let cause = report.cause;
             self.writer.append_note(&Note::EpochStart { shard: SHARD, entry, cause })?;
             return Ok(self.writer.sync()?);

@@ -14,7 +14,7 @@ use trefoil_store::txn::Writer;
 
 use crate::data_dir::{NAMES_TABLE, PROGRESS_TABLE};
 
-/// Pieces that a thread takes at once: mostly those of neighbouring stripes.
+/// Pieces that a thread claims at a time. They mostly belong to neighboring stripes.
 const TAKEN: usize = 8;
 
 /// Loads all pieces and returns how many keys they hold.
@@ -62,7 +62,7 @@ impl<F: DiskFile> Loader<'_, F> {
     /// Loads pieces until none is left, or another thread has failed.
     fn run(&self, tally: usize) -> Result<u64, SnapshotError> {
         let mut writer = Writer::new(tally, 1);
-        // Entries are as if used last when the snapshot ended, not long ago.
+        // Set the entries' access time to the snapshot's end, so that they don't look long idle.
         writer.now_ms = self.snapshot.footer().end.hlc.millis();
         let (mut buffer, mut keys) = (Vec::new(), 0);
         while !self.failed.load(Relaxed) {

@@ -1,4 +1,4 @@
-//! Starts after damage to snapshots: nothing that was lost is taken for nothing.
+//! Recovery with damaged snapshots: lost data must never be mistaken for an empty node.
 
 mod branches;
 
@@ -15,7 +15,7 @@ use crate::replica::Replica;
 use crate::snapshot::{Snapshot, Step};
 use crate::wal::{LogDriver, LogQueue, Turn};
 
-/// When keys are written.
+/// The wall-clock time of all writes.
 const NOW_MS: u64 = 1_700_000_000_000;
 
 fn options() -> StartOptions {
@@ -27,7 +27,7 @@ fn options() -> StartOptions {
     }
 }
 
-/// A node in one life.
+/// One run of a node, from start to stop.
 struct Life {
     replica: Arc<Replica>,
     driver: LogDriver<FaultDisk>,
@@ -92,7 +92,7 @@ impl Life {
     }
 }
 
-/// A copy of the files that `keep` names.
+/// Copies the files that `keep` selects to a new disk.
 fn copy(disk: &FaultDisk, keep: impl Fn(&str) -> bool) -> FaultDisk {
     let copied = FaultDisk::new();
     for name in disk.list().expect("a listing").iter().filter(|name| keep(name)) {
@@ -108,7 +108,7 @@ fn a_damaged_snapshot_without_a_log_is_not_taken_for_an_empty_node() {
     let mut life = Life::begin(&disk).expect("an empty disk");
     life.put(b"k", b"v");
     life.stop();
-    // All segments go: the log of this life is empty so far.
+    // This run's log is still empty, so the snapshot lets all segments be deleted.
     let mut life = Life::begin(&disk).expect("a clean stop");
     let name = life.save();
     for with_mark in [false, true] {
@@ -135,7 +135,7 @@ fn a_snapshot_of_a_lost_branch_is_never_used_again() {
     life.put(b"k", b"lost");
     life.put(b"k", b"lost, too");
     let newer = life.save();
-    // The log is as it was at the older snapshot, and the newer one is there as well.
+    // Combine the log as of the older snapshot with the newer snapshot.
     let bytes = disk.contents(&newer).expect("the snapshot");
     short.create(&newer).expect("room").write_at(&bytes, 0).expect("room");
     let mut life = Life::begin(&short).expect("the older snapshot fits");

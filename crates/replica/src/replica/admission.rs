@@ -11,7 +11,7 @@ use trefoil_replication::single_leader::{Acks, OnLost};
 use crate::replica::Replica;
 use crate::replication::follower::{FollowerRow, FollowerState};
 
-/// How many followers are attached and were heard of within so many seconds.
+/// The number of online followers that sent a message within `max_lag_seconds`.
 #[must_use]
 pub fn good_followers(rows: &[FollowerRow], max_lag_seconds: u64) -> usize {
     let max_ms = max_lag_seconds.saturating_mul(1_000);
@@ -19,7 +19,7 @@ pub fn good_followers(rows: &[FollowerRow], max_lag_seconds: u64) -> usize {
 }
 
 impl Replica {
-    /// Whether a follower that takes records as they are written has not received this one yet.
+    /// Whether a live, streaming follower has yet to receive record `lsn`.
     #[must_use]
     pub fn is_awaited_by_followers(&self, lsn: Lsn) -> bool {
         let waits = |row: &FollowerRow| {
@@ -28,15 +28,14 @@ impl Replica {
         self.replication.is_leading() && self.replication.followers().iter().any(waits)
     }
 
-    /// Whether a leader refuses writes now, because too few followers are attached. The peer thread
-    /// asks on each tick; who serves clients reads what it made of that,
-    /// [`super::Replication::is_blocked`].
+    /// Whether this leader must refuse writes because too few followers are attached. The peer thread evaluates it on
+    /// each tick, and workers read the result from `Replication::is_blocked`.
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
         self.replication.is_leading() && (self.lacks_good_followers() || self.lacks_acks())
     }
 
-    /// `min-replicas-to-write`.
+    /// Whether `min-replicas-to-write` is not met.
     fn lacks_good_followers(&self) -> bool {
         let settings = &self.settings.replication;
         let wanted = settings.min_replicas_to_write.load(Relaxed);
@@ -47,7 +46,7 @@ impl Replica {
         (good_followers(&self.replication.followers(), max_lag_seconds) as u64) < wanted
     }
 
-    /// `acks` with `on-lost-acks block`.
+    /// Whether `acks` can't be met under `on-lost-acks block`.
     fn lacks_acks(&self) -> bool {
         let policy = self.settings.policy();
         if policy.on_lost == OnLost::Degrade || policy.acks == Acks::Async {

@@ -1,6 +1,6 @@
 //! Publishes lag alerts and leader changes to the subscribers on this node.
 //!
-//! Invariant: it is told once the node would answer with the new leader.
+//! Invariant: a leader change is published only once this node's replies name the new leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,7 +14,7 @@ use crate::outbox::Kind;
 use crate::replica::Replica;
 use crate::replication::{LAG_CHANNEL, LagChange, LagEvent};
 
-/// Where Sentinel's clients listen.
+/// The channel that Sentinel clients subscribe to.
 const CHANNEL: &[u8] = b"+switch-master";
 
 impl Replica {
@@ -33,7 +33,7 @@ impl Replica {
         }
     }
 
-    /// Set by the control thread: this is agreed upon from now on.
+    /// Publishes the latest committed cluster state, and announces any leader change. Called by the control thread.
     pub fn publish_view(&self, view: Arc<ControlView>) {
         let leader = |view: &ControlView| view.state.shards.get(&view.shard).map(|it| it.leader);
         let before = self.control_plane.view().as_deref().and_then(leader);
@@ -46,7 +46,7 @@ impl Replica {
         }
     }
 
-    /// Tells those who listen on this node, under each name that the service goes by.
+    /// Publishes `+switch-master` to this node's subscribers, once for each service name.
     pub fn announce_leader(&self, from: NodeId, to: NodeId) {
         match self.settings.tls_port.load(Relaxed) as u16 {
             0 => self.announce_to(Audience::All, from, to, |it| it.client_port),

@@ -9,7 +9,7 @@ use super::Replica;
 /// The replicas that must acknowledge a record before a reply is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteQuorum {
-    /// How many, a word of [`trefoil_config::settings::QUORUMS`]. None: as many as the keyspace says.
+    /// The quorum size, as an index into [`trefoil_config::settings::QUORUMS`]. `None` uses the keyspace's policy.
     pub word: Option<u8>,
     /// The shards that each need a quorum, or `None` for all local shards.
     pub shards: Option<Shards>,
@@ -34,7 +34,7 @@ impl Replica {
         quorum.term.is_some_and(|term| self.confirmed(term).is_none())
     }
 
-    /// The last record that this node's log answers for: it is written, and on disk if `fsync` is `always`.
+    /// The last record that the local log has written, and also synced if `fsync` is `always`.
     #[inline]
     #[must_use]
     pub fn acknowledged(&self) -> Lsn {
@@ -44,7 +44,7 @@ impl Replica {
         }
     }
 
-    /// How many replicas take part in a command whose connection does not say it: one, where only this node writes.
+    /// The default read and write quorums. Both are 1 in single-leader mode.
     #[must_use]
     pub fn quorums(&self) -> Quorums {
         match &self.regions {
@@ -53,14 +53,14 @@ impl Replica {
         }
     }
 
-    /// Replies may leave that depend on records up to this one.
+    /// The release position: replies that depend only on records up to it may be sent.
     #[inline]
     #[must_use]
     pub fn released(&self) -> Lsn {
         self.released_by(None)
     }
 
-    /// The same where these have to hold them. None: as many as the keyspace says, of all that lies here.
+    /// The release position for a given write quorum. `None` uses the keyspace's policy for all local shards.
     #[inline]
     #[must_use]
     pub fn released_by(&self, holders: Option<WriteQuorum>) -> Lsn {
@@ -68,7 +68,7 @@ impl Replica {
             return Lsn::ZERO;
         }
         let remote = self.replication.remote();
-        // A follower shows what its leader has let go.
+        // A follower exposes only records that its leader has already released.
         let regions = self.regions.as_ref().filter(|_| self.replication.is_leading());
         let remote = regions.map_or(remote, |regions| {
             let said = holders.and_then(|holders| Some(regions.quorum.size(holders.word?)));
@@ -80,8 +80,8 @@ impl Replica {
                 .map_or(remote, |term| remote.min(self.confirmed(term).unwrap_or(Lsn::ZERO)));
             remote.min(regions.quorum.released(replicas.into(), shards, || self.keyspace.written()))
         });
-        // What a leader that others can follow acknowledges is in its log: if its process dies, the archive
-        // shows what they did not get.
+        // A leader that can have followers acknowledges only records that are in its log. If its process crashes, the
+        // diverged archive then shows what the followers did not get.
         let by_log = remote < Lsn(u64::MAX)
             || self.control_plane.lease.is_required()
             || regions.is_some_and(|regions| regions.quorum.waits_for_acks());
@@ -91,7 +91,7 @@ impl Replica {
         }
     }
 
-    /// Whether replies may leave that have waited for this node's log, which answered for records up to `before`.
+    /// Whether the local log's advance from `before` may have released any reply.
     #[must_use]
     pub fn lets_go(&self, before: Lsn) -> bool {
         let Some(regions) = &self.regions else { return self.released() > before };
@@ -105,18 +105,18 @@ impl Replica {
     #[inline]
     #[must_use]
     pub fn released_in(&self, role_generation: u64, holders: Option<WriteQuorum>) -> Option<Lsn> {
-        // In this order: a bound of the next reign is only seen together with that.
+        // Read in this order, so that a position from the next role generation is never paired with the old generation.
         let released = self.released_by(holders);
         (self.replication.role_generation() == role_generation).then_some(released)
     }
 
-    /// Another number whenever replies may leave because other regions hold more.
+    /// A counter that changes whenever peers' acknowledgements may have released replies.
     #[must_use]
     pub fn releases(&self) -> u64 {
         self.regions.as_ref().map_or(0, |regions| regions.quorum.releases())
     }
 
-    /// Whether replies wait for anything.
+    /// Whether replies wait for a sync, other nodes or the lease.
     #[inline]
     #[must_use]
     pub fn is_gated(&self) -> bool {
@@ -125,7 +125,7 @@ impl Replica {
             || self.control_plane.lease.is_required()
     }
 
-    /// Whether they wait for other nodes.
+    /// Whether replies wait for other nodes.
     #[inline]
     #[must_use]
     pub fn waits_for_others(&self) -> bool {

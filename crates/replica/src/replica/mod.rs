@@ -41,17 +41,17 @@ pub use pause::Held;
 pub struct Replica {
     /// The keyspace `default`.
     pub keyspace: Keyspace,
-    /// The way to the log.
+    /// The queue to the log thread.
     pub log: Arc<LogQueue>,
-    /// Its place among other nodes.
+    /// This node's role and replication status.
     pub replication: Replication,
     /// State shared with the control thread.
     pub control_plane: ControlPlane,
-    /// A leader's records on their way to the data.
+    /// The leader's records that are waiting to be applied.
     pub applier: ApplyQueue,
-    /// What the sessions of a follower have seen.
+    /// The session clocks, used on a follower.
     pub sessions: Sessions,
-    /// All workers' batches, or one alone.
+    /// The gate that workers share for each batch, or take exclusively.
     pub exclusive: ExclusiveGate,
     /// The configuration in force.
     pub settings: Settings,
@@ -61,15 +61,15 @@ pub struct Replica {
     pub redis: RedisLinks,
     /// Open exports and the status of the log archive.
     pub backup: BackupState,
-    /// What took long.
+    /// The slow log and latency events.
     pub timing: Timing,
-    /// Reasons why commands of every session are looked at twice (a pause, for instance); 0: none.
+    /// Flags for conditions that put every command through extra checks, such as a pause. 0 means none.
     pub special: AtomicU64,
-    /// Messages that followers' clients are to get, or (of a follower) this node's.
+    /// Pub/sub messages for the followers' clients or, on a follower, for its own.
     pub outbox: Outbox,
-    /// Held by who finds out whether [`Replica::RESTRAINED`] is to be set.
+    /// Serializes updates of [`Replica::RESTRAINED`].
     restraint: Mutex<()>,
-    /// Other regions that write the same keyspace. None: there are none.
+    /// The state of multi-leader or leaderless replication. `None` in single-leader mode.
     pub regions: Option<Regions>,
     /// How many workers there are.
     pub workers: usize,
@@ -85,9 +85,9 @@ pub struct Replica {
 impl Replica {
     /// In [`Replica::special`]: CLIENT PAUSE.
     pub const PAUSED: u64 = 1;
-    /// In [`Replica::special`]: this node does not lead, or too few follow it.
+    /// In [`Replica::special`]: this node is not the leader, its lease has expired, or too few followers are attached.
     pub const RESTRAINED: u64 = 2;
-    /// In [`Replica::special`]: several regions write, who can't merge all there is.
+    /// In [`Replica::special`]: multi-leader or leaderless mode, which refuses some commands.
     pub const MERGES: u64 = 4;
     /// In [`Replica::special`]: a script has exceeded `busy-reply-threshold`.
     pub const BUSY: u64 = 32;
@@ -174,16 +174,15 @@ impl Replica {
         if replication.is_leading() { None } else { Some(replication.stream_ms()) }
     }
 
-    /// The applier's seat at the exclusive gate, and its counters in the keyspace.
+    /// The applier's slot in the exclusive gate and in the keyspace's counters.
     #[must_use]
     pub fn applier_seat(&self) -> usize {
         self.workers
     }
 
-    /// Whether commands of every session are looked at twice because of the node's role. Those of a
-    /// node that does not lead always are.
+    /// Recomputes the `RESTRAINED` flag from the role, the lease and write admission.
     pub fn restrain(&self) {
-        // Two threads tell it, each of what it has changed itself: the later one sees both.
+        // Two threads call this, each after its own change. The lock makes the later one see both.
         let _telling = self.restraint.lock().unwrap_or_else(PoisonError::into_inner);
         let lapsed = self.control_plane.lease.expired_for_ms().is_some();
         if lapsed || !self.replication.is_leading() || self.replication.is_blocked() {
@@ -193,13 +192,13 @@ impl Replica {
         }
     }
 
-    /// Nobody is shown the data from now on: it may hold what was never committed, or will be exchanged.
+    /// Stops serving reads, because the data may contain uncommitted records or is about to be replaced.
     pub fn hide(&self) {
         self.replication.hide(self.keyspace.sequencer().last_lsn());
     }
 
-    /// Sends a message to all who listen to a channel. How many there are here. It must not be seen while what was written
-    /// before it can still be lost.
+    /// Publishes a message to a channel and returns the number of local subscribers. Delivery waits until all earlier
+    /// writes are committed.
     pub fn tell(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> usize {
         let depends_on = self.keyspace.sequencer().last_lsn();
         if self.outbox.is_wanted() {
@@ -210,7 +209,7 @@ impl Replica {
         self.host.publish(kind, (channel, payload), depends_on)
     }
 
-    /// Whether commands are looked at twice.
+    /// Whether commands need the extra checks.
     #[inline]
     #[must_use]
     pub fn is_special(&self) -> bool {

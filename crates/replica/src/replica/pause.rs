@@ -1,9 +1,8 @@
-//! CLIENT PAUSE: commands of all sessions, or those that write, wait until a time.
+//! CLIENT PAUSE: holds all commands, or only writes, until a deadline.
 //!
-//! Looked at only while the node is special. The first worker that notices that the time has come
-//! ends the pause.
+//! The pause is checked only while its flag is set. The first worker that notices the deadline has passed ends it.
 //!
-//! Invariant: [`Replica::PAUSED`] is set exactly while there is a pause, both changed under the lock.
+//! Invariant: [`Replica::PAUSED`] is set exactly while there is a pause. Both change under the lock.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
@@ -16,24 +15,24 @@ use crate::replica::Replica;
 pub enum Held {
     /// Those that may write.
     Writes,
-    /// All but those about the connection itself.
+    /// All except connection commands.
     All,
 }
 
 /// The pause, if there is one.
 pub(crate) type Pause = Mutex<Option<Pausing>>;
 
-/// See [`Replica::pause`].
+/// A pause started by [`Replica::pause`].
 pub(crate) struct Pausing {
     held: Held,
-    /// Unix milliseconds.
+    /// The deadline, in Unix milliseconds.
     until_ms: u64,
-    /// Connections whose commands wait for the end, by id.
+    /// The ids of the connections with a paused command.
     waiting: BTreeSet<u64>,
 }
 
 impl Replica {
-    /// Begins a pause, or makes the one there is longer or stricter.
+    /// Starts a pause, or makes the current one longer or stricter.
     pub fn pause(&self, held: Held, until_ms: u64) {
         let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
         let begun = || Pausing { held, until_ms, waiting: BTreeSet::new() };
@@ -43,7 +42,7 @@ impl Replica {
         self.special.fetch_or(Replica::PAUSED, SeqCst);
     }
 
-    /// Ends the pause and wakes the workers whose connections wait for that.
+    /// Ends the pause and wakes the workers.
     pub fn unpause(&self) {
         let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
         if pause.take().is_some() {
@@ -54,7 +53,7 @@ impl Replica {
         }
     }
 
-    /// The pause, if there is one: what waits, and for how long still, milliseconds.
+    /// The commands that are paused and the milliseconds remaining, if there is a pause.
     #[must_use]
     pub fn pause_left(&self, now_ms: u64) -> Option<(Held, u64)> {
         let pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
@@ -62,7 +61,7 @@ impl Replica {
         Some((pausing.held, pausing.until_ms - now_ms))
     }
 
-    /// A command of this connection waits for the end of the pause.
+    /// Records that a connection has a paused command.
     pub fn note_held(&self, client: u64) {
         let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(pausing) = &mut *pause {
@@ -70,7 +69,7 @@ impl Replica {
         }
     }
 
-    /// This connection is closed.
+    /// Forgets a connection that has closed.
     pub fn forget_held(&self, client: u64) {
         if self.special.load(SeqCst) & Replica::PAUSED != 0 {
             let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
@@ -78,7 +77,7 @@ impl Replica {
         }
     }
 
-    /// How many connections have a command that waits for the end of the pause.
+    /// The number of connections with a paused command.
     #[must_use]
     pub fn held_clients(&self) -> usize {
         let pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);

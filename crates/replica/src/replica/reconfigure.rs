@@ -25,7 +25,7 @@ impl Replica {
         });
     }
 
-    /// Tells the parts of the node that keep their own copy of a value. Harmless when nothing changed.
+    /// Updates the components that cache configuration values. Harmless if nothing changed.
     pub(super) fn reconfigure(&self) {
         let fsync = match self.settings.fsync.load(Relaxed) {
             0 => Fsync::Always,

@@ -59,7 +59,7 @@ impl Replica {
         self.update_redis_flags();
     }
 
-    /// The seat of the Redis links at the exclusive gate.
+    /// The Redis links' slot in the exclusive gate.
     #[must_use]
     pub fn redis_seat(&self) -> usize {
         self.workers + 3

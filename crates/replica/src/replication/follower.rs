@@ -7,38 +7,38 @@ use trefoil_clock::{Lsn, NodeId};
 /// A follower as its leader sees it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FollowerRow {
-    /// Who it is.
+    /// The follower's id.
     pub node: NodeId,
-    /// Where its clients find it; the address is that of its link.
+    /// The source address of its link, also taken as its client address.
     pub ip: Option<IpAddr>,
-    /// The port for clients.
+    /// Its client port.
     pub port: u16,
-    /// What it does.
+    /// Its replication state.
     pub state: FollowerState,
     /// Whether its acknowledgements count (it is in the electable set).
     pub is_member: bool,
     /// The last record sent to it.
     pub sent: Lsn,
-    /// The last record that its operating system has.
+    /// The last record that it has written to its operating system.
     pub received: Lsn,
-    /// The last record that survives its power loss.
+    /// The last record that it has synced.
     pub flushed: Lsn,
-    /// The last record that its readers see.
+    /// The last record visible to its readers.
     pub applied: Lsn,
     /// Records that it has not applied.
     pub lag_records: u64,
-    /// About how many bytes of log those are.
+    /// The estimated size of those records.
     pub lag_bytes: u64,
-    /// How old what its readers see may be, milliseconds, by heartbeats. None: it is not attached.
+    /// The maximum age of its visible data in milliseconds, measured by heartbeats. `None` until it has answered one.
     pub lag_ms: Option<u64>,
-    /// Its lag is beyond a threshold of `max-lag`: it is taken out of `bounded` reads.
+    /// Whether its lag exceeds a `max-lag` threshold. Lagging followers are not recommended for reads.
     pub is_lagging: bool,
-    /// Milliseconds since its last message; `u64::MAX`: it has no link.
+    /// Milliseconds since its last message, or `u64::MAX` if it has no link.
     pub silent_ms: u64,
 }
 
 impl FollowerRow {
-    /// Whether it has what the leader has, and counts.
+    /// Whether it is a member and has caught up.
     #[must_use]
     pub fn is_in_sync(&self) -> bool {
         self.is_member && self.state == FollowerState::Streaming
@@ -48,25 +48,25 @@ impl FollowerRow {
 /// The state of a follower, as seen by its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerState {
-    /// It loads a snapshot: so many bytes of so many.
+    /// It is receiving a snapshot.
     Snapshot {
-        /// Bytes it has.
+        /// Bytes sent.
         sent: u64,
-        /// Bytes there are.
+        /// The snapshot's size.
         bytes: u64,
     },
-    /// It gets old records of the log.
+    /// It is receiving older records from the log.
     CatchingUp,
-    /// It gets records as they are written.
+    /// It receives records as they are written.
     Streaming,
-    /// It is a member, and not attached.
+    /// It is disconnected.
     Detached,
-    /// It is too far behind for the log that is kept, and has to load a snapshot.
+    /// It lags beyond the retained log and needs a full sync.
     Lost,
 }
 
 impl FollowerState {
-    /// Whether it gets records: what it acknowledges follows what is written.
+    /// Whether it is receiving records, so that its acknowledgements follow the writes.
     #[must_use]
     pub fn is_online(self) -> bool {
         matches!(self, FollowerState::CatchingUp | FollowerState::Streaming)
@@ -78,7 +78,7 @@ impl FollowerState {
         self.is_online() || matches!(self, FollowerState::Snapshot { .. })
     }
 
-    /// As REPLICATION LAG says it.
+    /// The name that REPLICATION LAG shows.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -94,17 +94,17 @@ impl FollowerState {
 /// A leader as its follower sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderLink {
-    /// Where clients reach it: what REPLICAOF was told, or what it says itself.
+    /// Its client host, from REPLICAOF or as it advertises it.
     pub host: String,
-    /// Port for clients.
+    /// Its client port.
     pub port: u16,
-    /// How the link stands.
+    /// The state of the link.
     pub state: LinkState,
-    /// Who leads, once it has said so.
+    /// Its node id, once known.
     pub node: Option<NodeId>,
     /// The last record that the leader is known to have.
     pub end: Lsn,
-    /// When it was last heard of, Unix milliseconds of this node's clock; 0: never.
+    /// When its last message arrived, in local Unix milliseconds. 0 means never.
     pub heard_ms: u64,
     /// Why the last attempt failed, for operators.
     pub trouble: Option<String>,
@@ -113,17 +113,17 @@ pub struct LeaderLink {
 /// The state of a follower's link to its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkState {
-    /// It is being dialled.
+    /// The follower is connecting.
     Connecting,
-    /// A snapshot is being loaded: so many bytes of so many.
+    /// A snapshot is being transferred or loaded.
     Loading {
-        /// Bytes that came.
+        /// Bytes received.
         received: u64,
-        /// Bytes there are.
+        /// The snapshot's size.
         bytes: u64,
     },
-    /// Records come.
+    /// Records are streaming.
     Streaming,
-    /// It is down; it is tried again.
+    /// The link is down and will be retried.
     Down,
 }

@@ -23,7 +23,7 @@ pub enum LagKind {
 impl LagKind {
     const ALL: [LagKind; 3] = [LagKind::Records, LagKind::Bytes, LagKind::Millis];
 
-    /// The unit, as the parameters are called.
+    /// The unit's name, as used in the parameters.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -41,7 +41,7 @@ impl LagKind {
         }
     }
 
-    /// A follower that is not attached shows what is at least as old as its silence.
+    /// The follower's lag in this unit. A detached follower's data is at least as old as its last message.
     fn lag(self, row: &FollowerRow) -> u64 {
         match self {
             LagKind::Records => row.lag_records,
@@ -68,12 +68,12 @@ pub struct LagEvent {
     pub limit: u64,
 }
 
-/// See [`LagEvent`].
+/// Whether an alert was raised or cleared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LagChange {
-    /// It is above the limit now.
+    /// The lag now exceeds the limit.
     Raised,
-    /// It is at half of the limit or below, or there is no limit any more, or no follower.
+    /// The lag is at most half the limit, or the limit or the follower is gone.
     Over,
 }
 
@@ -91,10 +91,10 @@ impl LagEvent {
     }
 }
 
-/// The channel that tells of alerts.
+/// The channel on which alerts are published.
 pub const LAG_CHANNEL: &str = "__trefoil__:lag";
 
-/// Which alerts are raised. The peer thread has one.
+/// The alerts that are currently raised. Owned by the peer thread.
 #[derive(Default)]
 pub struct LagMonitor {
     raised: BTreeSet<(NodeId, LagKind)>,

@@ -50,7 +50,7 @@ impl Role {
         }
     }
 
-    /// As REPLICATION PROMISE and the metrics say it.
+    /// The name in REPLICATION PROMISE and the metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -68,49 +68,48 @@ pub struct Replication {
     role: AtomicU8,
     /// Counts changes of the role.
     role_generation: AtomicU64,
-    /// What was committed for good when the last reign ended of its own accord: its number, and the
-    /// record. Replies up to there may leave after it.
+    /// The role generation and commit position at the last voluntary resignation. Replies up to that position may still
+    /// be sent afterward.
     parting: Mutex<(u64, Lsn)>,
     /// A follower's data is known to be committed, so it may be read.
     ready: AtomicBool,
-    /// What clients may have seen of the data, as of when it was last made unreadable.
+    /// The last record that clients may have seen before reads were last suspended.
     shown: AtomicU64,
     /// Replies wait for followers.
     gates: AtomicBool,
     /// Too few followers are attached, so writes are refused.
     blocked: AtomicBool,
-    /// Too few followers are attached, and the own log's acknowledgement is enough by configuration.
+    /// Too few followers are attached, and the policy lets the leader commit without them.
     degraded: AtomicBool,
     remote: AtomicU64,
     commit: AtomicU64,
-    /// Unix milliseconds of the leader's clock, as this follower knows it: keys expire by it.
+    /// The leader's clock as this follower knows it, in Unix milliseconds. It decides when keys expire.
     stream_ms: AtomicU64,
-    /// When the newest probe was sent whose answer is applied, Unix milliseconds of this node's clock;
-    /// for `bounded` reads.
+    /// The send time of the newest probe whose answer is applied, in local Unix milliseconds. Used for `bounded` reads.
     fresh_at_ms: AtomicU64,
-    /// Replies that were given up as unknown.
+    /// Replies abandoned because their outcome is unknown.
     pub unknown: AtomicU64,
     /// Writes that were acknowledged while degraded.
     pub degraded_acks: AtomicU64,
-    /// Times that a follower began to load a snapshot.
+    /// Full syncs started.
     pub full_syncs: AtomicU64,
-    /// Times that a follower went on from its log.
+    /// Times that a follower resumed from its own log.
     pub partial_syncs: AtomicU64,
     /// Times that a follower's lag went above a limit.
     pub lag_alerts: AtomicU64,
     /// See [`Replication::changes`].
     changes: AtomicU64,
-    /// A command waits for one.
+    /// Whether a command is waiting for a change.
     expects_change: AtomicBool,
     configuration: AtomicU64,
-    /// `u64::MAX`: nobody takes configurations over.
+    /// The configuration version that the peer thread has applied, or `u64::MAX` if there is no peer thread.
     configured: AtomicU64,
     /// The record before the first one that the log still holds, for INFO.
     log_floor: AtomicU64,
-    /// How often the epochs or the leader were told anew.
+    /// Counts updates of the epoch table and the leader link.
     version: AtomicU64,
     state: Mutex<State>,
-    /// Where other nodes connect; 0: nowhere.
+    /// The peer port, or 0 if there is none.
     pub peer_port: AtomicU16,
     /// Commands for the peer thread.
     pub orders: PeerCommands,
@@ -125,7 +124,7 @@ struct State {
 }
 
 impl Replication {
-    /// The state of a node that leads alone.
+    /// Creates the state of a standalone leader.
     #[must_use]
     pub fn new(identity: Identity, epochs: EpochTable) -> Replication {
         Replication {
@@ -227,13 +226,13 @@ impl Replication {
     /// Stops serving reads. `last` is the last record that was visible.
     pub fn hide(&self, last: Lsn) {
         if self.is_ready() {
-            // Replies about later ones have not left.
+            // Replies that depend on later records have not been sent.
             self.shown.fetch_max(last.min(self.remote()).0, Ordering::Relaxed);
         }
         self.set_ready(false);
     }
 
-    /// The last record that clients may have seen of data that is not ready.
+    /// The last record that clients may have seen before reads were suspended.
     pub fn shown(&self) -> Lsn {
         Lsn(self.shown.load(Ordering::Relaxed))
     }
@@ -260,7 +259,7 @@ impl Replication {
     /// Sets [`Self::remote`]; `None` requires no followers. Returns whether it releases replies.
     pub fn set_remote(&self, remote: Option<Lsn>) -> bool {
         let after = remote.map_or(u64::MAX, |lsn| lsn.0);
-        // Who does not wait yet sees the bound before it may rely on it.
+        // Store this first, so that a reply that is not waiting yet sees the gate before it relies on the position.
         self.gates.store(remote.is_some(), Ordering::SeqCst);
         self.remote.swap(after, Ordering::AcqRel) < after
     }
@@ -282,7 +281,7 @@ impl Replication {
         self.blocked.load(Ordering::Relaxed)
     }
 
-    /// Whether the own log's acknowledgement is enough because too few followers are attached.
+    /// Whether the leader commits without acknowledgements because too few followers are attached.
     #[must_use]
     pub fn is_degraded(&self) -> bool {
         self.degraded.load(Ordering::Relaxed)
@@ -296,18 +295,18 @@ impl Replication {
         }
     }
 
-    /// The leader's clock as a follower knows it, Unix milliseconds: keys expire by it.
+    /// The leader's clock as a follower knows it, in Unix milliseconds. It decides when keys expire.
     #[must_use]
     pub fn stream_ms(&self) -> u64 {
         self.stream_ms.load(Ordering::Relaxed)
     }
 
-    /// Raises it.
+    /// Advances `stream_ms` to at least `ms`.
     pub fn observe_stream_ms(&self, ms: u64) {
         self.stream_ms.fetch_max(ms, Ordering::Relaxed);
     }
 
-    /// When, Unix milliseconds of this node's clock, the probe was sent whose answer is applied.
+    /// The send time of the newest probe whose answer is applied, in local Unix milliseconds.
     #[must_use]
     pub fn fresh_at_ms(&self) -> u64 {
         self.fresh_at_ms.load(Ordering::Relaxed)
@@ -330,24 +329,24 @@ impl Replication {
         self.log_floor.store(floor.0, Ordering::Relaxed);
     }
 
-    /// Who this node is.
+    /// This node's node and cluster ids.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.state().identity
     }
 
-    /// The history that this node belongs to.
+    /// The cluster that this node belongs to.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.identity().cluster
     }
 
-    /// Set by the peer thread when a node gives its history up for another.
+    /// Set by the peer thread when the node joins another cluster.
     pub fn set_identity(&self, identity: Identity) {
         self.state().identity = identity;
     }
 
-    /// The epochs of the shard, up to now.
+    /// The shard's epoch table.
     #[must_use]
     pub fn epochs(&self) -> EpochTable {
         self.state().epochs.clone()
@@ -365,7 +364,7 @@ impl Replication {
         self.version.load(Ordering::Acquire)
     }
 
-    /// The last epoch that began; 0: none yet.
+    /// The newest epoch, or 0 if there is none yet.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.state().epochs.last().map_or(Epoch::default(), |last: EpochEntry| last.epoch)
@@ -405,7 +404,7 @@ impl Replication {
         }
     }
 
-    /// The configuration has changed: the peer thread is to take it over.
+    /// Asks the peer thread to apply a changed configuration.
     pub(crate) fn ask_to_reconfigure(&self) {
         self.configuration.fetch_add(1, Ordering::AcqRel);
         self.orders.put(PeerCommand::Reconfigure);
@@ -417,13 +416,13 @@ impl Replication {
         self.configuration.load(Ordering::Acquire)
     }
 
-    /// Set by the peer thread: it has taken this configuration over, or a newer one.
+    /// Called by the peer thread once it has applied this configuration version or a newer one.
     pub fn set_configured(&self, configuration: u64) {
         self.configured.store(configuration, Ordering::Release);
         self.on_change();
     }
 
-    /// Whether the peer thread has taken over what was configured. Yes if there is none.
+    /// Whether the peer thread has applied the latest configuration. True if there is no peer thread.
     #[must_use]
     pub fn is_configured(&self) -> bool {
         self.configured.load(Ordering::Acquire) >= self.configuration()

@@ -11,42 +11,42 @@ use crate::control_plane::Electable;
 /// A request for the peer thread.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerCommand {
-    /// REPLICAOF: give this node's own history up and follow the leader whose clients use this address.
+    /// REPLICAOF: discard the local history and follow the leader at this client address.
     Follow {
         /// Its host.
         host: String,
-        /// Its port for clients.
+        /// Its client port.
         port: u16,
     },
     /// REPLICAOF NO ONE: lead, in a new epoch.
     Lead,
-    /// REPLICATION FORGET: this node is not electable any more and nothing is kept for it.
+    /// REPLICATION FORGET: remove a node from the electable set and stop retaining log for it.
     Forget(NodeId),
     /// The configuration of acknowledgements, limits or secrets has changed.
     Reconfigure,
-    /// A snapshot was taken, or could not be.
+    /// A snapshot has completed or failed.
     SnapshotEnded,
     /// Send a read-index probe to the leader.
     Probe,
     /// Execute a directive from the control plane.
     Agreed {
-        /// Which cluster.
+        /// The cluster that issued it.
         cluster: ClusterId,
         /// What this node is to do.
         directive: Directive,
     },
-    /// It is agreed who is electable.
+    /// The control plane has committed an electable set.
     Published(Electable),
     /// Hand leadership over.
     HandOver {
-        /// To whom.
+        /// The successor.
         to: NodeId,
-        /// Within this time, milliseconds; else this node leads on.
+        /// The timeout in milliseconds, after which this node remains the leader.
         within_ms: u64,
     },
     /// Abort the handover and keep leading.
     LeadOn,
-    /// Give leadership back, whoever takes it.
+    /// Resign without naming a successor.
     StepDown(ResignReason),
 }
 

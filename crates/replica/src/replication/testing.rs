@@ -4,7 +4,7 @@ use trefoil_clock::{Lsn, NodeId};
 
 use super::{FollowerRow, FollowerState};
 
-/// A follower that has everything up to record 10, and is no member.
+/// A non-member follower that has all records up to 10.
 pub fn row(id: u128) -> FollowerRow {
     FollowerRow {
         node: NodeId(id),

@@ -14,13 +14,13 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The newest record that the session wrote or saw, as far as it went through this node.
+    /// The newest record that the session wrote or read through this node.
     #[must_use]
     pub fn seen(&self) -> Position {
         *self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The session saw this record, or wrote it.
+    /// Advances the clock to a record that the session wrote or read.
     pub fn raise(&self, to: Position) {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         *seen = (*seen).max(to);

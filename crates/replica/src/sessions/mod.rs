@@ -1,15 +1,14 @@
-//! The clocks of all sessions of a node, by the name of the client or its host.
+//! A node's session clocks, which provide read-your-writes and monotonic reads on followers.
 //!
-//! Bounded: the clocks that were asked for longest ago are forgotten first. That is safe, since who
-//! finds no clock begins as a new session, and that asks the leader before its first read.
+//! A follower keeps a clock for each session: the newest record that the session wrote or read through this node. The
+//! leader keeps none, because its replies are always current. Connections with the same name, or from the same host,
+//! share a session, because a pooled client writes on one connection and reads on another.
 //!
-//! The leader keeps nothing of this, its answers are always the newest. A follower keeps a clock for
-//! each session: the newest record that the session wrote or saw through this node. Connections that
-//! share a name, or come from one host, share a session, because clients with a pool of connections
-//! write on one and read on another.
+//! The least recently used clocks are evicted. That is safe, because a connection without a clock starts a new session,
+//! which probes the leader before its first read.
 //!
-//! Invariants: a clock never goes back; an answer that came from the leader is shown to a client only
-//! when the clock covers it; what a new connection reads first is not older than the connection.
+//! Invariants: a clock never decreases; a reply from the leader is relayed only once the clock covers it; a new
+//! connection's first read is at least as fresh as the connection.
 
 mod clock;
 mod probes;
@@ -24,17 +23,17 @@ use trefoil_clock::Position;
 pub use clock::Clock;
 pub use probes::{ProbeState, ProbeTicket, Probes};
 
-/// Sessions that are remembered.
+/// The maximum number of sessions kept.
 const SESSIONS_MAX: usize = 64 << 10;
-/// How many are forgotten at once.
+/// The number of sessions evicted at a time.
 const FORGOTTEN: usize = SESSIONS_MAX / 16;
 
 /// Identifies a session.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Key {
-    /// Of the connections with this name (CLIENT SETNAME).
+    /// The connections with this name (CLIENT SETNAME).
     Name(Box<[u8]>),
-    /// Of the connections without a name from this host.
+    /// The unnamed connections from this host.
     Host(IpAddr),
 }
 
@@ -55,9 +54,9 @@ pub struct Sessions {
 pub struct Floor {
     /// The applied position before the reload.
     pub seen: Position,
-    /// Connections with a smaller number existed.
+    /// The floor applies to clients with a lower id.
     pub before_client: u64,
-    /// The number of the floor below which nothing that was seen counts: it was of another cluster.
+    /// The value of the floor counter at the last change of cluster. Positions seen before that no longer count.
     pub anew: u64,
 }
 

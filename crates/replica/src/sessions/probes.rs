@@ -11,16 +11,16 @@ use trefoil_clock::Lsn;
 /// The probes in flight and the latest response.
 #[derive(Default)]
 pub struct Probes {
-    /// How many were sent.
+    /// The number of probes sent.
     sent: AtomicU64,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Probes under way: how the link calls them, and how many had been sent with them.
+    /// Probes in flight, as (id on the link, sequence number).
     under_way: VecDeque<(u64, u64)>,
-    /// The newest one that was answered, and with what.
+    /// The sequence number of the newest answered probe, and its answer.
     answered: (u64, Lsn),
 }
 
@@ -33,9 +33,9 @@ pub struct ProbeTicket(u64);
 pub enum ProbeState {
     /// A probe has to be sent.
     Wanted,
-    /// It is under way.
+    /// A probe is in flight.
     UnderWay,
-    /// The leader had acknowledged no more than this.
+    /// The leader had acknowledged no record beyond this one.
     Answered(Lsn),
 }
 
@@ -46,7 +46,7 @@ impl Probes {
         ProbeTicket(self.sent.load(Ordering::SeqCst) + 1)
     }
 
-    /// How a ticket stands.
+    /// The status of a ticket.
     #[must_use]
     pub fn state(&self, ticket: ProbeTicket) -> ProbeState {
         let state = self.lock();
@@ -57,14 +57,14 @@ impl Probes {
         }
     }
 
-    /// A probe of this name is about to be sent.
+    /// Registers a probe that is about to be sent.
     pub fn on_sent(&self, id: u64) {
         let mut state = self.lock();
         let number = self.sent.fetch_add(1, Ordering::SeqCst) + 1;
         state.under_way.push_back((id, number));
     }
 
-    /// It was answered, and with it those before it.
+    /// Records the answer to a probe, which also answers all earlier ones.
     pub fn on_answered(&self, id: u64, acknowledged: Lsn) {
         let mut state = self.lock();
         if let Some(at) = state.under_way.iter().position(|probe| probe.0 == id) {
@@ -74,7 +74,7 @@ impl Probes {
         }
     }
 
-    /// No answer will come to what is under way: the link is gone.
+    /// Drops a probe that will not be answered because its link has closed.
     pub fn on_lost(&self, id: u64) {
         self.lock().under_way.retain(|probe| probe.0 != id);
     }
@@ -103,7 +103,7 @@ mod tests {
         probes.on_sent(71);
         probes.on_lost(71);
         assert_eq!(probes.state(late), ProbeState::Wanted);
-        // Another link begins to count anew.
+        // Probe ids restart on a new link.
         probes.on_sent(1);
         probes.on_answered(1, Lsn(9));
         assert_eq!(probes.state(late), ProbeState::Answered(Lsn(9)));

@@ -16,7 +16,7 @@ use crate::control_plane::{Electable, Resigned, ShardStatus};
 use crate::data_dir::{LeaderAddress, PortKind, SavedMembers};
 use crate::replication::{PeerCommand, Role};
 
-/// A pause for a handover outlasts it by so much, milliseconds: whoever takes the role ends it.
+/// How many milliseconds a handover's write pause outlasts its deadline. The role change normally ends it sooner.
 const PAUSE_MARGIN_MS: u64 = 1_000;
 
 /// This node's progress in executing directives.
@@ -27,15 +27,15 @@ pub(super) struct ControlState {
     handover: Option<Handover>,
     /// Proposed electable sets that are not yet committed.
     pub(super) asked: Proposals<SavedMembers>,
-    /// To be told once nothing is acknowledged any more.
+    /// The resignation to report once this node has stopped acknowledging.
     parting: Option<Resigned>,
 }
 
-/// Leadership is being handed over.
+/// A handover in progress.
 struct Handover {
     to: NodeId,
     until_ms: u64,
-    /// No write runs any more.
+    /// Whether all running writes have finished.
     quiet: bool,
 }
 
@@ -56,7 +56,7 @@ impl<D: Disk> Peers<D> {
         view.is_some_and(|view| !view.state.members.contains_key(&node))
     }
 
-    /// At the start of a managed node: it waits until it is told what to do.
+    /// Starts a managed node, which idles until it gets a directive.
     pub(super) fn await_directive(&mut self) {
         Peers::<D>::publish_role(&self.replica, Role::Following);
         self.part = Part::Idle;
@@ -72,13 +72,13 @@ impl<D: Disk> Peers<D> {
                 self.agreed.fenced = None;
                 if let Part::Leading(leading) = &mut self.part {
                     if self.replica.replication.epoch() == epoch {
-                        // Somebody has joined a node that led alone.
+                        // Another node has joined this formerly standalone leader.
                         let options =
                             leader_options(&self.replica, self.replica.replication.identity());
                         leading.core.set_absent_after(options.absent_after_ms);
                         return;
                     }
-                    // In an epoch that is over: first that ends.
+                    // This node still leads an old epoch: step down first, then retry.
                     let again = PeerCommand::Agreed {
                         cluster,
                         directive: Directive::Lead { epoch, members, acks },
@@ -118,7 +118,7 @@ impl<D: Disk> Peers<D> {
         self.advance_transition();
     }
 
-    /// Takes no record of this epoch any more, and gives none.
+    /// Stops accepting and sending records of this epoch.
     fn fence(&mut self, epoch: Epoch) {
         self.agreed.fenced = Some(epoch);
         self.agreed.asked.clear();
@@ -204,7 +204,7 @@ impl<D: Disk> Peers<D> {
         }
         let acks = self.election_acks();
         let members = self.next_members().len();
-        // What was asked for before may still be agreed upon, and then elections would go by that.
+        // An earlier proposal may still commit, and elections would then use its rule.
         let is_careful =
             |asked: &SavedMembers| asked.acks.more_careful(acks, members) == asked.acks;
         if self.members.acks == acks && self.agreed.asked.all().all(is_careful) {
@@ -256,7 +256,7 @@ impl<D: Disk> Peers<D> {
         self.publish_watermarks();
     }
 
-    /// Hands leadership over to a follower, if that can be done until then.
+    /// Starts handing leadership over to a follower, with a timeout.
     pub(super) fn begin_handover(&mut self, to: NodeId, within_ms: u64) {
         if !matches!(self.part, Part::Leading(_)) {
             return;
@@ -266,7 +266,7 @@ impl<D: Disk> Peers<D> {
         self.advance_handover();
     }
 
-    /// Writes wait; once the next leader has all of them this one stops.
+    /// Pauses writes, and resigns once the successor has all of them.
     pub(super) fn advance_handover(&mut self) {
         let Some(handover) = self.agreed.handover.take() else { return };
         if !matches!(self.part, Part::Leading(_)) {
@@ -303,10 +303,10 @@ impl<D: Disk> Peers<D> {
         }
         let (epoch, end) =
             (self.replica.replication.epoch(), self.replica.replication.epochs().position(last));
-        // What was done is committed: replies that are on their way out may still leave.
+        // All writes are committed, so their pending replies may still be sent.
         let parted = match self.replica.regions {
             None => last,
-            // Other regions need not hold all of it.
+            // Peers may not have acknowledged all of them.
             Some(_) => last.min(self.replica.released()),
         };
         self.replica.replication.set_final_commit(parted);
@@ -327,14 +327,14 @@ impl<D: Disk> Peers<D> {
     }
 
     fn undo_handover(&mut self) {
-        // It may still be waiting for commands to end, which keeps all others out.
+        // The handover may still have a claim on the gate, which blocks all other commands.
         self.replica.wake(self.pass.abandon(&self.replica.exclusive));
         self.replica.unpause();
         self.replica.control_plane.proposals.keep_leading();
         self.replica.host.wake_control();
     }
 
-    /// Gives leadership back at once, with whatever followers have.
+    /// Resigns immediately, without waiting for followers to catch up.
     pub(super) fn step_down(&mut self, reason: ResignReason) {
         if !matches!(self.part, Part::Leading(_)) {
             return;
@@ -364,7 +364,7 @@ impl<D: Disk> Peers<D> {
         self.agreed.handover.is_some()
     }
 
-    /// A role was taken: commands that waited for that go on.
+    /// Resumes the commands that waited for a role change.
     pub(super) fn end_pause(&mut self) {
         self.replica.host.wake_waiting();
         if self.is_managed() && self.agreed.handover.is_none() {

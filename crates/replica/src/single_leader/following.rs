@@ -20,7 +20,7 @@ use crate::data_dir::{LeaderAddress, SHARD, SavedRole};
 use crate::outbox::{Kind, Posted};
 use crate::wal::{Received, ReceivedRun};
 
-/// Pauses before a leader is dialled again, milliseconds: one that is about to lead does so soon.
+/// Bounds of the reconnect backoff, in milliseconds. It starts short, because a newly elected leader is ready soon.
 const REDIAL_MS_MIN: u64 = 5;
 const REDIAL_MS_MAX: u64 = 250;
 
@@ -29,24 +29,24 @@ pub(super) struct Following<D: Disk> {
     pub(super) core: Follower,
     pub(super) leader: LeaderAddress,
     link: Option<LinkId>,
-    /// The shell was asked to dial and has not answered.
+    /// A connection attempt is in progress.
     dialling: bool,
     dial_at_ms: u64,
-    /// How long the next pause is.
+    /// The next reconnect delay.
     redial_ms: u64,
     pub(super) trouble: Option<String>,
     pub(super) heard_ms: u64,
     pub(super) leader_node: Option<NodeId>,
-    /// Where clients reach it, as it says itself.
+    /// The client port that the leader reported.
     pub(super) leader_client_port: Option<u16>,
-    /// What was published of how fresh its data is, as the core has it.
+    /// The core's read freshness as last published.
     fresh_at: Option<u64>,
     incoming: Option<Incoming<D>>,
     /// The log tail being sent to a recovering leader.
     pub(super) tail: Option<Tail<D>>,
-    /// The history that this node is about to join.
+    /// The cluster that this node is about to join.
     pub(super) adopting: Option<ClusterId>,
-    /// What the core was told last: received, flushed, applied.
+    /// The positions last reported to the core: received, flushed and applied.
     told: (Lsn, Lsn, Lsn),
     heads: Vec<RunHead>,
 }
@@ -79,7 +79,7 @@ impl<D: Disk> Following<D> {
         self.hang_up(now_ms);
     }
 
-    /// The link, or the attempt to make one, is over.
+    /// Schedules a reconnect after the link or the connection attempt has ended.
     pub(super) fn hang_up(&mut self, now_ms: u64) {
         self.dialling = false;
         self.dial_at_ms = now_ms + self.redial_ms;
@@ -96,7 +96,7 @@ impl<D: Disk> Following<D> {
 }
 
 impl<D: Disk> Peers<D> {
-    /// Follows from what log and store hold.
+    /// Starts following from the current log and store.
     pub(super) fn begin_following(&mut self, leader: LeaderAddress, adopts: bool) {
         let replica = &self.replica;
         let Identity { node: me, cluster } = replica.replication.identity();
@@ -231,7 +231,7 @@ impl<D: Disk> Peers<D> {
             FollowerAction::Close { reason } => {
                 let busy = reason == FollowerCloseReason::Refused(RefuseReason::Busy);
                 let Part::Following(following) = &self.part else { return };
-                // A leader that wants to be left alone for a while has said why before.
+                // For a Busy refusal, keep the earlier error, which gives the cause.
                 let known = following.trouble.clone().filter(|_| busy);
                 self.leave_leader(known.unwrap_or_else(|| super::report::left_because(reason)));
             }
@@ -239,7 +239,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Hands out the messages whose records are visible.
+    /// Delivers the pub/sub messages whose records are applied.
     fn deliver(&self) {
         let applied = self.replica.applier.applied();
         while let Some(posted) = self.replica.outbox.take(applied) {
@@ -345,7 +345,7 @@ impl<D: Disk> Peers<D> {
         self.follow(None, |core, now_ms, out| core.on_link_down(now_ms, out));
     }
 
-    /// Closes the link; it is dialled again after a while.
+    /// Closes the link and schedules a reconnect.
     pub(super) fn leave_leader(&mut self, trouble: String) {
         let now_ms = self.now_ms;
         let Part::Following(following) = &mut self.part else { return };
@@ -358,7 +358,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn update_follower_progress(&mut self) {
         self.advance_tail();
         if self.replica.regions.is_some() {
-            // It may lead next.
+            // Retain log for the other regions, because this node may become the leader.
             self.replica.log.set_needed_after(self.needed_by_regions());
         }
         let log = &self.replica.log;
@@ -392,13 +392,13 @@ impl<D: Disk> Peers<D> {
         });
     }
 
-    /// What is here is known to be committed.
+    /// Starts serving reads, now that the data is known to be committed.
     fn on_ready(&self) {
         self.replica.replication.set_ready(true);
         self.replica.host.wake_waiting();
     }
 
-    /// A probe was answered, or (None) is lost.
+    /// Handles a probe's answer, or its loss if `acknowledged` is `None`.
     fn on_probe(&mut self, id: u64, acknowledged: Option<Lsn>) {
         match acknowledged {
             Some(acknowledged) => self.replica.sessions.probes.on_answered(id, acknowledged),
@@ -416,7 +416,7 @@ impl<D: Disk> Peers<D> {
         }
         following.fresh_at = fresh_at;
         let Some(fresh_at) = fresh_at else { return };
-        // Workers compare it with a clock that people may set, this thread's only goes on.
+        // Convert from this thread's monotonic clock to the wall clock that workers use.
         let age_ms = self.now_ms.saturating_sub(fresh_at) + 1;
         let fresh_at_ms = (self.options.wall_ms)().saturating_sub(age_ms);
         self.replica.replication.set_fresh_at_ms(fresh_at_ms);
@@ -425,7 +425,7 @@ impl<D: Disk> Peers<D> {
 
     fn begin_cut(&mut self, to: trefoil_clock::Position, then: AfterCut) {
         if to.lsn == Lsn::ZERO || then == AfterCut::Rebuild {
-            // Less may be left than it acknowledged: that comes back with the leader.
+            // The log may end up without acknowledged records, until the leader resends them.
             self.mark_log_incomplete();
         }
         let Part::Following(following) = &mut self.part else { return };
@@ -455,7 +455,7 @@ impl<D: Disk> Peers<D> {
     }
 }
 
-/// The heads of runs. False: the bytes make no sense.
+/// Appends the headers of the runs in `bytes` to `heads`. Returns false if they are malformed.
 fn read_heads(bytes: &[u8], heads: &mut Vec<RunHead>) -> bool {
     let mut list = RunList::new(bytes);
     for run in &mut list {
@@ -468,7 +468,7 @@ fn read_heads(bytes: &[u8], heads: &mut Vec<RunHead>) -> bool {
     !list.is_broken()
 }
 
-/// A copy of a message's records, for log and applier.
+/// Copies a message's records for the log and the applier.
 pub(super) fn received(bytes: &[u8]) -> Received {
     let mut list = RunList::new(bytes);
     let mut runs = Vec::new();
@@ -484,7 +484,7 @@ pub(super) fn received(bytes: &[u8]) -> Received {
     Received { runs, bytes: bytes.to_vec() }
 }
 
-/// The same for those that only want the heads.
+/// The headers of the runs in `bytes`, or `None` if they are malformed.
 pub(super) fn heads(bytes: &[u8]) -> Option<Vec<RunHead>> {
     let mut heads = Vec::new();
     read_heads(bytes, &mut heads).then_some(heads)

@@ -15,12 +15,12 @@ use crate::data_dir::{Boot, load_boot, save_boot};
 pub(super) struct LogIntegrity {
     boot: Option<String>,
     is_intact: bool,
-    /// Whether the file, if this process wrote it, says that all is synced.
+    /// The `synced` flag in the marker file, if this process has written it.
     kept: Option<bool>,
 }
 
 impl LogIntegrity {
-    /// As a start finds it. `proven`: the last stop was clean, or there is nothing in the log.
+    /// Determines the log's integrity at startup. `proven` means that the last stop was clean or the log is empty.
     pub(super) fn find<D: Disk>(disk: &D, boot: Option<String>, proven: bool) -> LogIntegrity {
         let is_intact = load_boot(disk).map_or_else(
             |error| {
@@ -48,7 +48,7 @@ fn was_intact(kept: Option<Boot>, boot: Option<&str>, proven: bool) -> bool {
     }
 }
 
-/// Without the file a restart takes the log for worse than it is, but after a clean stop.
+/// Saves the marker. A failure is only logged: without the file, a restart distrusts the log unless the stop was clean.
 fn keep<D: Disk>(disk: &D, boot: &Boot) {
     if let Err(error) = save_boot(disk, boot) {
         tracing::error!("cannot save the integrity marker of the write-ahead log: {error}");
@@ -75,7 +75,7 @@ impl<D: Disk> Peers<D> {
             Part::Idle | Part::Recovering(_) => false,
         };
         self.intact.is_intact |= again;
-        // Followers that acknowledge what they have received do so before they sync it.
+        // At level `received`, followers acknowledge records before syncing them.
         let received = self.policy().level == AckLevel::Received;
         let synced = self.replica.log.fsync() == Fsync::Always && !received;
         if !self.intact.is_intact || self.intact.kept == Some(synced) {

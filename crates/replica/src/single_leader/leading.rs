@@ -20,14 +20,14 @@ use crate::outbox::Kind;
 use crate::replica::Replica;
 use crate::replication::PeerCommand;
 
-/// Where others agree on who is electable, `sync` waits so long for a member that is gone, milliseconds:
-/// less than clients wait that give up after a second.
+/// In a managed cluster, how many milliseconds `sync` waits for an absent member. Chosen to beat a client timeout of
+/// one second.
 const ABSENT_AFTER_MS: u64 = 700;
 
-/// So long a new leader keeps the log for followers of the one before it, milliseconds.
+/// How many milliseconds a new leader retains log for its predecessor's followers.
 const KEEPS_LOG_MS: u64 = 60_000;
 
-/// Bytes that wait for a slow link, from which on it gets no more published messages.
+/// A link with this many unsent bytes gets no more pub/sub messages.
 const PUBLISHED_UNSENT_MAX: usize = 32 << 20;
 
 /// The leader state machine and the resources that it uses.
@@ -35,9 +35,9 @@ pub(super) struct Leading<D: Disk> {
     pub(super) core: Leader,
     readers: BTreeMap<LinkId, TailReader<D>>,
     pub(super) snapshot: Option<HeldSnapshot<D>>,
-    /// A snapshot is wanted that starts here or later.
+    /// The earliest acceptable start of the snapshot that the core is waiting for.
     pub(super) wanted: Option<Lsn>,
-    /// Up to here replies were let go.
+    /// The release position last published.
     released: Lsn,
     /// Probes that wait for the lease: the newest of each link.
     unanswered: BTreeMap<LinkId, u64>,
@@ -50,7 +50,7 @@ impl<D: Disk> Leading<D> {
     }
 }
 
-/// A leader's settings.
+/// Builds the leader's options from the configuration.
 pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOptions {
     let settings = &replica.settings.replication;
     LeaderOptions {
@@ -62,8 +62,8 @@ pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOpt
     }
 }
 
-/// The rule after which a restarted leader hears more of its members: for as long as needed, if not for
-/// nothing.
+/// The rule under which a restarted leader needs more reports from its members. Any other rule beats `async`, which
+/// waits for reports only until a timeout.
 fn careful(one: Acks, other: Acks, members: usize) -> Acks {
     match (one, other) {
         (Acks::Async, rule) | (rule, Acks::Async) => rule,
@@ -72,8 +72,8 @@ fn careful(one: Acks, other: Acks, members: usize) -> Acks {
 }
 
 impl<D: Disk> Peers<D> {
-    /// Leads in the last epoch of the table. `committed`: up to there it is known to be; `barrier`: the
-    /// first record of a new epoch, without which nothing counts.
+    /// Starts leading in the last epoch of the table. `committed` is the known commit position. `barrier` is the first
+    /// record of a new epoch, and nothing commits before it does.
     pub(super) fn begin_leading(
         &mut self,
         epochs: EpochTable,
@@ -95,7 +95,7 @@ impl<D: Disk> Peers<D> {
         let mut core = Leader::new(options, start, policy, self.local_rule(), self.now_ms);
         if let Some(barrier) = barrier {
             core.begin_epoch(barrier);
-            // Who followed the leader before this one has not come yet.
+            // The previous leader's followers have not connected yet.
             self.keeps_log = (self.now_ms + KEEPS_LOG_MS, self.log_state().floor);
         }
         self.replica.log.set_epochs(epochs.clone());
@@ -118,8 +118,8 @@ impl<D: Disk> Peers<D> {
         self.update_leader_progress();
     }
 
-    /// The policy that a leader begins with: by the rule that elections go by now, if the policy's own one
-    /// would have them hear more members. That one comes into force once it is agreed upon (rule 10).
+    /// A new leader's initial policy. If the configured rule would make elections need more reports, the leader keeps
+    /// the rule that elections use now, until the control plane commits the new one (safety rule 10).
     fn first_policy(&mut self) -> AckPolicy {
         let policy = self.policy();
         let SavedMembers { acks, nodes } = &self.members;
@@ -130,7 +130,7 @@ impl<D: Disk> Peers<D> {
         AckPolicy { acks: *acks, ..policy }
     }
 
-    /// Whoever learned sooner than this node that it leads has connected already.
+    /// Takes over the links of followers that connected before this node learned that it leads.
     fn meet_followers(&mut self) {
         let greeted = |(&link, inbound): (&LinkId, &Inbound)| {
             let waits = inbound.greeting.is_none() && !inbound.dialled;
@@ -196,12 +196,13 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Says what was acknowledged by now. Without its lease a leader doesn't know what others acknowledge.
+    /// Answers a probe with the acknowledged position, or defers it if the lease is not held, because another leader
+    /// may be acknowledging writes.
     fn answer_probe(&mut self, link: LinkId, id: u64, commit: Lsn) {
-        // Without a gate it may not even be written yet.
+        // If replies are not gated, an acknowledged record may not even be written yet.
         let last = self.replica.keyspace.sequencer().last_lsn();
         let commit = if self.replica.is_gated() { commit } else { commit.max(last) };
-        // After all else: what counts is that nobody else led until then.
+        // Check the lease last, to prove that no other node led when the position was read.
         if self.replica.control_plane.lease.holds() {
             self.put_as_leader(link, &Message::ProbeAnswer { id, commit });
         } else if let Part::Leading(leading) = &mut self.part {
@@ -209,7 +210,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Answers what had to wait for the lease. An answer counts for earlier probes of its link, too.
+    /// Answers the probes that waited for the lease. An answer also covers the link's earlier probes.
     fn answer_late_probes(&mut self) {
         let Part::Leading(leading) = &mut self.part else { return };
         let commit = leading.core.commit();
@@ -226,7 +227,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Reads records from the log's files and puts them on the link.
+    /// Reads records from the log files and sends them on the link.
     fn stream(
         &mut self,
         link: LinkId,
@@ -268,7 +269,7 @@ impl<D: Disk> Peers<D> {
             return;
         }
         if runs.is_empty() {
-            // Nothing is there that the core knew to be there: it asks again when the log moves.
+            // The expected records are not readable yet. The core retries when the log advances.
             core.on_streamed(now_ms, link, last, 0, more);
             return;
         }
@@ -279,7 +280,7 @@ impl<D: Disk> Peers<D> {
         core.on_streamed(now_ms, link, last, runs.len() as u64, more);
     }
 
-    /// Sends what clients published to all followers that take it.
+    /// Sends queued pub/sub messages to the followers on `links`.
     pub(super) fn send_publications(&mut self, links: &[LinkId]) {
         let Part::Leading(leading) = &self.part else { return };
         self.replica.outbox.set_wanted(!links.is_empty());
@@ -302,13 +303,13 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Whether followers are to sync what comes at once.
+    /// Whether followers must sync each Append immediately.
     fn wants_flush(&self) -> bool {
         let policy = self.replica.settings.policy();
         policy.acks != Acks::Async && policy.level != AckLevel::Received
     }
 
-    /// The time by which keys expire: never behind the last record's.
+    /// The clock that decides expiry. Never earlier than the last record's timestamp.
     pub(super) fn clock(&self) -> Hlc {
         let last = self.replica.keyspace.sequencer().last().hlc;
         last.max(Hlc::from_millis((self.options.wall_ms)()))
@@ -337,7 +338,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Elections of a managed node go by what is agreed upon, so that has to come first.
+    /// Waives acknowledgements. A managed node must first commit `async` in the control plane, which elections rely on.
     fn waive(&mut self, more: &mut Vec<LeaderAction>) {
         let is_async = |saved: &SavedMembers| saved.acks == Acks::Async;
         let is_agreed = self.agreed.asked.all().chain([&self.members]).all(is_async);
@@ -350,7 +351,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// The rule that elections are to go by: while the own log is enough, they can't rely on more.
+    /// The rule that elections must use. It is `async` while a managed leader is degraded or about to be.
     fn rule(&self) -> Acks {
         match &self.part {
             Part::Leading(leading) if self.is_managed() && leading.core.is_degrading() => {
@@ -360,11 +361,11 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// The rule of acknowledgements is kept with the members: a restart needs it. While one gives way to
-    /// the next, what either acknowledged has to be found.
+    /// Persists the acknowledgement rule with the members, for use after a restart. During a change, it must let an
+    /// election find the writes acknowledged under either rule.
     fn keep_acks(&mut self) {
         let Part::Leading(leading) = &self.part else { return };
-        // A rule that is configured and not taken over yet is not that by which records are committed.
+        // A configured rule does not govern commits until the core has adopted it.
         let is_taken_over = leading.core.policy().acks == self.acks();
         let acks = match is_taken_over && leading.core.is_policy_in_force() {
             true => self.rule(),
@@ -377,7 +378,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn election_acks(&self) -> Acks {
         let (before, after) = (self.members.acks, self.rule());
         if self.is_managed() {
-            // An election knows how many it has heard: where nobody was waited for, all are needed.
+            // An election counts reports, and under `async` it needs them from all members.
             before.more_careful(after, self.next_members().len())
         } else {
             careful(before, after, self.members.nodes.len())
@@ -468,7 +469,7 @@ impl<D: Disk> Peers<D> {
 
     pub(super) fn on_follower_link(&mut self, link: LinkId, peer: NodeId) {
         if self.is_unknown_node(peer) {
-            // It would be waited for, and could never be agreed upon.
+            // The leader would wait for this node, which the control plane would never accept as electable.
             let text =
                 "only cluster members can replicate from this leader: start the node with --join";
             return self.refuse(link, RefuseReason::Busy, text);
@@ -504,8 +505,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Whether the log still lacks records that were acknowledged while nobody waited for followers.
-    /// The old rule commits those, so that they can be read under the new one.
+    /// Whether the log has yet to write records that were acknowledged asynchronously. The old rule must commit those,
+    /// so that they stay readable under the new one.
     pub(super) fn is_behind_old_rule(&mut self) -> bool {
         if !matches!(self.part, Part::Leading(_)) || self.acks() == Acks::Async {
             self.waits_from = None;
@@ -515,7 +516,7 @@ impl<D: Disk> Peers<D> {
             if self.replica.replication.gates() {
                 return false;
             }
-            // From here on replies wait, by the old rule until the new one is in force.
+            // Replies wait from now on, under the old rule until the new one is in force.
             self.publish_watermarks();
             self.waits_from = Some(self.replica.keyspace.sequencer().last_lsn());
         }
@@ -525,10 +526,10 @@ impl<D: Disk> Peers<D> {
 
     pub(super) fn reconfigure(&mut self) {
         let configuration = self.replica.replication.configuration();
-        // What was acknowledged under the old rule is committed by it.
+        // Commit the writes that were acknowledged under the old rule.
         self.update_leader_progress();
         let (policy, local) = (self.policy(), self.local_rule());
-        // Before the first record is acknowledged by the new rule.
+        // Persist the rule before it acknowledges any record.
         self.save_acks(self.election_acks());
         let options = leader_options(&self.replica, self.replica.replication.identity());
         self.lead(|core, now_ms, out| {
@@ -562,7 +563,7 @@ impl<D: Disk> Peers<D> {
 
     fn say_closed(&self, link: LinkId, reason: CloseReason) {
         if reason == CloseReason::Flapping {
-            // Why it went was said each time.
+            // Each earlier disconnect was already logged.
             return;
         }
         let who = self.inbound.get(&link).and_then(|inbound| inbound.peer);

@@ -7,7 +7,7 @@ use trefoil_wire::peer::{
     ClusterSecret, Fence, FrameReader, Greeting, Hello, Message, encode, encode_head,
 };
 
-/// Bytes that came and were not looked at, from which on a link is not read from.
+/// A link is not read while this many received bytes are unprocessed.
 const UNREAD_MAX: usize = 16 << 20;
 
 /// The receive buffer and handshake state of a link.
@@ -17,13 +17,13 @@ pub(super) struct Inbound {
     pub(super) greeting: Option<Greeting>,
     /// The peer's id, after the handshake.
     pub(super) peer: Option<NodeId>,
-    /// Since when it exists.
+    /// When the link was opened.
     pub(super) since_ms: u64,
-    /// When something last came.
+    /// When data last arrived.
     pub(super) heard_ms: u64,
     /// The buffer holds only part of one message, so reading must continue past the size limit.
     pub(super) incomplete: bool,
-    /// We dialled: our leader is at the other end.
+    /// This node opened the link, so the other end is its leader.
     pub(super) dialled: bool,
     /// The source address of an accepted connection.
     pub(super) ip: Option<IpAddr>,
@@ -72,17 +72,17 @@ impl Inbound {
 #[derive(Default)]
 pub struct Outbound {
     bytes: Vec<u8>,
-    /// How many of them are sent.
+    /// How many of the bytes have been sent.
     sent: usize,
-    /// Nothing comes behind these bytes.
+    /// The link closes once these bytes are sent.
     closing: bool,
 }
 
-/// A buffer that grew beyond this is given back once it is empty.
+/// An emptied buffer is shrunk to this capacity.
 const KEPT_MAX: usize = 8 << 20;
 
 impl Outbound {
-    /// What is to be sent next.
+    /// The bytes waiting to be sent.
     #[must_use]
     pub fn unsent(&self) -> &[u8] {
         &self.bytes[self.sent..]
@@ -122,7 +122,7 @@ impl Outbound {
         }
     }
 
-    /// Puts a message whose payload lies elsewhere, with one copy.
+    /// Queues a message with a large payload, copying that only once.
     pub(super) fn put_large(&mut self, fence: &Fence, message: &Message<'_>) {
         if !self.closing {
             let payload = encode_head(fence, message, &mut self.bytes);

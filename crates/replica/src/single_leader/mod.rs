@@ -46,39 +46,39 @@ use recovering::RecoveryDriver;
 use subscribers::Subscribers;
 use transition::Transition;
 
-/// How long a greeting may take.
+/// The handshake timeout.
 const GREETING_MS_MAX: u64 = 5_000;
-/// While a change is under way it is looked at this often, milliseconds.
+/// The polling interval during a transition, in milliseconds.
 const CHANGE_POLL_MS: u64 = 1;
-/// Links that may be accepted at the same time.
+/// The maximum number of open links.
 const LINKS_MAX: usize = 256;
-/// Links among them of nobody knows whom: their descriptors are needed for better things.
+/// The maximum number of links still in their handshake, so that unidentified peers can't use up file descriptors.
 const GREETINGS_MAX: usize = 32;
 
 /// The environment and startup facts that the server or simulator provides.
 pub struct PeersOptions {
-    /// Proves that both sides know the cluster's secret; None: there is no secret.
+    /// The cluster secret that both sides prove they know, if one is set.
     pub secret: Option<ClusterSecret>,
-    /// Random numbers for greetings and names.
+    /// Random bytes for handshake nonces and snapshot ids.
     pub random: Box<dyn FnMut() -> [u8; 32] + Send>,
-    /// The wall clock, Unix milliseconds: stamps and deadlines of keys, nothing else.
+    /// The wall clock in Unix milliseconds, for timestamps and key deadlines. Replication timeouts don't use it.
     pub wall_ms: Box<dyn Fn() -> u64 + Send>,
-    /// Where clients reach this node.
+    /// This node's client port.
     pub client_port: u16,
-    /// The last stop was clean, so the last epoch goes on.
+    /// The last stop was clean, so the last epoch continues.
     pub clean: bool,
     /// The last shutdown was clean, in any role, so the log is complete.
     pub stopped_cleanly: bool,
-    /// The name of this boot of the machine; None: it is not known.
+    /// The machine's boot id, if known.
     pub boot: Option<String>,
-    /// The data is whole once this record is applied: a snapshot of another node was loaded.
+    /// The end of a snapshot loaded from another node. The data is consistent once this record is applied.
     pub ready_after: Lsn,
 }
 
-/// A connection that the shell is to make.
+/// A connection for the caller to open.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Dial {
-    /// Where to.
+    /// The address to connect to.
     pub leader: LeaderAddress,
 }
 
@@ -97,26 +97,26 @@ pub struct Peers<D: Disk> {
     role: SavedRole,
     members: SavedMembers,
     lag_watch: LagMonitor,
-    /// No snapshot may be taken: the data is being exchanged, or is not whole yet.
+    /// Snapshots are suspended, because the data is being replaced or is not yet consistent.
     snapshots_held: bool,
-    /// Members that could not be written down.
+    /// An electable set that could not be saved and must be retried.
     unsaved_members: Option<Vec<NodeId>>,
-    /// Until then the log is kept for followers of a former leader, from this record on.
+    /// Until when, and from which record, the log is retained for a former leader's followers.
     keeps_log: (u64, Lsn),
-    /// When the metrics' and commands' view is renewed at the latest.
+    /// When the status for metrics and commands must next be refreshed.
     report_at_ms: u64,
-    /// Changes that those who wait were woken for.
+    /// The change counter when waiters were last woken.
     changes: u64,
-    /// Followers are to be waited for once the log has this record: up to here nobody waited.
+    /// The last record acknowledged asynchronously. The new rule takes effect once the log has it.
     waits_from: Option<Lsn>,
     agreed: ControlState,
     intact: LogIntegrity,
     subscribers: Subscribers<D>,
 }
 
-/// What this node does with others now.
+/// The state machine of the node's current role.
 enum Part<D: Disk> {
-    /// Nothing: a change is under way, or it was deposed.
+    /// None: the node is in a transition, deposed or waiting for a directive.
     Idle,
     Leading(Box<Leading<D>>),
     Recovering(RecoveryDriver),
@@ -124,10 +124,7 @@ enum Part<D: Disk> {
 }
 
 impl<D: Disk> Peers<D> {
-    /// Begins with the role that was kept.
-    ///
-    /// # Errors
-    /// Never now; the first step may fail.
+    /// Starts in the saved role.
     pub fn new(
         replica: Arc<Replica>,
         disk: D,
@@ -162,7 +159,7 @@ impl<D: Disk> Peers<D> {
             intact,
             subscribers: Subscribers::default(),
         };
-        // Nobody has seen anything of the data yet.
+        // No client has seen any of the data yet.
         peers.replica.replication.set_ready(false);
         if peers.replica.log.appended() < peers.options.ready_after {
             peers.hold_snapshots();
@@ -203,7 +200,7 @@ impl<D: Disk> Peers<D> {
         self.wake_waiting();
     }
 
-    /// Commands that wait for what changed look at it again.
+    /// Wakes the commands that wait for a change, if there was one.
     fn wake_waiting(&mut self) {
         let changes = self.replica.replication.changes();
         let changed = std::mem::replace(&mut self.changes, changes) != changes;
@@ -212,7 +209,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// When [`Peers::step`] is to be called at the latest.
+    /// The latest time at which to call [`Peers::step`] again.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         let core = match &self.part {
@@ -231,7 +228,7 @@ impl<D: Disk> Peers<D> {
             .min()
     }
 
-    /// The connection that is to be made now, if one is. Asked for once; the shell answers with
+    /// The connection to open now, if any. Each is returned once, and the caller reports back with
     /// [`Peers::on_dialled`] or [`Peers::on_dial_failed`].
     pub fn dial(&mut self) -> Option<Dial> {
         if self.change.is_some() || self.is_fenced() {
@@ -242,7 +239,7 @@ impl<D: Disk> Peers<D> {
         following.dial(now_ms)
     }
 
-    /// The connection is there.
+    /// Registers an established connection to the leader. Returns `None` if it is no longer wanted.
     pub fn on_dialled(&mut self, leader: &LeaderAddress) -> Option<LinkId> {
         let (own, secret) = (self.hello(), self.options.secret.clone());
         let Part::Following(following) = &mut self.part else { return None };
@@ -280,7 +277,7 @@ impl<D: Disk> Peers<D> {
         Some(link)
     }
 
-    /// The connection is gone.
+    /// Reports that a connection has closed.
     pub fn on_closed(&mut self, link: LinkId) {
         self.outbound.remove(&link);
         self.on_region_gone(link);
@@ -321,13 +318,13 @@ impl<D: Disk> Peers<D> {
         self.outbound.keys().copied()
     }
 
-    /// Whether progress of the log and of the applier matters to anybody.
+    /// Whether the peer thread needs to be woken when the log or the applier advances.
     #[must_use]
     pub fn is_interested(&self) -> bool {
         self.change.is_some() || !self.inbound.is_empty()
     }
 
-    /// Whether log or applier are too far behind to take more of a leader's records.
+    /// Whether the log or the applier lags too much to accept more records from the leader.
     fn is_full(&self) -> bool {
         self.replica.log.is_behind() || self.replica.applier.is_full()
     }
@@ -344,7 +341,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// The fence of a node that has no core to ask.
+    /// The fence for messages sent outside a role's state machine.
     fn own_fence(&self) -> Fence {
         let Identity { node, cluster } = self.replica.replication.identity();
         Fence { cluster, shard: SHARD, epoch: self.replica.replication.epoch(), sender: node }
@@ -416,7 +413,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Forgets a link; what was to be sent over it still is.
+    /// Drops a link, but still sends its buffered output.
     fn drop_link(&mut self, link: LinkId) {
         let rest = self.outbound.remove(&link);
         self.on_closed(link);
@@ -426,7 +423,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Goes on with a greeting. Whether the link lives.
+    /// Advances a link's handshake. Returns false if the link must be dropped.
     fn greet(&mut self, link: LinkId, inbound: &mut Inbound) -> bool {
         let Some(greeting) = &mut inbound.greeting else { return true };
         let Some(out) = self.outbound.get_mut(&link) else { return false };
@@ -488,7 +485,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Tells a node that wants to follow us that we do not lead.
+    /// Refuses a would-be follower because this node is not the leader.
     fn turn_away(&mut self, link: LinkId) {
         let text = match &self.role {
             SavedRole::Follower { leader, .. } => {
@@ -520,7 +517,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn on_timeouts(&mut self) {
-        // Nobody but a leader listens to who has connected, or gives it up.
+        // Only a leader's state machine times out accepted links, so other roles do it here.
         let leads = matches!(self.part, Part::Leading(_) | Part::Recovering(_));
         let late = |(id, link): &(&LinkId, &Inbound)| {
             let since_ms = match link.greeting {
@@ -546,7 +543,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Does something while no command runs and no record is applied. False: not yet.
+    /// Runs `act` with exclusive access, while no command runs and no record is applied. Returns false if it must be
+    /// retried.
     fn alone(&mut self, act: impl FnOnce(&Replica)) -> bool {
         let gate = &self.replica.exclusive;
         let alone = self.pass.try_exclusive(gate);
@@ -559,13 +557,14 @@ impl<D: Disk> Peers<D> {
         alone
     }
 
-    /// No snapshot is taken from now on. Whether none is being taken any more.
+    /// Suspends snapshots. Returns whether none is running any more.
     fn hold_snapshots(&mut self) -> bool {
         self.snapshots_held = true;
         self.replica.snapshots.hold()
     }
 
-    /// Snapshots may be taken of data that is whole: of an installed one all records have come.
+    /// Resumes snapshots once the data is consistent, which is when replay has reached the end of any installed
+    /// snapshot.
     fn allow_snapshots(&mut self) {
         let whole = self.replica.keyspace.sequencer().last_lsn() >= self.options.ready_after;
         if self.snapshots_held && whole {
@@ -574,9 +573,9 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Says whether sessions have to look at the role before each command.
+    /// Publishes the role, and updates the lease requirement and write admission to match.
     fn publish_role(replica: &Replica, role: Role) {
-        // It is renewed once the node is known to lead; nothing is served before.
+        // The lease is renewed once the node is known to lead. Nothing is served before that.
         match role {
             Role::Leading if replica.control_plane.is_managed() => {
                 replica.control_plane.lease.require();
@@ -585,7 +584,7 @@ impl<D: Disk> Peers<D> {
         }
         replica.replication.set_role(role);
         replica.restrain();
-        // It holds the lease.
+        // The control thread maintains the lease.
         replica.host.wake_control();
     }
 
@@ -598,7 +597,7 @@ impl<D: Disk> Peers<D> {
         self.role = role;
     }
 
-    /// What KEYSPACE ALTER said holds after a restart, too.
+    /// Persists the acknowledgement policy, so that a KEYSPACE ALTER survives a restart.
     fn keep_policy(&self) {
         if let Err(error) =
             store_policies(self.replica.manifest.get(), &self.replica.settings, &ACK_POLICIES)

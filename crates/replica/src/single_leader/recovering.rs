@@ -25,7 +25,7 @@ impl RecoveryDriver {
         self.core.deadline()
     }
 
-    /// Where the log will end when all that was pulled is written.
+    /// Where the log will end once all pulled records are written.
     pub(super) fn end(&self) -> Lsn {
         self.core.end().lsn
     }

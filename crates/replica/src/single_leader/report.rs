@@ -13,7 +13,7 @@ use trefoil_wire::peer::{Fence, Message, RefuseReason};
 use super::{Part, Peers};
 use crate::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
 
-/// How often rows are renewed though nothing came.
+/// How often the status is refreshed when there are no events.
 const REPORT_MS: u64 = 100;
 
 impl<D: Disk> Peers<D> {
@@ -77,7 +77,7 @@ impl<D: Disk> Peers<D> {
     pub(super) fn knows_all_of(&self, link: LinkId, fence: &Fence, message: &Message<'_>) -> bool {
         let Message::Follow(follow) = message else { return false };
         let replication = &self.replica.replication;
-        // What a snapshot brought that came over this link is no log of its own.
+        // A Follow request after a full sync on the same link does not count as a partial sync.
         self.row_state(link) == Some(RowState::Connecting)
             && fence.cluster == replication.identity().cluster
             && follow.end.lsn > Lsn::ZERO
@@ -100,7 +100,7 @@ impl<D: Disk> Peers<D> {
     fn report_leader(&self) {
         let Part::Following(following) = &self.part else { return };
         if !following.core.is_ready() {
-            // It says so when it is; what makes it doubt again has no event of its own.
+            // The core has an action for becoming ready, but none for ceasing to be.
             self.replica.hide();
         }
         let state = match following.core.state() {
@@ -134,7 +134,7 @@ impl<D: Disk> Peers<D> {
             trouble: following.trouble.clone(),
         }));
         if is_news {
-            // Commands wait for somebody who leads.
+            // Commands may be waiting for a leader.
             self.replica.host.wake_waiting();
         }
     }

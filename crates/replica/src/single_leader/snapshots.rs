@@ -20,7 +20,7 @@ pub(super) struct HeldSnapshot<D: Disk> {
 }
 
 impl<D: Disk> Peers<D> {
-    /// The core wants a snapshot that starts at `start_min` or later.
+    /// Finds or requests a snapshot that starts at `start_min` or later.
     pub(super) fn want_snapshot(&mut self, start_min: Lsn, more: &mut Vec<LeaderAction>) {
         match self.find_snapshot(start_min) {
             Ok(Some((held, ready))) => {
@@ -40,7 +40,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// A snapshot was taken, or could not be.
+    /// Handles a snapshot that has completed or failed.
     pub(super) fn on_snapshot_ended(&mut self) {
         let Part::Leading(leading) = &mut self.part else { return };
         let Some(start_min) = leading.wanted.take() else { return };

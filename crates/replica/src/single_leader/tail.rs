@@ -7,12 +7,12 @@ use trefoil_wire::peer::{Append, Message};
 use super::{Part, Peers};
 use crate::data_dir::stream;
 
-/// Bytes of one message.
+/// The byte limit of one message.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// No more is put on the link while so much of it waits.
+/// Sending pauses while the link has more unsent bytes than this.
 const UNSENT_MAX: usize = 4 << 20;
 
-/// A tail on its way.
+/// A log tail being sent.
 pub(super) struct Tail<D: Disk> {
     reader: TailReader<D>,
     up_to: Lsn,
@@ -51,7 +51,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Whether all is sent.
+    /// Sends as much as fits. Returns whether the whole tail is sent.
     fn send_slices(&mut self, tail: &mut Tail<D>) -> Result<bool, TailError> {
         let Some(written) = self.replica.log.written_end() else { return Ok(true) };
         let epochs = self.replica.replication.epochs();

@@ -19,28 +19,28 @@ use crate::wal::{Outcome, Task, Ticket};
 pub(super) enum Transition {
     /// Stop writes, drain the log queue, then follow `leader`.
     Follow { leader: LeaderAddress, adopts: bool, stage: Stage },
-    /// To lead: everything received is applied, then an epoch begins.
+    /// Apply all received records, then start an epoch as the leader.
     Lead { epoch: NextEpoch, stage: Stage },
     /// Step down.
     Depose,
     /// Truncate a diverged log tail.
     Cut { to: Lsn, rebuild: bool, stage: Stage },
-    /// To load a snapshot that was received.
+    /// Install a received snapshot.
     Install { adopting: Option<ClusterId>, stage: Stage },
     /// Join another cluster with an empty log.
     Adopt { cluster: ClusterId, stage: Stage },
 }
 
-/// In which epoch a node is to lead.
+/// How a new leader's epoch is chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NextEpoch {
-    /// The first one that nobody is known to have used, and not below this one.
+    /// The first epoch not known to be used, and at least this one.
     From(Epoch),
-    /// This one, which the cluster has granted.
+    /// This epoch, which the control plane has granted.
     Granted(Epoch),
 }
 
-/// How far a change has come.
+/// The progress of a transition.
 pub(super) enum Stage {
     /// Commands, or the applier, may be running.
     Begun,
@@ -73,13 +73,13 @@ impl Transition {
 }
 
 impl<D: Disk> Peers<D> {
-    /// At the start: nothing is served yet, the data is loaded.
+    /// Starts as a follower. The data is loaded, and nothing is served yet.
     pub(super) fn begin_as_follower(&mut self, leader: LeaderAddress, adopts: bool) {
         Peers::<D>::publish_role(&self.replica, Role::Following);
         self.begin_following(leader, adopts);
     }
 
-    /// At the start: goes on in the last epoch.
+    /// Starts as the leader, continuing the last epoch.
     pub(super) fn resume_leading(&mut self, committed: Lsn) {
         if let Some(regions) = &self.replica.regions {
             regions.begin_epoch(&self.replica, (self.options.wall_ms)());
@@ -90,7 +90,7 @@ impl<D: Disk> Peers<D> {
 
     /// REPLICAOF host port.
     pub(super) fn order_follow(&mut self, leader: LeaderAddress) {
-        // Said again of a leader that can't be followed, it also means: give the own history up.
+        // Repeating the command for a leader that can't be followed also allows discarding the local history.
         if let Part::Following(following) = &self.part
             && following.leader == leader
             && following.trouble.is_none()
@@ -121,7 +121,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Leads, in an epoch of this number or above.
+    /// Starts becoming the leader, in epoch `above` or a higher one.
     pub(super) fn begin_lead(&mut self, above: Epoch) {
         self.change = Some(Transition::lead(NextEpoch::From(above)));
     }
@@ -147,7 +147,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// A step of a change: done with it, or what is left.
+    /// Runs one step of a transition. Returns the remaining transition as `Err` if it has to wait.
     fn go_on(&mut self, change: Transition) -> Result<(), Transition> {
         match change {
             Transition::Follow { leader, adopts, stage } => {
@@ -178,7 +178,7 @@ impl<D: Disk> Peers<D> {
         adopts: bool,
         stage: Stage,
     ) -> Result<(), Transition> {
-        // What was received or pulled may be neither in the log yet nor applied.
+        // Received or pulled records may not be logged or applied yet.
         let taken_in = match &self.part {
             Part::Following(following) => Some(following.core.end().lsn),
             Part::Recovering(gathering) => Some(gathering.end()),
@@ -199,7 +199,7 @@ impl<D: Disk> Peers<D> {
             return Err(Transition::Follow { leader, adopts, stage: Stage::Quiet });
         }
         if taken_in.is_none() {
-            // What was written here was applied as it was written.
+            // A leader's own records were applied as they were written.
             self.replica.applier.pause();
             self.replica.applier.clear(last);
         }
@@ -211,7 +211,7 @@ impl<D: Disk> Peers<D> {
         Ok(())
     }
 
-    /// What is applied from here on need not be committed: nobody sees it before it is. False: not yet.
+    /// Suspends reads, because records applied from now on may be uncommitted. Returns false if it must be retried.
     fn hide(&mut self) -> bool {
         !self.replica.replication.is_ready() || self.alone(Replica::hide)
     }
@@ -225,13 +225,13 @@ impl<D: Disk> Peers<D> {
                 if waits && !self.hide() {
                     return again(Stage::Begun);
                 }
-                // What was received, pulled or written may not be in the log yet.
+                // Received, pulled or locally written records may not be in the log yet.
                 let end = match &self.part {
                     Part::Following(following) => following.core.end().lsn,
                     Part::Recovering(gathering) => gathering.end(),
                     _ => self.replica.keyspace.sequencer().last_lsn(),
                 };
-                // A new leader's history is all that it has received; its barrier commits it.
+                // A new leader's history includes everything that it has received. Its barrier commits that.
                 self.replica.applier.resume();
                 self.replica.applier.set_commit(end);
                 let Replica { log, applier, .. } = &*self.replica;
@@ -286,8 +286,8 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// The newest epoch that this node knows to have been used, by what is left of other histories too:
-    /// one epoch of one leader is one history.
+    /// The newest epoch known to have been used, even in a discarded history. Reusing one would give two histories the
+    /// same epoch and leader.
     fn newest_epoch(&self) -> std::io::Result<Epoch> {
         let archived = list_diverged(&self.disk)?.into_iter().map(|archive| archive.epoch).max();
         let used = used_epoch(&self.disk)?.max(archived.unwrap_or_default());
@@ -297,16 +297,16 @@ impl<D: Disk> Peers<D> {
         Ok(used.max(self.replica.replication.epoch()).max(of_region))
     }
 
-    /// The epoch is noted: takes the lead, and writes the barrier, before any command runs.
+    /// With the epoch logged, takes the leader role and writes the barrier before any command runs.
     fn finish_leading(&mut self, next: NextEpoch) -> Result<(), Transition> {
         let wall_ms = (self.options.wall_ms)();
         let (gated, mut barrier) = (self.replies_wait(), Lsn::ZERO);
         let led = self.alone(|replica| {
-            // Nothing that is committed by followers only may be seen before it is.
+            // Hold back replies until followers have acknowledged the inherited records.
             replica.replication.set_remote(gated.then_some(Lsn::ZERO));
             let stamp = replica.keyspace.sequencer().next(wall_ms);
             barrier = stamp.lsn;
-            // A record without effects: its length, and no time since the run's base.
+            // A record without effects: its length, and a zero time offset from the run's base.
             let bytes = vec![1, 0];
             let run = Run { base: stamp, count: 1, start: 0, len: bytes.len() };
             replica.log.push(LogBatch { runs: vec![run], bytes });
@@ -400,7 +400,7 @@ impl<D: Disk> Peers<D> {
                 if !self.stand_still() {
                     return again(Stage::Begun);
                 }
-                // What waits is forgotten once the data is another; if it stays, so do they.
+                // The apply queue is cleared only once the data is replaced. If the install fails, it is still needed.
                 let own = self.replica.replication.identity();
                 let cluster = adopting.unwrap_or(own.cluster);
                 let identity = Identity { cluster, ..own };
@@ -471,9 +471,9 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Nothing is served while the data is exchanged. Whether that is so.
+    /// Stops serving so that the data can be replaced. Returns false if it must be retried.
     fn stand_still(&mut self) -> bool {
-        // A snapshot that is being taken is of data that will be gone.
+        // A running snapshot is of data that is about to be discarded.
         self.hold_snapshots()
             && self.alone(|replica| {
                 replica.hide();
@@ -486,7 +486,7 @@ impl<D: Disk> Peers<D> {
             })
     }
 
-    /// The data is another: tells everybody what it is.
+    /// Publishes the new identity, epochs and positions after the data was reloaded.
     fn after_reload(&mut self, report: &Report) -> Installed {
         let replica = &self.replica;
         replica.snapshots.on_start((self.options.wall_ms)(), report.snapshot_lsn);
@@ -505,7 +505,7 @@ impl<D: Disk> Peers<D> {
         Installed { end: end_position, epochs: report.epochs.clone(), applied: end }
     }
 
-    /// The members of a leader that leads no more are not those of the next.
+    /// Clears the saved electable set, which belonged to this node's past leadership.
     fn forget_members(&mut self) {
         if self.members.nodes.is_empty() {
             return;
@@ -527,7 +527,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Data and log may not agree any more: a restart sorts that out.
+    /// Stops the process, because the data and the log may disagree. Recovery at the next start repairs that.
     fn stop_node(&mut self, error: &str) -> Result<(), Transition> {
         tracing::error!("stopping; restart the node to recover from disk: {error}");
         self.replica.host.stop_process();

@@ -31,7 +31,7 @@ use crate::data_dir::SHARD;
 use crate::replica::Replica;
 use crate::wal::LogHealth;
 
-/// Bits of a place that the range in a piece's head does without, to make room for the stripe.
+/// Low bits of a position within a stripe that are dropped from a piece's range, to make room for the stripe number.
 const PLACE_DROPPED_BITS: u32 = 10;
 
 /// The result of a step.
@@ -52,13 +52,13 @@ pub enum Step {
 pub struct Finished {
     /// The file's name.
     pub name: String,
-    /// Keys in it.
+    /// The number of keys.
     pub keys: u64,
-    /// Bytes of it.
+    /// The file's size.
     pub bytes: u64,
     /// Older snapshots that it replaced.
     pub removed: usize,
-    /// Where it began: the log before it is not needed any more.
+    /// Its start. The log before this record is no longer needed.
     pub start_lsn: Lsn,
 }
 
@@ -66,14 +66,14 @@ pub struct Finished {
 pub struct Snapshot<D: Disk> {
     replica: Arc<Replica>,
     disk: D,
-    /// None: it has its name.
+    /// `None` once the file has its final name.
     file: Option<SnapshotWriter<D>>,
     start_lsn: Lsn,
-    /// Where the next piece begins: table, stripe, place. None: all are taken.
+    /// The table, stripe and position of the next piece, or `None` once all are taken.
     at: Option<(u8, u16, u64)>,
     /// Large values of the last piece that are still to be written, the next one last.
     large: Vec<LargeEntry>,
-    /// Of that piece.
+    /// The header of the last piece.
     head: PieceHead,
     end: Option<SnapshotEnd>,
     keys: u64,
@@ -87,7 +87,7 @@ impl<D: Disk> Snapshot<D> {
             let start = replica.keyspace.sequencer().last();
             (start, replica.keyspace.names(), replica.keyspace.standing_to_bytes())
         });
-        // It would not say of which stripes more is held than the region holds.
+        // A snapshot can't record which stripes are ahead during a state transfer.
         let sampled = sampled.filter(|_| !replica.keyspace.is_ahead());
         let Some((start, (names, names_version), standing)) = sampled else { return Ok(None) };
         let header = SnapshotHeader {
@@ -122,10 +122,11 @@ impl<D: Disk> Snapshot<D> {
         }))
     }
 
-    /// Does a little of the work.
+    /// Does one small unit of work.
     ///
     /// # Errors
-    /// The snapshot is to be given up, see [`Snapshot::abandon`].
+    ///
+    /// The snapshot has failed. Call [`Snapshot::abandon`].
     pub fn step(&mut self) -> io::Result<Step> {
         if let Some(large) = self.large.pop() {
             return self.write_large(large);
@@ -152,7 +153,7 @@ impl<D: Disk> Snapshot<D> {
         Ok(Step::Syncing)
     }
 
-    /// Gives up. A file that can't be removed is removed by the next start.
+    /// Deletes the unfinished file. If that fails, the next start deletes it.
     pub fn abandon(self) -> io::Result<()> {
         self.file.map_or(Ok(()), SnapshotWriter::abandon)
     }
@@ -188,7 +189,7 @@ impl<D: Disk> Snapshot<D> {
         Ok(Step::Working)
     }
 
-    /// Writes a large value, of a collection the next part.
+    /// Writes a large value, or the next part of a large collection.
     fn write_large(&mut self, mut large: LargeEntry) -> io::Result<Step> {
         let (mut payload, entries) = (Vec::new(), u32::from(large.is_new()));
         let has_more = large.encode_part(&mut payload);
@@ -199,7 +200,7 @@ impl<D: Disk> Snapshot<D> {
         Ok(Step::Working)
     }
 
-    /// Writes a piece of so many keys; a further part of one has none.
+    /// Writes a piece with `records` keys. A continuation of a large value counts none.
     fn write(&mut self, head: PieceHead, records: u32, payload: &[u8]) -> io::Result<()> {
         if payload.is_empty() {
             return Ok(());
@@ -212,7 +213,7 @@ impl<D: Disk> Snapshot<D> {
         file.piece(&PieceHead { records, raw_len, ..head }, payload)
     }
 
-    /// Names the file, then lets older ones and the log before the start go.
+    /// Gives the file its final name, then deletes older snapshots and releases the log before its start.
     fn finish(&mut self, end: SnapshotEnd) -> io::Result<Finished> {
         let file = self.file.take().expect("a snapshot is finished once");
         let bytes = file.bytes();
@@ -227,7 +228,7 @@ impl<D: Disk> Snapshot<D> {
     }
 }
 
-/// Runs `sample` as one more party of the exclusive gate, if nobody is alone.
+/// Runs `sample` with shared access to the exclusive gate. Returns `None` if the gate is claimed.
 fn inside_the_gate<T>(replica: &Replica, sample: impl FnOnce() -> T) -> Option<T> {
     let begun = Instant::now();
     let (sampled, wake) = replica.exclusive.visit(sample);

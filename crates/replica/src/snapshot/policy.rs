@@ -7,9 +7,9 @@ use trefoil_config::SavePoint;
 
 use crate::replica::Replica;
 
-/// After a failure, and by the size of the log, not more often than this.
+/// The minimum interval between an attempt and the next automatic snapshot.
 const AGAIN_AFTER_MS: u64 = 5_000;
-/// A log shorter than this is replayed faster than anybody would notice.
+/// A log shorter than this replays too quickly to justify a snapshot.
 const LOG_BYTES_MIN: u64 = 64 << 20;
 const LOG_TO_DATA: u64 = 2;
 
@@ -18,7 +18,7 @@ const LOG_TO_DATA: u64 = 2;
 pub enum Due {
     /// A save point is reached.
     SavePoint(SavePoint),
-    /// The log since the last one has this many bytes, much more than the data.
+    /// The log has grown by this many bytes since the last snapshot, far more than the data's size.
     LogBytes(u64),
 }
 
@@ -28,7 +28,7 @@ pub fn changes_since(replica: &Replica) -> u64 {
     replica.keyspace.sequencer().last_lsn().0.saturating_sub(replica.snapshots.covered().0)
 }
 
-/// Whether a snapshot is due at this time, Unix milliseconds.
+/// Why a snapshot is due at `now_ms` (Unix milliseconds), if it is.
 #[must_use]
 pub fn due(replica: &Replica, now_ms: u64) -> Option<Due> {
     let status = &replica.snapshots;

@@ -23,12 +23,12 @@ use super::task::{Task, Ticket};
 use crate::data_dir::{SHARD, stream};
 use crate::wal::Received;
 
-/// How often the driver looks by itself before it sleeps until it is woken.
+/// Idle polls after which the driver sleeps until it is woken.
 const POLLS_BEFORE_SLEEP: u32 = 200;
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Why the log thread ended otherwise than it was told to.
+/// Why the log thread stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "stopping because the write-ahead log cannot be written: {0}. Acknowledged writes up to \
@@ -53,7 +53,7 @@ pub enum Turn {
     Continue,
     /// All queued records are synced, and the caller must run this task.
     Asked(Task, Ticket),
-    /// Everything is written, and the clean stop is marked if it is one.
+    /// Everything is written, including the marker of a clean stop.
     Stopped,
 }
 
@@ -62,28 +62,27 @@ pub struct LogDriver<D: Disk> {
     queue: Arc<LogQueue>,
     writer: Writer<D>,
     merge: ReorderBuffer,
-    /// What a leader sent and is not written yet, and how many runs of the first are.
+    /// Unwritten messages from the leader. `runs_written` counts the first one's written runs.
     received: VecDeque<Arc<Received>>,
     runs_written: usize,
     tasks: VecDeque<(Task, Ticket)>,
     epoch: Epoch,
-    /// The epoch of another node's records that was noted last, since the log was opened or cut.
+    /// The epoch last noted in the log since it was opened or truncated.
     noted: Option<Epoch>,
-    /// Called when records were written or became durable, or few enough wait again: somebody may
-    /// wait for that.
+    /// Called when records are written or become durable, or backpressure ends, to wake waiters.
     on_progress: Box<dyn Fn(Progress) + Send>,
-    /// Time since an arbitrary beginning.
+    /// A monotonic clock.
     clock: Clock,
     last_sync: Duration,
-    /// A sync was asked for, and is owed until records up to here are durable.
+    /// A requested sync is owed until records up to this one are durable.
     sync_owed: Lsn,
-    /// No next segment is tried to be made before: the disk was full.
+    /// After a full disk, the earliest time to retry preparing the next segment.
     prepare_after: Option<Duration>,
     quiet_polls: u32,
-    /// Up to here a valid snapshot covers the log, and up to there it was let go.
+    /// The position up to which a valid snapshot covers the log. `retained_after` is how far the log was released.
     covered: Lsn,
     retained_after: Lsn,
-    /// Bytes of segments that were let go.
+    /// The total size of deleted segments.
     retired_bytes: u64,
     grouping: GroupCommit,
     failing: bool,
@@ -158,24 +157,24 @@ impl<D: Disk> LogDriver<D> {
             Ok(()) => self.tell(),
             Err(error) => _ = self.failed(error, false)?,
         }
-        // With nothing to sync, and the next segment ready, it sleeps for ever.
+        // Wake the log thread, which sleeps indefinitely when it has nothing to sync and the next segment is ready.
         if chores(self) != before || self.failing || self.owes_sync() {
             self.queue.ring();
         }
         Ok(())
     }
 
-    /// One round: takes the records that are there, writes them, syncs if it is time.
+    /// One iteration: takes the queued records, writes them, and syncs if that is due.
     pub fn turn(&mut self) -> Result<Turn, LogFailure> {
         let (records, stop) = self.take()?;
-        // First of all, because it makes room on a full disk.
+        // Delete old segments first, because that makes room on a full disk.
         self.retain()?;
         match self.write() {
             Ok(()) => self.recovered(),
             Err(error) => return self.failed(error, stop.is_some()),
         }
         if self.writer.written(stream()) > self.queue.appended() {
-            // Before the sync: followers can have it meanwhile.
+            // Publish before the sync, so that followers can receive the records meanwhile.
             self.tell();
         }
         let due = match self.queue.fsync() {
@@ -206,7 +205,7 @@ impl<D: Disk> LogDriver<D> {
         Ok(Turn::Continue)
     }
 
-    /// Takes what was handed over. How many records of workers that are, and whether the node stops.
+    /// Takes the queued work. Returns the number of records from workers, and any stop request.
     fn take(&mut self) -> Result<(usize, Option<Stop>), LogFailure> {
         let taken = self.queue.take();
         if let Some(done) = self.syncer.as_mut().and_then(Syncer::ended)
@@ -234,7 +233,7 @@ impl<D: Disk> LogDriver<D> {
         Ok((records, stop))
     }
 
-    /// Everything is synced: ends the log as it is to be ended.
+    /// Finishes the fully synced log, marking a clean stop if it is one.
     fn stop(&mut self, how: Stop) -> Result<Turn, LogFailure> {
         if how == Stop::Clean {
             self.writer.clean_stop().map_err(|error| self.lost(error))?;
@@ -243,7 +242,8 @@ impl<D: Disk> LogDriver<D> {
         Ok(Turn::Stopped)
     }
 
-    /// Syncs what is written: here, if every record waits for that, else beside.
+    /// Syncs the written records: on this thread under `fsync always`, and otherwise in the background if there is a
+    /// syncer.
     fn sync(&mut self, records: usize) -> Result<(), WriteError> {
         let beside = self.queue.fsync() != Fsync::Always;
         if beside && let Some(syncer) = &mut self.syncer {
@@ -261,7 +261,7 @@ impl<D: Disk> LogDriver<D> {
         Ok(())
     }
 
-    /// Syncs what is written, after a sync that runs beside.
+    /// Waits for any background sync, then syncs on this thread.
     fn sync_here(&mut self) -> Result<(), WriteError> {
         if let Some(done) = self.syncer.as_mut().and_then(Syncer::wait) {
             self.writer.finish_sync(done)?;
@@ -281,13 +281,14 @@ impl<D: Disk> LogDriver<D> {
         (self.clock)().saturating_sub(self.last_sync)
     }
 
-    /// How long to [wait](LogQueue::wait) before the next turn. Longer than a poll only in a sleep that a push ends.
+    /// How long to [wait](LogQueue::wait) before the next turn. A wait longer than the polling interval is ended by a
+    /// push.
     #[must_use]
     pub fn patience(&self) -> Option<Duration> {
         if self.failing {
             return Some(RETRY_AFTER);
         }
-        // Who waits for a record wakes us.
+        // In urgent mode each push wakes this thread, so it need not poll.
         let sleeps = self.queue.is_urgent() || self.quiet_polls > POLLS_BEFORE_SLEEP;
         match self.queue.fsync() {
             Fsync::Always if self.spare_ready => None,
@@ -299,7 +300,7 @@ impl<D: Disk> LogDriver<D> {
         }
     }
 
-    /// Writes every run whose turn it is, and gives the batches back that are used up.
+    /// Writes the runs that are next in LSN order, and recycles finished batches.
     fn write(&mut self) -> Result<(), WriteError> {
         let mut used = Vec::new();
         let written = self.write_runs(&mut used);
@@ -309,7 +310,7 @@ impl<D: Disk> LogDriver<D> {
         written
     }
 
-    /// Batches that are used up go to `used`, also of what the writer took before it failed.
+    /// Adds finished batches to `used`, even if the writer fails partway.
     fn write_runs(&mut self, used: &mut Vec<LogBatch>) -> Result<(), WriteError> {
         while let Some((run, payload)) = self.merge.peek() {
             let header = RunHeader {
@@ -328,7 +329,7 @@ impl<D: Disk> LogDriver<D> {
         self.writer.write()
     }
 
-    /// Writes what a leader has sent, as it is. An epoch that begins with a run is noted before it.
+    /// Writes the leader's records unchanged. A run that starts an epoch is preceded by an epoch note.
     fn write_received(&mut self) -> Result<(), WriteError> {
         while let Some(message) = self.received.front().cloned() {
             while let Some(run) = message.runs.get(self.runs_written) {
@@ -358,8 +359,8 @@ impl<D: Disk> LogDriver<D> {
         Ok(())
     }
 
-    /// The records that follow are of another epoch than those before, or may be: after a cut an epoch of
-    /// the same number can have another leader.
+    /// Logs the epoch of the records that follow. This is also needed after a truncation, because the same epoch number
+    /// may then have another leader.
     fn enter_epoch(&mut self, epoch: Epoch) -> Result<(), WriteError> {
         let epochs = self.queue.epochs();
         let entry = epochs.entries().iter().find(|entry| entry.epoch == epoch).copied();
@@ -367,7 +368,7 @@ impl<D: Disk> LogDriver<D> {
         self.note_epoch(entry, EpochCause::Grant)
     }
 
-    /// Notes that an epoch begins.
+    /// Logs the start of an epoch.
     pub(super) fn note_epoch(
         &mut self,
         entry: EpochEntry,
@@ -412,7 +413,7 @@ impl<D: Disk> LogDriver<D> {
         self.continue_after(self.writer.appended(stream()));
     }
 
-    /// Whether everything that was handed over is written.
+    /// Whether all queued records are written.
     fn is_drained(&self) -> bool {
         self.merge.is_empty() && self.received.is_empty()
     }
@@ -437,7 +438,7 @@ impl<D: Disk> LogDriver<D> {
         }
     }
 
-    /// Makes the next segment ready while there is time.
+    /// Prepares the next segment ahead of time.
     fn prepare(&mut self) -> Result<(), LogFailure> {
         if self.prepare_after.is_some_and(|after| (self.clock)() < after) {
             return Ok(());
@@ -487,8 +488,8 @@ impl<D: Disk> LogDriver<D> {
         }
     }
 
-    /// A full or failing disk: refuse writes, keep what there is, try again. A lost sync, or a record
-    /// that no frame takes, now or later: stop.
+    /// Handles a write error. A full or failing disk refuses new writes, keeps the queued records and retries. A failed
+    /// sync, or a record too large for any frame, stops the node.
     fn failed(&mut self, error: WriteError, stop: bool) -> Result<Turn, LogFailure> {
         let hopeless = match error {
             WriteError::SyncFailed { .. } | WriteError::Stopped | WriteError::TooLarge { .. } => {

@@ -28,7 +28,7 @@ impl GroupCommit {
         (self.sync / 2).min(WAIT_MAX)
     }
 
-    /// A group of so many records was synced in this time.
+    /// Records that a group of `records` records was synced in `took`.
     pub(super) fn on_synced(&mut self, records: usize, took: Duration) {
         self.before = std::mem::replace(&mut self.last, records);
         self.sync = (self.sync * 7 + took) / 8;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use trefoil_clock::Lsn;
 use trefoil_store::record::{LogBatch, Run};
 
-/// Runs that wait for their turn, and the batches their bytes are in.
+/// Runs waiting for their predecessors, and the batches that hold their bytes.
 pub(super) struct ReorderBuffer {
     next: Lsn,
     waiting: BTreeMap<Lsn, (u64, Run)>,
@@ -34,7 +34,7 @@ impl ReorderBuffer {
         }
     }
 
-    /// Takes a batch in.
+    /// Adds a batch.
     pub(super) fn add(&mut self, batch: LogBatch) {
         let number = self.first + self.batches.len() as u64;
         for run in &batch.runs {
@@ -44,7 +44,7 @@ impl ReorderBuffer {
         self.batches.push_back(Some(Waiting { batch, runs_left }));
     }
 
-    /// The next run in order with its bytes, if it has come. It stays until [`ReorderBuffer::done`].
+    /// The next run in LSN order and its bytes, if it has arrived. It stays until [`ReorderBuffer::done`].
     #[must_use]
     pub(super) fn peek(&self) -> Option<(Run, &[u8])> {
         let (lsn, (number, run)) = self.waiting.first_key_value()?;
@@ -56,7 +56,7 @@ impl ReorderBuffer {
         Some((*run, &waiting.batch.bytes[run.start..run.start + run.len]))
     }
 
-    /// The run that `peek` showed is in the log. Returns its batch when that is used up.
+    /// Removes the run that `peek` returned. Returns its batch if that has no runs left.
     pub(super) fn done(&mut self) -> Option<LogBatch> {
         let (_, (number, run)) = self.waiting.pop_first()?;
         self.next = Lsn(run.base.lsn.0 + u64::from(run.count));
@@ -74,13 +74,13 @@ impl ReorderBuffer {
         batch
     }
 
-    /// Records up to this one came into the log by another way.
+    /// Skips the records up to `last`, which came from the leader.
     pub(super) fn skip_to(&mut self, last: Lsn) {
         debug_assert!(self.is_empty(), "a node leads or follows");
         self.next = last.next();
     }
 
-    /// The last record that was added, now or before.
+    /// The highest LSN added so far.
     #[must_use]
     pub(super) fn last(&self) -> Lsn {
         let run = self.waiting.last_key_value().map(|(_, (_, run))| run);

@@ -28,7 +28,7 @@ pub(super) const POLL: Duration = Duration::from_millis(1);
 /// Bytes that may wait for the log thread before writes have to wait.
 const BYTES_MAX: usize = 64 << 20;
 
-/// What one batch counts of that at most.
+/// The most that one batch counts towards `BYTES_MAX`.
 const COUNTED_MAX: usize = 8 << 20;
 
 /// Emptied batches kept for reuse, and the largest that is kept.
@@ -52,20 +52,20 @@ pub struct LogQueue {
     bytes: AtomicUsize,
     asleep: AtomicBool,
     fsync: AtomicU8,
-    /// Followers' acknowledgements are waited for, or a leader waits for ours.
+    /// Write immediately, because this node waits for acknowledgements or a leader waits for this node's.
     urgent: AtomicBool,
     health: AtomicU8,
     appended: AtomicU64,
     durable: AtomicU64,
     extent: Mutex<Option<Extent>>,
-    /// Followers need the records behind this one; `u64::MAX`: none does.
+    /// Followers need the records after this one. `u64::MAX` means that none does.
     needed_after: AtomicU64,
     pins: Pins,
     /// The log that backups still have to read.
     pub backup_hold: BackupHold,
     /// Bytes of records written since an arbitrary beginning.
     bytes_logged: AtomicU64,
-    /// The longest sync since it was last asked for, nanoseconds.
+    /// The longest sync since the last query, in nanoseconds.
     longest_sync: AtomicU64,
 }
 
@@ -85,9 +85,9 @@ struct State {
     sync_wanted: bool,
     retain_after: Option<Lsn>,
     stop: Option<Stop>,
-    /// The log thread is to look at what goes on besides.
+    /// The log thread was woken for background work.
     rung: bool,
-    /// It waits, and nobody has woken it.
+    /// The log thread is waiting and has not been notified yet.
     waits: bool,
 }
 
@@ -103,11 +103,11 @@ pub enum Stop {
 /// The retained range of the log. Byte offsets have an arbitrary base and only rise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extent {
-    /// Where it ends, and from which record on it can be streamed.
+    /// The end of the log, and the first record that can be streamed.
     pub end: WrittenEnd,
-    /// The byte behind the end.
+    /// The byte offset of the end.
     pub end_bytes: u64,
-    /// The byte at the beginning of what is kept.
+    /// The byte offset of the first retained record.
     pub floor_bytes: u64,
 }
 
@@ -127,7 +127,7 @@ pub struct LogWork {
 }
 
 impl LogQueue {
-    /// An empty queue behind a log that ends at `end`.
+    /// An empty queue for a log that ends at `end`.
     #[must_use]
     pub fn new(fsync: Fsync, end: Lsn) -> LogQueue {
         LogQueue {
@@ -180,7 +180,7 @@ impl LogQueue {
     /// Requests immediate writes regardless of the fsync policy.
     pub fn set_urgent(&self, urgent: bool) {
         if self.urgent.swap(urgent, Ordering::SeqCst) != urgent {
-            // It may be looking by itself only.
+            // The log thread may be relying on polling.
             drop(self.lock());
             self.filled.notify_one();
         }
@@ -220,7 +220,7 @@ impl LogQueue {
         self.health.store(health as u8, Ordering::Relaxed);
     }
 
-    /// The last LSN that the operating system has.
+    /// The last LSN written to the operating system.
     #[must_use]
     pub fn appended(&self) -> Lsn {
         Lsn(self.appended.load(Ordering::Acquire))
@@ -233,7 +233,7 @@ impl LogQueue {
         Lsn(self.durable.load(Ordering::Acquire))
     }
 
-    /// Bytes of records written so far, those replayed at start included: differences count.
+    /// Bytes of records written so far, including those replayed at startup. Only differences are meaningful.
     #[must_use]
     pub fn bytes_logged(&self) -> u64 {
         self.bytes_logged.load(Ordering::Relaxed)
@@ -244,12 +244,12 @@ impl LogQueue {
         self.longest_sync.fetch_max(spent.as_nanos() as u64, Ordering::Relaxed);
     }
 
-    /// The longest sync since this was asked last; zero if there was none.
+    /// Returns and resets the longest sync duration. Zero if there was no sync.
     pub fn take_longest_sync(&self) -> Duration {
         Duration::from_nanos(self.longest_sync.swap(0, Ordering::Relaxed))
     }
 
-    /// More was written, or found at start.
+    /// Counts bytes that were written, or found at startup.
     pub fn add_bytes_logged(&self, bytes: u64) {
         self.bytes_logged.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -260,7 +260,7 @@ impl LogQueue {
         self.durable.store(durable.0, Ordering::Release);
     }
 
-    /// How far the log can be read back; None: the log thread has not said so yet.
+    /// How far the log can be read back, once the log thread has published that.
     #[must_use]
     pub fn written_end(&self) -> Option<WrittenEnd> {
         self.extent().map(|extent| extent.end)
@@ -283,7 +283,7 @@ impl LogQueue {
         LogState { end, durable: self.durable().min(end), floor, end_bytes, floor_bytes }
     }
 
-    /// Set by the log thread, before the progress that it belongs to.
+    /// Set by the log thread before it publishes the matching progress.
     pub fn set_extent(&self, extent: Extent) {
         *self.extent.lock().unwrap_or_else(PoisonError::into_inner) = Some(extent);
     }
@@ -314,7 +314,7 @@ impl LogQueue {
         self.add(&mut self.lock(), batch)
     }
 
-    /// Leaves what was put to the log thread.
+    /// Hands the batches queued by `put` to the log thread.
     pub fn pass_on(&self) {
         let state = self.lock();
         if !state.batches.is_empty() {
@@ -329,11 +329,11 @@ impl LogQueue {
         state.spares.pop().unwrap_or_default()
     }
 
-    /// Wakes the log thread for the batches that there are, unless it looks soon enough by itself.
+    /// Wakes the log thread for the queued batches, unless its next poll is soon enough.
     fn wake(&self, mut state: MutexGuard<'_, State>) {
         let is_enough = state.records >= state.records_wanted;
         let wakes = (self.is_urgent() && is_enough) || self.asleep.load(Ordering::SeqCst);
-        // Once is enough until it waits again.
+        // One notification per wait is enough.
         if wakes && std::mem::take(&mut state.waits) {
             drop(state);
             self.filled.notify_one();
@@ -378,13 +378,13 @@ impl LogQueue {
         self.filled.notify_one();
     }
 
-    /// A snapshot covers everything up to this LSN: the log before it may go.
+    /// Allows deleting the log up to `lsn`, which a snapshot covers.
     pub fn retain_after(&self, lsn: Lsn) {
         self.lock().retain_after = Some(lsn);
         self.filled.notify_one();
     }
 
-    /// For the log thread: what [`LogQueue::retain_after`] was told last.
+    /// For the log thread: takes the latest [`LogQueue::retain_after`] position.
     pub fn take_retain(&self) -> Option<Lsn> {
         self.lock().retain_after.take()
     }
@@ -395,10 +395,10 @@ impl LogQueue {
         self.filled.notify_one();
     }
 
-    /// For the log thread: waits for something to do, at most `patience` (None: until it comes).
+    /// For the log thread: waits for work, up to `patience` if that is set.
     pub fn wait(&self, patience: Option<Duration>) {
         let mut state = self.lock();
-        // Who waits longer than a poll takes is to be woken: a record must not lie here for a second.
+        // A wait longer than a poll must be ended by a push, or a record could sit here for a second.
         let asleep = patience.is_none_or(|patience| patience > POLL);
         self.asleep.store(asleep, Ordering::SeqCst);
         let idle = |state: &mut State| {
@@ -422,7 +422,7 @@ impl LogQueue {
         state.waits = false;
     }
 
-    /// For the log thread: all that there is to do.
+    /// For the log thread: takes the pending work.
     pub fn take(&self) -> LogWork {
         let mut state = self.lock();
         state.rung = false;
@@ -490,7 +490,7 @@ impl LogQueue {
     }
 }
 
-/// What a batch counts. One record may be larger than all that may wait: others don't have to wait for that.
+/// A batch's weight for backpressure. It is capped, so that one huge record does not block all other writes.
 fn counted(batch: &LogBatch) -> usize {
     batch.bytes.len().min(COUNTED_MAX)
 }
@@ -507,7 +507,7 @@ mod tests {
             queue.push(LogBatch { runs: Vec::new(), bytes: vec![0; bytes] });
         };
         (1..BYTES_MAX / COUNTED_MAX).for_each(|_| push(COUNTED_MAX));
-        // One that is larger than all that may wait does not keep others waiting by itself.
+        // A batch larger than the whole limit does not cause backpressure by itself.
         push(BYTES_MAX + 1);
         push(1);
         let mut batches = queue.take().batches;

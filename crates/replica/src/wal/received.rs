@@ -5,7 +5,7 @@ use std::ops::Range;
 use trefoil_clock::{Epoch, Lsn};
 use trefoil_store::record::Stamp;
 
-/// Runs of one message, dense, in order.
+/// The contiguous runs of one message, in order.
 #[derive(Debug)]
 pub struct Received {
     /// The runs; at least one.
@@ -17,7 +17,7 @@ pub struct Received {
 /// Records with consecutive LSNs of one epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReceivedRun {
-    /// The epoch in which they were made.
+    /// The epoch in which they were written.
     pub epoch: Epoch,
     /// The stamp of the first record.
     pub base: Stamp,

@@ -10,14 +10,14 @@ use trefoil_log::{Disk, SyncDone, SyncTicket};
 
 use super::queue::LogQueue;
 
-/// The log thread's end.
+/// The log thread's handle to the sync thread.
 pub struct Syncer<D: Disk> {
     tickets: Sender<SyncTicket<D>>,
     done: Receiver<SyncDone>,
     is_running: bool,
 }
 
-/// The other thread's end.
+/// The sync thread's side of the channel.
 pub struct SyncThread<D: Disk> {
     tickets: Receiver<SyncTicket<D>>,
     done: Sender<SyncDone>,
@@ -25,7 +25,7 @@ pub struct SyncThread<D: Disk> {
 }
 
 impl<D: Disk> Syncer<D> {
-    /// Both ends; the queue's thread is woken when a sync is done.
+    /// Creates both sides. The log thread is woken whenever a sync completes.
     #[must_use]
     pub fn pair(queue: &Arc<LogQueue>) -> (Syncer<D>, SyncThread<D>) {
         let (tickets, to_run) = channel();
@@ -34,7 +34,7 @@ impl<D: Disk> Syncer<D> {
         (Syncer { tickets, done, is_running: false }, thread)
     }
 
-    /// Whether a sync runs, or ran and has not been asked about.
+    /// Whether a sync is running, or its result has not been collected.
     pub(super) fn is_running(&self) -> bool {
         self.is_running
     }
@@ -46,7 +46,7 @@ impl<D: Disk> Syncer<D> {
         self.is_running = true;
     }
 
-    /// How the sync ended, if it did.
+    /// The result of the sync, if it has completed.
     pub(super) fn ended(&mut self) -> Option<SyncDone> {
         if !self.is_running {
             return None;
@@ -60,7 +60,7 @@ impl<D: Disk> Syncer<D> {
         done
     }
 
-    /// Waits for the sync that runs, if one does.
+    /// Waits for the running sync, if there is one.
     pub(super) fn wait(&mut self) -> Option<SyncDone> {
         std::mem::take(&mut self.is_running)
             .then(|| self.done.recv().expect("the thread for syncs lives as long as the log's"))
@@ -68,7 +68,7 @@ impl<D: Disk> Syncer<D> {
 }
 
 impl<D: Disk> SyncThread<D> {
-    /// Syncs until the log thread is gone.
+    /// Runs syncs until the log thread exits.
     pub fn run(self) {
         for ticket in self.tickets {
             let begun = Instant::now();

@@ -21,21 +21,21 @@ pub enum Task {
     },
     /// Archives and truncates the records after `to`.
     Cut {
-        /// The last record that stays.
+        /// The last record to keep.
         to: Lsn,
-        /// Some of them were applied: the data is loaded anew.
+        /// Some truncated records were applied, so the data must be reloaded.
         rebuild: bool,
     },
-    /// The data and the log of this node are replaced by a snapshot that was received.
+    /// Replaces the data and the log with a received snapshot.
     Install {
-        /// Who this node is from then on.
+        /// The node's new identity.
         identity: Identity,
-        /// What there was belongs to another history, and is put aside.
+        /// The old files belong to another history, and are set aside instead of deleted.
         archive: bool,
     },
-    /// An empty log gets another identity.
+    /// Sets the old files aside and starts an empty log under a new identity.
     Adopt {
-        /// Who this node is from then on.
+        /// The node's new identity.
         identity: Identity,
     },
 }
@@ -43,9 +43,9 @@ pub enum Task {
 /// The result of a task.
 #[derive(Debug)]
 pub enum Outcome {
-    /// It is done.
+    /// The task succeeded.
     Done,
-    /// It is done, and the data was loaded anew.
+    /// The task succeeded and reloaded the data.
     Reloaded(Box<Report>),
     /// Nothing changed: the truncation requires reloading the data.
     NeedsRebuild,

@@ -1,7 +1,6 @@
-//! When a record is committed: the arithmetic of acknowledgements.
+//! Computes the commit position from the followers' acknowledgements.
 //!
-//! Not here: whose acknowledgements are believed (`leader/receive.rs`), and how one rule gives way to
-//! the next (`leader/members.rs`).
+//! `leader/receive.rs` validates the acknowledgements, and `leader/members.rs` switches between commit rules.
 
 use std::collections::BTreeSet;
 
@@ -9,19 +8,19 @@ use trefoil_clock::{Lsn, NodeId};
 
 use crate::single_leader::policy::{AckLevel, Acks};
 
-/// No limit: more than any record.
+/// An LSN above every record, meaning no limit.
 pub(crate) const UNLIMITED: Lsn = Lsn(u64::MAX);
 
-/// What the leader's own log must have done with a record.
+/// How far a record must get in the leader's own log before it can commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LocalRule {
-    /// Handed it to the operating system.
+    /// Written to the operating system.
     Appended,
-    /// Synced it (`fsync always`).
+    /// Synced to disk (`fsync always`).
     Durable,
 }
 
-/// What a node acknowledged in the present epoch.
+/// The positions that a node has acknowledged in the current epoch.
 ///
 /// Invariant: `flushed` and `applied` are at most `received`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -31,7 +30,7 @@ pub(crate) struct Acked {
     pub(crate) applied: Lsn,
 }
 
-/// What a commit needs: acknowledgements of a set of nodes at a level.
+/// A commit rule: how many of which members must acknowledge, and at what level.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Rule {
     pub(crate) acks: Acks,
@@ -45,7 +44,7 @@ impl Rule {
         self.acks.needed(self.members.len())
     }
 
-    /// The last record that the members allow to commit.
+    /// The highest LSN that the members' acknowledgements allow to commit.
     pub(crate) fn commit_reach(&self, acked: impl Fn(NodeId) -> Acked) -> Lsn {
         self.reach(|node| match self.level {
             AckLevel::Received => acked(node).received,
@@ -53,7 +52,7 @@ impl Rule {
         })
     }
 
-    /// The last record that the members allow to be answered, once it is committed.
+    /// The highest LSN whose reply the members' acknowledgements allow, once it is committed.
     pub(crate) fn release_reach(&self, acked: impl Fn(NodeId) -> Acked) -> Lsn {
         match self.level {
             AckLevel::Received | AckLevel::Flushed => UNLIMITED,

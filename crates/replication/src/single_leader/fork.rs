@@ -1,19 +1,19 @@
-//! Where two histories part, and whether records continue a log.
+//! Finds the fork point of two histories, and checks that records continue a log.
 
 use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId, Position};
 
 use crate::single_leader::RunHead;
 
-/// How another history relates to the own one.
+/// How another history relates to the local one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Fork {
     /// The last record in common.
     pub(crate) at: Position,
-    /// An epoch in which they have different leaders, and the other one's.
+    /// An epoch for which the histories name different leaders, and the leader in the other history.
     pub(crate) two_leaders: Option<(Epoch, NodeId)>,
 }
 
-/// Compares the own history, which ends at `end`, with another.
+/// Compares the local history, which ends at `end`, with another.
 pub(crate) fn fork(own: &EpochTable, end: Lsn, other: &EpochTable, other_end: Lsn) -> Fork {
     let at = own.position(own.fork(end, other, other_end));
     let two_leaders = other.entries().iter().find_map(|theirs| {
@@ -23,8 +23,7 @@ pub(crate) fn fork(own: &EpochTable, end: Lsn, other: &EpochTable, other_end: Ls
     Fork { at, two_leaders }
 }
 
-/// The last of the runs, if they are dense, begin right behind `prev` and are of the epochs that the
-/// table says.
+/// Returns the last LSN of `runs` if they are contiguous, start right after `prev` and match the epoch table.
 pub(crate) fn last_of_runs(prev: Lsn, runs: &[RunHead], epochs: &EpochTable) -> Option<Lsn> {
     let mut last = prev;
     for run in runs {

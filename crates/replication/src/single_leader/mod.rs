@@ -1,18 +1,18 @@
-//! Single-leader replication as state machines: who follows whom, what is committed, who must cut.
+//! Single-leader replication as state machines: log shipping, commits, and truncation of diverged logs.
 //!
-//! Nothing here reads a socket, a disk or a clock: messages and progress come in as calls, what is to
-//! be done goes out as a list of actions, time is a number of milliseconds that only rises. Records
-//! are known by position, epoch and count; their bytes never come here.
+//! This module does no I/O and reads no clock. Messages and progress come in as calls, side effects go out as a list of
+//! actions, and time is a monotonic count of milliseconds. It sees the position, epoch and count of records, never
+//! their bytes.
 //!
-//! Every core has the same shape: `on_<what happened>(now_ms, .., out)`, `on_timeout(now_ms, out)`
-//! when [`Leader::deadline`] has come, `validate()` for tests and simulations. Actions are executed
-//! in the order in which they were pushed.
+//! Every state machine has the same interface: `on_<event>(now_ms, .., out)`, `on_timeout(now_ms, out)` once
+//! [`Leader::deadline`] has passed, and `validate()` for tests and simulations. The driver executes actions in order.
 //!
 //! Invariants:
-//! * What was committed stays committed: commit and released never go back in one core's life.
-//! * A record is committed by members of the electable set only, fenced by cluster, shard and epoch.
-//! * A follower's log is a prefix of its leader's history before anything is added to it.
-//! * A follower never cuts below what it knows to be committed safely, unless a person said so.
+//!
+//! * The commit and release positions never decrease during a state machine's life.
+//! * Only members of the electable set count towards a commit, fenced by cluster, shard and epoch.
+//! * A follower appends only when its log is a prefix of its leader's history.
+//! * A follower never truncates records that it knows to be safely committed, except on an operator's request.
 
 mod commit;
 mod follower;
@@ -41,18 +41,18 @@ pub use session::{
 
 use trefoil_clock::{Epoch, Lsn};
 
-/// A connection to another node, as the shell numbers them; never reused in a process.
+/// The driver's id for a connection to another node. Never reused within a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LinkId(pub u64);
 
-/// Records that stand in one frame: dense, of one epoch.
+/// A run: the records of one frame, which are contiguous and of one epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RunHead {
-    /// The epoch of all of them.
+    /// The records' epoch.
     pub epoch: Epoch,
-    /// The first one.
+    /// The first record.
     pub first: Lsn,
-    /// How many; at least one.
+    /// The number of records, at least one.
     pub count: u32,
 }
 

@@ -1,4 +1,4 @@
-//! When a write is acknowledged: what a person sets, and how it is said.
+//! The acknowledgement policy that an operator configures, and its text form.
 
 use std::fmt;
 
@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 /// Whose acknowledgements a commit needs, besides the leader's own log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Acks {
-    /// Nobody's.
+    /// None.
     Async,
-    /// This many members'.
+    /// Those of this many members.
     SemiSync(u32),
-    /// All members', and there must be one.
+    /// Those of all members, of which there must be at least one.
     Sync,
 }
 
 impl Acks {
-    /// How many of so many members must acknowledge. None: they can't, nothing commits. Members count,
-    /// attached or not: "all of none" is never enough (pitfall 5).
+    /// How many of `members` must acknowledge, or `None` if the rule can't be met and nothing commits. Detached members
+    /// count too, and `sync` is never met by an empty set.
     #[must_use]
     pub fn needed(self, members: usize) -> Option<usize> {
         match self {
@@ -27,29 +27,28 @@ impl Acks {
         }
     }
 
-    /// How many of so many members must report before a leader can be chosen, so that one of them
-    /// holds every committed record (rule 9). Without acknowledgements all have to, and even then a
-    /// suffix may be missing.
+    /// How many of `members` must report before a leader is chosen, so that one of them has every committed record
+    /// (safety rule 9). Under `async` all must report, and a suffix may still be missing.
     #[must_use]
     pub fn reports_needed(self, members: usize) -> usize {
         match self.needed(members) {
             Some(0) => members,
             Some(needed) => members - needed + 1,
-            // Nothing was ever committed under such a rule; the one before it asked for fewer.
+            // This rule never committed anything, and the one before it required fewer acknowledgements.
             None => members,
         }
     }
 
-    /// The one of two rules that asks fewer of so many members to acknowledge: after it more have to be
-    /// heard, and what is missing shows less. This one, if both ask as many.
+    /// Returns the rule that requires fewer acknowledgements from `members`, and therefore more reports in an election.
+    /// A tie returns `self`.
     #[must_use]
     pub fn more_careful(self, other: Acks, members: usize) -> Acks {
-        // By a rule that can't be met nothing was committed: what was, another one committed.
+        // A rule that can't be met committed nothing, so any commits came from another rule.
         let asked = |acks: Acks| acks.needed(members).unwrap_or(0);
         if asked(other) < asked(self) { other } else { self }
     }
 
-    /// Reads `async`, `semi-sync:k` (k from 1 to 64), `sync`.
+    /// Parses `async`, `semi-sync:k` (k from 1 to 64) or `sync`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Acks> {
         match text.to_ascii_lowercase().as_str() {
@@ -74,29 +73,29 @@ impl fmt::Display for Acks {
     }
 }
 
-/// What a follower acknowledges.
+/// How far a follower must get with a record before its acknowledgement counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum AckLevel {
-    /// Its operating system has the record: it survives a crash of the follower's process.
+    /// Written to the operating system, so it survives a crash of the follower's process.
     Received = 0,
-    /// It is synced: it survives the follower's power loss.
+    /// Synced, so it survives a power loss on the follower.
     Flushed = 1,
-    /// It is synced, and its readers see it. Delays the reply, not the commit.
+    /// Synced and visible to the follower's readers. Applying delays the reply, not the commit.
     Applied = 2,
 }
 
 impl AckLevel {
-    /// The option's words, in the order of the values.
+    /// The configuration names, in variant order.
     pub const NAMES: &'static [&'static str] = &["received", "flushed", "applied"];
 
-    /// The word for it.
+    /// The configuration name.
     #[must_use]
     pub fn name(self) -> &'static str {
         AckLevel::NAMES[self as usize]
     }
 
-    /// The level with this index among the names.
+    /// The variant at `index` in `NAMES`.
     #[must_use]
     pub fn from_index(index: u8) -> AckLevel {
         match index {
@@ -113,37 +112,37 @@ impl AckLevel {
 pub enum OnLost {
     /// Writes are refused.
     Block = 0,
-    /// After a while the leader's own log is enough; such acknowledgements are counted and shown.
+    /// After a delay, the leader commits without acknowledgements. Such writes are counted and reported.
     Degrade = 1,
 }
 
 impl OnLost {
-    /// The option's words, in the order of the values.
+    /// The configuration names, in variant order.
     pub const NAMES: &'static [&'static str] = &["block", "degrade"];
 
-    /// The word for it.
+    /// The configuration name.
     #[must_use]
     pub fn name(self) -> &'static str {
         OnLost::NAMES[self as usize]
     }
 
-    /// What has this index among the names.
+    /// The variant at `index` in `NAMES`.
     #[must_use]
     pub fn from_index(index: u8) -> OnLost {
         if index == 0 { OnLost::Block } else { OnLost::Degrade }
     }
 }
 
-/// What an acknowledged write is to survive.
+/// The durability that a write needs before it is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AckPolicy {
-    /// Whose acknowledgements.
+    /// How many members must acknowledge.
     pub acks: Acks,
-    /// Of what.
+    /// The level of their acknowledgements.
     pub level: AckLevel,
-    /// If there are too few.
+    /// What happens while too few members are attached.
     pub on_lost: OnLost,
-    /// How long too few are attached before the own log is enough.
+    /// How long too few members must be attached before the leader degrades.
     pub degrade_after_ms: u64,
 }
 

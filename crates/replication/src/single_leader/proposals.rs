@@ -1,7 +1,7 @@
-//! What a leader has asked to be agreed upon: until the newest is, any of them may be, also one that was given
-//! up (rule 10).
+//! Tracks a leader's pending proposals to the control plane. Until the newest one commits, any of them may, even one
+//! that the leader has abandoned (safety rule 10).
 
-/// Proposals since one was agreed upon, the newest last.
+/// The proposals made since the last one that committed, newest last.
 #[derive(Clone, Debug)]
 pub struct Proposals<T>(Vec<T>);
 
@@ -12,31 +12,31 @@ impl<T> Default for Proposals<T> {
 }
 
 impl<T: PartialEq> Proposals<T> {
-    /// What is wanted now; None: what is agreed upon.
+    /// The latest proposal, or `None` if none is pending.
     #[must_use]
     pub fn newest(&self) -> Option<&T> {
         self.0.last()
     }
 
-    /// What may come of it.
+    /// All proposals that may still commit.
     pub fn all(&self) -> impl Iterator<Item = &T> {
         self.0.iter()
     }
 
-    /// Something else is wanted.
+    /// Adds a proposal as the newest.
     pub fn add(&mut self, proposal: T) {
         self.0.retain(|earlier| *earlier != proposal);
         self.0.push(proposal);
     }
 
-    /// This is agreed upon: what was proposed before it will not be.
+    /// Removes a committed proposal and all earlier ones, which can no longer commit.
     pub fn on_agreed(&mut self, agreed: &T) {
         if let Some(at) = self.0.iter().position(|proposal| proposal == agreed) {
             self.0.drain(..=at);
         }
     }
 
-    /// The epoch in which they were made is over.
+    /// Drops all proposals because their epoch has ended.
     pub fn clear(&mut self) {
         self.0.clear();
     }

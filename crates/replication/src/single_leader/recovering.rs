@@ -1,12 +1,13 @@
-//! A leader that did not stop cleanly: it learns what its members hold before it leads again (rule 2).
+//! Recovery of a leader after a crash: it collects its members' log positions before it leads again (safety rule 2).
 //!
-//! It lost what it had not synced, its followers may hold that, and it may have been acknowledged. So
-//! it hears enough of them to have met every set that can have acknowledged something (rule 9), pulls
-//! what the best of them has and it lacks, and leads in a new epoch. It serves nothing meanwhile.
+//! The leader has lost its unsynced records, which followers may have and clients may have seen acknowledged. It waits
+//! for enough reports to intersect every commit quorum (safety rule 9), pulls the missing records from the most
+//! advanced member, and then leads a new epoch. It serves nothing until then.
 //!
 //! Invariants:
-//! * What is pulled follows the own end, in the own history.
-//! * The new epoch is above every epoch that was heard of.
+//!
+//! * Pulled records continue the local log, in the local history.
+//! * The new epoch is higher than every epoch seen.
 
 mod messages;
 
@@ -17,12 +18,12 @@ use trefoil_wire::peer::{Fence, Heartbeat, Message};
 
 use crate::single_leader::{Acks, LinkId};
 
-/// What a recovering leader begins with.
+/// Settings of a recovering leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecoveringOptions {
     /// This node.
     pub node: NodeId,
-    /// Its history.
+    /// The cluster that its history belongs to.
     pub cluster: ClusterId,
     /// The shard.
     pub shard: ShardId,
@@ -32,56 +33,57 @@ pub struct RecoveringOptions {
     pub acks: Acks,
     /// With `async`: how long to wait for all members.
     pub async_wait_ms: u64,
-    /// How often a heartbeat goes to each link.
+    /// The interval between heartbeats on each link.
     pub heartbeat_ms: u64,
-    /// A link from which nothing came for so long is closed.
+    /// A link is closed after this long without a message.
     pub link_timeout_ms: u64,
 }
 
-/// Something for the shell to do, in order.
+/// An action for the driver to perform, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RecoveringAction {
-    /// Put a message on the link, fenced by [`Recovering::fence`].
+    /// Send a message, fenced by [`Recovering::fence`].
     Send {
-        /// Where.
+        /// The member's link.
         link: LinkId,
-        /// What.
+        /// The message.
         message: Message<'static>,
     },
-    /// Take the runs of the message that is being handled into log and store.
+    /// Append the runs of the current message to the log and apply them to the store.
     Append {
-        /// Their last record.
+        /// The last record in the runs.
         last: Lsn,
     },
     /// Close the link.
     Close {
-        /// Which.
+        /// The link.
         link: LinkId,
     },
-    /// A member knows a newer epoch, or another leader of the own one: this node must not lead unless a
-    /// person says so with [`Recovering::force`].
+    /// A member knows a newer epoch, or another leader of this node's epoch. This node must not lead unless an operator
+    /// calls for [`Recovering::force`].
     StepDown {
-        /// The newest epoch that was heard of.
+        /// The newest epoch seen.
         epoch: Epoch,
     },
-    /// Everything that can have been committed is in the log: sync it, then lead in this epoch. Links stay
-    /// up, a [`crate::single_leader::Leader`] gets them with [`crate::single_leader::Leader::on_link`]; their nodes ask again.
+    /// The log has every record that may have been committed: sync it, then lead in `epoch`. Links stay open and pass
+    /// to a [`crate::single_leader::Leader`] through [`crate::single_leader::Leader::on_link`]. Their nodes send a new
+    /// Follow request.
     Lead {
-        /// Above all that were seen.
+        /// The new epoch, higher than every epoch seen.
         epoch: Epoch,
     },
 }
 
-/// See the module.
+/// The state machine of a leader that is recovering from a crash.
 #[derive(Debug)]
 pub struct Recovering {
     options: RecoveringOptions,
     end: Position,
     epochs: EpochTable,
-    /// The newest epoch that was heard of, at least the own one.
+    /// The newest epoch seen, including this node's own.
     newest: Epoch,
     links: BTreeMap<LinkId, Waiting>,
-    /// Where the tail comes from at present.
+    /// The link from which the tail is being pulled.
     pulling: Option<LinkId>,
     started_ms: u64,
     next_beat_ms: u64,
@@ -97,18 +99,19 @@ struct Waiting {
     end: Option<Position>,
 }
 
-/// How it ends.
+/// The phase of the recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Gathering,
-    /// Somebody else led: only a person can go on.
+    /// Another node has led since. Only an operator can proceed.
     Superseded,
-    /// The action to lead was given.
+    /// The Lead action has been emitted.
     Done,
 }
 
 impl Recovering {
-    /// A recovering leader whose own log ends at `end`. Without members it leads at once, see `out`.
+    /// Creates a recovering leader whose log ends at `end`. Without members, it pushes the Lead action to `out`
+    /// immediately.
     #[must_use]
     pub fn new(
         options: RecoveringOptions,
@@ -133,7 +136,7 @@ impl Recovering {
         recovering
     }
 
-    /// What stands in front of everything that this node says.
+    /// The fence sent with each of this node's messages.
     #[must_use]
     pub fn fence(&self) -> Fence {
         Fence {
@@ -144,7 +147,7 @@ impl Recovering {
         }
     }
 
-    /// A link to a follower is up, after the greeting. An older one of the same node is closed.
+    /// Reports that a link to a follower has completed its handshake. Closes any older link to the same node.
     pub fn on_link(
         &mut self,
         now_ms: u64,
@@ -159,7 +162,7 @@ impl Recovering {
         self.links.insert(link, Waiting { node, heard_at_ms: now_ms, end: None });
     }
 
-    /// A link is gone; what its node reported does not count any more.
+    /// Reports that a link has closed. Its node's report no longer counts.
     pub fn on_link_down(&mut self, now_ms: u64, link: LinkId, out: &mut Vec<RecoveringAction>) {
         self.links.remove(&link);
         if self.pulling == Some(link) {
@@ -168,7 +171,7 @@ impl Recovering {
         }
     }
 
-    /// A person says: lead with what is here.
+    /// Leads with the local log as it is, on an operator's request.
     pub fn force(&mut self, out: &mut Vec<RecoveringAction>) {
         if self.stage != Stage::Done {
             self.lead(out);
@@ -187,7 +190,7 @@ impl Recovering {
         beat.into_iter().chain(waits.then_some(end_of_wait)).min()
     }
 
-    /// Time has passed.
+    /// Runs the timers that are due.
     pub fn on_timeout(&mut self, now_ms: u64, out: &mut Vec<RecoveringAction>) {
         if self.stage != Stage::Gathering {
             return;
@@ -208,20 +211,20 @@ impl Recovering {
         self.proceed(now_ms, out);
     }
 
-    /// Keeps followers from taking the link for dead; they do nothing with it before a welcome.
+    /// A heartbeat that only keeps the link alive. Followers ignore its positions before a Welcome.
     fn heartbeat(&self) -> Message<'static> {
         let (commit, safe) = (Lsn::ZERO, Lsn::ZERO);
         Message::Heartbeat(Heartbeat { id: 0, end: self.end.lsn, commit, safe, clock: Hlc(0) })
     }
 
-    /// Members that reported, and how many have to.
+    /// The number of members that have reported, and the number required.
     #[must_use]
     pub fn reports(&self) -> (usize, usize) {
         let reported = self.links.values().filter(|waiting| waiting.end.is_some()).count();
         (reported, self.options.acks.reports_needed(self.options.members.len()))
     }
 
-    /// Where the own log ends by now.
+    /// The current end of the local log.
     #[must_use]
     pub fn end(&self) -> Position {
         self.end
@@ -231,7 +234,7 @@ impl Recovering {
         self.options.acks.needed(self.options.members.len()) == Some(0)
     }
 
-    /// Pulls, leads, or goes on waiting.
+    /// Pulls missing records, starts leading, or keeps waiting.
     fn proceed(&mut self, now_ms: u64, out: &mut Vec<RecoveringAction>) {
         if self.stage != Stage::Gathering || self.pulling.is_some() {
             return;

@@ -1,7 +1,7 @@
-//! Whether a follower may answer a read now.
+//! Decides whether a follower may serve a read now.
 //!
-//! A session's clock is the last record that it wrote or saw. Whether that record is part of the
-//! follower's history is decided by the epoch table, never by comparing LSNs alone (rule 3).
+//! A session's clock is the last record that it wrote or read. The epoch table, never the LSN alone, decides whether
+//! that record is part of the follower's history (safety rule 3).
 
 mod token;
 
@@ -9,39 +9,39 @@ pub use token::{Token, TokenError};
 
 use trefoil_clock::{EpochTable, Lsn, Position};
 
-/// How fresh reads of a connection are to be.
+/// The read consistency level of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Consistency {
-    /// Whatever is here.
+    /// Whatever the follower has applied.
     Eventual,
-    /// What the session wrote or saw, or newer.
+    /// At least everything that the session has written or read.
     #[default]
     Session,
-    /// No older than so many milliseconds.
+    /// Stale by at most this many milliseconds.
     Bounded(u64),
-    /// The newest.
+    /// The latest committed data.
     Linearizable,
 }
 
 /// What a session has seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionClock {
-    /// Not known here: the connection is new, and nobody asked the leader since it came.
+    /// The connection is new, and the leader has not been probed since it opened.
     Unknown,
     /// Everything up to this record.
     At(Position),
 }
 
-/// What a follower has to offer.
+/// The follower state that a read decision depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadView<'a> {
-    /// Its history.
+    /// The epoch table.
     pub epochs: &'a EpochTable,
-    /// What its readers see.
+    /// The last record visible to readers.
     pub applied: Lsn,
     /// Whether it may serve at all.
     pub ready: bool,
-    /// Whether a leader can be asked.
+    /// Whether the leader can be probed.
     pub attached: bool,
     /// See [`crate::single_leader::Follower::fresh_at`].
     pub fresh_at: Option<u64>,
@@ -50,30 +50,30 @@ pub struct ReadView<'a> {
 /// What to do with a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// Answer it.
+    /// Serve it locally.
     Serve,
-    /// Wait until more is applied, then ask again; forward it if that takes too long.
+    /// Wait until more is applied, then decide again. Forward the read if that takes too long.
     Wait,
-    /// Ask the leader where it stands, then ask again.
+    /// Ask the leader for its commit position, then decide again.
     Probe,
-    /// Let the leader answer.
+    /// Forward it to the leader.
     Forward,
-    /// What the session saw is not part of this history: say so.
+    /// Return an error: the session saw records that are not in this history.
     LostBranch,
 }
 
-/// Where a record stands relative to a history.
+/// How a record relates to a history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Judgement {
-    /// It is part of the history, and shown.
+    /// It is part of the history and applied.
     Shown,
-    /// It may become part of it: the history has not come so far.
+    /// It may be part of the history, but is not applied yet.
     Ahead,
-    /// Another record has its place.
+    /// The history has a different record at its LSN.
     Lost,
 }
 
-/// Decides about one read.
+/// Decides how to handle one read.
 #[must_use]
 pub fn decide(
     consistency: Consistency,
@@ -113,13 +113,13 @@ fn decide_bounded(bound_ms: u64, view: &ReadView<'_>, now_ms: u64) -> Decision {
     }
 }
 
-/// Where a record stands relative to a history that is shown up to `applied`.
+/// Classifies `position` against a history that is applied up to `applied`.
 #[must_use]
 pub fn judge(position: Position, epochs: &EpochTable, applied: Lsn) -> Judgement {
     let here = epochs.position(position.lsn);
     let newest = epochs.last().map(|entry| entry.epoch).unwrap_or_default();
     if position.epoch > newest {
-        // Of an epoch that is not known here yet.
+        // This node does not know the epoch yet.
         return Judgement::Ahead;
     }
     match (here == position, position.lsn <= applied) {

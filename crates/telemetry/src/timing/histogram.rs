@@ -87,7 +87,7 @@ impl Distribution {
         found.map_or(0, upper_bound)
     }
 
-    /// For powers of two from 1,024 ns on: how many took less. Only where that is more than before.
+    /// Cumulative counts at powers of two from 1,024 ns, omitting buckets that add nothing.
     pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> + use<'_> {
         let (mut below, mut told) = (0, 0);
         let powers = self.counts.chunks(STEPS).zip(FIRST_POWER + 1..);

@@ -23,7 +23,7 @@ pub use stopwatch::{Lap, Stopwatch};
 
 /// The slow log and latency history that all workers share.
 pub struct Timing {
-    /// Commands that take at least so long are looked at more closely, nanoseconds.
+    /// Commands that take at least this many nanoseconds are checked for SLOWLOG, LATENCY and MONITOR.
     notice_ns: AtomicU64,
     /// Events that take at least so long are kept, milliseconds; 0: none are.
     threshold_ms: AtomicU64,
@@ -51,7 +51,7 @@ impl Timing {
         self.notice_ns.load(Relaxed)
     }
 
-    /// Commands that take at least so long are looked at more closely.
+    /// Sets the duration from which commands are checked for SLOWLOG, LATENCY and MONITOR.
     pub fn set_notice_ns(&self, nanos: u64) {
         self.notice_ns.store(nanos, Relaxed);
     }
@@ -61,7 +61,7 @@ impl Timing {
         self.threshold_ms.store(millis, Relaxed);
     }
 
-    /// Whether events are kept, so that their time is worth a look at the clock.
+    /// Whether latency monitoring is on, so that events need to be timed.
     #[inline]
     #[must_use]
     pub fn is_on(&self) -> bool {
@@ -83,7 +83,7 @@ impl Timing {
         self.series(event).add(now.as_secs(), spent.as_millis() as u64);
     }
 
-    /// When an event took long.
+    /// An event's latency history.
     pub fn series(&self, event: Event) -> MutexGuard<'_, Series> {
         self.events[event as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }

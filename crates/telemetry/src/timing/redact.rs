@@ -3,7 +3,7 @@
 use trefoil_commands::Spec;
 use trefoil_wire::Args;
 
-/// Stands for a secret, in Redis's words.
+/// Redis's placeholder for a secret.
 const REDACTED: &[u8] = b"(redacted)";
 
 /// How much of a call is shown.
@@ -13,11 +13,11 @@ pub struct Limits {
     pub args: usize,
     /// Bytes of each.
     pub arg_len: usize,
-    /// Bytes of all, about; what comes behind is missing as well.
+    /// The approximate total in bytes. Later arguments are omitted.
     pub len: usize,
 }
 
-/// The arguments of a call as people see them.
+/// The arguments of a call, redacted and truncated for display.
 pub fn shown(spec: &Spec, args: Args<'_>, limits: Limits) -> Vec<Box<[u8]>> {
     let kept_max = if args.len() > limits.args { limits.args - 1 } else { args.len() };
     let show = |at: usize| match args.get(at) {

@@ -39,7 +39,7 @@ pub struct Summary {
 }
 
 impl Series {
-    /// Adds an event. A clock that was put back counts to the last second.
+    /// Adds a sample. If the clock has stepped back, it counts toward the latest second.
     pub fn add(&mut self, at_s: u64, millis: u64) {
         self.millis_max = self.millis_max.max(millis);
         match self.samples.back_mut() {

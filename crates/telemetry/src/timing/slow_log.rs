@@ -14,7 +14,7 @@ pub struct SlowCommand {
     pub args: Vec<Box<[u8]>>,
     /// Where it came from.
     pub peer: SocketAddr,
-    /// What that connection called itself.
+    /// The connection's name.
     pub name: Box<[u8]>,
 }
 
@@ -23,7 +23,7 @@ pub struct SlowCommand {
 pub struct SlowLog {
     /// Oldest first.
     commands: VecDeque<SlowCommand>,
-    /// Of the next one.
+    /// The id of the next entry.
     next_id: u64,
 }
 

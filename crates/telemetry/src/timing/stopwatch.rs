@@ -25,7 +25,7 @@ impl Default for Stopwatch {
 }
 
 impl Stopwatch {
-    /// Begins anew.
+    /// Restarts the watch.
     #[inline]
     pub fn start(&mut self) {
         self.lap = self.now();
@@ -47,7 +47,7 @@ impl Stopwatch {
         self.lap
     }
 
-    /// A command that began then ends: how long it took, nanoseconds.
+    /// Ends a command that started at `begun`, and returns its duration in nanoseconds.
     #[inline]
     pub fn end(&mut self, begun: Lap) -> u64 {
         self.start();

@@ -8,7 +8,7 @@ use trefoil_wire::Args;
 
 use super::Kind;
 
-/// The options, as COMMAND DOCS shows them. Those that may have NOT- in front are told in HELP.
+/// The options, as COMMAND DOCS shows them. HELP lists those that take a NOT- prefix.
 pub(super) const OPTIONS: &[Arg] = &[
     Arg { multiple: true, ..Arg::optional("client-id", "ID", ArgKind::Integer) },
     Arg::optional(
@@ -49,13 +49,13 @@ const DATABASES: i64 = 16;
 #[derive(Default)]
 pub(super) struct Filter<'a> {
     conditions: Vec<Condition<'a>>,
-    /// The caller's own connection is none of them.
+    /// Excludes the caller's own connection.
     spares_own: bool,
 }
 
 struct Condition<'a> {
     property: Property<'a>,
-    /// What has it, and not what has it not.
+    /// False for a negated condition.
     wanted: bool,
 }
 
@@ -72,7 +72,7 @@ enum Property<'a> {
     Db(u8),
     /// All of these letters.
     Flags(&'a [u8]),
-    /// CLIENT CAPA is not there, so nobody has one.
+    /// CLIENT CAPA is not implemented, so no client has a capability.
     Capability,
     AgeFrom(u64),
     IdleFrom(u64),
@@ -90,7 +90,7 @@ impl<'a> Filter<'a> {
         Filter { conditions: Vec::new(), spares_own: true }
     }
 
-    /// Adds options with their values: all have to fit.
+    /// Adds options and their values. A connection must match all of them.
     pub(super) fn with(
         mut self,
         node: &Node,
@@ -135,14 +135,14 @@ impl<'a> Filter<'a> {
         Ok(self)
     }
 
-    /// Whether a connection is one of them.
+    /// Whether a connection matches.
     pub(super) fn fits(&self, record: &ClientRecord, own: Address, now_ms: u64) -> bool {
         let fits = |it: &Condition<'_>| it.property.is_of(record, now_ms) == it.wanted;
         !(self.spares_own && record.address == own) && self.conditions.iter().all(fits)
     }
 }
 
-/// The numbers at the beginning, at least one.
+/// Parses one or more leading client ids.
 fn ids(args: Args<'_>) -> Result<Vec<u64>, CommandError> {
     let mut ids = Vec::new();
     for id in args.iter().map_while(parse_i64) {

@@ -1,4 +1,4 @@
-//! CLIENT ID, GETNAME, SETNAME and SETINFO: what a connection calls itself.
+//! CLIENT ID, GETNAME, SETNAME and SETINFO.
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
 use trefoil_node::session::Session;
@@ -58,13 +58,13 @@ fn setname(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// Names a session; empty: takes its name away.
+/// Sets a session's name. An empty name removes it.
 pub(in crate::families) fn set_name(session: &mut Session, name: &[u8]) {
     session.on_renamed();
     session.record.relabel(|labels| labels.name = name.into());
 }
 
-/// Names stand in the lines of CLIENT LIST, so they hold no blanks and no control characters.
+/// Names appear in CLIENT LIST, so they must not contain spaces or control characters.
 pub(in crate::families) fn check_label(label: &[u8], what: &str) -> Result<(), CommandError> {
     if label.iter().all(u8::is_ascii_graphic) {
         return Ok(());

@@ -48,7 +48,7 @@ fn kill(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(flow)
 }
 
-/// How many were killed, and what becomes of one's own.
+/// Returns the number of killed connections, and whether the caller's own must close.
 fn kill_those(call: &mut NodeCall<'_>, filter: &Filter<'_>) -> (i64, Flow) {
     let (own, now_ms) = (call.session.address, call.worker.writer.now_ms);
     let node = &call.worker.node;
@@ -70,7 +70,7 @@ fn kill_those(call: &mut NodeCall<'_>, filter: &Filter<'_>) -> (i64, Flow) {
             }
             mail.entry(record.address.worker).or_default().push(record.address);
         } else {
-            // Somebody else was faster.
+            // Another client has already killed it.
             continue;
         }
         killed += 1;

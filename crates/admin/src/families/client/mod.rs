@@ -52,7 +52,7 @@ const CLIENT: Command<NodeHandler> = Command {
     ],
 };
 
-/// What most subcommands have in common.
+/// The defaults for subcommands.
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
     flags: Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE),
@@ -60,10 +60,10 @@ const SUBCOMMAND: Spec = Spec {
     ..Spec::BASE
 };
 
-/// What those have in common that are allowed even while a script runs for too long.
+/// The defaults for subcommands that are allowed while a script is busy.
 const AT_ANY_TIME: Spec = Spec { flags: SUBCOMMAND.flags.with(Flags::ALLOW_BUSY), ..SUBCOMMAND };
 
-/// The flags of those that reach beyond their own connection.
+/// The flags of subcommands that affect other connections.
 const ADMIN: Flags = SUBCOMMAND.flags.with(Flags::ADMIN);
 
 /// The kind of a connection, as LIST and KILL filter it.
@@ -71,7 +71,7 @@ const ADMIN: Flags = SUBCOMMAND.flags.with(Flags::ADMIN);
 enum Kind {
     Normal,
     Pubsub,
-    /// There are none among the connections that clients open.
+    /// Matches nothing: peer links are not client connections.
     Peer,
 }
 

@@ -90,7 +90,7 @@ fn getkeysinslot(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// Clients of clusters know one database.
+/// Visits database 0 only, the one that cluster clients use.
 fn visit(call: &NodeCall<'_>, slot: u16, visit: impl FnMut(&[u8]) -> ControlFlow<()>) {
     visit_slot(&call.worker.node.keyspace, &call.worker.writer, 0, slot, visit);
 }

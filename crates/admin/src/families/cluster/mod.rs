@@ -69,7 +69,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     ],
 }];
 
-/// What only tells.
+/// The defaults for read-only subcommands.
 const TELLS: Spec = Spec {
     arity: 2,
     flags: Flags::LOADING.with(Flags::STALE),
@@ -80,7 +80,7 @@ const TELLS: Spec = Spec {
     ..Spec::BASE
 };
 
-/// What changes the cluster, or would in Redis.
+/// The defaults for subcommands that change the cluster, here or in Redis.
 const CHANGES: Spec = Spec {
     arity: 3,
     flags: Flags::ADMIN.with(Flags::STALE).with(Flags::NO_ASYNC_LOADING),
@@ -92,12 +92,12 @@ const CHANGES: Spec = Spec {
 /// The one shard has all slots, from the first to this one.
 const LAST_SLOT: u16 = trefoil_store::slot::SLOTS - 1;
 
-/// As the client that asks is to be told.
+/// The topology as the calling client should see it.
 fn topology(call: &NodeCall<'_>) -> Topology {
     Topology::of(&call.worker.node, call.session.record.local)
 }
 
-/// A node by its name, in Redis's words if there is none.
+/// Finds a node by id, or returns Redis's error.
 fn known(topology: &Topology, text: &[u8]) -> Result<NodeId, CommandError> {
     let node = parse_id(text).filter(|&node| topology.seat(node).is_some());
     node.ok_or_else(|| {

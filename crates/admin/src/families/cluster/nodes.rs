@@ -1,4 +1,4 @@
-//! CLUSTER NODES and its like: a line for each node, as Redis Cluster writes them.
+//! CLUSTER NODES and related subcommands: one line per node, in Redis Cluster's format.
 
 use std::fmt::Write as _;
 

@@ -16,7 +16,7 @@ pub(super) const SLOTS: Command<NodeHandler> = Command::new(
     slots,
 );
 
-/// Whoever does not answer is no use to who asks; a leader that does not is shown until there is another.
+/// Omits unreachable followers. An unreachable leader is listed until it is replaced.
 fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if let Some(placement) = Placement::of(call) {
         let mut reply = call.reply();
@@ -50,7 +50,7 @@ fn slot_range(reply: &mut Reply<'_>, slots: &RangeInclusive<u16>, seats: &[&Seat
         reply.bulk(seat.host.as_bytes());
         reply.integer(i64::from(seat.port));
         reply.bulk(long_id(seat.node).as_bytes());
-        // What else could be known of its addresses.
+        // No additional network metadata.
         reply.map(0);
     }
 }

@@ -1,4 +1,4 @@
-//! CLUSTER, with what is agreed upon made by hand.
+//! Tests of CLUSTER against a constructed cluster state.
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::{Done, Request, RequestError};

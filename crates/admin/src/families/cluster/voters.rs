@@ -43,7 +43,7 @@ fn ask_about(
     request: fn(NodeId) -> Request,
 ) -> Result<Flow, CommandError> {
     if call.session.waiting.is_some() {
-        // Who is forgotten is not found any more.
+        // The member may already be gone when the waiting command runs again.
         return answer(call, None);
     }
     let view = asked::view_of_cluster(call)?;
@@ -68,9 +68,9 @@ pub(super) const VOTERS: Command<NodeHandler> = Command::new(
     },
 );
 
-/// OK once it is agreed upon, or so already.
+/// Replies OK once the change is committed or already in effect.
 fn answer(call: &mut NodeCall<'_>, request: Option<Request>) -> Result<Flow, CommandError> {
-    // A command that waits has asked already.
+    // A waiting command has already sent its request.
     let request = || request.expect("who does not wait yet has something to ask");
     if asked::ask(call, request)?.is_none() {
         return Ok(Flow::Retry);

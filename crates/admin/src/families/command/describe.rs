@@ -45,8 +45,7 @@ fn statuses<'a>(reply: &mut Reply<'_>, names: impl Iterator<Item = &'a str>) {
     reply.end_set(set, count);
 }
 
-/// First key, last key, step, as Redis told them before there were key specifications: one range
-/// over all of them.
+/// The legacy first key, last key and step: one range that covers all key specifications.
 fn range(keys: &[KeySpec]) -> (i64, i64, i64) {
     let keys: Vec<&KeySpec> =
         keys.iter().filter(|keys| !keys.counted && keys.keyword.is_none()).collect();

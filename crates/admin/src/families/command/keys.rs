@@ -31,7 +31,7 @@ pub(super) fn getkeysandflags(call: &mut NodeCall<'_>) -> Result<Flow, CommandEr
     Ok(Flow::Continue)
 }
 
-/// The keys of the call that begins at argument 2: where they are, and what is done with them.
+/// The positions and access modes of the keys in the command that starts at argument 2.
 fn find_keys(call: &NodeCall<'_>) -> Result<Vec<(usize, Access)>, CommandError> {
     const SKIPPED: usize = 2;
     let inner = call.args.skip(SKIPPED);
@@ -46,7 +46,7 @@ fn find_keys(call: &NodeCall<'_>) -> Result<Vec<(usize, Access)>, CommandError> 
     let keys = entry.spec.keys.iter().filter(is_key);
     let mut found: Vec<(usize, Access)> =
         keys.flat_map(|keys| keys.indexes(inner).map(|at| (at + SKIPPED, keys.access))).collect();
-    // SORT stores where the last one of its options says.
+    // SORT uses its last STORE option.
     for arg in entry.spec.args.iter().filter(|arg| matches!(arg.kind, ArgKind::Key(_))) {
         let words: Vec<&[u8]> = inner.iter().collect();
         let is_token =

@@ -164,13 +164,13 @@ fn commands() -> String {
     text
 }
 
-/// Where a page is; asked at run time, because a build may be used from another folder.
+/// The path of a page, resolved at run time because a build may be used from another checkout.
 fn path(page: &str) -> String {
     let package = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the test");
     format!("{package}/../../{page}")
 }
 
-/// Compares a page with what it has to be, having written it anew if that is wanted.
+/// Compares a page with its expected text, after regenerating it if requested.
 fn check(page: &str, expected: impl Fn(&str) -> String) {
     let read = || std::fs::read_to_string(path(page)).unwrap_or_default();
     if std::env::var_os("TREFOIL_WRITE_DOCS").is_some() {

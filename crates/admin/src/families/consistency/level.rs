@@ -42,7 +42,7 @@ pub(super) const CONSISTENCY: Command<NodeHandler> = Command::new(
     consistency,
 );
 
-/// What a client has said; of each thing once.
+/// The options of one call, each given at most once.
 #[derive(Default)]
 struct Options {
     level: Option<Consistency>,
@@ -63,7 +63,7 @@ fn consistency(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     {
         regions.quorum.require_acks(writes);
     }
-    // What others told for the command before this one need not be enough for the next.
+    // The previous read barrier may not satisfy the new quorum.
     call.session.on_received();
     let freshness = call.session.freshness.get_or_insert_default();
     match said {
@@ -121,7 +121,7 @@ fn once<T>(place: &mut Option<T>, new: T) -> Result<(), CommandError> {
     if place.replace(new).is_some() { Err(CommandError::Syntax) } else { Ok(()) }
 }
 
-/// How many replicas take part: one of [`QUORUMS`].
+/// Parses a quorum size: one of [`QUORUMS`].
 fn count(node: &Node, word: &[u8]) -> Result<u8, CommandError> {
     let Some(regions) = &node.regions else {
         return Err(CommandError::Other(

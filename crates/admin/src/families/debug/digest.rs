@@ -48,7 +48,7 @@ impl Digest {
         all
     }
 
-    /// Of one value; all zeros without one.
+    /// The digest of one value; all zeros for a missing key.
     pub(super) fn of_value(worker: &mut Worker, db: u8, name: &[u8]) -> Digest {
         let mut digest = Digest::default();
         digest.mix_value(worker, db, name);
@@ -61,7 +61,7 @@ impl Digest {
         self.0.iter_mut().zip(hash.as_ref()).for_each(|(byte, other)| *byte ^= other);
     }
 
-    /// Adds it so that what came before counts as having come before.
+    /// Adds bytes in an order-dependent way.
     fn mix(&mut self, bytes: &[u8]) {
         self.add(bytes);
         let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.0);
@@ -76,7 +76,7 @@ impl Digest {
         self.add(&pair.0);
     }
 
-    /// Whether the key holds something.
+    /// Mixes in a key's value. Returns whether the key exists.
     fn mix_value(&mut self, worker: &mut Worker, db: u8, name: &[u8]) -> bool {
         let node = Arc::clone(&worker.node);
         let key = node.keyspace.key(name);
@@ -161,7 +161,7 @@ mod tests {
 
     use crate::test_node;
 
-    /// What Valkey 9.1 says of the same data.
+    /// The expected digests come from Valkey 9.1.
     #[test]
     fn digests_are_those_of_valkey() {
         let mut node = test_node(1);

@@ -174,7 +174,7 @@ const PROTOCOL: Command<NodeHandler> = Command::new(
     protocol,
 );
 
-/// What the replies say is Redis's choice: clients' tests expect it.
+/// The replies match Redis's, because client test suites expect them.
 fn protocol(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let kind = call.args.get(2).to_ascii_lowercase();
     let is_resp3 = call.session.protocol == Protocol::Resp3;
@@ -243,7 +243,7 @@ const RELOAD: Command<NodeHandler> = Command::new(
     reload,
 );
 
-/// Like SAVE, but after a snapshot that is being taken.
+/// Like SAVE, but waits for a running snapshot first.
 fn reload(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     match persistence::save(call) {
         Err(persistence::IN_PROGRESS) => Ok(Flow::Retry),
@@ -277,7 +277,7 @@ const SLEEP: Command<NodeHandler> = Command::new(
     sleep,
 );
 
-/// What tests want of this is a server that does not answer.
+/// Blocks the server, as tests of unresponsive servers expect.
 fn sleep(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let seconds = parse_f64(call.args.get(2)).ok_or(CommandError::NotFloat)?;
     let time = Duration::try_from_secs_f64(seconds).map_err(|_| CommandError::OutOfRange)?;

@@ -10,12 +10,12 @@ use trefoil_node::worker::{Flow, NodeCall};
 
 use crate::families::asked;
 
-/// Whoever refuses has done so by then, milliseconds.
+/// A refusal arrives within this many milliseconds.
 const BEGUN_AFTER_MS: u64 = 100;
 
 const UNDER_WAY: CommandError = CommandError::Other("ERR FAILOVER already in progress.");
 
-/// Asks for another leader. Answers when that has begun, which it mostly has ended by then.
+/// Requests a leader change, and replies once it has started.
 pub(in crate::families) fn begin(
     call: &mut NodeCall<'_>,
     to: Option<NodeId>,
@@ -25,7 +25,7 @@ pub(in crate::families) fn begin(
     let view = asked::view_of_cluster(call)?;
     let node = Arc::clone(&call.worker.node);
     let (control_plane, now_ms) = (&node.control_plane, call.worker.writer.now_ms);
-    // Before it is looked: what is answered behind this wakes us again.
+    // Register before checking, so that a later answer wakes this worker.
     call.worker.expect_change_since(node.replication.changes());
     let epoch = epoch(&view);
     let is_under_way = control_plane.failovers.is_under_way(&control_plane.requests, epoch);
@@ -58,7 +58,7 @@ pub(in crate::families) fn begin(
     Ok(Flow::Continue)
 }
 
-/// Asks, and goes on waiting until it was too early for too long.
+/// Sends the request, which is retried for a limited time while it is too early.
 fn give(call: &mut NodeCall<'_>, request: Request, epoch: Epoch) -> Result<(), CommandError> {
     let request = asked::give(call, request)?;
     let (node, now_ms) = (&call.worker.node, call.worker.writer.now_ms);

@@ -1,4 +1,4 @@
-//! FAILOVER, with answers made by hand.
+//! Tests of FAILOVER with scripted control plane answers.
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
 use trefoil_cluster::control::{Done, Force, Request, RequestError};

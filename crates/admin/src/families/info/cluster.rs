@@ -59,7 +59,7 @@ fn lease(control_plane: &ControlPlane, view: &ControlView, lines: &mut Lines) {
         .field("cluster_lease_lapsed_ms", control_plane.lease.expired_for_ms().unwrap_or_default());
 }
 
-/// How far a failover is, and what came of the last one that this node's clients asked for.
+/// The failover's progress, and the result of the last one requested through this node.
 pub(super) fn failover(node: &Node, lines: &mut Lines) {
     let control_plane = &node.control_plane;
     let view = control_plane.view().filter(|_| control_plane.is_managed());

@@ -1,4 +1,4 @@
-//! INFO replication, and what INFO stats says of it. Offsets are LSNs: they count records, not bytes.
+//! INFO replication, and the replication fields of INFO stats. Offsets are LSNs: they count records, not bytes.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -37,12 +37,12 @@ pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     own(node, last, lines);
 }
 
-/// A history of an epoch, as 40 hexadecimal digits: the cluster, then the epoch.
+/// An epoch's replication id: 40 hexadecimal digits of cluster id and epoch.
 fn id(node: &Node, epoch: Epoch) -> String {
     format!("{}{:08x}", node.replication.cluster(), epoch.0 as u32)
 }
 
-/// The history now, and the one that it grew out of.
+/// The current and previous replication ids.
 fn history(node: &Node, end: Lsn, lines: &mut Lines) {
     let epochs = node.replication.epochs();
     let mut newest = epochs.entries().iter().rev();
@@ -117,7 +117,7 @@ fn sync_progress((received, bytes): (u64, u64), since_s: i64, lines: &mut Lines)
     lines.field("master_sync_last_io_seconds_ago", since_s);
 }
 
-/// What Redis calls the backlog is the log that is kept.
+/// Reports the retained log as Redis's replication backlog.
 fn backlog(node: &Node, end: Lsn, lines: &mut Lines) {
     let floor = node.replication.log_floor();
     lines.field("repl_backlog_active", u8::from(end > floor));
@@ -129,7 +129,7 @@ fn backlog(node: &Node, end: Lsn, lines: &mut Lines) {
     lines.field("repl_backlog_histlen", end.0.saturating_sub(floor.0));
 }
 
-/// What Redis has no word for.
+/// The fields that Redis does not have.
 fn own(node: &Node, last: Lsn, lines: &mut Lines) {
     let (replication, policy) = (&node.replication, node.settings.policy());
     let rows = replication.followers();
@@ -155,7 +155,7 @@ fn own(node: &Node, last: Lsn, lines: &mut Lines) {
     }
 }
 
-/// Other regions that write the same keyspace.
+/// The fields about other regions or leaderless nodes.
 fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     let map = regions.map();
     lines.field("region", map.name(map.own()));

@@ -15,7 +15,7 @@ use super::refused;
 use crate::families::asked;
 use crate::families::fields::Fields;
 
-/// What only the cluster has.
+/// The options that exist only in the cluster state.
 pub(super) const OWN: &[&str] = &["failover", "max-loss"];
 
 /// `max-loss` without a limit.
@@ -23,7 +23,7 @@ const ANY: &str = "any";
 
 type Change = fn(&mut KeyspacePolicy, &Value);
 
-/// What is agreed upon that is a parameter of a node, too: its value is spelled as there.
+/// The cluster-wide options that are also node parameters, with the same syntax.
 const PARAMETERS: &[(&str, Change)] = &[
     ("acks", |policy, value| {
         if let Value::Text(text) = value
@@ -87,7 +87,7 @@ pub(super) fn validate(
     changed(&call.worker.node, pairs, false).map(drop)
 }
 
-/// Asks the cluster to agree; the options that are this node's own are set once it has.
+/// Proposes the policy, and sets the node-local options once it is committed.
 pub(super) fn alter(
     call: &mut NodeCall<'_>,
     pairs: &[(&[u8], &[u8])],
@@ -99,7 +99,7 @@ pub(super) fn alter(
     if !is_waiting && !call.worker.is_in_exec() {
         node.set_config(&own).map_err(refused)?;
     }
-    // Alone, it is the configuration that says when a write is acknowledged.
+    // On a lone node, the configuration decides the acknowledgement policy.
     let acks = if is_managed { policy.acks } else { node.settings.policy() };
     let policy = KeyspacePolicy { acks, ..policy };
     let is_asked =
@@ -112,7 +112,7 @@ pub(super) fn alter(
         }
         asked::keep_waiting(call, until_ms);
     }
-    // Before it is looked: what changes behind this wakes us again.
+    // Register before checking, so that a later change wakes this worker.
     call.worker.expect_change_since(call.worker.node.replication.changes());
     let node = &call.worker.node;
     let is_over =
@@ -125,14 +125,14 @@ pub(super) fn alter(
     Ok(Flow::Retry)
 }
 
-/// Whether this node does as was agreed upon.
+/// Whether this node has applied the committed policy.
 fn is_in_force(node: &Node, policy: KeyspacePolicy) -> bool {
     agreed(node) == policy
         && node.settings.policy() == policy.acks
         && (!node.replication.is_leading() || node.replication.is_configured())
 }
 
-/// Each option once.
+/// Refuses repeated options.
 fn check_names(pairs: &[(&[u8], &[u8])]) -> Result<(), CommandError> {
     for (at, (name, _)) in pairs.iter().enumerate() {
         if pairs[..at].iter().any(|(before, _)| before.eq_ignore_ascii_case(name)) {
@@ -144,8 +144,7 @@ fn check_names(pairs: &[(&[u8], &[u8])]) -> Result<(), CommandError> {
 
 type Pairs<'p> = Vec<(&'p [u8], &'p [u8])>;
 
-/// The parameters that are this node's own, and the policy with all other options changed. Nothing is
-/// changed yet.
+/// Returns the node-local parameters and the resulting policy, without applying either.
 fn changed<'p>(
     node: &Node,
     pairs: &[(&'p [u8], &'p [u8])],
@@ -162,7 +161,7 @@ fn changed<'p>(
         let value = value.map_err(|reason| refused(error(name, &reason)))?;
         let known = PARAMETERS.iter().find(|(known, _)| *known == parameter.name);
         if known.is_some() {
-            // It does not follow the size of the cluster any more.
+            // The policy no longer follows the cluster's size.
             policy.origin = Origin::Chosen;
         }
         match known.filter(|_| is_managed) {

@@ -9,7 +9,7 @@ use trefoil_telemetry::timing::{Event, Sample, Summary};
 use super::SUBCOMMAND;
 use super::events::find;
 
-/// As many samples as a line of a terminal has room for, the last ones.
+/// The number of recent samples that fit a terminal line.
 const WIDTH: usize = 80;
 /// Lines of the picture.
 const HEIGHT: u64 = 4;

@@ -10,12 +10,12 @@ use trefoil_replica::diverged::{self, DivergedError};
 
 use super::diverged::{disk, failed, wanted};
 
-/// Bytes that FETCH gives at most, and STORE takes.
+/// The largest chunk for FETCH and STORE, in bytes.
 const PIECE_BYTES_MAX: usize = 1 << 20;
-/// An archive that is not all there yet.
+/// The file name of an incomplete copy.
 const PART: &str = "diverged-copy.part";
 
-/// `FETCH <id> <offset>`: the bytes from there on, none at the end.
+/// `FETCH <id> <offset>`: returns a chunk, which is empty at the end of the file.
 pub(super) fn fetch(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let offset = number(call.args.get(4))?;
     let disk = disk(call)?;
@@ -27,7 +27,7 @@ pub(super) fn fetch(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// `STORE <file> <offset> <bytes>`: the next piece; `STORE <file> <length> END`: that was all.
+/// `STORE <file> <offset> <bytes>` appends a chunk, and `STORE <file> <length> END` completes the copy.
 pub(super) fn store(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let archive = DivergedName::parse(&wanted(call))
         .ok_or(CommandError::Other("ERR invalid archive file name"))?;
@@ -53,7 +53,7 @@ fn number(word: &[u8]) -> Result<u64, CommandError> {
     parse_i64(word).and_then(|number| u64::try_from(number).ok()).ok_or(CommandError::NotInteger)
 }
 
-/// Pieces come in order; the first one begins anew.
+/// Chunks must arrive in order. Offset 0 restarts the copy.
 fn add(disk: &impl Disk, offset: u64, piece: &[u8]) -> io::Result<()> {
     if offset == 0 {
         match disk.remove(PART) {
@@ -75,7 +75,7 @@ fn finish<D: Disk>(disk: &D, archive: &DivergedName, len: u64) -> Result<(), Div
         return Err(io::Error::other("the archive is incomplete").into());
     }
     file.sync_data()?;
-    // Whether it is an archive at all; its records are checked when they are read.
+    // Checks the header only. Records are checked when they are read.
     DivergedReader::open(disk, &DivergedName { name: PART.into(), ..archive.clone() })?;
     disk.rename(PART, &archive.name)?;
     disk.sync_dir()?;

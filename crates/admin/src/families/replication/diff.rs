@@ -1,4 +1,4 @@
-//! REPLICATION DIVERGED DIFF: key by key what was lost, what is here now, and what APPLY would do.
+//! REPLICATION DIVERGED DIFF: for each key, the lost value, the current value and what APPLY would do.
 
 use trefoil_commands::{CommandError, parse_i64};
 use trefoil_node::mail::Mail;
@@ -8,11 +8,11 @@ use trefoil_replica::diverged::{self, Diff, KeyDiff, Lost, quoted_part};
 use super::diverged::{disk, failed, wanted};
 use crate::families::fields::Fields;
 
-/// Keys that it tells of, and the most that it does.
+/// The default and maximum number of keys reported.
 const KEYS: i64 = 100;
 const KEYS_MAX: i64 = 10_000;
 
-/// A run of the archive a turn, as APPLY.
+/// Processes one batch of the archive per turn, like APPLY.
 pub(super) fn diff(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if call.session.diff.is_none() {
         let count = match call.args.len() {

@@ -92,7 +92,7 @@ fn list(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// Lines that SHOW gives, and the most that it does.
+/// The default and maximum number of lines from SHOW.
 const SHOWN: i64 = 100;
 const SHOWN_MAX: i64 = 10_000;
 
@@ -126,7 +126,7 @@ fn remove(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// A run of the archive a turn, so that other connections are served in between.
+/// Processes one batch of the archive per turn, so that other connections are served in between.
 fn apply(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if call.args.len() == 5 && !call.args.get(4).eq_ignore_ascii_case(b"IF-UNCHANGED") {
         return Err(CommandError::Syntax);
@@ -167,7 +167,7 @@ fn apply(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// Why nothing can be written now.
+/// The reason why writes are refused now, if they are.
 fn refusal(node: &Node) -> Option<&'static str> {
     if !node.replication.is_leading() {
         return Some(

@@ -39,7 +39,7 @@ fn lag(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-/// Where clients reach a follower; empty: not known.
+/// A follower's client address, or empty if it is unknown.
 pub(super) fn address(row: &FollowerRow) -> String {
     row.ip.map_or(String::new(), |ip| SocketAddr::new(ip, row.port).to_string())
 }
@@ -66,7 +66,7 @@ fn of_follower(row: &FollowerRow) -> Fields {
     fields
 }
 
-/// Other regions: what is heard of them, and what they are still to be told.
+/// One row per remote region: what was received from it, and what remains to be sent.
 fn of_regions(regions: &Regions) -> Vec<Fields> {
     let row = |region| {
         let LinkStatus { is_up, last_error, last_ms, records, states, unsent, .. } =
@@ -109,7 +109,7 @@ fn of_itself(node: &Node, now_ms: u64) -> Fields {
     fields
 }
 
-/// As a follower says how its link stands.
+/// The name of a follower's link state.
 pub(super) fn link_name(state: LinkState) -> &'static str {
     match state {
         LinkState::Connecting => "connecting",

@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     ],
 }];
 
-/// What only tells.
+/// The defaults for read-only subcommands.
 const ABOUT: Spec = Spec {
     arity: -2,
     flags: Flags::LOADING.with(Flags::STALE),

@@ -130,7 +130,7 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
         sentences.extend(of_quorums(node, regions));
         return sentences;
     }
-    // A received record is lost with the power of the follower that has it.
+    // A record that a follower has only received is lost if that follower loses power.
     let power = match policy.level {
         AckLevel::Received => {
             ", unless the followers that acknowledged it lose power (ack-level flushed covers that)"
@@ -160,7 +160,7 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
     sentences
 }
 
-/// What several replicas that write promise together.
+/// The guarantees of the read and write quorums.
 fn of_quorums(node: &Node, regions: &Regions) -> Vec<String> {
     let Quorums { reads, writes } = node.quorums();
     let replicas = regions.quorum.replicas();
@@ -289,7 +289,7 @@ fn reads_of_follower(node: &Node, now_ms: u64) -> Vec<String> {
     reads
 }
 
-/// The follower that has most.
+/// The most advanced follower.
 fn best(rows: &[FollowerRow]) -> Option<&FollowerRow> {
     rows.iter().filter(|row| row.state.is_online()).max_by_key(|row| row.received)
 }
@@ -327,7 +327,7 @@ fn what_can_be_lost(node: &Node, fields: &mut Fields) {
     fields.optional("may-be-lost-on-failover-ms", age);
 }
 
-/// About how many bytes so many of the records are that a follower lacks.
+/// Estimates the size of this many of the records that a follower lacks.
 fn bytes(row: &FollowerRow, records: u64) -> u64 {
     let share = u128::from(row.lag_bytes) * u128::from(records);
     share.div_ceil(u128::from(row.lag_records.max(1))) as u64

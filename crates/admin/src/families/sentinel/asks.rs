@@ -18,7 +18,7 @@ pub(super) const CKQUORUM: Command<NodeHandler> = Command::new(
     ckquorum,
 );
 
-/// A witness is not counted, so this may say no where the cluster would still agree.
+/// Witnesses are not counted, so this can fail while the cluster still has a majority.
 fn ckquorum(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (_, topology) = service(call)?;
     let usable = topology.seats.iter().filter(|seat| !seat.is_down).count();
@@ -46,7 +46,7 @@ pub(super) const FAILOVER: Command<NodeHandler> = Command::new(
             return Err(CommandError::Syntax);
         }
         service(call)?;
-        // COORDINATED is how it always is.
+        // Every failover is coordinated.
         if call.args.len() == 4 && !call.args.get(3).eq_ignore_ascii_case(b"COORDINATED") {
             return Err(CommandError::Syntax);
         }
@@ -73,7 +73,7 @@ pub(super) const IS_MASTER_DOWN_BY_ADDR: Command<NodeHandler> = Command::new(
 pub(super) const IS_PRIMARY_DOWN_BY_ADDR: Command<NodeHandler> =
     Command::new(Spec { name: "is-primary-down-by-addr", ..IS_MASTER_DOWN_BY_ADDR.spec }, is_down);
 
-/// A vote is never given: Sentinels of Redis do not decide who leads here.
+/// Never grants a vote, because Redis Sentinels do not elect this cluster's leader.
 fn is_down(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let port = parse_i64(call.args.get(3)).ok_or(CommandError::NotInteger)?;
     parse_i64(call.args.get(4)).ok_or(CommandError::NotInteger)?;

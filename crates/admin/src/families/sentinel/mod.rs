@@ -61,7 +61,7 @@ const ABOUT: Spec = Spec {
     ..Spec::BASE
 };
 
-/// What asks about the service by its name.
+/// The defaults for subcommands that take a service name.
 const OF_SERVICE: Spec =
     Spec { arity: 3, args: &[Arg::required("master-name", ArgKind::String)], ..ABOUT };
 

@@ -14,12 +14,12 @@ pub(super) fn is_known(call: &NodeCall<'_>, name: &[u8]) -> bool {
     name == DEFAULT.as_bytes() || names.iter().any(|known| known.as_bytes() == name)
 }
 
-/// As the client that asks is to be told.
+/// The topology as the calling client should see it.
 pub(super) fn topology(call: &NodeCall<'_>) -> Topology {
     Topology::of(&call.worker.node, call.session.record.local)
 }
 
-/// The name that was asked for, and who serves it.
+/// The requested service name and its topology.
 pub(super) fn service(call: &NodeCall<'_>) -> Result<(String, Topology), CommandError> {
     let name = call.args.get(2);
     if !is_known(call, name) {
@@ -28,7 +28,7 @@ pub(super) fn service(call: &NodeCall<'_>) -> Result<(String, Topology), Command
     Ok((String::from_utf8_lossy(name).into_owned(), topology(call)))
 }
 
-/// The leader, which a node that was never told of one does not know.
+/// The leader, or an error if this node has never known one.
 pub(super) fn leader(topology: &Topology) -> Result<&Seat, CommandError> {
     topology.leader().ok_or(UNKNOWN)
 }

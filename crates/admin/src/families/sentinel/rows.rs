@@ -3,9 +3,9 @@
 use crate::families::fields::Fields;
 use crate::topology::{Seat, Topology, long_id};
 
-/// What `down-after-milliseconds` comes to here: the lease and the time until it is revoked.
+/// The equivalent of `down-after-milliseconds`: the lease plus the time until its revocation.
 const DOWN_AFTER_MS: u64 = 300;
-/// A handover is given up after so long, milliseconds.
+/// The timeout of a handover, in milliseconds.
 const FAILOVER_TIMEOUT_MS: u64 = 5_000;
 
 /// The leader, under this name.
@@ -48,14 +48,14 @@ pub(super) fn sentinel(topology: &Topology, other: &Seat) -> Fields {
     fields
 }
 
-/// What all of them have.
+/// The fields common to all kinds of node.
 fn begin(name: &str, seat: &Seat, kind: &str) -> Fields {
     let mut fields = Fields::default();
     fields.text("name", name);
     fields.text("ip", seat.host.as_str());
     number(&mut fields, "port", seat.port.into());
     fields.text("runid", long_id(seat.node));
-    // Clients look at the one or the other of the two words.
+    // Different clients check different ones of these two flags.
     let down = match (seat.is_down, kind) {
         (false, _) => "",
         (true, "master") => ",s_down,o_down",

@@ -1,4 +1,4 @@
-//! What a command is to a node that has to ask others.
+//! Classifies commands for routing and forwarding.
 
 use trefoil_commands::{Flags, Group};
 
@@ -19,7 +19,7 @@ pub(in crate::worker) enum Kind {
     End,
     /// UNWATCH.
     Unwatch,
-    /// Asks what only the leader can tell (WAIT, WAITAOF, SESSION ROUTE).
+    /// Needs an answer from the leader (WAIT, WAITAOF, SESSION ROUTE).
     Asks,
     /// About this connection or this node.
     Local,
@@ -49,8 +49,7 @@ impl Kind {
     }
 }
 
-/// Whether a command is about this node, or would change the connection to the leader instead of the
-/// client's if it were queued there.
+/// Whether a command acts on this node or this connection, and so cannot be part of a forwarded transaction.
 pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
     let (flags, group) = (entry.spec.flags, entry.spec.group);
     if flags.has(Flags::ADMIN) {

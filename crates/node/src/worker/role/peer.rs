@@ -1,7 +1,7 @@
-//! Commands that another node has forwarded: they are run only while this one leads, and if it does not,
-//! the other hears that nothing was done, so that it can ask who leads by then.
+//! Commands that another node has forwarded. They run only while this node is the leader. Otherwise the sender learns
+//! that nothing was executed, and can retry on the new leader.
 //!
-//! Invariant: behind a command of such a connection that was refused none is run: the connection ends.
+//! Invariant: no command runs after a refused one on the same stream, because the stream is closed.
 
 use trefoil_clock::{Lsn, Position};
 use trefoil_replication::single_leader::Token;
@@ -11,15 +11,15 @@ use crate::session::Session;
 use crate::waiters::State;
 use crate::worker::{Flow, Ran, Worker};
 
-/// The error's code that says to a node that its command was not carried out, nor any behind it. A
-/// session token may follow: all that was answered before is part of the history up to there.
+/// The error code that tells a forwarding node that neither this command nor any later one was executed. An optional
+/// session token gives a committed position that covers all earlier replies.
 pub const NOT_DONE: &str = "NOTDONE";
 
 const STOPPED: &str =
     "UNKNOWN this node is shutting down; the command may or may not have been executed";
 
-/// Without contact to a majority, forwarded commands wait here for so long, milliseconds. By then somebody
-/// else may be about to lead.
+/// How long forwarded commands wait while this node has no contact with a majority, in milliseconds. After that,
+/// another node may become the leader.
 const LAPSED_MS_MAX: u64 = 300;
 
 impl Worker {
@@ -29,8 +29,8 @@ impl Worker {
         self.node.replication.is_leading() && lapsed_ms.is_none_or(|ms| ms < LAPSED_MS_MAX)
     }
 
-    /// What another node hears whose command is not carried out, since this one does not lead, or not in
-    /// the reign any more in which it was asked to. None: it is carried out.
+    /// Refuses a forwarded command if this node is not the leader, or its role generation has changed since the stream
+    /// opened. Returns `None` if the command may run.
     #[cold]
     pub(in crate::worker) fn refuse_peer(
         &mut self,
@@ -46,7 +46,7 @@ impl Worker {
         Some(self.send_peer_away(session, out))
     }
 
-    /// Nothing that another node has sent and that is not answered is carried out: it asks somebody else.
+    /// Refuses all unanswered commands of a forwarding node, which then retries elsewhere.
     pub(in crate::worker) fn send_peer_away(
         &mut self,
         session: &mut Session,
@@ -57,8 +57,8 @@ impl Worker {
         Ran::independent(Flow::Close)
     }
 
-    /// Tells another node that none of its commands that are not answered will be. Whether the session is
-    /// that of one; the connection then ends.
+    /// Tells a forwarding node that its unanswered commands will not run. Returns whether the session belongs to such a
+    /// node; if so, it must be closed.
     pub fn dismiss_peer(&self, session: &mut Session, out: &mut ReplyBuf) -> bool {
         let Some(role_generation) = session.freshness.as_ref().and_then(|it| it.peer_generation)
         else {
@@ -67,7 +67,7 @@ impl Worker {
         if let Some(waiter) = session.end_waiting(&self.node)
             && waiter.state() == State::Served
         {
-            // Something was taken out for it, and the log may not have that yet.
+            // An element was popped for it, and that record may not be in the log yet.
             Reply::new(out, session.protocol).error(STOPPED);
         }
         let replication = &self.node.replication;

@@ -1,8 +1,8 @@
-//! Transactions on a follower: they are queued here and go to the leader as a whole, with EXEC.
+//! Transactions on a follower. They are queued locally and forwarded whole at EXEC, so a leader change before EXEC does
+//! not affect them.
 //!
-//! Until then nothing of them is anywhere else, so that a change of the leader costs them nothing. Only
-//! what is watched is watched at the leader, over the session's connection to it; if that is lost, EXEC
-//! comes to nothing, as if a key had changed.
+//! Only WATCH is forwarded at once. If the session's forwarding stream is lost after that, EXEC aborts as if a watched
+//! key had changed.
 
 use trefoil_commands::Flags;
 use trefoil_config::settings::FollowerWrites;
@@ -16,7 +16,7 @@ use crate::worker::follower_read::ReadRoute;
 use crate::worker::{Flow, Ran, Worker};
 
 impl Worker {
-    /// Within a transaction that is queued on this node.
+    /// Handles a command inside a locally queued transaction.
     pub(super) fn queue_here(
         &mut self,
         session: &mut Session,
@@ -43,7 +43,7 @@ impl Worker {
         }
     }
 
-    /// EXEC. None: it is executed here, or it fails here.
+    /// Routes EXEC. Returns `None` if it runs or fails on this node.
     fn execute(
         &mut self,
         session: &mut Session,
@@ -92,7 +92,7 @@ impl Worker {
     }
 }
 
-/// Whether a command was queued, while this node led, that is about this node or this connection.
+/// Whether the queue holds a connection or server command from the time when this node was the leader.
 fn queue_is_ours(session: &Session) -> bool {
     session.queue().is_some_and(|queue| queue.calls().any(|call| is_about_connection(call.entry)))
 }

@@ -1,4 +1,4 @@
-//! Histories that were cut, and data that came from another node.
+//! Recovery after log truncations, and from another node's snapshot.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn load(
     Ok((keyspace, loaded))
 }
 
-/// Puts a file back that is gone.
+/// Restores a deleted file from a copy.
 fn restore(disk: &FaultDisk, copy: &FaultDisk, name: &str) {
     let bytes = copy.contents(name).expect("it was copied");
     disk.create(name).expect("it is gone").write_at(&bytes, 0).expect("room");
@@ -37,7 +37,7 @@ fn peek(keyspace: &Keyspace, key: &[u8]) -> Option<Vec<u8>> {
     txn.peek_string(&key).expect("a string").map(|view| view.bytes().to_vec())
 }
 
-/// Cuts the history behind a record, between two lives.
+/// Truncates the log after a record, while the node is stopped.
 fn cut(disk: &FaultDisk, to: u64) {
     let (_, mut loaded) = load(disk, &options()).expect("a healthy disk");
     assert!(loaded.writer.can_truncate(SHARD, Lsn(to)).expect("a listing"));
@@ -59,7 +59,7 @@ fn what_was_cut_off_is_not_applied_again() {
     life.put(b"b", b"new");
     life.save();
     life.put(b"d", b"new");
-    // The void records 3 and 4 stand behind the start of a snapshot of the new branch.
+    // The truncated records 3 and 4 have LSNs after the start of the new branch's snapshot.
     let life = Life::begin(&disk).expect("a snapshot and a cut log");
     assert_eq!((life.get(b"a"), life.get(b"b")), (Some(b"1".to_vec()), Some(b"new".to_vec())));
     assert_eq!((life.get(b"c"), life.get(b"d")), (None, Some(b"new".to_vec())));
@@ -165,7 +165,7 @@ fn an_older_snapshot_is_never_a_clean_restart() {
     assert_eq!(peek(&keyspace, b"a"), Some(b"2".to_vec()));
 }
 
-/// A leader with a snapshot that took a while: records 3 to 5 came meanwhile; and the follower that got it.
+/// A leader that wrote records 3 to 5 while taking a snapshot, and a follower that installed that snapshot.
 fn seeded() -> (Life, FaultDisk, StartOptions) {
     let leader = FaultDisk::new();
     let mut life = Life::begin(&leader).expect("an empty disk");
@@ -214,7 +214,7 @@ fn a_seed_serves_nothing_and_leads_nowhere_before_its_end_has_come() {
         assert!(matches!(loaded.lead(), Err(StartError::Hole(Lsn(3), Lsn(5)))));
         assert_eq!(seeded_until(&disk).expect("a listing"), Some(Lsn(5)));
     }
-    // The records of the snapshot's time come from the leader's log.
+    // Copy the records written during the snapshot from the leader's log.
     let (_, mut loaded) = load(&disk, &options).expect("a seed");
     let written = ends(&mut life);
     let mut tail = TailReader::new(life.disk.clone(), super::options().identity, stream());
@@ -234,7 +234,7 @@ fn a_seed_serves_nothing_and_leads_nowhere_before_its_end_has_come() {
     loaded.lead().expect("all is there");
 }
 
-/// How far a life's log is written.
+/// The written end of a node's log.
 fn ends(life: &mut Life) -> WrittenEnd {
     life.driver.writer_mut().written_end(stream())
 }
@@ -250,15 +250,15 @@ fn a_running_node_loads_anew_what_is_on_disk() {
     assert_eq!(life.replica.keyspace.sequencer().last().lsn, loaded.end());
 }
 
-/// A life, then a cut between it and the next.
+/// One run of a node, and the truncation that follows it.
 #[derive(Clone, Debug)]
 struct Branch {
     puts: Vec<(u8, u8)>,
-    /// Behind this one of them a snapshot is taken.
+    /// The index of the put after which a snapshot is taken.
     save_after: Option<usize>,
     stop: bool,
     crash_seed: u64,
-    /// How many records are cut off, and when the power fails meanwhile.
+    /// How many records are truncated, and when the power fails during that.
     cut: Option<(u64, u64)>,
 }
 

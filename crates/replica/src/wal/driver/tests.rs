@@ -25,7 +25,7 @@ fn driver_on(disk: &FaultDisk, queue: &Arc<LogQueue>) -> LogDriver<FaultDisk> {
     LogDriver::new(Arc::clone(queue), started.writer, started.report.epoch, Box::new(|_| {}))
 }
 
-/// A batch with one record, whose effects nobody reads.
+/// A batch with one record, whose effects are never decoded.
 fn batch(lsn: u64) -> LogBatch {
     let base = Stamp { lsn: Lsn(lsn), hlc: Hlc(lsn) };
     LogBatch { runs: vec![Run { base, count: 1, start: 0, len: 3 }], bytes: vec![2, 0, 1] }

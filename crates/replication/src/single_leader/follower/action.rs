@@ -1,176 +1,173 @@
-//! What a follower wants done: every side effect is listed here.
+//! The follower's output: every side effect that it asks its driver to perform.
 
 use trefoil_clock::{ClusterId, Epoch, EpochTable, Hlc, Lsn, NodeId, Position};
 use trefoil_wire::peer::{Message, Offer, RefuseReason};
 
-/// Something for the shell to do, in order. There is one link at a time.
+/// An action for the driver to perform, in order. A follower has one link at a time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FollowerAction {
-    /// Put a message on the link, fenced by [`super::Follower::fence`].
+    /// Send a message, fenced by [`super::Follower::fence`].
     Send {
-        /// What.
+        /// The message.
         message: Message<'static>,
     },
-    /// Take the runs of the message that is being handled into the log and the apply queue.
+    /// Append the runs of the current message to the log and the apply queue.
     Append {
-        /// Their last record.
+        /// The last record in the runs.
         last: Lsn,
     },
-    /// Write the epoch table down, before records that come later.
+    /// Persist the epoch table before any later record.
     Epochs(EpochTable),
-    /// The own history is given up for another one, because a person said so: archive all of it
-    /// (a cut to the beginning or an install comes next), and be known as a node of that cluster.
+    /// Join another cluster on an operator's request, and archive the whole local history. A truncation to the start or
+    /// a snapshot install follows.
     Adopt {
-        /// The other one.
+        /// The cluster to join.
         cluster: ClusterId,
     },
-    /// Archive and cut the log behind a record, then report with [`super::Follower::on_cut_done`].
+    /// Archive and truncate the log after a record, then call [`super::Follower::on_cut_done`].
     Cut {
         /// The last record to keep.
         to: Position,
-        /// Whether the store shows what is cut and must be loaded again.
+        /// Whether the store has applied truncated records and must be reloaded.
         then: AfterCut,
     },
     /// Records up to this one may be applied.
     CommitTo(Lsn),
-    /// The leader's clock: the time by which keys expire.
+    /// The leader's clock, which decides when keys expire.
     Clock(Hlc),
-    /// Hand the published message that is being handled to those who listen, once this record is
-    /// applied.
+    /// Deliver the current pub/sub message to subscribers once a record is applied.
     Deliver {
-        /// The record.
+        /// The record to wait for.
         after: Lsn,
     },
-    /// Open the place for a snapshot; keep this many bytes of the one that is there (0: none).
+    /// Open the file for an incoming snapshot, keeping the first `from` bytes of an earlier attempt.
     BeginInstall {
-        /// Which snapshot.
+        /// The snapshot.
         offer: Offer,
-        /// Bytes that are there already.
+        /// Bytes already downloaded, or 0 to start over.
         from: u64,
     },
-    /// Write the bytes of the chunk that is being handled, then report with
-    /// [`super::Follower::on_chunk_written`].
+    /// Write the current chunk, then call [`super::Follower::on_chunk_written`].
     WriteChunk {
-        /// Where in the file.
+        /// The offset in the file.
         offset: u64,
-        /// How many.
+        /// The chunk's length.
         bytes: u64,
     },
-    /// The file is complete: check it, put it in place of log and store, then report with
-    /// [`super::Follower::on_installed`] or [`super::Follower::on_install_failed`].
+    /// Verify the complete file and replace the log and store with it, then call [`super::Follower::on_installed`] or
+    /// [`super::Follower::on_install_failed`].
     FinishInstall {
-        /// Which snapshot.
+        /// The snapshot.
         offer: Offer,
     },
-    /// Send the log behind `prev` up to `up_to` as Append messages, then report with
-    /// [`super::Follower::on_tail_sent`].
+    /// Send the records after `prev` through `up_to` as Append messages, then call [`super::Follower::on_tail_sent`].
     SendTail {
-        /// The record before the first one.
+        /// The record before the first one to send.
         prev: Position,
-        /// The last one.
+        /// The last record to send.
         up_to: Lsn,
     },
     /// Reads may be served.
     Ready,
-    /// A probe came back.
+    /// The leader answered a probe.
     ProbeAnswered {
-        /// Which.
+        /// The probe's id.
         id: u64,
-        /// What was committed when it reached the leader.
+        /// The leader's commit position when the probe arrived.
         commit: Lsn,
     },
-    /// A probe will not come back.
+    /// A probe will not be answered.
     ProbeLost {
-        /// Which.
+        /// The probe's id.
         id: u64,
     },
-    /// Close the link; dial again after a pause.
+    /// Close the link and reconnect after a pause.
     Close {
-        /// Why.
+        /// The cause.
         reason: FollowerCloseReason,
     },
-    /// Something a person may want to know.
+    /// An event to report to the operator.
     Event(FollowerEvent),
 }
 
-/// What has to follow a cut.
+/// What the store needs after a truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterCut {
-    /// Nothing: what is cut was never applied.
+    /// Nothing: the truncated records were never applied.
     GoOn,
-    /// The store is loaded again from snapshot and log: it shows what is cut.
+    /// A reload from the snapshot and log, because it applied truncated records.
     Rebuild,
 }
 
 /// Why a follower closes its link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerCloseReason {
-    /// Another history.
+    /// The message is from another cluster.
     WrongCluster,
-    /// Another shard.
+    /// The message is for another shard.
     WrongShard,
-    /// Somebody else than the node that was greeted.
+    /// The sender is not the node from the handshake.
     WrongSender,
-    /// An epoch that is over.
+    /// The message is from an old epoch.
     StaleEpoch,
-    /// A newer epoch outside a welcome.
+    /// A newer epoch appeared in a message other than a Welcome or Offer.
     NewerEpoch,
-    /// Two nodes lead in this epoch.
+    /// Two nodes claim to lead the same epoch.
     TwoLeaders,
-    /// A message that makes no sense here.
+    /// The message is invalid or unexpected.
     Malformed,
-    /// Runs that are not dense or of the wrong epoch.
+    /// The runs have gaps or the wrong epoch.
     BadRuns,
-    /// The leader's history lacks what was committed safely.
+    /// The leader's history lacks safely committed records.
     WouldLoseCommitted,
-    /// The leader said no.
+    /// The leader refused this follower.
     Refused(RefuseReason),
     /// The snapshot could not be installed.
     InstallFailed,
-    /// Nothing was heard for too long.
+    /// The link timed out.
     Silent,
 }
 
-/// What happened, for people.
+/// Events that a follower reports to the operator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerEvent {
-    /// It follows.
+    /// The follower started streaming from a leader.
     Following {
-        /// Whom.
+        /// The leader.
         leader: NodeId,
-        /// In which epoch.
+        /// The leader's epoch.
         epoch: Epoch,
     },
-    /// Its tail is not in the leader's history and is archived.
+    /// The log's tail is not in the leader's history and will be archived.
     Diverged {
         /// The last record in common.
         fork: Position,
         /// Where the log ended.
         end: Position,
     },
-    /// The leader's history lacks what was committed safely: nothing is cut, somebody must decide.
+    /// The leader's history lacks safely committed records. Nothing is truncated, and an operator must decide.
     WouldLoseCommitted {
         /// The leader.
         leader: NodeId,
         /// The last record in common.
         fork: Lsn,
-        /// What is known to be committed safely.
+        /// The last record known to be safely committed.
         safe: Lsn,
     },
-    /// Two nodes lead in one epoch.
+    /// Two nodes claim to lead the same epoch.
     TwoLeaders {
         /// The epoch.
         epoch: Epoch,
-        /// The leader that is known.
+        /// The leader in the local epoch table.
         known: NodeId,
-        /// Who says it is the leader.
+        /// The other node that claims to lead.
         other: NodeId,
     },
-    /// The log is too old for the leader, a snapshot is fetched.
+    /// The leader no longer has the log that this follower needs, so a full sync starts.
     Reseeding {
-        /// Bytes of the snapshot.
+        /// The snapshot's size.
         bytes: u64,
-        /// Bytes that are there already.
+        /// Bytes already downloaded.
         from: u64,
     },
 }

@@ -1,36 +1,36 @@
-//! Whom a follower believes: the first thing asked of every message (pitfall 10).
+//! Fencing on the follower: checks every message's sender, cluster, shard and epoch before it is handled.
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, NodeId, ShardId};
 use trefoil_wire::peer::{Fence, Message};
 
 use super::FollowerCloseReason;
 
-/// What a follower knows of who may speak to it.
+/// The state against which a follower checks incoming messages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Trust {
     pub(super) cluster: ClusterId,
     pub(super) shard: ShardId,
     /// The node at the other end of the link.
     pub(super) leader: NodeId,
-    /// The newest epoch of the own history.
+    /// The newest epoch in the local history.
     pub(super) newest: Option<EpochEntry>,
-    /// In whose name the link's leader spoke so far.
+    /// The cluster and epoch of the leader's earlier messages on this link.
     pub(super) speaks_for: Option<(ClusterId, Epoch)>,
-    /// The own history may be given up.
+    /// Whether the local history may be replaced by the leader's.
     pub(super) adopts: bool,
 }
 
-/// Why a message is not believed.
+/// Why a message is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Distrust {
-    /// It does not fit.
+    /// The fence does not match.
     Drop(FollowerCloseReason),
-    /// Its sender leads in an epoch in which this node knows another leader.
+    /// The sender claims an epoch for which this node knows another leader.
     TwoLeaders { epoch: Epoch, known: NodeId },
 }
 
 impl Trust {
-    /// Judges a message.
+    /// Checks a message's fence.
     pub(super) fn judge(&self, fence: &Fence, message: &Message<'_>) -> Result<(), Distrust> {
         let drop = |reason| Err(Distrust::Drop(reason));
         if fence.sender != self.leader {
@@ -40,10 +40,10 @@ impl Trust {
             return drop(FollowerCloseReason::WrongShard);
         }
         if matches!(message, Message::Refuse(_)) {
-            // Whoever says no need not prove anything.
+            // A refusal needs no valid cluster or epoch.
             return Ok(());
         }
-        // The first message, and each that makes this node take over a history, introduces its sender.
+        // The first message, and any Welcome or Offer, establishes the sender's cluster and epoch.
         let introduces = matches!(message, Message::Welcome(_) | Message::Offer(_));
         match self.speaks_for {
             Some((cluster, epoch)) if !introduces => match fence.epoch.cmp(&epoch) {
@@ -56,7 +56,7 @@ impl Trust {
         }
     }
 
-    /// Whether the sender may lead this node at all.
+    /// Checks whether the sender may lead this node at all.
     fn judge_stranger(&self, fence: &Fence) -> Result<(), Distrust> {
         if self.adopts {
             return Ok(());

@@ -1,7 +1,7 @@
-//! A snapshot instead of records that the leader's log does not hold any more.
+//! Full sync on the follower: fetches and installs a snapshot when the leader no longer has the required log.
 //!
-//! The old log and store stay in use until the file is complete, unless they show what the leader's
-//! history does not contain. A transfer that breaks off goes on at its offset.
+//! The old log and store stay in use until the file is complete, unless the store has applied records that the leader's
+//! history lacks. An interrupted transfer resumes at its offset.
 
 use trefoil_clock::{EpochTable, Lsn};
 use trefoil_wire::peer::{Chunk, Fence, Message, Offer};
@@ -10,15 +10,15 @@ use super::action::{FollowerAction, FollowerCloseReason, FollowerEvent};
 use super::{Follower, Installed, Stage, Work};
 use crate::single_leader::fork::fork;
 
-/// A file that is being fetched.
+/// A snapshot download in progress.
 ///
 /// Invariant: `written <= expected <= offer.bytes`.
 #[derive(Debug)]
 pub(super) struct Fetch {
     pub(super) offer: Offer,
-    /// Bytes that were taken in.
+    /// Bytes received.
     expected: u64,
-    /// Bytes that are in the file.
+    /// Bytes written to the file.
     pub(super) written: u64,
 }
 
@@ -34,7 +34,7 @@ impl Follower {
             matches!(link.stage, Stage::Asking | Stage::Streaming | Stage::Fetching(_))
         });
         if !waits || !matches!(self.work, Work::None) {
-            // The answer to a question that was put again since.
+            // A stale reply to an earlier Follow request.
             return;
         }
         let Some(theirs) = self.history_of(now_ms, fence, &offer.epochs, out) else { return };
@@ -58,8 +58,8 @@ impl Follower {
         self.finish_if_complete(out);
     }
 
-    /// Whether the leader's history may take the place of the own one. If what readers see is not part
-    /// of it they see nothing from here on.
+    /// Checks whether the leader's history may replace the local one. Stops serving reads if applied records are not
+    /// part of it.
     fn accept_history(
         &mut self,
         now_ms: u64,
@@ -72,7 +72,7 @@ impl Follower {
             self.unready();
             return true;
         }
-        // The leader's log reaches at least as far as it is in common: it would not offer else.
+        // The leader's log covers at least the common history, or it would not have made the offer.
         let fork = fork(&self.epochs, self.end.lsn, theirs, Lsn(u64::MAX)).at.lsn;
         if self.would_lose_committed(now_ms, fork, out) {
             return false;
@@ -91,7 +91,7 @@ impl Follower {
     ) {
         let Some(link) = &mut self.link else { return };
         let Stage::Fetching(fetch) = &mut link.stage else {
-            // Of a transfer that is over.
+            // The chunk belongs to a transfer that has ended.
             return;
         };
         if chunk.snapshot != fetch.offer.snapshot {
@@ -107,7 +107,7 @@ impl Follower {
             return;
         }
         if chunk.offset > fetch.expected {
-            // A gap: begin again where the file ends.
+            // A gap: resume from the end of the file.
             fetch.expected = fetch.written;
             let (snapshot, offset) = (fetch.offer.snapshot, fetch.written);
             out.push(FollowerAction::Send { message: Message::Fetch { snapshot, offset } });
@@ -117,7 +117,7 @@ impl Follower {
         fetch.expected += bytes;
     }
 
-    /// The snapshot's file holds this many bytes.
+    /// Reports that the snapshot file now has `written` bytes.
     pub fn on_chunk_written(&mut self, _now_ms: u64, written: u64, out: &mut Vec<FollowerAction>) {
         if let Some(partial) = &mut self.partial {
             partial.1 = partial.1.max(written);
@@ -147,7 +147,7 @@ impl Follower {
         out.push(FollowerAction::FinishInstall { offer });
     }
 
-    /// The snapshot is in place of log and store.
+    /// Reports that the snapshot has replaced the log and store.
     pub fn on_installed(
         &mut self,
         _now_ms: u64,
@@ -159,15 +159,15 @@ impl Follower {
         };
         self.partial = None;
         self.restart_from(installed.end, installed.epochs, installed.applied);
-        // What the snapshot shows need not be committed: a leader whose members are all gone must be
-        // able to seed new ones. So nothing is served before its end is committed.
+        // A snapshot may contain uncommitted records, because a leader that has lost all its members must be able to
+        // seed new ones. Reads therefore wait until its end is committed.
         self.ready_at = offer.end;
         let epochs = EpochTable::from_entries(offer.epochs).unwrap_or_default();
         self.whole = epochs.entry_of(offer.end).map(|entry| (offer.end, entry));
         self.ask(out);
     }
 
-    /// The file was not what it should be, or could not be put in place; log and store are as before.
+    /// Reports that the file was invalid or could not be installed. The log and store are unchanged.
     pub fn on_install_failed(&mut self, now_ms: u64, out: &mut Vec<FollowerAction>) {
         self.work = Work::None;
         self.partial = None;

@@ -1,13 +1,13 @@
-//! The follower's side: whom to believe, what to take, where to cut.
+//! The follower state machine: fences the leader's messages, appends its records and truncates a diverged log.
 //!
-//! One link at a time, to the node that is to be followed. It adds to the log only what follows its
-//! end in the leader's history.
+//! It has one link at a time, to its leader, and appends only records that continue its log in the leader's history.
 //!
 //! Invariants:
-//! * After a welcome the log is a prefix of the leader's history, and stays one.
-//! * `commit <= end`, `flushed <= end`; commit goes back only when a person gave up the own history, or
-//!   with what was never safe.
-//! * Nothing below `safe` is cut unless a person said so.
+//!
+//! * After a Welcome, the log is and stays a prefix of the leader's history.
+//! * `commit <= end` and `flushed <= end`. `commit` decreases only if an operator discards the local history, or if
+//!   records that were never safe are truncated.
+//! * Records up to `safe` are truncated only on an operator's request.
 
 mod action;
 mod fence;
@@ -26,42 +26,42 @@ use trefoil_wire::peer::{Ack, Fence, Follow, Message, Offer, SnapshotId};
 use install::Fetch;
 use probes::Probes;
 
-/// See the module.
+/// The follower's side of single-leader replication, as a state machine without I/O.
 #[derive(Debug)]
 pub struct Follower {
     options: FollowerOptions,
-    /// The last record that was taken in; the log may be about to write it.
+    /// The last record accepted. The log may not have written it yet.
     end: Position,
     epochs: EpochTable,
-    /// What the log has written, and synced.
+    /// The last record that the log has written. `flushed` is the last one synced.
     received: Lsn,
     flushed: Lsn,
-    /// What readers see.
+    /// The last record visible to readers.
     applied: Lsn,
     commit: Lsn,
-    /// What the present leader said is committed; counts as far as the log goes.
+    /// The commit position that the current leader sent. It counts only up to `end`.
     told_commit: Lsn,
-    /// Committed by members' acknowledgements; at most `end`.
+    /// The last record committed by members' acknowledgements. At most `end`.
     safe: Lsn,
-    /// What the present leader said is safe.
+    /// The safe position that the current leader sent.
     told_safe: Lsn,
     leader_end: Lsn,
     /// Reads wait until this is committed and applied.
     ready_at: Lsn,
-    /// The data shows records up to this one, of this epoch, though the log may end before: it is a
-    /// snapshot's, and only the history that the snapshot is of makes it whole.
+    /// The end LSN and epoch of the loaded snapshot. The data may reflect records up to there even if the log ends
+    /// earlier, so only the snapshot's own history can make it consistent.
     whole: Option<(Lsn, EpochEntry)>,
-    /// A leader was accepted since reads last had to wait.
+    /// Whether a leader has been accepted since reads were last suspended.
     welcomed: bool,
     ready: bool,
-    /// What goes on in log and store, whether or not there is a link.
+    /// The operation in progress on the log and store. It outlives the link.
     work: Work,
     link: Option<Link>,
     partial: Option<(SnapshotId, u64)>,
     probes: Probes,
 }
 
-/// See [`Follower`].
+/// A truncation or snapshot install that the driver is performing.
 #[derive(Debug)]
 enum Work {
     None,
@@ -74,17 +74,17 @@ enum Work {
 struct Link {
     leader: NodeId,
     heard_at_ms: u64,
-    /// In whose name it spoke so far.
+    /// The cluster and epoch of the leader's messages so far.
     speaks_for: Option<(ClusterId, Epoch)>,
-    /// The last heartbeat that came.
+    /// The id of the last heartbeat received.
     heartbeat: u64,
     stage: Stage,
 }
 
-/// How far a link has come.
+/// The protocol state of the link.
 #[derive(Debug)]
 enum Stage {
-    /// Nothing is to be said before log and store have done what they do.
+    /// Waiting for a truncation or install to finish before sending anything.
     Holding,
     Asking,
     Streaming,
@@ -93,7 +93,7 @@ enum Stage {
 }
 
 impl Follower {
-    /// A follower that has no link yet.
+    /// Creates a follower without a link.
     #[must_use]
     pub fn new(options: FollowerOptions, log: FollowerLog) -> Follower {
         let end = log.end.lsn;
@@ -121,7 +121,7 @@ impl Follower {
         }
     }
 
-    /// What stands in front of everything that this follower says.
+    /// The fence sent with each of this follower's messages.
     #[must_use]
     pub fn fence(&self) -> Fence {
         let own_epoch = self.epochs.last().map(|entry| entry.epoch).unwrap_or_default();
@@ -131,7 +131,7 @@ impl Follower {
         Fence { cluster, shard: self.options.shard, epoch, sender: self.options.node }
     }
 
-    /// A link to the leader is up, after the greeting.
+    /// Reports that a link to the leader has completed its handshake.
     pub fn on_link(&mut self, now_ms: u64, leader: NodeId, out: &mut Vec<FollowerAction>) {
         self.on_link_down(now_ms, out);
         self.link = Some(Link {
@@ -144,7 +144,7 @@ impl Follower {
         self.ask(out);
     }
 
-    /// The link is gone.
+    /// Reports that the link has closed.
     pub fn on_link_down(&mut self, _now_ms: u64, out: &mut Vec<FollowerAction>) {
         self.link = None;
         for id in self.probes.lose_pending() {
@@ -152,7 +152,7 @@ impl Follower {
         }
     }
 
-    /// Asks to follow, unless log and store are busy; then it is done afterwards.
+    /// Sends a Follow request, or postpones it until a truncation or install has finished.
     fn ask(&mut self, out: &mut Vec<FollowerAction>) {
         let busy = !matches!(self.work, Work::None);
         let Some(link) = &mut self.link else { return };
@@ -190,7 +190,7 @@ impl Follower {
         }
     }
 
-    /// Readers see records up to this one.
+    /// Reports that records up to `applied` are visible to readers.
     pub fn on_applied(&mut self, _now_ms: u64, applied: Lsn, out: &mut Vec<FollowerAction>) {
         if applied <= self.applied {
             return;
@@ -201,7 +201,7 @@ impl Follower {
         self.acknowledge_progress(out);
     }
 
-    /// The log was cut, and the store loaded again if that was asked for.
+    /// Reports that the log was truncated, and the store reloaded if requested.
     pub fn on_cut_done(
         &mut self,
         _now_ms: u64,
@@ -212,7 +212,7 @@ impl Follower {
     ) {
         self.work = Work::None;
         if applied < self.applied {
-            // More had to go than was asked for.
+            // More was truncated than requested.
             self.unready();
         }
         self.restart_from(end, epochs, applied);
@@ -220,7 +220,7 @@ impl Follower {
         self.ask(out);
     }
 
-    /// Log and store are others than before.
+    /// Resets the positions after the log and store were truncated or replaced.
     fn restart_from(&mut self, end: Position, epochs: EpochTable, applied: Lsn) {
         self.end = end;
         self.epochs = epochs;
@@ -233,7 +233,7 @@ impl Follower {
         self.told_safe = Lsn::ZERO;
     }
 
-    /// The tail that a recovering leader asked for is on the link.
+    /// Reports that the tail requested by a recovering leader has been sent.
     pub fn on_tail_sent(&mut self, _now_ms: u64, out: &mut Vec<FollowerAction>) {
         let Some(link) = &mut self.link else { return };
         if matches!(link.stage, Stage::GivingTail) {
@@ -242,7 +242,7 @@ impl Follower {
         }
     }
 
-    /// Asks the leader where it stands; returns the probe's number. None: there is no leader to ask.
+    /// Asks the leader for its commit position. Returns the probe's id, or `None` if the follower is not streaming.
     pub fn probe(&mut self, now_ms: u64, out: &mut Vec<FollowerAction>) -> Option<u64> {
         if !self.is_streaming() {
             return None;
@@ -252,14 +252,14 @@ impl Follower {
         Some(id)
     }
 
-    /// When [`Follower::on_timeout`] is to be called next; none: something else has to happen first.
+    /// When to call [`Follower::on_timeout`] next, or `None` if no timer is pending.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         let link = self.link.as_ref()?;
         Some(link.heard_at_ms.saturating_add(self.options.link_timeout_ms))
     }
 
-    /// Time has passed.
+    /// Closes the link if it has timed out.
     pub fn on_timeout(&mut self, now_ms: u64, out: &mut Vec<FollowerAction>) {
         if self.deadline().is_some_and(|deadline| now_ms >= deadline) {
             self.close(now_ms, FollowerCloseReason::Silent, out);
@@ -281,7 +281,7 @@ impl Follower {
         }
     }
 
-    /// Says how far it has come. Before a welcome it has no part in the leader's history.
+    /// Sends an Ack. Before a Welcome its positions are zero, because the log is not yet known to match the leader's.
     fn acknowledge(&mut self, out: &mut Vec<FollowerAction>) {
         let streaming = self.is_streaming();
         let Some(link) = &self.link else { return };
@@ -301,7 +301,7 @@ impl Follower {
         out.push(FollowerAction::Send { message });
     }
 
-    /// Raises the commit as far as the log goes, and tells what follows from it.
+    /// Advances the commit and safe positions as far as the log reaches, and emits the resulting actions.
     fn advance(&mut self, out: &mut Vec<FollowerAction>) {
         let end = self.end.lsn;
         self.safe = self.safe.max(self.told_safe.min(end));
@@ -322,7 +322,7 @@ impl Follower {
         }
     }
 
-    /// What readers see is about to be replaced.
+    /// Suspends reads because the visible data is about to be replaced.
     fn unready(&mut self) {
         self.ready = false;
         self.welcomed = false;

@@ -1,4 +1,4 @@
-//! What a follower is told when it starts, and what it says of itself.
+//! A follower's options, initial log state and reported state.
 
 use trefoil_clock::{ClusterId, EpochTable, Lsn, NodeId, Position, ShardId};
 use trefoil_wire::peer::SnapshotId;
@@ -8,72 +8,71 @@ use trefoil_wire::peer::SnapshotId;
 pub struct FollowerOptions {
     /// This node.
     pub node: NodeId,
-    /// Its history.
+    /// The cluster that its history belongs to.
     pub cluster: ClusterId,
     /// The shard.
     pub shard: ShardId,
-    /// A person said that its own history may be given up for the leader's. Holds until a leader was
-    /// accepted.
+    /// An operator allowed the leader's history to replace the local one. Cleared once a leader is accepted.
     pub adopts: bool,
-    /// Where clients reach this node.
+    /// This node's client port.
     pub client_port: u16,
-    /// A link from which nothing came for so long is closed.
+    /// The link is closed after this long without a message.
     pub link_timeout_ms: u64,
 }
 
-/// What a follower's log and store hold when it starts.
+/// The state of a follower's log and store at startup.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FollowerLog {
     /// The last record.
     pub end: Position,
-    /// Its history.
+    /// The epoch table.
     pub epochs: EpochTable,
-    /// What is synced.
+    /// The last record synced.
     pub flushed: Lsn,
-    /// What the store shows.
+    /// The last record applied to the store.
     pub applied: Lsn,
-    /// What is known to be committed by members' acknowledgements, so that it must not be cut.
+    /// The last record known to be committed by members' acknowledgements. It must not be truncated.
     pub safe: Lsn,
-    /// The data shows records up to this one though the log ends before: a snapshot was loaded, and not
-    /// all records up to its end have come. Zero, or at most the end: it is whole.
+    /// The end LSN of a loaded snapshot. The data is inconsistent until the log reaches it, so zero or any value up to
+    /// `end` means that the data is consistent.
     pub whole_from: Lsn,
-    /// Reads wait until this much is committed: it was replayed and may not be.
+    /// Reads wait until this record is committed, because recovery may have replayed uncommitted records.
     pub needs_commit_to: Lsn,
-    /// This much of a snapshot is there, from a transfer that broke off.
+    /// The snapshot of an interrupted transfer, and the bytes already downloaded.
     pub partial: Option<(SnapshotId, u64)>,
 }
 
-/// What a node holds once a snapshot is in place.
+/// The state of a node after a snapshot install.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Installed {
-    /// Where the log goes on: the snapshot's start.
+    /// The snapshot's start, from which the log continues.
     pub end: Position,
-    /// The history.
+    /// The epoch table.
     pub epochs: EpochTable,
-    /// What the store shows.
+    /// The last record applied to the store.
     pub applied: Lsn,
 }
 
-/// What a follower does.
+/// A follower's current activity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerState {
     /// It has no link.
     Detached,
-    /// It asked to follow and waits.
+    /// It has asked to follow and awaits the reply.
     Asking,
-    /// It gets records.
+    /// It is receiving records.
     Streaming,
-    /// It cuts its tail.
+    /// It is truncating its log.
     Cutting,
-    /// It fetches a snapshot.
+    /// It is downloading a snapshot.
     Fetching {
         /// Bytes written.
         written: u64,
-        /// Bytes in all.
+        /// The snapshot's size.
         bytes: u64,
     },
-    /// It loads a snapshot.
+    /// It is loading a snapshot.
     Installing,
-    /// It gives a recovering leader its tail.
+    /// It is sending its log tail to a recovering leader.
     GivingTail,
 }

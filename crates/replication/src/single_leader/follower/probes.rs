@@ -1,29 +1,29 @@
-//! Questions to the leader, where it stands right now, and how fresh reads are by their answers.
+//! Probes ask the leader for its commit position. Their answers bound the staleness of the follower's reads.
 
 use std::collections::VecDeque;
 
 use trefoil_clock::Lsn;
 
-/// See the module.
+/// The probes in flight, and the read freshness that answered ones have established.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     last_id: u64,
-    /// Sent and not answered: number, time; both rise.
+    /// Unanswered probes as (id, send time), both ascending.
     pending: VecDeque<(u64, u64)>,
-    /// Answered and not applied so far: time of sending, commit; both rise.
+    /// Answered probes whose commit position is not yet applied, as (send time, commit), both ascending.
     answered: VecDeque<(u64, Lsn)>,
     fresh_at_ms: Option<u64>,
 }
 
 impl Probes {
-    /// A probe goes out; returns its number.
+    /// Registers a new probe and returns its id.
     pub(super) fn send(&mut self, now_ms: u64) -> u64 {
         self.last_id += 1;
         self.pending.push_back((self.last_id, now_ms));
         self.last_id
     }
 
-    /// An answer came. It answers earlier probes as well, they were sent before; returns all of them.
+    /// Handles an answer, which also answers all earlier probes. Returns the ids of all probes answered.
     pub(super) fn on_answer(&mut self, id: u64, commit: Lsn) -> Vec<u64> {
         let mut ids = Vec::new();
         while let Some(&(pending, sent_at_ms)) = self.pending.front()
@@ -31,7 +31,7 @@ impl Probes {
         {
             self.pending.pop_front();
             ids.push(pending);
-            // A later probe is the better one if it asks for no more.
+            // A later probe supersedes an earlier one unless it needs a higher commit position.
             while self.answered.back().is_some_and(|answered| answered.1 >= commit) {
                 self.answered.pop_back();
             }
@@ -40,7 +40,7 @@ impl Probes {
         ids
     }
 
-    /// Readers see records up to this one.
+    /// Advances the freshness now that records up to `applied` are visible.
     pub(super) fn on_applied(&mut self, applied: Lsn) {
         while let Some(&(sent_at_ms, commit)) = self.answered.front()
             && commit <= applied
@@ -50,12 +50,12 @@ impl Probes {
         }
     }
 
-    /// The link is gone, and the answers with it; returns who waits for one.
+    /// Drops the unanswered probes after the link has closed, and returns their ids.
     pub(super) fn lose_pending(&mut self) -> Vec<u64> {
         self.pending.drain(..).map(|probe| probe.0).collect()
     }
 
-    /// What readers see is part of another history, or is loaded again.
+    /// Resets the freshness, because the visible data has diverged or is being reloaded.
     pub(super) fn forget(&mut self) {
         self.answered.clear();
         self.fresh_at_ms = None;

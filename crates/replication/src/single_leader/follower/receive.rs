@@ -1,4 +1,4 @@
-//! What a follower does with messages: each handler is a ladder of early exits.
+//! The follower's handlers for messages from the leader.
 
 use trefoil_clock::{ClusterId, EpochEntry, EpochTable, Lsn, Position};
 use trefoil_wire::peer::{Append, Fence, Heartbeat, Message, Welcome};
@@ -10,7 +10,7 @@ use crate::single_leader::RunHead;
 use crate::single_leader::fork::last_of_runs;
 
 impl Follower {
-    /// A message came over the present link; `runs` are those of an Append, else empty.
+    /// Handles a message from the current link. `runs` is empty unless the message is an Append.
     pub fn on_message(
         &mut self,
         now_ms: u64,
@@ -20,7 +20,7 @@ impl Follower {
         out: &mut Vec<FollowerAction>,
     ) {
         let Some(link) = &mut self.link else {
-            // The link was closed, its last messages are of no interest.
+            // Ignore late messages from a closed link.
             return;
         };
         let trust = Trust {
@@ -80,7 +80,7 @@ impl Follower {
         }
     }
 
-    /// The leader's history, if it is one that this sender may lead; else the link is closed.
+    /// Parses the leader's epoch table. Closes the link unless the last entry is the sender's current epoch.
     pub(super) fn history_of(
         &mut self,
         now_ms: u64,
@@ -107,7 +107,7 @@ impl Follower {
     ) {
         let asking = self.link.as_ref().is_some_and(|it| matches!(it.stage, Stage::Asking));
         if !asking {
-            // The answer to a question that was put again since.
+            // A stale reply to an earlier Follow request.
             return;
         }
         let Some(theirs) = self.history_of(now_ms, fence, &welcome.epochs, out) else { return };
@@ -125,7 +125,7 @@ impl Follower {
             return self.cut(now_ms, at, out);
         }
         if self.is_of_another_branch(&theirs) {
-            // Records that would follow are not those that the data shows already.
+            // The leader's next records would differ from those that the data already reflects.
             out.push(FollowerAction::Event(FollowerEvent::Diverged { fork: at, end: self.end }));
             self.unready();
             self.ready_at = Lsn::ZERO;
@@ -134,13 +134,13 @@ impl Follower {
         self.begin_streaming(fence, theirs, welcome.commit, out);
     }
 
-    /// Whether the data is a snapshot's whose end is not in this history.
+    /// Whether the data comes from a snapshot whose end is neither in the local log nor in the history `theirs`.
     fn is_of_another_branch(&self, theirs: &EpochTable) -> bool {
         let lacks = |(end, entry)| self.end.lsn < end && theirs.entry_of(end) != Some(entry);
         self.whole.is_some_and(lacks)
     }
 
-    /// Gives the own history up for the leader's.
+    /// Discards the local history in favor of the leader's.
     fn adopt(&mut self, fence: &Fence, out: &mut Vec<FollowerAction>) {
         self.become_of(fence.cluster, out);
         self.unready();
@@ -148,7 +148,7 @@ impl Follower {
         self.begin_cut(Position::default(), AfterCut::Rebuild, out);
     }
 
-    /// Takes the leader's cluster for its own, if it is another one.
+    /// Switches to the leader's cluster id, if it differs.
     pub(super) fn become_of(&mut self, cluster: ClusterId, out: &mut Vec<FollowerAction>) {
         if self.options.cluster != cluster {
             self.options.cluster = cluster;
@@ -182,7 +182,7 @@ impl Follower {
         out.push(FollowerAction::Cut { to, then });
     }
 
-    /// Refuses a leader that lacks what members acknowledged, unless a person said otherwise.
+    /// Rejects a leader that lacks safely committed records, unless an operator allowed it. Returns true if rejected.
     pub(super) fn would_lose_committed(
         &mut self,
         now_ms: u64,
@@ -235,7 +235,7 @@ impl Follower {
         out: &mut Vec<FollowerAction>,
     ) {
         if !self.is_streaming() {
-            // Under way while this node asked again.
+            // The message was in flight when this node sent a new Follow request.
             return;
         }
         let Some(last) = last_of_runs(append.prev.lsn, runs, &self.epochs) else {
@@ -246,7 +246,7 @@ impl Follower {
             return self.acknowledge(out);
         }
         if append.prev != self.end {
-            // A gap, or another history: the leader has to look where they part.
+            // A gap or a different history: ask the leader to find the fork point.
             return self.ask(out);
         }
         self.end = self.epochs.position(last);
@@ -281,7 +281,7 @@ impl Follower {
         }
     }
 
-    /// A recovering leader wants what it lost.
+    /// Handles a recovering leader's request for the records that it lost.
     fn on_pull(&mut self, after: Position, out: &mut Vec<FollowerAction>) {
         let Some(link) = &mut self.link else { return };
         if !matches!(link.stage, Stage::Asking) {

@@ -1,11 +1,11 @@
-//! What others want to know of a follower, and its invariants.
+//! The follower's status accessors and invariant checks.
 
 use trefoil_clock::{ClusterId, EpochTable, Lsn, Position};
 
 use super::{Follower, FollowerState, Stage, Work};
 
 impl Follower {
-    /// What it does.
+    /// The follower's current activity.
     #[must_use]
     pub fn state(&self) -> FollowerState {
         match (&self.work, &self.link) {
@@ -23,66 +23,66 @@ impl Follower {
         }
     }
 
-    /// Whether reads may be served: what is shown was committed, and is not from before a restart.
+    /// Whether reads may be served: the visible data is committed and has caught up since the last restart.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.ready
     }
 
-    /// Whether all is here that any leader so far may have committed: the one that is followed has
-    /// committed a record of its own epoch, and everything up to there is in the log.
+    /// Whether the log has every record that any earlier leader may have committed. True once the current leader has
+    /// committed a record of its own epoch and the log reaches its commit position.
     #[must_use]
     pub fn has_all_committed(&self) -> bool {
         let Some(led) = self.epochs.last() else { return false };
         let told = self.epochs.position(self.told_commit);
-        // In the first epoch of all there is nothing from before it.
+        // The very first epoch inherits no records.
         let is_its_own = told.epoch == led.epoch || led.first_lsn <= Lsn(1);
         self.is_streaming() && self.received >= self.told_commit && is_its_own
     }
 
-    /// When the newest probe was sent whose answer is applied: what is shown is no older.
+    /// The send time of the newest probe whose answer is applied. The visible data is at least this fresh.
     #[must_use]
     pub fn fresh_at(&self) -> Option<u64> {
         self.probes.fresh_at_ms()
     }
 
-    /// The last record that was taken in.
+    /// The last record accepted.
     #[must_use]
     pub fn end(&self) -> Position {
         self.end
     }
 
-    /// Its history.
+    /// The epoch table.
     #[must_use]
     pub fn epochs(&self) -> &EpochTable {
         &self.epochs
     }
 
-    /// The history's cluster, which is another one after an adoption.
+    /// The cluster id, which changes when the follower adopts another history.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.options.cluster
     }
 
-    /// What may be applied.
+    /// The last record that may be applied.
     #[must_use]
     pub fn commit(&self) -> Lsn {
         self.commit
     }
 
-    /// What must not be cut; worth writing down now and then.
+    /// The last record that must not be truncated. The driver should persist it periodically.
     #[must_use]
     pub fn safe(&self) -> Lsn {
         self.safe
     }
 
-    /// What readers see.
+    /// The last record visible to readers.
     #[must_use]
     pub fn applied(&self) -> Lsn {
         self.applied
     }
 
-    /// Where the leader's log ended when it last said so.
+    /// The last known end of the leader's log.
     #[must_use]
     pub fn leader_end(&self) -> Lsn {
         self.leader_end.max(self.end.lsn)

@@ -1,10 +1,10 @@
-//! `sync` waits for all members, but not for ever for one that is gone: it stops being one after a while,
-//! and is one again when it has caught up.
+//! Maintains the in-sync set under `acks sync`: drops a member that stops acknowledging, and readmits it once it has
+//! caught up.
 //!
-//! Here is said only who is wanted; when that may count is `members.rs`'s to say (rule 10).
+//! This module only chooses the desired members. `members.rs` decides when a change takes effect (safety rule 10).
 //!
-//! Invariant: whoever is dropped leaves a member behind that is in sync. So `sync` never comes to mean
-//! nobody, and what happens when the last one is gone is for `on-lost-acks` to say.
+//! Invariant: a member is dropped only if another in-sync member remains. `sync` therefore never waits for an empty
+//! set, and `on-lost-acks` decides what happens when the last member is gone.
 
 use trefoil_clock::NodeId;
 
@@ -13,34 +13,34 @@ use super::progress::Progress;
 use crate::single_leader::commit::Acked;
 use crate::single_leader::{AckLevel, Acks};
 
-/// Doublings of the wait of a node that is dropped again and again.
+/// The maximum number of times that the readmission delay doubles for a node that is dropped repeatedly.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// A member for so long makes up for having been dropped before, as a multiple of the patience with it.
+/// Earlier drops are forgotten after the node has been a member for this many absence timeouts.
 const FORGIVEN_AFTER: u64 = 60;
 
-/// What a follower's presence comes to.
+/// Tracks whether a follower keeps acknowledging, and its readmission backoff.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Presence {
-    /// When it last had logged something new, or all there was, while it was in sync.
+    /// When it last acknowledged new records, or the end of the log, while in sync.
     logged_at_ms: u64,
-    /// The same of what its readers see, if that is waited for.
+    /// The same for its applied position, if the policy waits for that.
     shown_at_ms: u64,
-    /// It was a member, and is one again as soon as it may.
+    /// It was dropped, and will be readmitted as soon as it qualifies.
     pub(super) is_dropped: bool,
-    /// So often in a row.
+    /// Consecutive drops.
     drops: u32,
-    /// It is not taken back before.
+    /// The earliest time of readmission.
     held_until_ms: u64,
 }
 
 impl Presence {
-    /// Of a node that was last known to be there at that time.
+    /// The state of a node last seen at `at_ms`.
     pub(super) fn since(at_ms: u64) -> Presence {
         Presence { logged_at_ms: at_ms, shown_at_ms: at_ms, ..Presence::default() }
     }
 
-    /// What it lacked until now does not count against it.
+    /// Restarts the absence timeout.
     pub(super) fn on_caught_up(&mut self, now_ms: u64) {
         (self.logged_at_ms, self.shown_at_ms) = (now_ms, now_ms);
     }
@@ -60,25 +60,25 @@ impl Presence {
         self.is_dropped = true;
     }
 
-    /// Whether it may be a member, having caught up.
+    /// Whether the backoff allows it to become a member once it has caught up.
     pub(super) fn is_welcome(&self, now_ms: u64) -> bool {
         !self.is_dropped || now_ms >= self.held_until_ms
     }
 }
 
 impl Leader {
-    /// How long a member may be gone before it is one no more; none: for ever. Where no others agree on
-    /// who is electable, only a person can say that somebody is not.
+    /// Sets how long a member may be absent before it is dropped. `None` means never: without a control plane to agree
+    /// on the electable set, only an operator may remove a member.
     pub fn set_absent_after(&mut self, after_ms: Option<u64>) {
         self.options.absent_after_ms = after_ms;
     }
 
-    /// How long a member that is gone is waited for, if it is waited for at all and not for ever.
+    /// The absence timeout, if one is set and the policy is `sync`.
     fn patience_ms(&self) -> Option<u64> {
         self.options.absent_after_ms.filter(|_| self.policy.acks == Acks::Sync)
     }
 
-    /// A follower has acknowledged something; `before` is how far it was until then.
+    /// Records a follower's progress after an Ack. `before` holds its previous positions.
     pub(super) fn note_presence(&mut self, now_ms: u64, node: NodeId, before: Acked) {
         let (end, commit, level) = (self.log.end, self.marks.commit(), self.policy.level);
         let Some(progress) = self.followers.get_mut(&node) else { return };
@@ -90,7 +90,7 @@ impl Leader {
             AckLevel::Received => received > before.received || received >= end,
             AckLevel::Flushed | AckLevel::Applied => flushed > before.flushed || flushed >= end,
         };
-        // Nobody shows what is not committed, and that may wait for another one.
+        // A follower applies only committed records, and the commit may be waiting for another member.
         let has_shown = applied > before.applied || applied >= commit;
         if has_logged {
             progress.presence.logged_at_ms = now_ms;
@@ -100,13 +100,13 @@ impl Leader {
         }
     }
 
-    /// Whether writes can go on without those who are gone, soon if not now.
+    /// Whether writes can continue, now or soon, by dropping the absent members.
     pub(super) fn can_drop_absent(&self) -> bool {
         let stays = |node: &NodeId| self.followers.get(node).is_some_and(Progress::is_in_sync);
         self.patience_ms().is_some() && self.rules.wanted().iter().any(stays)
     }
 
-    /// Drops members that have been gone for too long, and takes back those that are there again.
+    /// Drops members that have been absent for too long, and readmits those that have caught up.
     pub(super) fn judge_presence(&mut self, now_ms: u64) {
         let stood_still_ms = now_ms.saturating_sub(self.presence_judged_ms);
         self.presence_judged_ms = now_ms;
@@ -121,7 +121,7 @@ impl Leader {
         }
         let Some(after_ms) = patience_ms else { return };
         if stood_still_ms >= after_ms / 2 {
-            // It was this node that did not listen.
+            // The leader itself stalled, so don't blame the followers.
             let attached = self.followers.values_mut().filter(|it| it.attached().is_some());
             attached.for_each(|progress| progress.presence.on_caught_up(now_ms));
         }

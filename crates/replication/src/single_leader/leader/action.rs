@@ -1,99 +1,97 @@
-//! What a leader wants done: every side effect is listed here.
+//! The leader's output: every side effect that it asks its driver to perform.
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
 use trefoil_wire::peer::{Message, SnapshotId};
 
 use crate::single_leader::LinkId;
 
-/// Something for the shell to do, in order. An action for a link that is gone is dropped.
+/// An action for the driver to perform, in order. Actions for a closed link are dropped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaderAction {
-    /// Put a message on the link, fenced by [`super::Leader::fence`].
+    /// Send a message, fenced by [`super::Leader::fence`].
     Send {
-        /// Where.
+        /// The follower's link.
         link: LinkId,
-        /// What.
+        /// The message.
         message: Message<'static>,
     },
-    /// Put a heartbeat on the link, stamped with the clock as it leaves.
+    /// Send a heartbeat, stamped with the clock at the time of sending.
     Heartbeat {
-        /// Where.
+        /// The follower's link.
         link: LinkId,
-        /// Its number.
+        /// The heartbeat's id.
         id: u64,
         /// The last record that the leader has.
         end: Lsn,
-        /// What is committed.
+        /// The commit position.
         commit: Lsn,
-        /// What of it members acknowledged under the rule.
+        /// The last committed record that members acknowledged under the commit rule.
         safe: Lsn,
     },
-    /// Read records from the log and put them on the link, at least one run, then report with
-    /// [`super::Leader::on_streamed`] (or [`super::Leader::on_gone`]). One at a time per link.
+    /// Read at least one run from the log and send it, then call [`super::Leader::on_streamed`] or
+    /// [`super::Leader::on_gone`]. Each link has at most one of these outstanding.
     Stream {
-        /// Where.
+        /// The follower's link.
         link: LinkId,
-        /// The record before the first one.
+        /// The record before the first one to send.
         prev: Position,
         /// The last record to send.
         up_to: Lsn,
-        /// Stop before this many bytes are exceeded, but not before the first run.
+        /// The byte limit. The first run is sent even if it is larger.
         bytes_max: u64,
-        /// What the messages say is committed.
+        /// The commit position to put in the messages.
         commit: Lsn,
     },
-    /// Get a snapshot that starts at `start_min` or later (a new one, or one that is there already),
-    /// keep its file, and report with [`super::Leader::on_snapshot_ready`] or
-    /// [`super::Leader::on_snapshot_failed`].
+    /// Take or reuse a snapshot that starts at `start_min` or later and retain its file, then call
+    /// [`super::Leader::on_snapshot_ready`] or [`super::Leader::on_snapshot_failed`].
     TakeSnapshot {
-        /// Its start must not be before this record.
+        /// The earliest acceptable start.
         start_min: Lsn,
     },
-    /// Read a part of the snapshot's file and put it on the link as a chunk; report with
-    /// [`super::Leader::on_chunk_sent`].
+    /// Send a chunk of the snapshot file, then call [`super::Leader::on_chunk_sent`].
     SendChunk {
-        /// Where.
+        /// The follower's link.
         link: LinkId,
-        /// Which snapshot.
+        /// The snapshot.
         snapshot: SnapshotId,
-        /// From where in its file.
+        /// The offset in the file.
         offset: u64,
-        /// At most so many bytes.
+        /// The maximum length of the chunk.
         bytes_max: u64,
     },
-    /// Nobody needs the snapshot any more; its file may go.
+    /// No follower needs the snapshot any more, so its file may be deleted.
     ReleaseSnapshot {
-        /// Which.
+        /// The snapshot.
         snapshot: SnapshotId,
     },
-    /// The watermarks rose: tell who waits.
+    /// The watermarks advanced: wake their waiters.
     Watermarks {
-        /// What is committed.
+        /// The commit position.
         commit: Lsn,
-        /// What replies wait for.
+        /// The position up to which replies may be sent.
         released: Lsn,
     },
-    /// Write the electable set down, synced; report with [`super::Leader::on_members_persisted`].
+    /// Persist the electable set durably, then call [`super::Leader::on_members_persisted`].
     PersistMembers {
         /// All members, ascending.
         members: Vec<NodeId>,
     },
-    /// The own log is to be enough from here on: write that down where elections look, then
+    /// Record for future elections that the leader will commit without acknowledgements, then call
     /// [`super::Leader::on_waived`].
     Waive,
-    /// Close the link, after what was sent before.
+    /// Close the link after sending its queued messages.
     Close {
-        /// Which.
+        /// The link.
         link: LinkId,
-        /// Why.
+        /// The cause.
         reason: CloseReason,
     },
-    /// Somebody of this history has proved a newer epoch: acknowledge nothing from here on.
+    /// A node of this cluster knows a newer epoch: stop acknowledging writes.
     StepDown {
         /// The newer epoch.
         epoch: Epoch,
     },
-    /// Something a person may want to know: log it, count it, publish it.
+    /// An event to log, count and publish for the operator.
     Event(LeaderEvent),
 }
 
@@ -102,94 +100,94 @@ pub enum LeaderAction {
 pub enum CloseReason {
     /// The node has a newer link.
     Replaced,
-    /// Another history.
+    /// The message is from another cluster.
     WrongCluster,
-    /// Another shard.
+    /// The message is for another shard.
     WrongShard,
-    /// Somebody else than the node that was greeted.
+    /// The sender is not the node from the handshake.
     WrongSender,
-    /// A message of an epoch that is over.
+    /// The message is from an old epoch.
     StaleEpoch,
-    /// A message of an epoch that this leader never led.
+    /// The message is from a newer epoch than this leader's.
     NewerEpoch,
-    /// An acknowledgement of what was not sent, or of another history.
+    /// The Ack covers unsent records or another history.
     ImpossibleAck,
-    /// A message that makes no sense here.
+    /// The message is invalid or unexpected.
     Malformed,
-    /// Nothing was heard for too long.
+    /// The link timed out.
     Silent,
-    /// The link came and went too often; it may come back later.
+    /// The node reconnected too often. It may retry later.
     Flapping,
-    /// A snapshot transfer stood still for too long.
+    /// A snapshot transfer made no progress for too long.
     TransferStalled,
-    /// Every snapshot that was made for it came too late.
+    /// Too many snapshots in a row were outdated before the follower could use them.
     SnapshotsInVain,
-    /// No snapshot could be made.
+    /// Taking a snapshot failed.
     NoSnapshot,
 }
 
-/// What happened, for people.
+/// Events that a leader reports to the operator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaderEvent {
-    /// The follower has what the leader has, give or take a moment.
+    /// A follower has caught up.
     CaughtUp {
-        /// Which.
+        /// The follower.
         node: NodeId,
     },
-    /// The log does not hold what the follower needs; it starts again from a snapshot.
+    /// The log no longer has the records that a follower needs, so it needs a full sync.
     Lost {
-        /// Which.
+        /// The follower.
         node: NodeId,
     },
-    /// The follower's link is gone.
+    /// A follower's link has closed.
     Detached {
-        /// Which.
+        /// The follower.
         node: NodeId,
     },
-    /// Its history and this one part before its end; it cuts its tail off.
+    /// A follower's log has diverged from this history, and its tail will be truncated.
     Diverged {
-        /// Which.
+        /// The follower.
         node: NodeId,
         /// The last record in common.
         fork: Position,
         /// Where its log ended.
         end: Position,
     },
-    /// It knows another leader of an epoch that is in this history.
+    /// A follower names a different leader for an epoch of this history.
     TwoLeaders {
-        /// Who told.
+        /// The follower.
         node: NodeId,
         /// The epoch.
         epoch: Epoch,
-        /// Whom it knows.
+        /// The leader in the follower's epoch table.
         leader: NodeId,
     },
-    /// A node counts as electable from now on.
+    /// A node joined the electable set.
     MemberAdded {
-        /// Which.
+        /// The node.
         node: NodeId,
     },
-    /// A node does not count any more.
+    /// A node left the electable set.
     MemberForgotten {
-        /// Which.
+        /// The node.
         node: NodeId,
     },
     /// Too few members are attached.
     Blocked,
-    /// Enough are attached again.
+    /// Enough members are attached again.
     Unblocked,
-    /// Too few for too long: the own log is enough from now on.
+    /// Too few members were attached for too long, so the leader now commits without acknowledgements.
     Degraded,
-    /// The rule that was set holds again.
+    /// The configured commit rule applies again.
     Restored,
-    /// A follower is further behind than allowed.
+    /// A follower's lag exceeds a threshold.
     LagAlert {
-        /// Which.
+        /// The follower.
         node: NodeId,
     },
-    /// It is not any more.
+    /// A follower's lag alert has cleared.
     LagOver {
-        /// Which.
+        /// The follower.
         node: NodeId,
     },
 }

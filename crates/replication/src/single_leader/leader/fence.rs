@@ -1,24 +1,24 @@
-//! Whom a leader believes: the first thing asked of every message (pitfall 10).
+//! Fencing on the leader: checks every message's sender, cluster, shard and epoch before it is handled.
 
 use trefoil_clock::{Epoch, NodeId};
 use trefoil_wire::peer::{Fence, Message, RefuseReason};
 
 use super::CloseReason;
 
-/// What becomes of a message.
+/// The result of checking a message's fence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// It is looked at.
+    /// Handle the message.
     Accept,
-    /// Its sender is told why not, and the link closed.
+    /// Send the reason for the refusal, then close the link.
     Refuse(RefuseReason, CloseReason),
-    /// The link is closed.
+    /// Close the link.
     Drop(CloseReason),
-    /// It proves a newer epoch of this history: this leader is none any more.
+    /// The message proves that this cluster has a newer epoch, so the leader must step down.
     Deposed(Epoch),
 }
 
-/// Judges a message from the node `peer`, by a leader whose own fence is `own`.
+/// Checks a message from the node `peer` against the leader's fence `own`.
 pub(super) fn judge(own: &Fence, peer: NodeId, fence: &Fence, message: &Message<'_>) -> Verdict {
     let follow = match message {
         Message::Follow(follow) => Some(follow),
@@ -34,7 +34,7 @@ pub(super) fn judge(own: &Fence, peer: NodeId, fence: &Fence, message: &Message<
         return Verdict::Drop(CloseReason::WrongShard);
     }
     if adopts {
-        // It gives up whatever it has, other histories and newer epochs too: a person said so.
+        // An operator told the follower to discard its history, even one of another cluster or a newer epoch.
         return Verdict::Accept;
     }
     if fence.cluster != own.cluster {

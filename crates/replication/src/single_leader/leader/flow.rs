@@ -1,28 +1,28 @@
-//! What is under way to one follower: the window.
+//! Flow control for one follower: a window that bounds the bytes sent but not acknowledged.
 //!
-//! Not congestion control, the transport has that: a bound on what a slow follower may owe.
+//! Congestion control is left to the transport.
 
 use std::collections::VecDeque;
 
 use trefoil_clock::Lsn;
 
-/// See the module.
+/// The send window of one follower.
 #[derive(Debug, Default)]
 pub(super) struct Flow {
-    /// The last record put on the link, or that the follower had when it was welcomed.
+    /// The last record sent, or initially the follower's position at the Welcome.
     sent: Lsn,
-    /// Pieces put on the link and not acknowledged: last record, bytes. Last records rise, up to `sent`.
+    /// Unacknowledged batches as (last record, bytes), ascending up to `sent`.
     pieces: VecDeque<(Lsn, u64)>,
-    /// Bytes of all pieces.
+    /// The total bytes of `pieces`.
     in_flight_bytes: u64,
-    /// The commit that a stream under way will tell; none: no stream is under way.
+    /// The commit position carried by the outstanding Stream action, if there is one.
     streaming: Option<Lsn>,
-    /// The last stream found nothing to send: not again before the log has grown or time has passed.
+    /// The last Stream action found nothing to send. Don't retry until the log grows or the next heartbeat.
     dry: bool,
 }
 
 impl Flow {
-    /// A follower that has everything up to a record.
+    /// The window of a follower that has all records up to `sent`.
     pub(super) fn starting_after(sent: Lsn) -> Flow {
         Flow { sent, ..Flow::default() }
     }
@@ -31,7 +31,7 @@ impl Flow {
         self.sent
     }
 
-    /// Bytes that the next stream may have; none: not now.
+    /// The byte budget for the next Stream action, or `None` if none may start now.
     pub(super) fn room(&self, end: Lsn, window_bytes: u64) -> Option<u64> {
         if self.streaming.is_some() || self.dry || self.sent >= end {
             return None;
@@ -39,12 +39,13 @@ impl Flow {
         window_bytes.checked_sub(self.in_flight_bytes).filter(|&room| room > 0)
     }
 
-    /// A stream is under way, it tells this commit.
+    /// Marks a Stream action carrying `commit` as outstanding.
     pub(super) fn begin(&mut self, commit: Lsn) {
         self.streaming = Some(commit);
     }
 
-    /// Records up to `last` are on the link. Returns the commit they told, if there were any.
+    /// Records that the log was sent up to `last`. Returns the commit position sent with it, or `None` if nothing was
+    /// sent.
     pub(super) fn on_streamed(&mut self, last: Lsn, bytes: u64) -> Option<Lsn> {
         let told = self.streaming.take()?;
         if last <= self.sent {
@@ -57,7 +58,7 @@ impl Flow {
         Some(told)
     }
 
-    /// The follower has records up to this one.
+    /// Frees the window up to the acknowledged record.
     pub(super) fn on_received(&mut self, received: Lsn) {
         while let Some(&(last, bytes)) = self.pieces.front()
             && last <= received
@@ -67,12 +68,12 @@ impl Flow {
         }
     }
 
-    /// There may be something to stream again.
+    /// Allows another Stream action after one that found nothing.
     pub(super) fn retry(&mut self) {
         self.dry = false;
     }
 
-    /// Nothing is being put on the link and nothing waits to be.
+    /// Whether nothing is being sent or waiting to be sent.
     pub(super) fn is_idle(&self, end: Lsn) -> bool {
         self.streaming.is_none() && (self.sent >= end || self.dry)
     }

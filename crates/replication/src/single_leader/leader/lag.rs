@@ -1,8 +1,8 @@
-//! How far behind somebody is, in bytes and in milliseconds.
+//! Measures follower lag in bytes and milliseconds.
 //!
-//! Time by heartbeats: each says where the leader's log ended when it was sent, so what a follower
-//! shows is as old as the newest heartbeat that it answered and whose end it has applied. That is
-//! honest when nothing is written, and when nothing comes through (pitfall 28).
+//! Each heartbeat carries the end of the leader's log. A follower's data is as old as the newest heartbeat that it has
+//! answered and whose end it has applied. This stays accurate both when the leader is idle and when the link is
+//! stalled.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use trefoil_clock::Lsn;
 
 use super::LogState;
 
-/// Samples kept; when there are more, every second one of the older half goes.
+/// The sample limit. On reaching it, every second sample of the older half is dropped.
 const SAMPLES_MAX: usize = 1024;
 
 /// A heartbeat that was sent.
@@ -24,15 +24,15 @@ struct Beat {
 /// The heartbeats that were sent.
 #[derive(Debug, Default)]
 pub(super) struct Beats {
-    /// Ids, times and ends rise.
+    /// Ascending in id, time and end.
     beats: VecDeque<Beat>,
     last_id: u64,
-    /// Where the log ended at which time, both rise: finer than heartbeats while something is written.
+    /// Samples of (time, end of the log), ascending. Under writes they are finer than the heartbeats.
     ends: VecDeque<(u64, Lsn)>,
 }
 
 impl Beats {
-    /// A heartbeat goes out; returns its number.
+    /// Registers a new heartbeat and returns its id.
     pub(super) fn beat(&mut self, now_ms: u64, end: Lsn) -> u64 {
         thin_out(&mut self.beats);
         self.last_id += 1;
@@ -40,7 +40,7 @@ impl Beats {
         self.last_id
     }
 
-    /// The log has grown.
+    /// Samples the end of the log.
     pub(super) fn on_end(&mut self, now_ms: u64, end: Lsn) {
         match self.ends.back_mut() {
             Some(last) if last.1 >= end => {}
@@ -52,13 +52,13 @@ impl Beats {
         }
     }
 
-    /// The number of the last one; 0: none.
+    /// The id of the last heartbeat, or 0 if none was sent.
     pub(super) fn last_id(&self) -> u64 {
         self.last_id
     }
 
-    /// The age of what a follower shows that answered heartbeat `answered` and applied records up to
-    /// `applied`. None: it never answered one. A heartbeat counts as unanswered after `patience_ms`.
+    /// The age of the data on a follower that has answered heartbeat `answered` and applied up to `applied`, or `None`
+    /// if it never answered one. A heartbeat counts as unanswered after `patience_ms`.
     pub(super) fn age_ms(
         &self,
         now_ms: u64,
@@ -77,17 +77,17 @@ impl Beats {
         }
         let shown = self.beats.iter().rev().find(|beat| beat.id <= answered && beat.end <= applied);
         let by_beats = shown.or(self.beats.front()).map(age)?;
-        // Who has applied what had been written by then shows nothing older.
+        // A follower that has applied everything written by some time is at least that fresh.
         let reached = self.ends.partition_point(|&(_, end)| end <= applied).checked_sub(1);
         let by_ends = reached.map(|at| now_ms.saturating_sub(self.ends[at].0));
         Some(by_ends.map_or(by_beats, |age| age.min(by_beats)))
     }
 }
 
-/// How many bytes of log stand behind a record, by samples.
+/// Estimates from samples how many bytes of log follow a record.
 #[derive(Debug)]
 pub(super) struct LogMeter {
-    /// Record, and the byte behind it; both rise. The first is the log's floor.
+    /// Pairs of (record, byte offset after it), ascending. The first is the log's floor.
     samples: VecDeque<(Lsn, u64)>,
     end: (Lsn, u64),
 }
@@ -114,7 +114,7 @@ impl LogMeter {
         }
     }
 
-    /// Bytes behind a record, between samples by proportion. None: the log does not reach back so far.
+    /// The bytes of log after `lsn`, interpolated between samples, or `None` if the log does not reach back that far.
     pub(super) fn bytes_behind(&self, lsn: Lsn) -> Option<u64> {
         if lsn >= self.end.0 {
             return Some(0);
@@ -130,7 +130,7 @@ impl LogMeter {
     }
 }
 
-/// Makes room if there are too many, at the expense of how exact the older half is.
+/// Makes room in a full buffer by halving the resolution of its older half.
 fn thin_out<T>(samples: &mut VecDeque<T>) {
     if samples.len() < SAMPLES_MAX {
         return;

@@ -1,9 +1,9 @@
-//! How one rule of commit gives way to the next (rule 10).
+//! Switches safely from one commit rule to the next, much like Raft's joint consensus (safety rule 10).
 //!
-//! A change is wanted by a person (policy, forget), by a follower that caught up, or because a member is
-//! gone (`absence.rs`). From then on both rules apply; once the commit satisfies the new one, its members
-//! are written down, and only then it applies alone. So a new member never satisfies a rule before it can
-//! be found in the file, and one that leaves is out of the file before less is asked for.
+//! The rule changes when an operator sets the policy or forgets a member, a follower catches up, or a member is absent
+//! (`absence.rs`). Both rules then apply. Once the committed log satisfies the new rule, its members are persisted, and
+//! only then does it apply alone. A new member therefore never counts before it is persisted, and a removal is
+//! persisted before fewer acknowledgements are required.
 
 use std::collections::BTreeSet;
 
@@ -12,31 +12,31 @@ use trefoil_clock::{Lsn, NodeId};
 use crate::single_leader::commit::{Acked, Rule};
 use crate::single_leader::{AckLevel, AckPolicy, Acks};
 
-/// See the module.
+/// The current commit rule and any change in progress.
 #[derive(Debug)]
 pub(super) struct Rules {
     in_force: Rule,
-    /// Applies besides `in_force`; differs from it.
+    /// A different rule that applies in addition to `in_force`.
     next: Option<Change>,
-    /// What `next` becomes as soon as it can.
+    /// The desired rule, which becomes `next` as soon as possible.
     wanted: Rule,
 }
 
 #[derive(Debug)]
 struct Change {
     rule: Rule,
-    /// Its members are being written down; it can't be replaced.
+    /// Its members are being persisted, so it can't be replaced.
     persisting: bool,
 }
 
-/// What has to be done so that a change goes on.
+/// The next step of a rule change.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Step {
-    /// Nothing, for now.
+    /// There is nothing to do yet.
     Wait,
-    /// Members have to be written down.
+    /// Persist these members.
     Persist(Vec<NodeId>),
-    /// The rule in force is another one now: look again.
+    /// The rule in force has changed, so recompute the watermarks.
     Switched,
 }
 
@@ -51,24 +51,24 @@ impl Rules {
         &self.in_force
     }
 
-    /// The rule in force and the one that applies besides it.
+    /// The rule in force and, during a change, the next one.
     fn applying(&self) -> impl Iterator<Item = &Rule> {
         std::iter::once(&self.in_force).chain(self.next.as_ref().map(|change| &change.rule))
     }
 
-    /// See [`Rule::commit_reach`]; of all rules that apply.
+    /// The lowest [`Rule::commit_reach`] of the rules that apply.
     pub(super) fn commit_reach(&self, acked: impl Fn(NodeId) -> Acked) -> Lsn {
         let reaches = self.applying().map(|rule| rule.commit_reach(&acked));
         reaches.min().expect("one rule is in force")
     }
 
-    /// See [`Rule::release_reach`]; of all rules that apply.
+    /// The lowest [`Rule::release_reach`] of the rules that apply.
     pub(super) fn release_reach(&self, acked: impl Fn(NodeId) -> Acked) -> Lsn {
         let reaches = self.applying().map(|rule| rule.release_reach(&acked));
         reaches.min().expect("one rule is in force")
     }
 
-    /// Whether so many of the members being there is enough, for all rules that apply.
+    /// Whether every rule that applies has enough members, as counted by `attached`.
     pub(super) fn is_met_by(&self, attached: impl Fn(&BTreeSet<NodeId>) -> usize) -> bool {
         self.applying()
             .all(|rule| rule.needed().is_some_and(|needed| attached(&rule.members) >= needed))
@@ -83,17 +83,17 @@ impl Rules {
         self.wanted.members.insert(node);
     }
 
-    /// The members of the rule that is to be.
+    /// The members of the desired rule.
     pub(super) fn wanted(&self) -> &BTreeSet<NodeId> {
         &self.wanted.members
     }
 
-    /// Returns whether it was one.
+    /// Removes a node from the desired members, and returns whether it was one.
     pub(super) fn want_no_member(&mut self, node: NodeId) -> bool {
         self.wanted.members.remove(&node)
     }
 
-    /// A node that is about to become a member went away: a change that waits must not wait for it.
+    /// Cancels the pending addition of a node that has disconnected, so that the change does not wait for it.
     pub(super) fn on_detached(&mut self, node: NodeId) {
         let persisting = self.next.as_ref().is_some_and(|change| change.persisting);
         if !persisting && !self.in_force.members.contains(&node) {
@@ -102,7 +102,7 @@ impl Rules {
         }
     }
 
-    /// A node can't become a member any more: a change to it will never be written down.
+    /// Cancels the addition of a node that can no longer become a member, because it will never be persisted.
     pub(super) fn refuse_member(&mut self, node: NodeId) -> bool {
         if self.in_force.members.contains(&node) {
             return false;
@@ -115,13 +115,13 @@ impl Rules {
         self.in_force.members.contains(&node)
     }
 
-    /// Whether the rule that is wanted is the one in force.
+    /// Whether the desired rule is the only one in force.
     pub(super) fn is_settled(&self) -> bool {
         self.next.is_none() && self.wanted == self.in_force
     }
 
-    /// Goes on with a change, as far as the commit allows. `commit`: up to there this leader or one
-    /// before it may have committed.
+    /// Advances a change as far as possible. `commit` is the highest LSN that this or an earlier leader may have
+    /// committed.
     pub(super) fn step(&mut self, commit: Lsn, acked: impl Fn(NodeId) -> Acked) -> Step {
         if self.next.as_ref().is_some_and(|change| change.persisting) {
             return Step::Wait;
@@ -130,7 +130,7 @@ impl Rules {
             self.next = None;
             return Step::Wait;
         }
-        // Where nobody is electable nobody can be elected who lacks something, so nothing is awaited.
+        // With an empty electable set, no node that lacks records can be elected, so there is nothing to wait for.
         let satisfied = self.wanted.members.is_empty() || self.wanted.commit_reach(acked) >= commit;
         let persisting = satisfied && self.wanted.members != self.in_force.members;
         if satisfied && !persisting {
@@ -146,7 +146,7 @@ impl Rules {
         }
     }
 
-    /// The members were written down; returns those before if it is what was asked for.
+    /// Completes the change if `members` is the set being persisted, and returns the previous members.
     pub(super) fn on_persisted(&mut self, members: &[NodeId]) -> Option<BTreeSet<NodeId>> {
         let change = self
             .next

@@ -1,12 +1,15 @@
-//! The leader's side: what each follower has, what goes to it next, what is committed.
+//! The leader state machine: tracks each follower's progress, decides what to send it, and advances the commit
+//! position.
 //!
-//! It knows positions and bytes under way, never a record. One instance leads in one epoch.
+//! It sees only positions and byte counts, never record contents. One instance leads one epoch.
 //!
 //! Invariants:
-//! * Commit and released never go back, and `safe <= commit`, `released <= commit <= end of the log`.
-//! * An acknowledgement counts if it fits the fence, is of this history, and was sent to its sender.
-//! * A follower that gets a snapshot finds the log behind it still there, unless the log failed to keep
-//!   what [`Leader::needed_after`] said; then a newer one is made, a bounded number of times.
+//!
+//! * `commit` and `released` never decrease, `safe <= commit`, and `released <= commit <= end of the log`.
+//! * An acknowledgement counts only if it passes the fence, belongs to this history and covers only records sent to
+//!   that follower.
+//! * The log after a snapshot is retained for the followers that receive it. If the log fails to keep what
+//!   [`Leader::needed_after`] asked for, a newer snapshot is taken, a bounded number of times.
 
 mod absence;
 mod action;
@@ -46,11 +49,11 @@ use watermarks::Watermarks;
 pub enum ForgetError {
     /// It is not in the electable set.
     NotAMember,
-    /// It is attached: it would be back at once.
+    /// It is attached, so it would rejoin immediately.
     Attached,
 }
 
-/// See the module.
+/// The leader's side of single-leader replication, as a state machine without I/O.
 #[derive(Debug)]
 pub struct Leader {
     options: LeaderOptions,
@@ -63,22 +66,23 @@ pub struct Leader {
     rules: Rules,
     marks: Watermarks,
     followers: BTreeMap<NodeId, Progress>,
-    /// Links that are up, each of one follower.
+    /// The follower on each open link.
     links: BTreeMap<LinkId, NodeId>,
     snapshots: Source,
     beats: Beats,
     next_beat_ms: u64,
-    /// When it was last looked who is there.
+    /// When absent members were last checked for.
     presence_judged_ms: u64,
-    /// Somebody leads in this newer epoch.
+    /// The newer epoch that deposed this leader.
     deposed_by: Option<Epoch>,
 }
 
 impl Leader {
-    /// A leader in the last epoch of `start.epochs`. To begin, [`Leader::begin_epoch`] if that epoch is
-    /// new, then [`Leader::on_log`].
+    /// Creates the leader of the last epoch in `start.epochs`. Next, call [`Leader::begin_epoch`] if that epoch is new,
+    /// and then [`Leader::on_log`].
     ///
     /// # Panics
+    ///
     /// If that epoch is not this node's.
     #[must_use]
     pub fn new(
@@ -89,11 +93,11 @@ impl Leader {
         now_ms: u64,
     ) -> Leader {
         let LeaderStart { epochs, log, committed, mut members } = start;
-        // A node that was promoted finds itself in the set that it could be elected from.
+        // A promoted node is itself in the electable set that it was elected from.
         members.retain(|&node| node != options.node);
         let own = epochs.last().expect("a leader has an epoch");
         assert_eq!(own.leader, options.node, "a node leads in its own epoch");
-        // Whoever led before and died was silent for a while before this one was asked to lead.
+        // A failed previous leader has already been silent for a while before this election.
         let known_ms = now_ms.saturating_sub(options.absent_after_ms.unwrap_or(0) / 2);
         let away = |&node: &NodeId| {
             let presence = Presence::since(known_ms);
@@ -118,7 +122,7 @@ impl Leader {
         }
     }
 
-    /// What stands in front of everything that this leader says.
+    /// The fence sent with each of this leader's messages.
     #[must_use]
     pub fn fence(&self) -> Fence {
         Fence {
@@ -135,7 +139,7 @@ impl Leader {
         self.epochs.last().expect("a leader has an epoch").epoch
     }
 
-    /// A link to a follower is up, after the greeting. An older one of the same node is closed.
+    /// Reports that a link to a follower has completed its handshake. Closes any older link to the same node.
     pub fn on_link(
         &mut self,
         now_ms: u64,
@@ -167,7 +171,7 @@ impl Leader {
         self.links.insert(link, node);
     }
 
-    /// A link is gone. Nothing happens if this core closed it.
+    /// Reports that a link has closed. Does nothing if this state machine closed it.
     pub fn on_link_down(&mut self, now_ms: u64, link: LinkId, out: &mut Vec<LeaderAction>) {
         let Some(node) = self.links.remove(&link) else { return };
         let progress = self.followers.get_mut(&node).expect("a link is of a follower");
@@ -181,7 +185,7 @@ impl Leader {
         self.advance(now_ms, out);
     }
 
-    /// The log stands elsewhere than before: more was appended or synced, or old records went.
+    /// Reports a change in the log: records were appended or synced, or old ones were deleted.
     pub fn on_log(&mut self, now_ms: u64, log: LogState, out: &mut Vec<LeaderAction>) {
         self.log = log;
         self.meter.on_log(&log);
@@ -196,8 +200,8 @@ impl Leader {
         self.pump_all(out);
     }
 
-    /// Records up to `last` are on the link, in so many bytes; what a stream asked for. To be reported
-    /// before the next message of the link is handed in. None could be read: `last` as before.
+    /// Completes a Stream action that sent `bytes` bytes, up to record `last`. Call it before passing in the link's
+    /// next message. If nothing could be read, `last` is unchanged.
     pub fn on_streamed(
         &mut self,
         _now_ms: u64,
@@ -212,7 +216,7 @@ impl Leader {
         self.pump(link, out);
     }
 
-    /// The log does not hold what the stream of a link asked for.
+    /// Reports that the log no longer has the records that a Stream action asked for.
     pub fn on_gone(&mut self, now_ms: u64, link: LinkId, out: &mut Vec<LeaderAction>) {
         let streams = self.attached_by(link).is_some_and(|it| it.stage.flow().is_some());
         if streams {
@@ -220,40 +224,41 @@ impl Leader {
         }
     }
 
-    /// Another rule for acknowledgements. Until the commit satisfies it the one before applies as well.
+    /// Changes the acknowledgement policy. The old one also applies until the committed log satisfies the new one.
     pub fn set_policy(&mut self, now_ms: u64, policy: AckPolicy, out: &mut Vec<LeaderAction>) {
         self.policy = policy;
         self.rules.want_policy(policy.acks, policy.level);
         self.advance(now_ms, out);
     }
 
-    /// What the own log must have done with a record before it can be committed.
+    /// Sets how far a record must get in the local log before it can commit.
     pub fn set_local(&mut self, now_ms: u64, local: LocalRule, out: &mut Vec<LeaderAction>) {
         self.local = local;
         self.advance(now_ms, out);
     }
 
-    /// Other thresholds of the lag alert.
+    /// Sets the thresholds of the lag alert.
     pub fn set_max_lag(&mut self, max_lag: MaxLag) {
         self.options.max_lag = max_lag;
     }
 
-    /// Another limit to what may be lost with this node.
+    /// Sets how many committed records may be lost if this node fails.
     pub fn set_max_loss(&mut self, now_ms: u64, records: Option<u64>, out: &mut Vec<LeaderAction>) {
         self.options.max_loss = records;
         self.advance(now_ms, out);
     }
 
-    /// Another limit to the log that is kept for followers.
+    /// Sets how much log is retained for followers.
     pub fn set_retained_bytes_max(&mut self, bytes: u64, out: &mut Vec<LeaderAction>) {
         self.options.retained_bytes_max = bytes;
         self.find_lost(out);
     }
 
-    /// A node that is away is not to be electable any more; takes effect once that is written down.
+    /// Removes a detached node from the electable set. Takes effect once the set is persisted.
     ///
     /// # Errors
-    /// If it is no member, or attached.
+    ///
+    /// The node is not a member, or is attached.
     pub fn forget(
         &mut self,
         now_ms: u64,
@@ -278,14 +283,14 @@ impl Leader {
         Ok(())
     }
 
-    /// A node belongs to the cluster no more: it is not to become electable, though that was asked for.
+    /// Cancels the pending addition of a node that no longer belongs to the cluster.
     pub fn on_member_refused(&mut self, now_ms: u64, node: NodeId, out: &mut Vec<LeaderAction>) {
         if self.rules.refuse_member(node) {
             self.advance(now_ms, out);
         }
     }
 
-    /// The electable set was written down.
+    /// Reports that the electable set was persisted.
     pub fn on_members_persisted(
         &mut self,
         now_ms: u64,
@@ -298,7 +303,7 @@ impl Leader {
         }
         for node in before.into_iter().filter(|node| !members.contains(node)) {
             out.push(LeaderAction::Event(LeaderEvent::MemberForgotten { node }));
-            // One that is only gone is expected back: the log is kept for it as far as it may be.
+            // A member dropped for absence is expected back, so keep retaining the log for it, up to the limit.
             let is_gone = |it: &Progress| it.attached().is_none() && !it.presence.is_dropped;
             if self.followers.get(&node).is_some_and(is_gone) {
                 self.followers.remove(&node);
@@ -340,7 +345,7 @@ impl Leader {
         }
     }
 
-    /// Gives a link what it can take: records, or, if there are none, the news of a commit.
+    /// Sends records as the link's window allows or, if there are none, a heartbeat with a new commit position.
     fn pump(&mut self, link: LinkId, out: &mut Vec<LeaderAction>) {
         if self.deposed_by.is_some() {
             return;
@@ -370,7 +375,7 @@ impl Leader {
     }
 }
 
-/// Tells a node that it can't follow.
+/// Sends a Refuse message.
 fn refuse(link: LinkId, reason: RefuseReason, text: &'static str, out: &mut Vec<LeaderAction>) {
     let message = Message::Refuse(Refuse { reason, text });
     out.push(LeaderAction::Send { link, message });

@@ -1,4 +1,4 @@
-//! What a leader is told when it starts: options, and the state of its log.
+//! A leader's options, initial state and log state.
 
 use trefoil_clock::{ClusterId, EpochTable, Lsn, NodeId, Position, ShardId};
 use trefoil_wire::peer::SnapshotId;
@@ -8,51 +8,51 @@ use trefoil_wire::peer::SnapshotId;
 pub struct LeaderOptions {
     /// This node.
     pub node: NodeId,
-    /// Its history.
+    /// The cluster that its history belongs to.
     pub cluster: ClusterId,
     /// The shard.
     pub shard: ShardId,
-    /// Where clients reach this node.
+    /// This node's client port.
     pub client_port: u16,
-    /// How often a heartbeat goes to each link.
+    /// The interval between heartbeats on each link.
     pub heartbeat_ms: u64,
-    /// A link from which nothing came for so long is closed. Above twice `heartbeat_ms`.
+    /// A link is closed after this long without a message. Must exceed twice `heartbeat_ms`.
     pub link_timeout_ms: u64,
-    /// Bytes that may be under way to one follower: sent and not acknowledged as received.
+    /// The maximum bytes sent to one follower and not yet acknowledged as received.
     pub window_bytes: u64,
-    /// Bytes of one [`super::LeaderAction::Stream`].
+    /// The byte limit of one [`super::LeaderAction::Stream`].
     pub stream_bytes_max: u64,
-    /// Bytes of one chunk of a snapshot.
+    /// The byte limit of one snapshot chunk.
     pub chunk_bytes_max: u64,
-    /// Log kept for followers, in bytes; who is further behind is lost.
+    /// Bytes of log retained for followers. A follower that lags further counts as lost.
     pub retained_bytes_max: u64,
-    /// A snapshot transfer in which nothing arrives for so long ends; so long a broken one may come
-    /// back and go on.
+    /// A snapshot transfer is aborted after this long without progress. An interrupted one may resume within the same
+    /// time.
     pub transfer_timeout_ms: u64,
-    /// A follower that has a whole snapshot loads it within this time.
+    /// The time that a follower has to load a fully downloaded snapshot.
     pub install_timeout_ms: u64,
-    /// So many snapshots in a row may come too late for a follower.
+    /// How many consecutive snapshots for a follower may turn out to be outdated.
     pub snapshot_retries_max: u32,
-    /// A follower that needs no longer than this for what was missing when it began has caught up.
+    /// A follower has caught up if it receives the backlog from the start of a round within this time.
     pub catch_up_round_ms: u64,
-    /// A link that lives shorter than this counts as a flap; after three the node has to wait.
+    /// A link that closes sooner than this counts as a flap. After three flaps, the node must back off.
     pub flap_ms: u64,
-    /// The longest that a flapping node has to wait.
+    /// The maximum backoff of a flapping node.
     pub flap_hold_max_ms: u64,
-    /// Under `sync` a member that does not acknowledge for so long stops being one, as long as another one is
-    /// in sync. None: never.
+    /// Under `sync`, a member that does not acknowledge for this long is dropped, provided that another is in sync.
+    /// `None` means never.
     pub absent_after_ms: Option<u64>,
-    /// A detached node that is no member is forgotten after this time.
+    /// A detached node that is not a member is forgotten after this time.
     pub forget_after_ms: u64,
-    /// What raises an alert.
+    /// The thresholds of the lag alert.
     pub max_lag: MaxLag,
-    /// Records that may be committed and lacked by every member, where no acknowledgement is waited for
-    /// (rule 8). None: any number.
+    /// With asynchronous commits, the maximum number of committed records that no member has (safety rule 8). `None`
+    /// means no limit.
     pub max_loss: Option<u64>,
 }
 
 impl LeaderOptions {
-    /// The defaults of everything but who this is.
+    /// The default options for the given identity.
     #[must_use]
     pub fn new(node: NodeId, cluster: ClusterId, shard: ShardId) -> LeaderOptions {
         LeaderOptions {
@@ -80,7 +80,7 @@ impl LeaderOptions {
     }
 }
 
-/// Thresholds of the lag alert; it ends when the lag is below half of each. 0: no limit.
+/// Thresholds of the lag alert, which clears when the lag falls to half of each. 0 means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MaxLag {
     /// Records.
@@ -91,29 +91,29 @@ pub struct MaxLag {
     pub ms: u64,
 }
 
-/// Where the leader's own log stands. Byte counts are on one scale, whose zero is anywhere.
+/// The state of the leader's log. Byte offsets share one scale with an arbitrary zero.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LogState {
-    /// The last record handed to the operating system; what a tail reader finds.
+    /// The last record written to the operating system, and so visible to a tail reader.
     pub end: Lsn,
     /// The last record that was synced. At most `end`.
     pub durable: Lsn,
     /// The record before the first one that the log still holds.
     pub floor: Lsn,
-    /// The byte behind `end`.
+    /// The byte offset after `end`.
     pub end_bytes: u64,
-    /// The byte behind `floor`.
+    /// The byte offset after `floor`.
     pub floor_bytes: u64,
 }
 
-/// What a leader begins with.
+/// A leader's initial state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderStart {
-    /// Its history; the last epoch is this node's own.
+    /// The epoch table. The last epoch is this node's own.
     pub epochs: EpochTable,
     /// Its log.
     pub log: LogState,
-    /// What is known to be committed.
+    /// The last record known to be committed.
     pub committed: Lsn,
     /// The electable set, as persisted; this node does not count.
     pub members: Vec<NodeId>,
@@ -122,12 +122,12 @@ pub struct LeaderStart {
 /// A snapshot whose file is complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotReady {
-    /// Its name.
+    /// Its id.
     pub snapshot: SnapshotId,
-    /// Records behind this one follow from the log.
+    /// Records after this one are replayed from the log.
     pub start: Position,
-    /// Nothing is to be served before this record.
+    /// Nothing may be served until replay reaches this record.
     pub end: Lsn,
-    /// How long the file is.
+    /// The file's size.
     pub bytes: u64,
 }

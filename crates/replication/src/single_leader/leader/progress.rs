@@ -1,4 +1,4 @@
-//! One follower, as the leader sees it.
+//! The leader's state for each follower.
 
 use trefoil_clock::{Lsn, NodeId};
 
@@ -8,79 +8,79 @@ use super::transfer::Transfer;
 use crate::single_leader::LinkId;
 use crate::single_leader::commit::Acked;
 
-/// See the module.
+/// One follower's replication progress, link and snapshot state.
 #[derive(Debug)]
 pub(super) struct Progress {
     pub(super) node: NodeId,
-    /// Where its clients connect, as it said.
+    /// The client port that it reported.
     pub(super) client_port: u16,
-    /// What it acknowledged since it last asked to follow; 0 before its first acknowledgement.
+    /// Its acknowledgements since its last Follow request. Zero before the first one.
     pub(super) acked: Acked,
-    /// The last record that it surely has, synced or about to be; what is behind is kept for it.
+    /// The last record that it is known to have, synced or not. Later records are retained for it.
     pub(super) holds: Lsn,
     pub(super) place: Place,
-    /// The log does not keep what it needs any more.
+    /// The log no longer retains the records that it needs.
     pub(super) is_lost: bool,
-    /// It waits for a snapshot, gets one, or may come back for the rest of one.
+    /// It is waiting for a snapshot, receiving one, or may reconnect to resume one.
     pub(super) wants_snapshot: bool,
-    /// It wants a snapshot, or got one and has not caught up since: what it needs is kept however much.
+    /// It needs a snapshot, or has not caught up since loading one. Its log is retained without a size limit.
     pub(super) is_seeding: bool,
-    /// It wrote a whole snapshot and has not been heard of with its content.
+    /// It has downloaded a whole snapshot and has not yet caught up from it.
     pub(super) has_whole_snapshot: bool,
-    /// Snapshots in a row that came too late.
+    /// Consecutive snapshots that were outdated before it could use them.
     pub(super) snapshots_in_vain: u32,
     pub(super) flaps: Flaps,
     pub(super) presence: Presence,
-    /// Whether it is further behind than allowed.
+    /// Whether its lag alert is raised.
     pub(super) alert: bool,
-    /// The last heartbeat that it answered; 0: none.
+    /// The id of the last heartbeat that it answered, or 0.
     pub(super) answered_beat: u64,
 }
 
-/// Whether it is there.
+/// Whether a follower is connected.
 #[derive(Debug)]
 pub(super) enum Place {
     /// It has no link.
     Away {
-        /// Since when.
+        /// When it disconnected.
         since_ms: u64,
     },
-    /// It has one.
+    /// It has a link.
     Attached(Attached),
 }
 
-/// A link, and what goes over it.
+/// The state of a follower's link.
 #[derive(Debug)]
 pub(super) struct Attached {
     pub(super) link: LinkId,
     pub(super) up_at_ms: u64,
-    /// When something last came from it.
+    /// When the last message arrived.
     pub(super) heard_at_ms: u64,
-    /// The last commit it was told.
+    /// The last commit position sent.
     pub(super) told_commit: Lsn,
-    /// The highest probe that is to be answered once the commit is settled.
+    /// The highest probe id to answer once the inherited log is committed.
     pub(super) probe: Option<u64>,
     pub(super) stage: Stage,
 }
 
-/// How far a link has come.
+/// The protocol state of a link.
 #[derive(Debug)]
 pub(super) enum Stage {
     /// It has not asked to follow yet.
     Connecting,
-    /// A snapshot is being made for it.
+    /// It is waiting for a snapshot to be taken.
     AwaitingSnapshot,
-    /// It gets a snapshot.
+    /// It is receiving a snapshot.
     Transfer(Transfer),
-    /// It gets what was missing when the round began.
+    /// It is receiving the records that it lacked at the start of this catch-up round.
     CatchingUp {
         flow: Flow,
         /// The round ends at this record.
         target: Lsn,
-        /// When it began.
+        /// When the round began.
         since_ms: u64,
     },
-    /// It gets records as they come.
+    /// It receives records as they are written.
     Streaming { flow: Flow },
 }
 
@@ -101,7 +101,7 @@ impl Stage {
 }
 
 impl Progress {
-    /// A node that is not attached and of which is known that it holds everything up to a record.
+    /// A detached node that is known to have all records up to `holds`.
     pub(super) fn away(node: NodeId, holds: Lsn, since_ms: u64) -> Progress {
         Progress {
             node,
@@ -139,12 +139,12 @@ impl Progress {
         self.attached().and_then(|attached| attached.stage.flow())
     }
 
-    /// It is attached and has caught up.
+    /// Whether it is attached and has caught up.
     pub(super) fn is_in_sync(&self) -> bool {
         self.attached().is_some_and(|attached| matches!(attached.stage, Stage::Streaming { .. }))
     }
 
-    /// It is not waited for any more, with what was kept for it.
+    /// Ends the follower's full sync, so that its snapshot and extra log are no longer retained.
     pub(super) fn end_seeding(&mut self) {
         self.wants_snapshot = false;
         self.is_seeding = false;
@@ -167,21 +167,21 @@ impl Progress {
     }
 }
 
-/// Links of one node that came and went quickly.
+/// Counts a node's short-lived links, to make it back off.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Flaps {
     in_a_row: u32,
     held_until_ms: u64,
 }
 
-/// Flaps that are forgiven.
+/// The number of consecutive flaps at which the backoff starts.
 const FLAPS_FREE: u32 = 3;
 
-/// The wait after the first flap that is not; doubles with each.
+/// The initial backoff, which doubles with each further flap.
 const FLAP_HOLD_MS: u64 = 100;
 
 impl Flaps {
-    /// A link ended that lived so long.
+    /// Records that a link closed after `lived_ms`.
     pub(super) fn on_link_down(&mut self, now_ms: u64, lived_ms: u64, flap_ms: u64, max_ms: u64) {
         if lived_ms >= flap_ms {
             self.in_a_row = 0;
@@ -194,7 +194,7 @@ impl Flaps {
         }
     }
 
-    /// The node has to wait for another reason.
+    /// Refuses the node's links until `at_ms`.
     pub(super) fn hold_until(&mut self, at_ms: u64) {
         self.held_until_ms = self.held_until_ms.max(at_ms);
     }

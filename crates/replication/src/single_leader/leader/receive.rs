@@ -1,4 +1,4 @@
-//! What a leader does with messages: each handler is a ladder of early exits.
+//! The leader's handlers for messages from followers.
 
 use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId, Position};
 use trefoil_wire::peer::{Ack, Fence, Follow, Message, RefuseReason, Welcome};
@@ -12,7 +12,7 @@ use crate::single_leader::commit::Acked;
 use crate::single_leader::fork::{Fork, fork};
 
 impl Leader {
-    /// A message came over a link.
+    /// Handles a message from a link.
     pub fn on_message(
         &mut self,
         now_ms: u64,
@@ -22,11 +22,11 @@ impl Leader {
         out: &mut Vec<LeaderAction>,
     ) {
         if self.deposed_by.is_some() {
-            // Nothing is acknowledged, welcomed or answered by who leads no more.
+            // A deposed leader acknowledges, welcomes and answers nothing.
             return;
         }
         let Some(&node) = self.links.get(&link) else {
-            // The link was closed, its last messages are of no interest.
+            // Ignore late messages from a closed link.
             return;
         };
         match judge(&self.fence(), node, fence, message) {
@@ -48,7 +48,7 @@ impl Leader {
             Message::Fetch { snapshot, offset } => {
                 self.on_fetch(now_ms, link, *snapshot, *offset, out);
             }
-            // Said to a recovering leader that had what it needed by then.
+            // Late replies to a Pull from this node's recovery, which has finished.
             Message::Pulled { .. } | Message::Append(_) => {}
             Message::Welcome(_)
             | Message::Refuse(_)
@@ -133,7 +133,7 @@ impl Leader {
         let Some(progress) = self.progress_by(link) else { return };
         progress.answered_beat = progress.answered_beat.max(answered_beat);
         let Some(flow) = progress.flow() else {
-            // It has no part in the log yet.
+            // The follower is not receiving records yet.
             return;
         };
         let received = ack.received.lsn;
@@ -158,8 +158,8 @@ impl Leader {
         self.pump(link, out);
     }
 
-    /// A follower has caught up when what was missing at the beginning of a round came in short time;
-    /// under load there is always something missing.
+    /// Ends a catch-up round. A follower has caught up if it received the round's backlog quickly enough, since under
+    /// load it always lags a little.
     fn judge_round(
         &mut self,
         now_ms: u64,
@@ -189,7 +189,7 @@ impl Leader {
         out.push(LeaderAction::Event(LeaderEvent::CaughtUp { node }));
     }
 
-    /// Answered at once, or when this leader knows what its predecessor committed.
+    /// Answers a probe, or defers it until this leader has committed everything that its predecessor may have.
     fn on_probe(&mut self, link: LinkId, id: u64, out: &mut Vec<LeaderAction>) {
         let (settled, commit) = (self.marks.is_settled(), self.marks.commit());
         let Some(attached) = self.attached_by(link) else { return };

@@ -1,4 +1,4 @@
-//! What others want to know of a leader: rows for people, the log that followers need, invariants.
+//! The leader's status accessors, log retention for followers, and invariant checks.
 
 use trefoil_clock::{Lsn, NodeId};
 
@@ -8,7 +8,7 @@ use super::{FollowerRow, Leader, LeaderAction, LeaderEvent, RowState};
 use crate::single_leader::{AckLevel, AckPolicy, Acks};
 
 impl Leader {
-    /// One row per follower, by node.
+    /// One row per follower, ordered by node id.
     #[must_use]
     pub fn rows(&self, now_ms: u64) -> Vec<FollowerRow> {
         self.followers.values().map(|progress| self.row(now_ms, progress)).collect()
@@ -41,20 +41,20 @@ impl Leader {
         }
     }
 
-    /// Members that are attached and have caught up.
+    /// The number of members that are attached and have caught up.
     #[must_use]
     pub fn attached_in_sync(&self) -> usize {
         let members = self.followers.values().filter(|it| self.rules.is_member(it.node));
         members.filter(|progress| progress.is_in_sync()).count()
     }
 
-    /// Acknowledgements that the rule in force needs; none: it can't be met (`sync` without members).
+    /// The acknowledgements that the rule in force needs, or `None` if it can't be met, as with `sync` and no members.
     #[must_use]
     pub fn needed_acks(&self) -> Option<usize> {
         self.rules.in_force().needed()
     }
 
-    /// Whether acknowledgements of synced records are what commits wait for: an Append then asks for it.
+    /// Whether commits wait for followers to sync. If so, each Append requests a sync.
     #[must_use]
     pub fn wants_flush(&self) -> bool {
         self.policy.level != AckLevel::Received && self.policy.acks != Acks::Async
@@ -72,9 +72,9 @@ impl Leader {
         self.options.max_loss
     }
 
-    /// Whether the policy that was set last, and the members that are wanted, apply alone, and to everything
-    /// that may have been committed: a predecessor's rule may have asked for less, and elections by this one
-    /// would miss what was acknowledged under that.
+    /// Whether the latest policy and desired members are the only rule in force, and everything that may have been
+    /// committed satisfies them. A predecessor's rule may have been weaker, so until then an election under this rule
+    /// could miss acknowledged writes.
     #[must_use]
     pub fn is_policy_in_force(&self) -> bool {
         let applies = self.rules.is_settled() && self.marks.is_settled();
@@ -87,7 +87,7 @@ impl Leader {
         self.rules.in_force().members.iter().copied().collect()
     }
 
-    /// The record behind which somebody needs the log; up to and with this one it may go.
+    /// The LSN after which followers need the log. Records up to and including it may be deleted.
     #[must_use]
     pub fn needed_after(&self) -> Lsn {
         let seeds = self.followers.values().any(|progress| progress.wants_snapshot);
@@ -96,8 +96,8 @@ impl Leader {
         held.chain(snapshot).min().unwrap_or(self.log.end).min(self.log.end)
     }
 
-    /// The record behind which the log is kept for a follower, apart from its snapshot. What it has
-    /// received counts where what it has synced is too far back.
+    /// The LSN after which the log is retained for a follower, ignoring its snapshot. This is its flushed position, or
+    /// its received position if the flushed one is beyond the retention limit.
     fn kept_after(&self, progress: &Progress) -> Option<Lsn> {
         if progress.is_lost || progress.wants_snapshot {
             return None;
@@ -112,7 +112,7 @@ impl Leader {
         behind.is_some_and(|bytes| bytes <= self.options.retained_bytes_max)
     }
 
-    /// Marks the followers for which the log is not kept any more, and those for which it is again.
+    /// Recomputes which followers need log that is no longer retained.
     pub(super) fn find_lost(&mut self, out: &mut Vec<LeaderAction>) {
         let lost_now = |progress: &Progress| {
             let gone = progress.holds < self.log.floor;

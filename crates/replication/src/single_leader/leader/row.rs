@@ -1,4 +1,4 @@
-//! What a person sees of a follower: one row of REPLICATION LAG.
+//! A follower's status as the operator sees it: one row of REPLICATION LAG.
 
 use trefoil_clock::{Lsn, NodeId};
 
@@ -7,52 +7,52 @@ use crate::single_leader::LinkId;
 /// One follower as the leader knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerRow {
-    /// Which node.
+    /// The follower.
     pub node: NodeId,
     /// Its link, if it has one.
     pub link: Option<LinkId>,
     /// Whether it is in the electable set.
     pub member: bool,
-    /// What goes on with it.
+    /// Its replication state.
     pub state: RowState,
-    /// The last record put on its link.
+    /// The last record sent to it.
     pub sent: Lsn,
-    /// The last one that its operating system has.
+    /// The last record that it has written to its operating system.
     pub received: Lsn,
-    /// The last one that it synced.
+    /// The last record that it has synced.
     pub flushed: Lsn,
-    /// The last one that its readers see.
+    /// The last record visible to its readers.
     pub applied: Lsn,
     /// Records that the leader has and it has not applied.
     pub lag_records: u64,
-    /// Their bytes, as far as the log's samples tell.
+    /// The size of those records, estimated from samples.
     pub lag_bytes: Option<u64>,
-    /// Age of what its readers see; none before its first acknowledged heartbeat.
+    /// The age of its visible data, or `None` before it has answered a heartbeat.
     pub lag_ms: Option<u64>,
-    /// Whether it is behind by more than the thresholds.
+    /// Whether its lag alert is raised.
     pub alert: bool,
-    /// Where its clients connect, as it said.
+    /// The client port that it reported.
     pub client_port: u16,
 }
 
-/// See [`FollowerRow`].
+/// The replication state in a [`FollowerRow`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RowState {
     /// It has a link and has not been welcomed.
     Connecting,
-    /// It gets a snapshot, or waits for one.
+    /// It is receiving or waiting for a snapshot.
     Snapshot {
-        /// Bytes put on its link.
+        /// Bytes sent.
         sent: u64,
-        /// Bytes of the file; 0 while it is being made.
+        /// The file's size, or 0 while the snapshot is being taken.
         bytes: u64,
     },
-    /// It gets records and has not caught up yet.
+    /// It is receiving records and has not caught up yet.
     CatchingUp,
-    /// It gets records as they come.
+    /// It receives records as they are written.
     Streaming,
-    /// The log does not hold what it needs, and it is away.
+    /// It is disconnected, and the log no longer retains the records that it needs.
     Lost,
-    /// It is away.
+    /// It is disconnected.
     Gone,
 }

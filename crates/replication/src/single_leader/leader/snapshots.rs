@@ -1,7 +1,8 @@
-//! Followers whose records are gone from the log: one snapshot at a time, shared by who needs it.
+//! Full sync on the leader, for followers whose next records are no longer in the log. They share one snapshot at a
+//! time.
 //!
-//! It ends: a transfer that stands still is given up, and a snapshot that comes too late is replaced a
-//! bounded number of times. While it goes on the log is kept from its start (`report.rs`).
+//! A full sync always terminates: a stalled transfer is aborted, and an outdated snapshot is replaced a bounded number
+//! of times. Meanwhile the log is retained from the snapshot's start (`report.rs`).
 
 use trefoil_clock::Lsn;
 use trefoil_wire::peer::{Message, Offer, SnapshotId};
@@ -11,7 +12,7 @@ use super::transfer::Transfer;
 use super::{CloseReason, Leader, LeaderAction, LeaderEvent, SnapshotReady};
 use crate::single_leader::LinkId;
 
-/// Chunks of a snapshot that may be under way to one follower.
+/// The maximum number of chunks in flight to one follower.
 const CHUNKS_UNDER_WAY: u64 = 4;
 
 /// The snapshot for followers.
@@ -19,14 +20,14 @@ const CHUNKS_UNDER_WAY: u64 = 4;
 pub(super) enum Source {
     /// There is none.
     None,
-    /// It is being made, and starts at this record or later.
+    /// It is being taken, and will start at `start_min` or later.
     Taking { start_min: Lsn },
-    /// It is there.
+    /// It is complete.
     Ready(SnapshotReady),
 }
 
 impl Source {
-    /// The record behind which the log is needed.
+    /// The LSN after which the snapshot needs the log.
     pub(super) fn needs_after(&self) -> Option<Lsn> {
         match self {
             Source::None => None,
@@ -37,7 +38,7 @@ impl Source {
 }
 
 impl Leader {
-    /// A follower needs a snapshot: it gets the one that is there, or waits.
+    /// Starts a full sync for a follower, which gets the existing snapshot or waits for one.
     pub(super) fn begin_snapshot(
         &mut self,
         now_ms: u64,
@@ -63,7 +64,7 @@ impl Leader {
         self.provide_snapshot(now_ms, out);
     }
 
-    /// Has a snapshot for who waits for one: made if need be, offered if it is there.
+    /// Offers the existing snapshot to the waiting followers, or requests a new one.
     fn provide_snapshot(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         let floor = self.log.floor;
         if let Source::Ready(ready) = self.snapshots {
@@ -78,7 +79,7 @@ impl Leader {
         }
     }
 
-    /// A snapshot came too late: who was getting it waits for the next one.
+    /// Discards an outdated snapshot. The followers that were receiving it wait for the next one.
     fn discard_snapshot(&mut self, now_ms: u64, ready: SnapshotReady, out: &mut Vec<LeaderAction>) {
         self.snapshots = Source::None;
         out.push(LeaderAction::ReleaseSnapshot { snapshot: ready.snapshot });
@@ -111,7 +112,7 @@ impl Leader {
         }
     }
 
-    /// A snapshot that was asked for is complete.
+    /// Reports that the requested snapshot is complete.
     pub fn on_snapshot_ready(
         &mut self,
         now_ms: u64,
@@ -143,7 +144,7 @@ impl Leader {
         }
     }
 
-    /// A snapshot that was asked for could not be made.
+    /// Reports that the requested snapshot could not be taken.
     pub fn on_snapshot_failed(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         self.snapshots = Source::None;
         for link in self.awaiting() {
@@ -151,7 +152,7 @@ impl Leader {
         }
     }
 
-    /// A chunk with so many bytes is on the link; what [`LeaderAction::SendChunk`] asked for.
+    /// Completes a [`LeaderAction::SendChunk`] that sent `bytes` bytes.
     pub fn on_chunk_sent(
         &mut self,
         _now_ms: u64,
@@ -175,7 +176,7 @@ impl Leader {
     ) {
         let Some(attached) = self.attached_by(link) else { return };
         let Stage::Transfer(transfer) = &mut attached.stage else {
-            // It fetches what was offered before it asked again.
+            // A stale Fetch for an offer from before the follower's latest Follow request.
             return;
         };
         if transfer.ready.snapshot != snapshot {
@@ -193,7 +194,7 @@ impl Leader {
 
     fn pump_chunks(&mut self, link: LinkId, out: &mut Vec<LeaderAction>) {
         let chunk_max = self.options.chunk_bytes_max;
-        // Little at a time: what is sent in one go keeps the core from clients.
+        // Keep the window small, because a large burst takes CPU time from clients.
         let window = self.options.window_bytes.min(CHUNKS_UNDER_WAY * chunk_max);
         let Some(attached) = self.attached_by(link) else { return };
         let Stage::Transfer(transfer) = &mut attached.stage else { return };
@@ -204,7 +205,7 @@ impl Leader {
         }
     }
 
-    /// Ends what a follower does with snapshots, and its link.
+    /// Aborts a follower's full sync and closes its link.
     pub(super) fn give_up(
         &mut self,
         now_ms: u64,
@@ -220,7 +221,7 @@ impl Leader {
         self.release_unused_snapshot(out);
     }
 
-    /// Lets the snapshot go if nobody gets it or may come back for it.
+    /// Releases the snapshot unless a follower is receiving it or may resume it.
     pub(super) fn release_unused_snapshot(&mut self, out: &mut Vec<LeaderAction>) {
         let Source::Ready(ready) = self.snapshots else { return };
         if !self.followers.values().any(|progress| progress.wants_snapshot) {

@@ -1,4 +1,4 @@
-//! What a leader does because time has passed: heartbeats, and an end to what stands still.
+//! The leader's timers: heartbeats, link and transfer timeouts, and lag alerts.
 
 use trefoil_clock::NodeId;
 
@@ -7,7 +7,7 @@ use super::{CloseReason, Leader, LeaderAction, LeaderEvent};
 use crate::single_leader::{LinkId, OnLost};
 
 impl Leader {
-    /// When [`Leader::on_timeout`] is to be called next; none: something else has to happen first.
+    /// When to call [`Leader::on_timeout`] next, or `None` if no timer is pending.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         let beat = (!self.followers.is_empty()).then_some(self.next_beat_ms);
@@ -21,7 +21,7 @@ impl Leader {
         beat.into_iter().chain(degrade).chain(forget).min()
     }
 
-    /// Time has passed.
+    /// Runs the timers that are due.
     pub fn on_timeout(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         if self.deposed_by.is_some() {
             return;
@@ -37,7 +37,7 @@ impl Leader {
         self.advance(now_ms, out);
     }
 
-    /// A heartbeat to everybody who asked to follow; the lag of who is away is measured by them too.
+    /// Sends a heartbeat to every node that has asked to follow. Heartbeats also measure the lag of detached followers.
     fn beat(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         let id = self.beats.beat(now_ms, self.log.end);
         let links: Vec<LinkId> = self.links.keys().copied().collect();
@@ -75,7 +75,7 @@ impl Leader {
         }
     }
 
-    /// When a node that is away is not waited for any more, with its snapshot or altogether.
+    /// When to abort a detached node's full sync, or to forget the node altogether.
     fn forgotten_at_ms(&self, progress: &Progress) -> Option<u64> {
         let Place::Away { since_ms } = progress.place else { return None };
         let seeding = progress.is_seeding.then_some(self.options.transfer_timeout_ms);
@@ -103,7 +103,7 @@ impl Leader {
         self.release_unused_snapshot(out);
     }
 
-    /// Raises and ends alerts; one ends at half of what raises it.
+    /// Raises and clears lag alerts. An alert clears at half its threshold.
     fn judge_lag(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         let max = self.options.max_lag;
         for row in self.rows(now_ms) {

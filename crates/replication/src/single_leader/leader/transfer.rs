@@ -1,22 +1,22 @@
-//! A snapshot on its way to one follower: chunks within a window, resumable by offset.
+//! Sends a snapshot to one follower in chunks, within a window and resumable by offset.
 
 use super::SnapshotReady;
 
-/// See the module.
+/// The progress of one snapshot transfer.
 ///
 /// Invariant: `fetched <= sent <= ready.bytes`.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) ready: SnapshotReady,
-    /// Bytes put on the link, or that were there when it asked.
+    /// Bytes sent, including those that the follower already had.
     sent: u64,
-    /// Bytes that it has written.
+    /// Bytes that the follower has written.
     fetched: u64,
-    /// It said where to begin.
+    /// Whether the follower has sent its starting offset.
     asked: bool,
-    /// A chunk is being put on the link.
+    /// Whether a chunk is being sent.
     sending: bool,
-    /// When it last got further.
+    /// When the transfer last made progress.
     moved_at_ms: u64,
 }
 
@@ -40,7 +40,7 @@ impl Transfer {
         self.asked && self.fetched == self.ready.bytes
     }
 
-    /// The follower has so many bytes and wants those behind. False: there are not so many.
+    /// Handles a request for the bytes after `offset`. Returns false if the offset is past the end of the file.
     pub(super) fn on_fetch(&mut self, now_ms: u64, offset: u64) -> bool {
         if offset > self.ready.bytes {
             return false;
@@ -70,7 +70,7 @@ impl Transfer {
         Some(Part { offset: self.sent, bytes_max })
     }
 
-    /// So many bytes were put on the link.
+    /// Records that a chunk of `bytes` bytes was sent.
     pub(super) fn on_sent(&mut self, bytes: u64) {
         if self.sending {
             self.sending = false;
@@ -78,7 +78,7 @@ impl Transfer {
         }
     }
 
-    /// Since when nothing has moved.
+    /// When the transfer last made progress.
     pub(super) fn moved_at_ms(&self) -> u64 {
         self.moved_at_ms
     }

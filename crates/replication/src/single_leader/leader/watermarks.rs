@@ -1,4 +1,4 @@
-//! What is committed, what is released, and what happens when too few members are there.
+//! Advances the commit and release positions, and blocks or degrades when too few members are attached.
 
 use trefoil_clock::{Lsn, NodeId};
 use trefoil_wire::peer::Message;
@@ -9,30 +9,29 @@ use super::{Leader, LeaderAction, LeaderEvent};
 use crate::single_leader::commit::{Acked, UNLIMITED};
 use crate::single_leader::{LocalRule, OnLost};
 
-/// See the module.
+/// The leader's commit, release and safe positions.
 ///
-/// Invariant: `safe <= commit`, `released <= commit`; none goes back.
+/// Invariant: `safe <= commit` and `released <= commit`. None of them decreases.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Watermarks {
     commit: Lsn,
     released: Lsn,
-    /// What of `commit` members acknowledged under a rule that asks for members.
+    /// The last committed record that members acknowledged under a rule that requires acknowledgements.
     safe: Lsn,
-    /// The first record of this leader's epoch, while it is not committed: those before it are
-    /// committed together with it only (rule 7).
+    /// The first record of this epoch, until it commits. Earlier records commit only together with it (safety rule 7).
     barrier: Option<Lsn>,
-    /// Up to here a predecessor, or this leader before it was restarted, may have committed.
+    /// The highest LSN that a predecessor, or this leader before a restart, may have committed.
     unsettled_to: Lsn,
-    /// Since when too few members are attached.
+    /// When the number of attached members became too low.
     short_since_ms: Option<u64>,
     waiver: Waiver,
 }
 
-/// Whether the own log is enough, because too few were attached for too long.
+/// Whether the leader commits without acknowledgements because too few members were attached for too long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Waiver {
     None,
-    /// It is being written down; until then nothing is acknowledged by it.
+    /// The waiver is being persisted and does not apply yet.
     Asked,
     Given,
 }
@@ -63,13 +62,13 @@ impl Watermarks {
         self.commit >= self.unsettled_to
     }
 
-    /// Up to here records may have been committed, whether or not this leader knows: what a change of
-    /// members or policy must not lose sight of.
+    /// The highest LSN that may have been committed, even without this leader's knowledge. A change of members or
+    /// policy must preserve everything up to it.
     fn owed_up_to(&self) -> Lsn {
         self.commit.max(self.unsettled_to)
     }
 
-    /// When too few members have been attached for `after_ms`, if the own log is not enough already.
+    /// The time at which too few members will have been attached for `after_ms`, unless a waiver is already requested.
     pub(super) fn degrades_at_ms(&self, after_ms: u64) -> Option<u64> {
         self.short_since_ms
             .filter(|_| self.waiver == Waiver::None)
@@ -85,11 +84,12 @@ impl Watermarks {
 }
 
 impl Leader {
-    /// Says that `barrier` is the first record of this leader's epoch: nothing more is committed but
-    /// together with it. To be called before anything else.
+    /// Sets the barrier, the first record of this epoch. The commit position does not advance until it covers the
+    /// barrier. Call this before any other method.
     ///
     /// # Panics
-    /// If it is not of this epoch, or committed already.
+    ///
+    /// If the barrier is not in this epoch, or is already committed.
     pub fn begin_epoch(&mut self, barrier: Lsn) {
         assert_eq!(self.epochs.position(barrier).epoch, self.epoch(), "a barrier is of its epoch");
         assert!(self.marks.commit < barrier, "a barrier is not committed before it is there");
@@ -97,52 +97,52 @@ impl Leader {
         self.marks.unsettled_to = self.marks.unsettled_to.max(barrier);
     }
 
-    /// What is committed: it survives what the policy says it survives.
+    /// The commit position. Records up to it have the durability that the policy promises.
     #[must_use]
     pub fn commit(&self) -> Lsn {
         self.marks.commit
     }
 
-    /// What may be answered and read. At most [`Leader::commit`].
+    /// The position up to which replies may be sent and data read. At most [`Leader::commit`].
     #[must_use]
     pub fn released(&self) -> Lsn {
         self.marks.released
     }
 
-    /// What of the commit members acknowledged: not what an `async` or degraded leader did alone.
+    /// The last committed record that members acknowledged. Excludes what an `async` or degraded leader committed
+    /// alone.
     #[must_use]
     pub fn safe(&self) -> Lsn {
         self.marks.safe
     }
 
-    /// Whether everything that a predecessor may have committed is committed here as well; before that
-    /// no read is linearizable, and no probe is answered.
+    /// Whether this leader has committed everything that a predecessor may have. Until then, reads are not linearizable
+    /// and probes are not answered.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.marks.is_settled()
     }
 
-    /// New writes are to be refused: too few members are attached, and `block` is set. Or this leader
-    /// leads no more.
+    /// Whether to refuse new writes, because too few members are attached under `block` or this leader is deposed.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
         let short = self.marks.short_since_ms.is_some();
         self.deposed_by.is_some() || (short && self.policy.on_lost == OnLost::Block)
     }
 
-    /// The own log is enough at present, because too few members were attached for too long.
+    /// Whether the leader commits without acknowledgements because too few members were attached for too long.
     #[must_use]
     pub fn is_degraded(&self) -> bool {
         self.marks.waiver == Waiver::Given
     }
 
-    /// The same, or it is about to be: elections have to reckon with it.
+    /// Whether the leader is degraded or about to be. Elections must allow for both.
     #[must_use]
     pub fn is_degrading(&self) -> bool {
         self.marks.waiver != Waiver::None
     }
 
-    /// That the own log is enough was written down where elections look.
+    /// Reports that the waiver of acknowledgements was persisted for future elections.
     pub fn on_waived(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         if self.marks.waiver == Waiver::Asked {
             self.marks.waiver = Waiver::Given;
@@ -151,7 +151,7 @@ impl Leader {
         }
     }
 
-    /// Looks again at everything that depends on acknowledgements.
+    /// Recomputes everything that depends on acknowledgements.
     pub(super) fn advance(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         if self.deposed_by.is_some() {
             return;
@@ -201,9 +201,9 @@ impl Leader {
         marks.released = marks.released.max(marks.commit.min(shown));
     }
 
-    /// The last record with which the best member lacks no more than may be lost. What this epoch began with
-    /// is no loss of this leader's: others were heard about that. Whoever has no members has nobody who could
-    /// take over without it.
+    /// The highest LSN that may commit without the best member lagging by more than `max_loss`. The log inherited by
+    /// this epoch does not count, because other nodes were already consulted about it. Without members there is no
+    /// limit, since no node could take over.
     fn loss_reach(&self, acked: impl Fn(NodeId) -> Acked) -> Lsn {
         let received = self.rules.in_force().members.iter().map(|&node| acked(node).received);
         match (self.options.max_loss, received.max()) {
@@ -214,7 +214,7 @@ impl Leader {
         }
     }
 
-    /// Whether nothing more can be acknowledged until a member is there: so much could be lost already.
+    /// Whether `max_loss` is reached with no member in sync, so that no more writes can be acknowledged until one is.
     #[must_use]
     pub fn is_at_max_loss(&self) -> bool {
         let is_there = |node| self.followers.get(node).is_some_and(Progress::is_in_sync);
@@ -222,13 +222,13 @@ impl Leader {
             && !self.rules.in_force().members.iter().any(is_there)
     }
 
-    /// Counts who is there, and draws the consequences of too few.
+    /// Counts the in-sync members, and blocks, degrades or restores accordingly.
     fn judge_attendance(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
         let in_sync = |members: &std::collections::BTreeSet<NodeId>| {
             let known = members.iter().filter_map(|node| self.followers.get(node));
             known.filter(|progress| progress.is_in_sync()).count()
         };
-        // Those who are gone will not be waited for much longer if others are there.
+        // Absent members will be dropped soon if others are in sync.
         let enough = self.rules.is_met_by(in_sync) || self.can_drop_absent();
         let covered = self.rules.commit_reach(acked_by(&self.followers)) >= self.marks.commit;
         let degrades = self.policy.on_lost == OnLost::Degrade;
@@ -251,7 +251,7 @@ impl Leader {
         }
     }
 
-    /// Answers the probes that waited until the commit was settled.
+    /// Answers the probes that waited for the inherited log to commit.
     fn answer_probes(&mut self, out: &mut Vec<LeaderAction>) {
         if !self.marks.is_settled() {
             return;
@@ -266,7 +266,7 @@ impl Leader {
     }
 }
 
-/// What each node acknowledged.
+/// Looks up each node's acknowledged positions.
 pub(super) fn acked_by(
     followers: &std::collections::BTreeMap<NodeId, Progress>,
 ) -> impl Fn(NodeId) -> Acked {

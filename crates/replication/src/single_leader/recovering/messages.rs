@@ -1,4 +1,4 @@
-//! What a recovering leader does with messages: each handler is a ladder of early exits.
+//! A recovering leader's handlers for messages from its members.
 
 use trefoil_clock::{EpochTable, Position};
 use trefoil_wire::peer::{Append, Fence, Follow, Message, Refuse, RefuseReason};
@@ -8,7 +8,7 @@ use crate::single_leader::fork::{fork, last_of_runs};
 use crate::single_leader::{LinkId, RunHead};
 
 impl Recovering {
-    /// A message came over a link; `runs` are those of an Append, else empty.
+    /// Handles a message from a link. `runs` is empty unless the message is an Append.
     pub fn on_message(
         &mut self,
         now_ms: u64,
@@ -22,7 +22,7 @@ impl Recovering {
             return;
         }
         let Some(waiting) = self.links.get_mut(&link) else {
-            // The link was closed, its last messages are of no interest.
+            // Ignore late messages from a closed link.
             return;
         };
         let fits = fence.sender == waiting.node && fence.shard == self.options.shard;
@@ -74,7 +74,7 @@ impl Recovering {
             return;
         }
         if self.pulling == Some(link) {
-            // It began anew in the middle of its tail.
+            // The member started over while sending its tail.
             self.pulling = None;
         }
         if let Some(waiting) = self.links.get_mut(&link) {
@@ -115,7 +115,7 @@ impl Recovering {
             return;
         }
         if end > self.end {
-            // It has more than it sent.
+            // The member has more records than it sent.
             return self.close(now_ms, link, out);
         }
         if let Some(waiting) = self.links.get_mut(&link) {
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::single_leader::{Acks, RecoveringOptions};
 
-    /// Two epochs of node 1, the second one from record 11.
+    /// Two epochs of node 1, the second starting at record 11.
     fn table() -> EpochTable {
         let entry = |epoch, first| EpochEntry {
             epoch: Epoch(epoch),
@@ -176,7 +176,7 @@ mod tests {
         out
     }
 
-    /// Node `node` comes and reports a log of the own history that ends there.
+    /// Connects `node`, which reports a log in the same history that ends at `end`.
     fn report(core: &mut Recovering, node: u64, end: u64) -> Vec<RecoveringAction> {
         core.on_link(1, LinkId(node), NodeId(u128::from(node)), &mut Vec::new());
         say(core, node, 2, &follow(at(end), table().entries()), &[])

@@ -1,40 +1,43 @@
-//! A session's clock as text that clients carry from node to node.
+//! Session tokens: a session's clock as text that clients carry from node to node.
 //!
-//! `t1.<cluster>.<epoch>.<lsn>.<checksum>`: hexadecimal, except for epoch and LSN, which are decimal so
-//! that people can read them. Where several regions write it is `t2`, and before the checksum stand the number of the session's
-//! region and what that held: `<region>.<origin>-<stamp>_<origin>-<stamp>...`, hexadecimal. The checksum is FNV-1a (Fowler, Noll, Vo), 32 bits, over everything before
-//! its dot: against typing and truncation, not against forgery, which gains nobody anything.
+//! The format is `t1.<cluster>.<epoch>.<lsn>.<checksum>`. Epoch and LSN are decimal for readability, and the rest is
+//! hexadecimal. With several regions the prefix is `t2`, and the session's region and its version vector precede the
+//! checksum: `<region>.<origin>-<stamp>_<origin>-<stamp>...`, in hexadecimal.
+//!
+//! The checksum is the 32-bit FNV-1a (Fowler, Noll, Vo) of everything before its dot. It detects typos and truncation,
+//! not forgery, which would gain nothing.
 
 use std::fmt;
 
 use trefoil_clock::{ClusterId, Dot, Epoch, Hlc, Lsn, Origin, Position, RegionId, VersionVector};
 
-/// What the text begins with.
+/// The token's prefix.
 const VERSION: &str = "t1";
-/// The same where several regions write.
+/// The prefix of a token with a version vector.
 const OF_REGIONS: &str = "t2";
 
 /// A session's clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Token {
-    /// The history.
+    /// The cluster that the position belongs to.
     pub cluster: ClusterId,
     /// What the session has seen.
     pub position: Position,
-    /// Where several regions write: the one that the session was in. One that was added has the cluster's identity from another.
+    /// The session's region, if there are several. The cluster id can't identify it, because an added region inherits
+    /// that from another.
     pub region: RegionId,
-    /// What that held then. Empty where only one writes.
+    /// That region's version vector at the time. Empty in single-leader mode.
     pub clock: VersionVector,
 }
 
-/// Why a text is no token.
+/// Why a text is not a valid token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenError {
-    /// Not in the form of one.
+    /// It does not look like a token.
     NotAToken,
-    /// Of a version that is not known here.
+    /// It has an unknown version.
     UnknownVersion,
-    /// Damaged on the way.
+    /// It is malformed or has a wrong checksum.
     Damaged,
 }
 
@@ -51,13 +54,13 @@ impl fmt::Display for TokenError {
 impl std::error::Error for TokenError {}
 
 impl Token {
-    /// Of a history that one region writes.
+    /// A token for single-leader mode.
     #[must_use]
     pub fn new(cluster: ClusterId, position: Position) -> Token {
         Token { cluster, position, region: RegionId(0), clock: VersionVector::default() }
     }
 
-    /// The text: printable, without spaces.
+    /// Encodes the token as printable text without spaces.
     #[must_use]
     pub fn encode(&self) -> String {
         let Position { epoch, lsn } = self.position;
@@ -71,10 +74,11 @@ impl Token {
         format!("{body}.{:08x}", checksum(body.as_bytes()))
     }
 
-    /// The token that a text stands for.
+    /// Parses a token.
     ///
     /// # Errors
-    /// If it stands for none; says why.
+    ///
+    /// The text is not a valid token.
     pub fn decode(text: &[u8]) -> Result<Token, TokenError> {
         let text = std::str::from_utf8(text).map_err(|_| TokenError::NotAToken)?;
         let parts: Vec<&str> = text.split('.').collect();
@@ -105,7 +109,7 @@ impl Token {
             let region = RegionId(u32::from_str_radix(region, 16).ok()?);
             Some(Token { cluster, position, region, clock: held })
         };
-        // Encoding it again finds a wrong checksum, and every other way to write the same numbers.
+        // Re-encoding detects a wrong checksum and any non-canonical spelling of the numbers.
         parsed().filter(|token| token.encode() == text).ok_or(TokenError::Damaged)
     }
 }

@@ -1,14 +1,16 @@
-//! What is slow about merging is memory: that of the next records is asked for while the earlier ones are merged.
+//! Prefetching for the merger. Merging is dominated by cache misses, so the keys of upcoming records are prefetched
+//! while earlier ones are merged.
 
 use crate::key::KeyHash;
 use crate::keyspace::Keyspace;
 use crate::record::codec::Table;
 use crate::record::{Effect, Note};
 
-/// Records that are looked at before the first of them is merged.
+/// Number of records prefetched as one batch.
 const AHEAD: usize = 16;
 
-/// Asks for the memory that the first of these notes of another region will need. So many bytes they are.
+/// Prefetches the memory that the first notes in `told`, received from another region, will need. Returns the bytes of
+/// `told` covered.
 pub fn prefetch_told(keyspace: &Keyspace, told: &[u8]) -> usize {
     let (mut rest, mut keys) = (told, [None; AHEAD]);
     for key in &mut keys {
@@ -25,7 +27,7 @@ pub fn prefetch_told(keyspace: &Keyspace, told: &[u8]) -> usize {
     told.len() - rest.len()
 }
 
-/// The first key that a record speaks of.
+/// The first key that a record touches.
 fn key_of(keyspace: &Keyspace, note: &Note<'_>) -> Option<(Table, KeyHash)> {
     let Note::Merged { effects, .. } = note else { return None };
     let effect = Effect::decode(&mut &effects[..]).ok()?;

@@ -1,4 +1,5 @@
-//! Values that compete: which of them is shown, and what is noted of those that are not.
+//! Conflicts between concurrent values (siblings): the handler that picks the visible one, and the log of those that
+//! lost.
 
 use trefoil_clock::{Dot, ShardId};
 
@@ -16,10 +17,11 @@ use super::catch_up;
 use super::show::Stored;
 
 impl Keyspace {
-    /// The same, where handlers of conflicts are made so.
+    /// Sets the function that compiles conflict handlers.
     ///
     /// # Panics
-    /// It is written by one region only.
+    ///
+    /// The keyspace is in single-leader mode.
     #[must_use]
     pub fn with_handlers(self, compile: Compile) -> Keyspace {
         let crdt = self.crdt().expect("a keyspace of several regions");
@@ -27,19 +29,19 @@ impl Keyspace {
         self
     }
 
-    /// The handler of conflicts. None: one region writes this keyspace.
+    /// The conflict handler, or `None` in single-leader mode.
     #[must_use]
     pub fn handler(&self) -> Option<Handler> {
         Some(self.crdt()?.handler().clone())
     }
 
-    /// Values that gave way to others. None: one region writes this keyspace.
+    /// The log of values that lost a conflict, or `None` in single-leader mode.
     #[must_use]
     pub fn conflicts(&self) -> Option<MutexGuard<'_, Conflicts>> {
         Some(self.crdt()?.conflicts())
     }
 
-    /// Keys that values compete for: of each database and name, until `visit` has enough.
+    /// Calls `visit` with the database and name of each key that has siblings, until it returns false.
     pub fn contested(&self, mut visit: impl FnMut(u8, &[u8]) -> bool) {
         let Some(crdt) = self.crdt() else { return };
         for table in self.tables() {
@@ -57,7 +59,7 @@ impl Keyspace {
 }
 
 impl Txn<'_> {
-    /// Values that compete for a key: by the field, each list with the latest one last.
+    /// The siblings of a key, grouped by field. Each group has the latest write last.
     pub fn siblings(&mut self, key: &Key<'_>) -> Vec<(Box<[u8]>, Vec<Write>)> {
         let Some(crdt) = self.keyspace.crdt() else { return Vec::new() };
         let keys = crdt.keys(self.table, key.stripe());
@@ -69,7 +71,7 @@ impl Txn<'_> {
         siblings.collect()
     }
 
-    /// Notes what a record has overruled, or was overruled by.
+    /// Adds the conflicts that a record has won or lost to the conflict log.
     pub(super) fn note_conflicts(
         &self,
         crdt: &CrdtState,
@@ -98,7 +100,7 @@ impl Txn<'_> {
         }
     }
 
-    /// Shows keys that values compete for anew. The transaction is alone.
+    /// Recomputes the visible value of every key that has siblings. The transaction must be exclusive.
     pub(super) fn show_contested(&mut self, crdt: &CrdtState) {
         let before = self.table;
         for table in self.keyspace.tables() {
@@ -124,11 +126,13 @@ impl Txn<'_> {
     }
 }
 
-/// Sets the handler of conflicts for all regions; without a source the latest value is shown. The caller holds the exclusive gate. `dot`
-/// is the record that has set it elsewhere, if this is only told on. What it decides stands behind it in the same record.
+/// Sets the conflict handler for all regions. An empty `source` restores last-write-wins. The caller holds the
+/// exclusive gate. `dot` names the original write if this call only relays it. The values that the handler resolves are
+/// logged after it in the same record.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn set_handler(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -142,7 +146,7 @@ pub fn set_handler(
     let note = Note::Handler { dot: dot.unwrap_or(own), name, source };
     note.encode(txn.writer.log.effects());
     if crdt.install_handler(&note) {
-        // No statement of this region: others come to it themselves.
+        // These changes are not replicated as writes: other regions compute them themselves.
         txn.mode = Mode::Merging;
         txn.show_contested(crdt);
     }

@@ -1,8 +1,7 @@
-//! Whether two regions hold the same: a stripe of one, as names of keys and numbers that stand for what they hold, compared with that
-//! of the other.
+//! Checks that two regions hold the same data by comparing digests of a stripe: its key names and a hash of each value.
 //!
-//! Both write on meanwhile. They can be compared if the hearer holds all that the speaker held, and has changed nothing in the
-//! stripe that the speaker had not seen.
+//! Both regions keep accepting writes. A comparison is valid only if the receiver has every record that the sender had,
+//! and has made no change to the stripe that the sender had not seen.
 
 use std::collections::BTreeMap;
 
@@ -16,29 +15,29 @@ use crate::record::codec::{Table, put_bytes, take_bytes};
 use crate::record::{DecodeError, Effect, Note};
 use crate::txn::Carried;
 
-/// What a comparison came to.
+/// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Comparison {
-    /// Both hold the same.
+    /// The stripes are equal.
     Same,
-    /// This key is the first one that they do not.
+    /// The first key found to differ.
     Differs(Box<[u8]>),
-    /// Not all is here that the other one held: to be compared later.
+    /// This region lacks records that the sender had. Compare again later.
     TooEarly,
-    /// Something was changed here that the other one had not seen: it has to be asked again.
+    /// The stripe has local changes that the sender had not seen. Request a new digest.
     Changed,
 }
 
-/// A stripe as it is compared.
+/// The keys and value hashes of a stripe.
 struct Digest {
     clock: VersionVector,
-    /// The last record that changed something.
+    /// The last record that changed the stripe.
     newest: Lsn,
     keys: BTreeMap<Box<[u8]>, u64>,
 }
 
 impl Digest {
-    /// The caller sees to it that no exclusive transaction runs meanwhile.
+    /// The caller must ensure that no exclusive transaction runs concurrently.
     fn of(keyspace: &Keyspace, table: Table, stripe: u16) -> Digest {
         let crdt = keyspace.crdt().expect("a keyspace of several regions");
         let held = keyspace.hold(table, stripe);
@@ -59,7 +58,7 @@ impl Digest {
     }
 }
 
-/// Stands for a value, however it lies in memory.
+/// Hashes a value independently of its in-memory layout.
 pub(super) fn number(value: &Carried) -> u64 {
     let mut bytes = Vec::new();
     value.encode(0, b"", &mut bytes);
@@ -120,10 +119,12 @@ pub fn stripe_digest(keys: &[KeyDigest]) -> u64 {
     fnv(&bytes)
 }
 
-/// Adds what a stripe holds to `out`, as a [`Note::Digest`]. The caller sees to it that no exclusive transaction runs meanwhile.
+/// Appends a stripe's digest to `out` as a [`Note::Digest`]. The caller must ensure that no exclusive transaction runs
+/// concurrently.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn tell_digest(keyspace: &Keyspace, table: Table, stripe: u16, out: &mut Vec<u8>) {
     let Digest { clock, keys, .. } = Digest::of(keyspace, table, stripe);
     let mut bytes = Vec::new();
@@ -134,14 +135,16 @@ pub fn tell_digest(keyspace: &Keyspace, table: Table, stripe: u16, out: &mut Vec
     Note::Digest { table, stripe, clock: &clock_to_bytes(&clock), keys: &bytes }.encode(out);
 }
 
-/// Compares what another region has told of a stripe with what is here. The caller sees to it that no exclusive transaction runs
-/// meanwhile.
+/// Compares another region's digest with the local stripe. The caller must ensure that no exclusive transaction runs
+/// concurrently.
 ///
 /// # Errors
-/// It is damaged, or another note.
+///
+/// The note is corrupt or is not a digest.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn compare(keyspace: &Keyspace, note: &Note<'_>) -> Result<Comparison, DecodeError> {
     let &Note::Digest { table, stripe, clock, mut keys } = note else {
         return Err(DecodeError::NotAPut);
@@ -163,6 +166,6 @@ pub fn compare(keyspace: &Keyspace, note: &Note<'_>) -> Result<Comparison, Decod
             return Ok(Comparison::Differs(key.into()));
         }
     }
-    // What is left is here only.
+    // Any remaining key exists only in this region.
     Ok(own.keys.pop_first().map_or(Comparison::Same, |(key, _)| Comparison::Differs(key)))
 }

@@ -1,5 +1,5 @@
-//! Lists that several regions write. All of them know a value by its position, which it keeps from when it comes into the
-//! list until it goes; an index means something else in each region.
+//! List edits in multi-leader and leaderless modes. Indexes differ between regions, so each element is identified by a
+//! position that stays fixed from its insertion to its removal.
 
 use std::ops::ControlFlow;
 
@@ -10,13 +10,13 @@ use crate::record::Edit;
 use crate::txn::edit::Editor;
 
 impl Editor<'_, '_> {
-    /// The list that is edited.
+    /// The list being edited.
     pub(in crate::txn) fn list(&self) -> ListView<'_> {
         let list = self.value().as_list().expect("the editor of a list holds one");
         list.placed(self.is_merged())
     }
 
-    /// Puts a new value before the one at `index`, or at the end.
+    /// Inserts a value before the element at `index`, or at the end.
     pub(in crate::txn) fn insert_value(&mut self, index: u64, value: &[u8]) {
         if !self.is_merged() {
             return self.insert(index, value);
@@ -29,7 +29,7 @@ impl Editor<'_, '_> {
         self.insert(index, &placed(&position, value));
     }
 
-    /// Puts another value in the place of the one at `index`, which is there.
+    /// Replaces the value at `index`, which must exist.
     pub(in crate::txn) fn replace_value(&mut self, index: u64, value: &[u8]) {
         if !self.is_merged() {
             return self.replace(index, value);
@@ -38,7 +38,7 @@ impl Editor<'_, '_> {
         self.replace(index, &placed(&position, value));
     }
 
-    /// What this record inserts next.
+    /// The unique id of the next element that this record inserts.
     fn next_inserted(&mut self) -> Inserted {
         let crdt = self.txn.keyspace.crdt().expect("a keyspace of several regions");
         let dot = crdt.name(self.txn.begin(0).hlc, crdt.shard_of(self.key.stripe()));
@@ -47,7 +47,7 @@ impl Editor<'_, '_> {
         Inserted { dot, index }
     }
 
-    /// Makes a position hold a value, or nothing.
+    /// Sets the element at `position`, or removes it if `value` is `None`.
     pub(super) fn put_at(&mut self, position: &[u8], value: Option<&[u8]>) {
         match (self.list().find(position), value) {
             (Ok(index), Some(value)) => self.replace(index, &placed(position, value)),
@@ -57,7 +57,7 @@ impl Editor<'_, '_> {
         }
     }
 
-    /// Makes an edit that a log tells of. The list need not be what it was then.
+    /// Replays a logged edit by position. The list may have changed since the edit was logged.
     pub(in crate::txn) fn replay_placed(&mut self, edit: Edit<'_>) {
         match edit {
             Edit::Append(element) | Edit::Insert(_, element) | Edit::Replace(_, element) => {
@@ -69,7 +69,7 @@ impl Editor<'_, '_> {
         }
     }
 
-    /// How others are told that up to `count` values go, from `start` on.
+    /// Encodes the removal of up to `count` elements from `start` as edits by position, for other regions.
     pub(in crate::txn) fn removal(&self, start: u64, mut count: u64) -> Vec<u8> {
         let mut edits = Vec::new();
         self.list().walk_elements(Direction::Forward, start, |element| {

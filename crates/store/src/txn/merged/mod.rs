@@ -1,11 +1,13 @@
-//! Keyspaces that several regions write: what is done here is noted, what was done elsewhere is merged.
+//! Transactions in multi-leader and leaderless modes: records CRDT metadata for local writes, and merges remote ones.
 //!
-//! A record of another region changes the plain value, by the same mutators as a command, and its effects here are
-//! logged: followers and recovery need not merge. Before them stands the record as it came
-//! ([`Note::Merged`]), for who has to know what others had seen.
+//! A remote record changes the visible value through the same mutators as a command. The resulting effects are logged,
+//! so followers and recovery need not merge. They are preceded by the original record ([`Note::Merged`]), for readers
+//! that need its causal context.
 //!
-//! Invariants: a key and what is remembered of it change under the same stripe's lock; records of other regions come in
-//! an order in which none comes before those that its origin had seen; by one thread.
+//! Invariants:
+//!
+//! * A key and its CRDT metadata change under the same stripe lock.
+//! * Remote records are merged in causal order, by one thread.
 
 mod ahead;
 pub(super) mod catalog;
@@ -53,35 +55,36 @@ pub use standing::{begin_reign, clear_strays, stand, tell_holdings};
 use state::State;
 pub use state::{hold, merge_state, tell_stripe};
 
-/// A record of another region.
+/// A record from another region.
 #[derive(Clone, Copy, Debug)]
 pub struct Foreign<'r> {
-    /// Its name.
+    /// Its unique id.
     pub dot: Dot,
-    /// What its origin held, with it.
+    /// Its origin's version vector, including this record.
     pub clock: &'r VersionVector,
-    /// Its effects, as they lie in its origin's log.
+    /// Its effects, as encoded in its origin's log.
     pub effects: &'r [u8],
 }
 
-/// How such a record stands to what is here.
+/// How a remote record relates to the local state.
 #[derive(Clone, Copy, Debug)]
 pub struct Fit {
-    /// The last record of its origin that is held here.
+    /// The timestamp of the last record that this region has from the same origin.
     pub held_to: Hlc,
-    /// Its writer had seen what everybody is known to hold of its shard.
+    /// Its writer had seen all records of the shard that every replica is known to have.
     pub knows_held: bool,
-    /// All else that he had seen is here.
+    /// All its causal dependencies are present.
     pub is_ready: bool,
-    /// Its shard is only kept here for others.
+    /// This node only keeps the record's shard for hinted handoff.
     pub is_only_kept: bool,
 }
 
 impl Foreign<'_> {
-    /// How it stands to what a keyspace holds.
+    /// Compares the record's causal context with the state of `keyspace`.
     ///
     /// # Panics
-    /// The keyspace is written by one region only.
+    ///
+    /// The keyspace is in single-leader mode.
     #[must_use]
     pub fn fit(&self, keyspace: &Keyspace) -> Fit {
         let crdt = keyspace.crdt().expect("a keyspace of several regions");
@@ -96,25 +99,25 @@ impl Foreign<'_> {
     }
 }
 
-/// Something that is added to a place, and does not replace what it holds.
+/// An increment of a place, as opposed to an overwrite.
 pub(super) struct Addition {
     pub(super) place: Place,
     pub(super) by: Amount,
-    /// What the place held before.
+    /// The value before the increment.
     pub(super) held: PlaceValue,
 }
 
-/// What of its key an effect speaks of.
+/// The parts of its key that an effect writes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Reach<'s> {
-    /// Of the value only, not of its deadline.
+    /// The effect writes only the value, not the deadline.
     pub(super) is_narrow: bool,
-    /// Of these places it does not say what they hold, but what is added.
+    /// Places that the effect increments instead of overwriting.
     pub(super) added: &'s [Addition],
 }
 
 impl Txn<'_> {
-    /// Shards that a record is one of that is numbered now.
+    /// The shards that a record may belong to if it gets its LSN now.
     pub(super) fn may_span(&self, crdt: &CrdtState) -> Shards {
         if !crdt.is_divided() || self.is_common {
             return Shards::COMMON;
@@ -127,7 +130,7 @@ impl Txn<'_> {
         if shards.is_empty() { Shards::COMMON } else { shards }
     }
 
-    /// Notes what this region does, and logs what others have to know besides.
+    /// Records a local write in the CRDT metadata, and logs the extra details that other regions need to merge it.
     pub(super) fn tell(&mut self, effect: &Effect<'_>, reach: Reach<'_>) {
         let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else { return };
         let stamp = self.stamp.expect("an effect belongs to a record");
@@ -193,9 +196,9 @@ impl Txn<'_> {
         }
     }
 
-    /// Makes a string that is a number, or nothing, the sum of it and another one. Where several regions write, each of
-    /// them adds: none takes back what others add meanwhile. `sum` is what it is if nobody else writes; what was written
-    /// is returned, which may have other digits behind the point.
+    /// Increments a numeric or missing string. In multi-leader and leaderless modes the increment is a counter update,
+    /// so concurrent increments add up. `sum` is the result without concurrent writers. Returns the text written for a
+    /// counter update, whose decimal digits may differ from `sum`, or `None` if `sum` was written.
     pub fn increase(&mut self, key: &Key<'_>, by: Option<Amount>, sum: &[u8]) -> Option<String> {
         let before = self.keyspace.crdt().and_then(|_| self.find(key));
         let text = before.map(|(_, entry)| entry.value().bytes());
@@ -212,20 +215,21 @@ impl Txn<'_> {
     }
 }
 
-/// What is added and the sum, if both are exact.
+/// The increment and the new sum, if both can be represented exactly.
 pub(super) fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)> {
     let before = held.map_or(Some(Amount::ZERO), Amount::of_text)?;
     by.map(|by| (by, before.plus(by)))
 }
 
-/// Remembers what was put off, of a key or of all.
+/// Applies the deferred writes of one key, or of all keys, to the dot store.
 fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
     keys.catch_up(key, |dots, dot, effect, is_narrow| {
         note(crdt, dots, (dot, None), effect, Reach { is_narrow, added: &[] });
     });
 }
 
-/// Remembers what an effect does to a key; `ends` is its deadline if it has expired. What others have to know of it is returned.
+/// Records an effect in a key's CRDT metadata. `ends` is the key's deadline if it has expired. Returns the details that
+/// other regions need.
 fn note(
     crdt: &CrdtState,
     dots: &mut DotMap,
@@ -245,7 +249,7 @@ fn note(
         details.extend(cleared.map(|(place, sums)| (place, Scope::Key, sums)));
     }
     if let Some(kind) = places.iter().find_map(|(place, _)| place.class()).filter(|_| !is_whole) {
-        // Who goes on with what is shown has decided for it.
+        // Writing to the visible type resolves a type conflict in its favor.
         for place in dots.hidden_by(kind) {
             let sums = dots.hold(&place, None);
             details.push((place, Scope::Nothing, sums));
@@ -256,7 +260,7 @@ fn note(
             continue;
         }
         let addition = added.iter().find(|it| it.place == place);
-        // What this very record has written it may as well write anew.
+        // A place that this same record already wrote can simply be overwritten.
         if let Some(Addition { by, held, .. }) =
             addition.filter(|_| !dots.is_written_by(&place, dot))
         {
@@ -265,7 +269,7 @@ fn note(
             continue;
         }
         let sums = dots.hold(&place, held.map(|value| Write { dot, value }));
-        // Of a whole key it was said when it was cleared.
+        // For a whole-key write, these details were added when the key was cleared.
         if is_narrow || (!is_whole && !sums.is_empty()) {
             details.push((place, Scope::Place, sums));
         }
@@ -275,31 +279,33 @@ fn note(
         Effect::PutString { creates: true, .. } | Effect::Edit { creates: true, .. }
     );
     if is_whole && !creates {
-        // It may have been of another kind.
+        // The key may have had another type.
         dots.keep_until(&crdt.seen(Shards::COMMON.with(dot.origin.shard().into())));
     }
     details
 }
 
-/// What became of a record of another region.
+/// The result of merging a remote record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Merged {
-    /// It is merged, now or before.
+    /// The record is merged, by this call or an earlier one.
     Yes(Outcome),
-    /// Nothing was done: it can only be merged by who is alone.
+    /// Nothing was done: the record needs the exclusive gate.
     NeedsAlone,
-    /// Nothing was done: its writer had seen something that is not here.
+    /// Nothing was done: a causal dependency is missing.
     TooEarly,
 }
 
-/// Merges a record of another region into a keyspace. The caller is inside the shared side of the exclusive gate, or,
-/// `is_alone`, holds it.
+/// Merges a remote record into the keyspace. The caller is inside the shared side of the exclusive gate, or holds the
+/// gate if `is_alone` is set.
 ///
 /// # Errors
-/// The record is damaged, or was written by a newer release; nothing was done.
+///
+/// The record is corrupt or was written by a newer release. Nothing was changed.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn merge(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -351,7 +357,7 @@ pub fn merge(
     Ok(Merged::Yes(txn.commit()))
 }
 
-/// Keeps a record of what does not lie here: somebody is away who needs it.
+/// Logs a record of a shard that this node does not store, for hinted handoff to an unavailable replica.
 fn keep_for_others(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -368,12 +374,12 @@ fn keep_for_others(
 }
 
 impl Txn<'_> {
-    /// Begins the record that a foreign one becomes here, with that one as it came.
+    /// Opens the local record for a remote one, starting with a copy of the original.
     fn begin_merged(&mut self, crdt: &CrdtState, &Foreign { dot, clock, effects }: &Foreign<'_>) {
         self.mode = Mode::Merging;
-        // What is written here from now on was written later.
+        // Later local writes must get a higher timestamp.
         self.keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
-        // Before it is numbered: a snapshot that begins behind it has to hold it.
+        // Advance before assigning the LSN, so that a snapshot that starts after this record covers its dot.
         crdt.known().merged.advance(dot);
         self.begin(2 * effects.len() + 64);
         let Writer { clock: bytes, log, .. } = &mut *self.writer;
@@ -382,10 +388,11 @@ impl Txn<'_> {
         Note::Merged { dot, clock: bytes, effects }.encode(log.effects());
     }
 
-    /// Remembers what a record says that is about to be replayed, as who leads this region did.
+    /// Updates the CRDT metadata for a record that is about to be replayed, as the region's leader did.
     ///
     /// # Errors
-    /// It is damaged; nothing is remembered.
+    ///
+    /// The record is corrupt. The metadata is unchanged.
     pub(crate) fn remember(&mut self, effects: &[u8]) -> Result<(), DecodeError> {
         let (Some(crdt), Some(stamp)) = (self.keyspace.crdt(), self.stamp) else {
             return Ok(());
@@ -415,7 +422,7 @@ impl Txn<'_> {
                 crdt.install_handler(&note);
             }
             Effect::Note(Note::Catalog { .. }) => _ = crdt.name(stamp.hlc, ShardId(0)),
-            // What follows is no statement of this region.
+            // The effects that follow are local cleanup, not replicated writes.
             Effect::Note(Note::Spans { shards }) if shards.is_empty() => {}
             _ if self.replay_plain_local(crdt, stamp.hlc, effects)? => {}
             effect => {
@@ -438,7 +445,7 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Merges what a record says of some shards.
+    /// Merges a record's changes to `shards`.
     fn join_all(
         &mut self,
         crdt: &CrdtState,
@@ -471,7 +478,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Another region has emptied shards of a table: what it had seen of keys that it said nothing else of goes.
+    /// Merges a remote flush of a table's `shards`: removes the writes that its origin had observed, from every key
+    /// that the record does not otherwise mention.
     fn join_flush(
         &mut self,
         crdt: &CrdtState,
@@ -500,12 +508,12 @@ impl Txn<'_> {
         }
     }
 
-    /// Merges what was said of a key of the selected table.
+    /// Merges the delta of one key in the selected table.
     fn join(&mut self, crdt: &CrdtState, bytes: &[u8], delta: &Delta, clocks: Clocks<'_>) {
         let (own, theirs);
         let clocks = match crdt.is_divided() {
             false => clocks,
-            // What is held of other shards is not to be remembered with this key.
+            // Keep other shards' version vector entries out of this key's metadata.
             true => {
                 let about = crdt.about(self.keyspace.key(bytes).stripe());
                 (own, theirs) = (clocks.own.within(about), clocks.theirs.within(about));
@@ -517,7 +525,7 @@ impl Txn<'_> {
         });
     }
 
-    /// The same where `hear` takes in what is remembered.
+    /// Like `join`, but `hear` does the merge into the key's metadata.
     fn join_key(
         &mut self,
         crdt: &CrdtState,
@@ -554,7 +562,7 @@ impl Txn<'_> {
 }
 
 impl Editor<'_, '_> {
-    /// See [`Txn::increase`].
+    /// Like [`Txn::increase`], for a hash field.
     pub(super) fn increase_field(
         &mut self,
         field: Field<'_>,
@@ -566,7 +574,7 @@ impl Editor<'_, '_> {
         }
         let held = self.table().get(field.name);
         let value = held.map(|held| held.value);
-        // What has expired here may still be there elsewhere: it is written over.
+        // A field that expired here may still exist elsewhere, so overwrite it.
         let has_ended = held.is_none() && self.table().at(0).get(field.name).is_some();
         let Some((by, sum)) = exact_sum(value, by).filter(|_| !has_ended) else {
             self.put_field(field);
@@ -580,7 +588,7 @@ impl Editor<'_, '_> {
         Some(text)
     }
 
-    /// The sum that the score at a place was rounded from, if it is remembered.
+    /// The exact sum from which the score at `place` was rounded, if the metadata still has it.
     fn exact(&self, place: &Place) -> Option<Amount> {
         let (crdt, key) = (self.txn.keyspace.crdt()?, self.key.bytes());
         let mut keys = crdt.keys(self.txn.table, self.key.stripe());
@@ -588,7 +596,7 @@ impl Editor<'_, '_> {
         exact_score(keys.known.get(key)?.reading(place)?)
     }
 
-    /// The same for the score of a member.
+    /// Like `increase_field`, for the score of a sorted set member.
     pub(super) fn increase_score(&mut self, member: &[u8], sum: Score, by: f64) -> (Placed, Score) {
         if !self.is_merged() {
             return (self.put_score(member, sum), sum);

@@ -1,7 +1,8 @@
-//! What is merged most: a whole string that another region has written having seen all that is recent of the key here.
+//! Fast path for the most common merge: a remote write of a whole string whose writer had seen all of the key's
+//! unstable writes.
 //!
-//! What is not recent everybody has seen. So the value is taken over as it is, and who wrote it is put off, as for what this
-//! region writes itself.
+//! Every replica has seen the stable ones, so nothing is concurrent. The value is stored as is, and its metadata is
+//! deferred as for a local write.
 
 use crate::keyspace::Keyspace;
 use crate::record::{DecodeError, Effect};
@@ -9,7 +10,7 @@ use crate::txn::{Deadline, Outcome, Txn, Writer};
 
 use super::Foreign;
 
-/// Merges a record if it is one of these. None: it is not, and nothing was done.
+/// Merges the record if the fast path applies. Otherwise returns `None` and changes nothing.
 pub(super) fn take_over(
     keyspace: &Keyspace,
     writer: &mut Writer,

@@ -1,4 +1,4 @@
-//! The plain value of a key as what is merged into it sees it, and what comes of that.
+//! Connects CRDT metadata to stored values: reads a key's value for a merge, and writes back the visible result.
 
 use crate::collection::{Field, ListView, Score};
 use crate::crdt::effects::{exact_score, field_of_bytes, field_to_bytes, score_of_bytes};
@@ -15,7 +15,7 @@ use crate::txn::stream::stream_of;
 use crate::txn::{Deadline, Txn, WrongType};
 
 impl Txn<'_> {
-    /// Makes the key hold what is to be shown.
+    /// Updates the stored value to the visible result of a merge.
     pub(super) fn show(&mut self, key: &Key<'_>, changes: &Changes, dots: &DotMap) {
         let mut places = changes.places.iter().filter(|place| **place != Place::Deadline);
         let kind = places.clone().find_map(Place::kind);
@@ -57,21 +57,21 @@ impl Txn<'_> {
 }
 
 impl Txn<'_> {
-    /// What a place holds by decision of a handler, if there is something to decide.
+    /// The value that the conflict handler picks for a place, if there is a conflict for it to resolve.
     fn decided(&self, key: &Key<'_>, place: &Place, dots: &DotMap) -> Option<Box<[u8]>> {
         let handler = self.keyspace.crdt()?.handler();
         handler.held(key.bytes(), place, dots)
     }
 }
 
-/// What a place shows if it was decided that it holds this.
+/// The value of a place, with the handler's choice `held` taking precedence.
 fn reading<'r>(dots: &'r DotMap, place: &Place, held: Option<&'r [u8]>) -> Option<CellValue<'r>> {
     let reading = dots.reading(place)?;
     Some(CellValue { value: held.or(reading.value), ..reading })
 }
 
 impl Editor<'_, '_> {
-    /// Makes a place hold this, or nothing.
+    /// Sets a place to `reading`, or removes it.
     fn show(&mut self, place: &Place, reading: Option<CellValue<'_>>) {
         let Place::In(kind, name) = place else { return };
         if *kind == Kind::Stream {
@@ -96,7 +96,7 @@ impl Editor<'_, '_> {
     }
 }
 
-/// A text, with what was added to it if it is a number.
+/// The visible value: the base value, plus its increments if it is a number.
 fn shown(CellValue { value, added }: CellValue<'_>) -> Option<Vec<u8>> {
     let number = value.map_or(Some(Amount::ZERO), Amount::of_text);
     match (number, added) {
@@ -117,7 +117,7 @@ fn shown_score(reading: CellValue<'_>) -> Score {
     exact.unwrap_or_else(|| reading.value.map(score_of_bytes).unwrap_or_default())
 }
 
-/// A value as it lies in the store.
+/// A stored value, as the merge reads it.
 pub(super) struct Stored<'v> {
     entry: Option<Entry>,
     /// The value, if it is a HyperLogLog that merges by register.

@@ -1,7 +1,7 @@
-//! How a region stands among others, and how that and what is remembered of keys survive in snapshots and the log.
+//! A region's replication progress, and how it and the CRDT metadata are persisted in the log and in snapshots.
 //!
-//! All of it follows from the log: who leads a region says in a record ([`Note::Progress`]) who numbers its records and what
-//! everybody is known to hold, and forgets what may be forgotten; whoever plays the log back does the same.
+//! All of it can be rebuilt from the log. The leader logs its origin and the records that all replicas are known to
+//! have ([`Note::Progress`]), then drops stable metadata. Replay does the same.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,7 +19,7 @@ use super::super::{Mode, Outcome, StripeId, Txn, Writer};
 use super::catch_up;
 
 impl Keyspace {
-    /// How this region stands. None: no other one writes this keyspace.
+    /// This region's replication progress, or `None` in single-leader mode.
     #[must_use]
     pub fn standing(&self) -> Option<RegionProgress> {
         let known = self.crdt()?.known();
@@ -29,19 +29,19 @@ impl Keyspace {
         Some(RegionProgress { origin, clock, acked, held, stable, holdings: known.holdings })
     }
 
-    /// What this region holds; nothing if no other one writes this keyspace.
+    /// This region's version vector. Empty in single-leader mode.
     #[must_use]
     pub fn clock(&self) -> VersionVector {
         self.crdt().map(CrdtState::clock).unwrap_or_default()
     }
 
-    /// What this region holds of some shards.
+    /// This region's version vector, restricted to `shards`.
     #[must_use]
     pub fn clock_within(&self, shards: Shards) -> VersionVector {
         self.crdt().map(|crdt| crdt.clock_within(shards)).unwrap_or_default()
     }
 
-    /// The last records of the log, of this region and of all.
+    /// The LSNs of the last local writes and of the end of the log.
     #[must_use]
     pub fn written(&self) -> LastWrites {
         let end = || self.sequencer().last_lsn();
@@ -49,64 +49,64 @@ impl Keyspace {
         self.crdt().map_or_else(all, |crdt| crdt.written(end))
     }
 
-    /// What everybody is known to hold of some shards; nothing if no other region writes this keyspace.
+    /// The records of `shards` that all replicas are known to have. Empty in single-leader mode.
     #[must_use]
     pub fn held_by_all(&self, shards: Shards) -> VersionVector {
         self.crdt().map(|crdt| crdt.known().held.within(shards)).unwrap_or_default()
     }
 
-    /// What lies here. None: everything, and data is not divided.
+    /// The shards that this node stores, or `None` if the data is not sharded.
     #[must_use]
     pub fn holdings(&self) -> Option<ShardOwnership> {
         self.crdt().and_then(CrdtState::holdings)
     }
 
-    /// Whether clients read and write a stripe here.
+    /// Whether this node serves a stripe to clients.
     pub(crate) fn serves(&self, stripe: u16) -> bool {
         let holdings = self.holdings();
         holdings.is_none_or(|holdings| holdings.serves.has(shard_of_stripe(stripe.into())))
     }
 
-    /// These shards are about to leave: nothing of them expires here any more, nor is evicted, so that what is written here ends.
+    /// Marks shards that are about to move away. Their keys are no longer expired or evicted here, so that local writes
+    /// to them stop.
     pub fn set_leaving(&self, shards: Shards) {
         if let Some(crdt) = self.crdt() {
             crdt.leaving().store(shards.bits(), Relaxed);
         }
     }
 
-    /// Whether this node decides that a key of a stripe has expired, or is to be evicted.
+    /// Whether this node may expire or evict the keys of a stripe.
     pub(crate) fn decides(&self, stripe: u16) -> bool {
         let leaving = self.crdt().map_or(0, |crdt| crdt.leaving().load(Relaxed));
         let is_leaving = leaving != 0 && Shards::of_bits(leaving).has(self.shard_of(stripe.into()));
         !is_leaving && self.serves(stripe)
     }
 
-    /// The shard that records of a stripe are numbered in.
+    /// The shard that a stripe's records belong to.
     #[must_use]
     pub fn shard_of(&self, stripe: usize) -> ShardId {
         self.crdt().map_or(ShardId(0), |crdt| crdt.shard_of(stripe))
     }
 
-    /// The newest record that says how this region stands and before which there is nothing of some shards that somebody lacks
-    /// who holds this.
+    /// The newest progress record up to which a peer with version vector `holds` has all records of `shards`.
     #[must_use]
     pub fn reached_by(&self, holds: &VersionVector, shards: Shards) -> Option<Lsn> {
         self.crdt()?.known().resume_points.reached_by(holds, shards)
     }
 
-    /// The record that says so and is so many before the newest one.
+    /// The progress record `count` entries before the newest.
     #[must_use]
     pub fn stood_before(&self, count: usize) -> Option<Lsn> {
         self.crdt()?.known().resume_points.before(count)
     }
 
-    /// Keys of which it is remembered who wrote what.
+    /// The number of keys that have CRDT metadata.
     #[must_use]
     pub fn unsettled(&self) -> usize {
         self.crdt().map_or(0, CrdtState::len)
     }
 
-    /// Forgets who wrote what, as far as everybody knows it to be held by everybody.
+    /// Drops the CRDT metadata of causally stable writes.
     pub fn forget_settled(&self) {
         if let Some(crdt) = self.crdt() {
             crdt.compact();
@@ -126,7 +126,7 @@ impl Keyspace {
         Some(bytes).filter(|bytes| !bytes.is_empty())
     }
 
-    /// Values that gave way to others, as a snapshot has them: sampled after its last piece.
+    /// Encodes the conflict log for a snapshot. Call it after the snapshot's last piece.
     #[must_use]
     pub fn conflicts_to_bytes(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
@@ -137,7 +137,8 @@ impl Keyspace {
     /// Loads the output of [`Keyspace::standing_to_bytes`] or [`Keyspace::conflicts_to_bytes`].
     ///
     /// # Errors
-    /// These are not such bytes.
+    ///
+    /// The bytes are malformed.
     pub fn restore_standing(&self, mut bytes: &[u8]) -> Result<(), DecodeError> {
         while !bytes.is_empty() {
             let Effect::Note(note) = Effect::decode(&mut bytes)? else {
@@ -160,11 +161,13 @@ impl Keyspace {
     }
 }
 
-/// Logs how this region stands from here on; [`RegionProgress::clock`] is found out, and is what the region vouches for if it `vouches`. Only by
-/// who merges the records of other regions; [`Keyspace::forget_settled`] belongs behind it, once the log has the record.
+/// Logs this region's replication progress. Fills in [`RegionProgress::clock`], and adds it to the acknowledged records
+/// if `vouches` is set. Only the thread that merges remote records may call this. Call [`Keyspace::forget_settled`]
+/// once the log has the record.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn stand(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -189,26 +192,29 @@ pub fn stand(
     txn.commit()
 }
 
-/// Writes the first record of a reign: who holds it has heard of that. Its name.
+/// Writes the first record of a new leadership period and returns its dot. A replica that has this record knows of the
+/// new period.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn begin_reign(keyspace: &Keyspace, writer: &mut Writer) -> Dot {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let after = crdt.last_common();
     tell_all(keyspace, writer, &Note::Begins { after })
 }
 
-/// Tells all regions what lies here from now on. [`stand`] follows, which has it for this one: so whoever hears that this record is held
-/// here knows that it lies here whatever happens. The name of the record.
+/// Logs this node's new shard ownership for its peers and returns the record's dot. A call to [`stand`] must follow to
+/// apply it locally, so a peer that sees this node acknowledge the record knows that the ownership is durable.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn tell_holdings(keyspace: &Keyspace, writer: &mut Writer, holdings: ShardOwnership) -> Dot {
     tell_all(keyspace, writer, &Note::Lies { holdings })
 }
 
-/// Writes a record that is common to all shards.
+/// Writes a record in the common shard, which every node receives.
 fn tell_all(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) -> Dot {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
@@ -218,11 +224,12 @@ fn tell_all(keyspace: &Keyspace, writer: &mut Writer, note: &Note<'_>) -> Dot {
     dot
 }
 
-/// Deletes so many keys that do not lie here any more, from a stripe on, as far as nobody is alone with the data. The stripe to go on
-/// from, if there may be more.
+/// Deletes up to `count` keys of shards that this node no longer stores, starting at stripe `from`. No exclusive
+/// transaction may run concurrently. Returns the stripe to resume from if there may be more.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn clear_strays(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -250,7 +257,7 @@ pub fn clear_strays(
             txn.mode = Mode::Merging;
             txn.select_table(table);
             txn.begin(names.len() * 32);
-            // Others have these keys: it is no statement about them.
+            // Other nodes still store these keys, so the deletes must not replicate.
             Note::Spans { shards: Shards::NONE }.encode(txn.writer.log.effects());
             names.iter().for_each(|name| _ = txn.delete(&keyspace.key(name)));
             txn.commit();
@@ -262,9 +269,9 @@ pub fn clear_strays(
     None
 }
 
-/// Adds what is remembered of keys of a stripe to a piece of a snapshot. The stripe is held, and this is the last record. Of keys
-/// that were `changed` since the snapshot began it is said as well that there is nothing: replay would take what they hold
-/// for what they held before.
+/// Appends a stripe's CRDT metadata to a snapshot piece. The caller holds the stripe lock, and `lsn` is the last
+/// record. Keys `changed` since the snapshot began get an entry even if they have no metadata, or replay would mistake
+/// their new value for the old one.
 pub(crate) fn keep(
     keyspace: &Keyspace,
     (table, stripe): (Table, u16),
@@ -287,7 +294,7 @@ pub(crate) fn keep(
 }
 
 impl Txn<'_> {
-    /// Remembers of a key what a snapshot has.
+    /// Restores a key's CRDT metadata from a snapshot.
     pub(crate) fn recall(
         &mut self,
         table: Table,
@@ -301,7 +308,7 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Whether a snapshot was loaded that has what this record did to a key of the selected table.
+    /// Whether the loaded snapshot already reflects this record's change to a key of the selected table.
     pub(super) fn is_recalled(&self, crdt: &CrdtState, key: &[u8]) -> bool {
         let lsn = self.stamp.map_or(Lsn::ZERO, |stamp| stamp.lsn);
         matches!(self.mode, Mode::Replaying) && crdt.is_recalled(self.table, key, lsn)

@@ -1,11 +1,13 @@
-//! All that a region has, for another one that was away for longer than logs reach.
+//! State transfer: sends a region's whole state to a peer that was away for longer than the log is retained.
 //!
-//! It is told stripe by stripe. Of keys that are settled the name is enough: they are the same everywhere. Of the others all is told, values and
-//! who wrote them, and what is not named is gone. Whoever hears it merges what is there with what was written here meanwhile.
+//! The state is sent stripe by stripe. Causally stable keys are the same everywhere, so only their names are sent.
+//! Other keys are sent with their values and CRDT metadata, and a key that is not named has been deleted. The receiver
+//! merges this with its own concurrent writes.
 //!
-//! Stripes are told at different moments, so a stripe that was heard is *ahead* of the region: more is held of it than
-//! of others. The region holds it all once the last stripe has come, and then as much as was held when the first was told;
-//! the log goes on from there. Who writes a key that is ahead says so ([`Note::Seen`]), for others have to know what he had seen.
+//! Stripes are read at different times, so a received stripe is *ahead* of the region's version vector. After the last
+//! stripe, the region advances to the version vector that the sender had at the first, and log shipping resumes from
+//! there. A write to a key that is ahead logs its extra causal context ([`Note::Seen`]), which other regions need to
+//! merge it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,29 +27,31 @@ use crate::txn::{Carried, Deadline, Mode, Outcome, StripeId, Txn, Writer};
 use super::catch_up;
 
 impl Keyspace {
-    /// Whether the state of another region has come in part: no snapshot may begin before the rest has.
+    /// Whether a state transfer is partly received. No snapshot may start until it completes.
     #[must_use]
     pub fn is_ahead(&self) -> bool {
         self.ahead() != VersionVector::default()
     }
 
-    /// What is held of some stripes, and perhaps not of others.
+    /// The records that some stripes have from a state transfer, and others may lack.
     #[must_use]
     pub fn ahead(&self) -> VersionVector {
         self.crdt().map(CrdtState::ahead).unwrap_or_default()
     }
 
-    /// Tables that were ever written to: the others have nothing to be told.
+    /// The tables that have ever been written. The others need no transfer.
     pub fn tables(&self) -> impl Iterator<Item = Table> {
         (0..TABLES).filter(|&table| self.has_table(table))
     }
 }
 
-/// Adds all that is here of a stripe to `out`, as a [`Note::State`]; it has all records up to the one that is returned. Who `is_new` to it
-/// does not know what all others do. The caller sees to it that no exclusive transaction runs meanwhile.
+/// Appends a stripe's state to `out` as a [`Note::State`], and returns the LSN up to which it includes all records.
+/// `is_new` means that the receiver lacks even the stable data. The caller must ensure that no exclusive transaction
+/// runs concurrently.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn tell_stripe(
     keyspace: &Keyspace,
     (table, stripe): (Table, u16),
@@ -71,7 +75,7 @@ pub fn tell_stripe(
     let known_settled = crdt.known().stable.within(about);
     let stable = keys.stable(&known_settled);
     let lsn = keyspace.sequencer().last_lsn();
-    // What went from a key leaves no trace but its version.
+    // Removing part of a key leaves no trace except in the key's version.
     let settled_to = (!is_new).then(|| keyspace.reached_by(&known_settled, about)).flatten();
     let settled_to = settled_to.unwrap_or(Lsn::ZERO);
     held.state().index.for_each(|pointer| {
@@ -94,13 +98,16 @@ pub fn tell_stripe(
     lsn
 }
 
-/// Merges what another region has of a stripe. The caller is inside the shared side of the exclusive gate, and the only one who merges.
+/// Merges another region's state of a stripe. The caller is inside the shared side of the exclusive gate, and is the
+/// only thread that merges.
 ///
 /// # Errors
-/// It is damaged, or was written by a newer release; nothing was done.
+///
+/// The state is corrupt or was written by a newer release. Nothing was changed.
 ///
 /// # Panics
-/// The keyspace is written by one region only, or this is no [`Note::State`].
+///
+/// The keyspace is in single-leader mode, or the note is not a [`Note::State`].
 pub fn merge_state(
     keyspace: &Keyspace,
     writer: &mut Writer,
@@ -117,7 +124,7 @@ pub fn merge_state(
     let mut stripes = vec![StripeId::new(state.table, state.stripe)];
     let mut txn = Txn::several(keyspace, writer, 0, &mut stripes);
     txn.mode = Mode::Merging;
-    // What is written here from now on was written later.
+    // Later local writes must get a higher timestamp.
     keyspace.sequencer().resume(Lsn::ZERO, last);
     txn.begin(64);
     note.encode(txn.writer.log.effects());
@@ -125,22 +132,24 @@ pub fn merge_state(
     Ok(txn.commit())
 }
 
-/// All stripes of another region's state have come: all is held that it held when the first one was told.
+/// Completes a state transfer: advances this region's version vector to `clock`, which the sender had at the first
+/// stripe.
 ///
 /// # Panics
-/// The keyspace is written by one region only.
+///
+/// The keyspace is in single-leader mode.
 pub fn hold(keyspace: &Keyspace, writer: &mut Writer, clock: &VersionVector) -> Outcome {
     let crdt = keyspace.crdt().expect("a keyspace of several regions");
     let mut txn = Txn::several(keyspace, writer, 0, &mut Vec::new());
     txn.mode = Mode::Merging;
-    // Before it is numbered: a snapshot that begins behind it has to say so.
+    // Advance before assigning the LSN, so that a snapshot that starts after this record covers `clock`.
     crdt.known().hold(clock);
     txn.begin(64);
     Note::Holds { clock: &clock_to_bytes(clock) }.encode(txn.writer.log.effects());
     txn.commit()
 }
 
-/// A [`Note::State`].
+/// A decoded [`Note::State`].
 pub(super) struct State<'r> {
     table: Table,
     stripe: u16,
@@ -148,12 +157,12 @@ pub(super) struct State<'r> {
     stable: VersionVector,
     unchanged: BTreeSet<&'r [u8]>,
     keys: BTreeMap<&'r [u8], RecordDelta>,
-    /// Further keys, and most: strings of which it is forgotten who wrote them.
+    /// Strings without CRDT metadata, which are usually most of the keys.
     strings: Vec<(&'r [u8], Effect<'r>)>,
     is_new: bool,
 }
 
-/// What is told of one key.
+/// The transferred state of one key.
 #[derive(Default)]
 struct RecordDelta {
     delta: Delta,
@@ -187,7 +196,7 @@ impl<'r> State<'r> {
                 Effect::Note(Note::Remembered { dots, .. }) => {
                     recents.insert(key, DotMap::of_bytes(dots)?);
                 }
-                // What is remembered comes first.
+                // A key's metadata precedes its value.
                 Effect::PutString { .. } if !recents.contains_key(key) => {
                     strings.push((key, effect));
                 }
@@ -205,7 +214,7 @@ impl<'r> State<'r> {
 }
 
 impl Txn<'_> {
-    /// Settled strings that come to an empty stripe meet nothing, and nothing has to be remembered of them.
+    /// Fast path for an empty stripe: stable strings have nothing to conflict with, and need no metadata.
     fn take_strings(&mut self, state: &State<'_>) {
         for (_, effect) in &state.strings {
             if let (Mode::Merging, &Effect::PutString { key, value, deadline, item, .. }) =
@@ -217,7 +226,7 @@ impl Txn<'_> {
         }
     }
 
-    /// Merges the state of another region, or remembers what came of it.
+    /// Merges another region's state of a stripe. On replay, updates only the metadata.
     pub(super) fn join_state(&mut self, state: &State<'_>) {
         let crdt = self.keyspace.crdt().expect("a keyspace of several regions");
         let about = crdt.about(state.stripe.into());
@@ -237,7 +246,7 @@ impl Txn<'_> {
             names.insert(Entry::from_pointer(pointer).key().into());
         });
         let is_divided = crdt.is_divided();
-        // What everybody else knows may not have been seen here.
+        // This node may not have seen the writes that are stable for all the others.
         let shard = crdt.shard_of(state.stripe.into()).into();
         let is_new = state.is_new && !here.includes_within(&state.stable, shard);
         let mut strings = BTreeMap::new();
@@ -279,7 +288,8 @@ impl Txn<'_> {
         self.table = before;
         crdt.known().ahead.join(&state.clock, &state.stable);
         let mut keys = crdt.keys(state.table, state.stripe.into());
-        // It is forgotten here as well now who wrote that; whoever is told has to know.
+        // This stripe now also lacks the metadata that the sender had dropped. A later transfer from here must report
+        // that.
         keys.ahead.get_or_insert_default().join(&state.clock, &state.stable);
     }
 }

@@ -1,4 +1,5 @@
-//! Regions that write the same keys, with real transactions: they end with the same, and so do their followers.
+//! Convergence tests: regions write the same keys with real transactions, and they and their followers must end up
+//! equal.
 
 mod histories;
 mod repair;
@@ -20,7 +21,7 @@ use crate::walk::piece;
 
 const REGIONS: usize = 3;
 
-/// What a client does. Keys and names are few, so that they meet.
+/// A client command. There are few keys and names, so that writes collide.
 #[derive(Clone, Copy, Debug)]
 enum Command {
     Set(u8),
@@ -30,7 +31,7 @@ enum Command {
     Append,
     Increase(i8),
     Delete,
-    /// So many milliseconds from now on, or never.
+    /// Expires after this many milliseconds, or never.
     Expire(Option<u8>),
     ExpireField(u8, u8),
     SetField(u8, u8),
@@ -42,10 +43,10 @@ enum Command {
     IncreaseScore(u8, i8),
     RemoveScored(u8),
     Push(u8),
-    /// Before the value with this index, or at the end.
+    /// Inserts before this index, or at the end.
     Insert(u8, u8),
     Replace(u8, u8),
-    /// From an index on, so many.
+    /// Removes a range: start index and count.
     Take(u8, u8),
     /// Raises a register of a HyperLogLog to a rank. Rank 0 only creates the sketch.
     Raise(u16, u8),
@@ -55,30 +56,30 @@ enum Command {
     Stream(streams::StreamCommand),
 }
 
-/// A region: a leader, and somebody who follows it.
+/// A region with a leader and one follower.
 struct Region {
     keyspace: Keyspace,
     writer: Writer,
     follower: Keyspace,
-    /// Who leads numbers its records by this; who leads next takes another.
+    /// The origin of the current leader's records. Each new leader uses a new one.
     origin: Origin,
-    /// What it holds.
+    /// Its version vector.
     clock: VersionVector,
     horizon: Horizon,
-    /// Records of its own, in order, each with its clock.
+    /// Its local records in order, each with its version vector.
     log: Vec<(Dot, VersionVector, Vec<u8>)>,
     /// How many records of each region it has merged.
     heard: [usize; REGIONS],
     /// All records that the leader has logged.
     records: Vec<(Stamp, Vec<u8>)>,
     saving: Option<Saving>,
-    /// The region whose state it is taking over, and what that held when it began.
+    /// The sender of the state transfer in progress, and its version vector at the start.
     taking: Option<(usize, VersionVector)>,
-    /// It never forgets anything.
+    /// Disables dropping of stable metadata.
     remembers_all: bool,
 }
 
-/// A snapshot of which a half was taken.
+/// A half-written snapshot.
 struct Saving {
     start: Stamp,
     standing: Vec<u8>,
@@ -124,7 +125,7 @@ impl Region {
         }
     }
 
-    /// Carries commands out in one transaction. One that finds another type does nothing.
+    /// Runs commands in one transaction. A command that hits the wrong type does nothing.
     fn run(&mut self, name: &[u8], commands: &[Command]) {
         let key = self.keyspace.key(name);
         let mut txn = match commands.iter().any(|command| matches!(command, Command::Flush)) {
@@ -138,7 +139,7 @@ impl Region {
         self.publish();
     }
 
-    /// What was logged goes to the follower, and to the other regions if it is new to them.
+    /// Sends new log records to the follower, and queues the local ones for the other regions.
     fn publish(&mut self) {
         for (stamp, effects) in records(&self.writer.log.take(LogBatch::default())) {
             follow(&self.follower, stamp, &effects);
@@ -162,14 +163,14 @@ impl Region {
         }
     }
 
-    /// Who followed leads now.
+    /// Promotes the follower.
     fn fail_over(&mut self) {
         std::mem::swap(&mut self.keyspace, &mut self.follower);
         self.origin.0 += REGIONS as u32;
         self.stand();
     }
 
-    /// Says who leads, and forgets what may be forgotten.
+    /// Logs the region's progress and drops stable metadata.
     fn stand(&mut self) {
         let (held, stable) = match self.remembers_all {
             true => Default::default(),
@@ -184,7 +185,7 @@ impl Region {
         self.publish();
     }
 
-    /// Begins a snapshot, or ends it and has the follower start anew from it and from the log.
+    /// Starts a snapshot, or finishes it and restarts the follower from it and the log.
     fn restart(&mut self) {
         let Some(mut saving) = self.saving.take() else {
             if self.keyspace.is_ahead() {
@@ -323,7 +324,8 @@ fn set_sketch(txn: &mut Txn<'_>, key: &Key<'_>, index: u16, encoding: Encoding) 
     txn.put(key, (&registers.encode(encoding)[..]).into(), Deadline::Keep);
 }
 
-/// The next record of one region comes to another, unless it has to wait for others. Whether one came.
+/// Delivers one region's next record to another, unless a causal dependency is missing. Returns whether it was
+/// delivered.
 fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     let at = regions[to].heard[from];
     let Some((dot, clock, effects)) = regions[from].log.get(at).cloned() else { return false };
@@ -348,7 +350,7 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     true
 }
 
-/// Half of what one region has comes to another as state, or the other half.
+/// Runs the first or the second half of a state transfer.
 fn transfer(regions: &mut [Region], from: usize, to: usize) {
     let begun = regions[to].taking.take();
     let from = begun.as_ref().map_or(from, |(from, _)| *from);
@@ -384,13 +386,13 @@ fn deliver_all(regions: &mut [Region]) {
     {}
 }
 
-/// All tell all what they hold and know, and forget what they may.
+/// Exchanges progress between all regions, which then drop stable metadata.
 fn compact(regions: &mut [Region]) {
     let told: Vec<_> =
         regions.iter().map(|it| (it.clock.clone(), it.horizon.held(&it.clock))).collect();
     for (to, region) in regions.iter_mut().enumerate() {
         for (from, (holds, knows)) in told.iter().enumerate().filter(|(from, _)| *from != to) {
-            // A clock is heard behind the records that were made before.
+            // A version vector arrives only after the records that it covers.
             if region.clock.includes(holds) {
                 region.horizon.on_holds(RegionId(from as u32), holds);
                 region.horizon.on_knows(RegionId(from as u32), knows);
@@ -404,7 +406,7 @@ fn regions() -> Vec<Region> {
     (0..REGIONS as u32).map(Region::new).collect()
 }
 
-/// What two regions do without knowing of each other, after something that both know, and what comes of it.
+/// Runs `before` everywhere, then `first` and `second` concurrently in two regions, and checks the merged result.
 fn check(before: &[Command], first: &[Command], second: &[Command], expected: &str) {
     for swapped in [false, true] {
         let mut regions = regions();
@@ -441,7 +443,7 @@ fn each_of_these_pairs_means_what_it_says() {
     check(set, &[Set(7), Increase(1)], &[Increase(2), Increase(2)], "12");
 }
 
-/// The list that a region has, as text.
+/// A region's list, as text.
 fn list(region: &mut Region) -> String {
     let key = region.keyspace.key(b"k");
     let mut txn = Txn::single(&region.keyspace, &mut region.writer, 0, &key);
@@ -465,7 +467,7 @@ fn values_of_a_list_stand_where_each_region_has_put_them() {
     for (first, second, expected) in [
         (push("x"), push("y"), "abcdxy"),
         (insert(0, "x"), push("y"), "xabcdy"),
-        // What was written on stays together.
+        // Runs of consecutive inserts don't interleave.
         (insert(2, "xyz"), insert(2, "123"), "abxyz123cd"),
         (vec![Take(0, 1)], vec![Take(0, 2)], "cd"),
         (vec![Take(1, 1)], insert(1, "x"), "axcd"),
@@ -517,7 +519,7 @@ fn a_key_that_two_regions_hold_differently_is_found() {
     deliver_all(&mut regions);
     compact(&mut regions);
     assert_eq!(compared(&regions), Comparison::Same);
-    // What no log tells of.
+    // Corrupt the data with a change that is not logged.
     let (key, stamp) = (regions[1].keyspace.key(b"k"), Stamp { lsn: Lsn(1), hlc: Hlc(0) });
     let mut writer = writer();
     Txn::replaying(&regions[1].keyspace, &mut writer, stamp).delete(&key);
@@ -569,7 +571,7 @@ fn what_is_added_to_a_key_that_expires_elsewhere_expires_as_well() {
     deliver_all(&mut regions);
     regions[1].run(b"n", &[Command::Increase(1)]);
     regions[0].writer.now_ms += 20;
-    // It is met, and has expired.
+    // The access finds the key expired.
     regions[0].run(b"n", &[Command::Delete]);
     deliver_all(&mut regions);
     for region in &regions {

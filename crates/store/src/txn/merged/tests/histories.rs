@@ -10,9 +10,9 @@ pub(super) enum Step {
     Run(usize, u8, Vec<Command>),
     Deliver(usize, usize),
     Settle,
-    /// All hear all, and everybody knows it.
+    /// Delivers all records and makes them causally stable.
     CatchUp,
-    /// A region's clock goes on.
+    /// Advances a region's wall clock.
     Wait(usize, u8),
     FailOver(usize),
     /// See [`Region::restart`].
@@ -113,14 +113,14 @@ fn go_through(steps: &[Step], settles: bool) -> Vec<Region> {
     for step in steps {
         take_step(&mut regions, step);
     }
-    // What has begun to be told is told.
+    // Finish the state transfers in progress.
     for to in 0..REGIONS {
         if regions[to].taking.is_some() {
             transfer(&mut regions, to, to);
         }
     }
     deliver_all(&mut regions);
-    // All that was to expire has, everywhere.
+    // Let every deadline pass in every region.
     let last = regions.iter().map(|region| region.writer.now_ms).max().unwrap_or(0) + 256;
     for region in &mut regions {
         region.writer.now_ms = last;
