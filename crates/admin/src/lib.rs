@@ -6,9 +6,18 @@ mod families;
 pub mod metrics;
 mod topology;
 
+use families::keyspace::Mode;
+pub use families::replication::status::status_report;
+
 /// Builds the command table. Call it before creating a node or parsing ACL rules.
 pub fn install_commands() {
     trefoil_node::worker::install_commands(families::all(), families::DATA_SUBCOMMANDS);
+}
+
+/// Whether the node belongs to a leaderless cluster.
+#[must_use]
+pub fn is_leaderless(node: &trefoil_node::node::Node) -> bool {
+    Mode::of(node) == Mode::Leaderless
 }
 
 /// Creates a node for tests that knows every command.

@@ -36,7 +36,7 @@ pub use failover::{FailoverOptions, run as failover};
 pub use keyspace::{KeyspaceOptions, run as keyspace};
 pub use members::{MembersCommand, run as members};
 pub use repair::{RepairOptions, run as repair};
-pub use status::{StatusOptions, run as status};
+pub use status::{Answer, Contact, NodeFilter, Status, StatusOptions, contacts, run as status};
 pub use transfer::export::{ExportOptions, run as export};
 pub use transfer::import::{ImportOptions, run as import};
 

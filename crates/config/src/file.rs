@@ -61,7 +61,8 @@ fn replace(
 const MARK: &str = "# Added by CONFIG REWRITE";
 
 /// Returns the old text with the current values. Each parameter replaces its last line, or is
-/// appended if it has none or an included file would override that line.
+/// appended if it has none or an included file would override that line. A shorthand gives way to
+/// the parameters that it stands for, which may have changed since.
 fn rewritten(old: &[u8], settings: &Settings) -> Vec<u8> {
     // The values that apply without this file's own lines.
     let included = Settings::default();
@@ -79,6 +80,7 @@ fn rewritten(old: &[u8], settings: &Settings) -> Vec<u8> {
         let parameter = find(name.as_bytes()).filter(|it| !matches!(it.place, Place::Fixed(_)));
         parsed.push((text, name, parameter));
     }
+    let is_stored = |parameter: &Parameter| !matches!(parameter.place, Place::Shorthand { .. });
     let place_of = |parameter: &Parameter| {
         let at = parsed.iter().rposition(|line| line.2.is_some_and(|it| it.name == parameter.name));
         at.filter(|&at| at > last_include || !included.is_given(parameter.name))
@@ -92,14 +94,16 @@ fn rewritten(old: &[u8], settings: &Settings) -> Vec<u8> {
     for (at, (text, name, parameter)) in parsed.iter().enumerate() {
         match parameter {
             None => new.extend([text, &b"\n"[..]].concat()),
-            Some(parameter) if place_of(parameter) == Some(at) => {
+            Some(parameter) if is_stored(parameter) && place_of(parameter) == Some(at) => {
                 new.extend(line_of(name, parameter));
             }
             Some(_) => {}
         }
     }
     let mut is_marked = lines(old).any(|line| line == MARK.as_bytes());
-    for parameter in all().filter(|it| !settings.network.is_external_secret(it.name)) {
+    for parameter in
+        all().filter(|it| is_stored(it) && !settings.network.is_external_secret(it.name))
+    {
         if place_of(parameter).is_none() && parameter.value(settings) != parameter.value(&included)
         {
             if !std::mem::replace(&mut is_marked, true) {

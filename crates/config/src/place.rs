@@ -22,6 +22,13 @@ pub enum Place {
     SavePoints,
     /// The output limits.
     OutputLimits,
+    /// A shorthand for other parameters, without storage of its own.
+    Shorthand {
+        /// Derives its value from the other parameters.
+        load: fn(&Settings) -> String,
+        /// Sets the other parameters from a value that its shape has accepted.
+        store: fn(&Settings, &[u8]),
+    },
     /// Kept for CONFIG GET and the file; nothing reads it yet, and its line of documentation says
     /// so.
     Remembered,
@@ -46,6 +53,7 @@ impl Place {
                 soft_bytes: settings.output_soft_bytes[class].load(Relaxed),
                 soft_seconds: settings.output_soft_seconds[class].load(Relaxed),
             })),
+            Place::Shorthand { load, .. } => Value::Text(load(settings).into()),
             Place::Remembered => return settings.remembered(name),
             Place::Fixed(_) => return None,
         })
@@ -70,6 +78,7 @@ impl Place {
                     settings.output_soft_seconds[class].store(limit.soft_seconds, Relaxed);
                 }
             }
+            (Place::Shorthand { store, .. }, Value::Text(text)) => store(settings, &text),
             (Place::Remembered, value) => settings.remember(name, value),
             (_, value) => debug_assert!(matches!(self, Place::Fixed(_)), "{name}: {value:?}"),
         }

@@ -8,6 +8,7 @@ mod logging;
 mod memcache;
 mod migration;
 mod network;
+mod postgres;
 mod process;
 mod replication;
 mod scripting;
@@ -78,7 +79,8 @@ pub fn find(name: &[u8]) -> Option<&'static Parameter> {
 /// Whether the value of the parameter with this name is a secret.
 #[must_use]
 pub fn is_secret(name: &[u8]) -> bool {
-    const SECRETS: [&str; 4] = ["requirepass", "masterauth", "source-auth", "peer-secret"];
+    const SECRETS: [&str; 5] =
+        ["requirepass", "masterauth", "source-auth", "peer-secret", "primary_conninfo"];
     find(name).is_some_and(|parameter| SECRETS.contains(&parameter.name))
 }
 
@@ -102,6 +104,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Backups", backup::BACKUP),
     ("Migration from Redis", migration::MIGRATION),
     ("Memcached and cache mode", MEMCACHE),
+    ("SQL endpoint and PostgreSQL settings", postgres::POSTGRES),
     ("Discovery and secrets", DISCOVERY),
     ("Server log", LOGGING),
     ("Process", process::PROCESS),
@@ -184,8 +187,8 @@ const NETWORK: &[Parameter] = &[
         Shape::Checked(replication::address_or_off),
         Place::Text(|s| &s.http),
         "127.0.0.1:8379",
-        "Listen address (host:port) for metrics and health checks, or `off`. If the default \
-         address is in use, the node starts without HTTP.",
+        "Listen address (host:port) for metrics, health checks and the web console, or `off`. If \
+         the default address is in use, the node starts without HTTP.",
     )
     .at_start(),
     parameter(

@@ -8,6 +8,7 @@ mod logging;
 mod memcache;
 mod migration;
 mod network;
+mod postgres;
 mod process;
 mod replication;
 pub mod secrets;
@@ -28,6 +29,7 @@ pub use logging::LoggingSettings;
 pub use memcache::MemcacheSettings;
 pub use migration::MigrationSettings;
 pub use network::NetworkSettings;
+pub use postgres::PostgresSettings;
 pub use process::{Directive, ProcessSettings};
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
@@ -126,6 +128,8 @@ pub struct Settings {
     pub network: NetworkSettings,
     /// The memcached listener and cache mode.
     pub memcache: MemcacheSettings,
+    /// The SQL endpoint and PostgreSQL's settings.
+    pub postgres: PostgresSettings,
     /// Migration from Redis or Valkey.
     pub migration: MigrationSettings,
     /// Log archiving and scheduled base backups.
@@ -273,6 +277,7 @@ impl Default for Settings {
             logging: LoggingSettings::default(),
             network: NetworkSettings::default(),
             memcache: MemcacheSettings::default(),
+            postgres: PostgresSettings::default(),
             migration: MigrationSettings::default(),
             backup: BackupSettings::default(),
             process: ProcessSettings::default(),

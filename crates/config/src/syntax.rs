@@ -1,4 +1,8 @@
 //! The syntax of configuration files: one directive a line, `#` comment lines, and Redis's quoting.
+//!
+//! A line of the form `name = value` uses PostgreSQL's quoting and comments instead.
+
+mod assignment;
 
 /// A line that holds a directive.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,6 +25,9 @@ pub enum LineError {
     /// A `#` after a value. (In `user`, it starts a password hash.)
     #[error("a comment must be on its own line; quote a value that contains `#`")]
     Comment,
+    /// Something other than a comment follows the value in `name = value`.
+    #[error("expected one value after `=`; put it in single quotes if it has spaces, `\"` or `#`")]
+    Assignment,
 }
 
 /// Splits a file at LF, CRLF or CR, and drops a UTF-8 byte-order mark.
@@ -38,7 +45,10 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Line>, LineError> {
     if matches!(line, [] | [b'#', ..]) {
         return Ok(None);
     }
-    let mut words = split(line)?;
+    let mut words = match assignment::split(line) {
+        Some((name, rest)) => vec![name.to_vec(), assignment::value(rest)?],
+        None => split(line)?,
+    };
     let name = String::from_utf8_lossy(&words.remove(0)).to_ascii_lowercase();
     if words.is_empty() { Err(LineError::NoValue) } else { Ok(Some(Line { name, words })) }
 }
@@ -108,7 +118,9 @@ fn quoted(quote: u8, mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), LineError> {
 pub(crate) fn quote(value: &[u8], several_words: bool) -> String {
     let plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b'#');
     let words = value.split(|&byte| several_words && byte == b' ');
-    if !value.is_empty() && words.clone().all(|word| !word.is_empty() && word.iter().all(plain)) {
+    if !value.starts_with(b"=")
+        && words.clone().all(|word| !word.is_empty() && word.iter().all(plain))
+    {
         return String::from_utf8_lossy(value).into_owned();
     }
     let mut quoted = String::from("\"");
@@ -150,6 +162,24 @@ mod tests {
         assert_eq!(value("port"), Err(LineError::NoValue));
         assert_eq!(value("port \"7000"), Err(LineError::Quotes));
         assert_eq!(value("port \"70\"00"), Err(LineError::Quotes));
+    }
+
+    #[test]
+    fn assignments_are_read_as_postgresql_reads_them() {
+        let setting = |name: &str, value: &[u8]| Ok(Some((name.to_owned(), value.to_vec())));
+        for line in ["wal_level=replica", "wal_level =replica # why", "WAL_LEVEL= 'replica'#why"] {
+            assert_eq!(value(line), setting("wal_level", b"replica"), "{line}");
+        }
+        assert_eq!(value(r"a = 'it''s \'#\101\n\\'"), setting("a", b"it's '#A\n\\"));
+        assert_eq!(value("a = ''"), setting("a", b""));
+        assert_eq!(value("a = 'open"), Err(LineError::Quotes));
+        assert_eq!(value("wal_level = # why"), Err(LineError::NoValue));
+        for line in ["a = b c", "a = \"b\"", "a = 'b' c", "requirepass = half#half"] {
+            assert_eq!(value(line), Err(LineError::Assignment), "{line}");
+        }
+        // A Redis value may begin with an equals sign.
+        assert_eq!(value("requirepass =abc"), setting("requirepass", b"=abc"));
+        assert_eq!(value("requirepass ="), setting("requirepass", b"="));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! A node that forwards a client's commands names that client's user to the target, so the
 //! target enforces the user's rules itself, inside scripts as well.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::hmac;
@@ -11,9 +12,11 @@ use trefoil_wire::resp::client::encode_command;
 
 use crate::acl::log::{Cause, Event};
 use crate::acl::{Account, Source, hex, is_same};
-use crate::clients::DEFAULT_USER;
+use crate::clients::{ClientRecord, DEFAULT_USER};
+use crate::mail::Address;
 use crate::node::Node;
 use crate::session::{Login, Restrictions, Session};
+use crate::table::{OwnedArgs, TABLE};
 use crate::worker::{NodeCall, Worker};
 
 /// Refusal of a user or a password, without a hint which.
@@ -65,6 +68,32 @@ pub fn authenticate(
     log_in(call.session, account);
     call.session.login.password = (account.source == Source::File).then(|| password.into());
     Ok(())
+}
+
+/// Checks the credentials of an HTTP request from `peer` to `local`. A failure goes to ACL LOG.
+pub fn authenticate_request(
+    node: &Node,
+    (name, password): (&[u8], &[u8]),
+    (peer, local): (SocketAddr, SocketAddr),
+    now_ms: u64,
+) -> Option<Arc<Account>> {
+    let users = node.users();
+    let account = users.get(name).filter(|it| it.effective(&node.settings).accepts(password));
+    if account.is_none() {
+        let client = ClientRecord::new(Address { worker: 0, slot: 0, id: 0 }, peer, local, now_ms);
+        let event = Event::new(Cause::Auth, "toplevel", b"HTTP", name);
+        event.record(&node.acl.log, &node.settings, &client, now_ms);
+    }
+    account.cloned()
+}
+
+/// Whether the user may run a command without arguments. `name` is spelled as in ACL rules.
+#[must_use]
+pub fn may_run(account: &Account, name: &str) -> bool {
+    let mut words = OwnedArgs::default();
+    name.split('|').for_each(|word| words.push(&[word.as_bytes()]));
+    let entry = TABLE.with_subcommands().find(|entry| entry.full_name == name);
+    entry.is_some_and(|entry| account.user.check(entry, words.args()).is_ok())
 }
 
 /// SESSION USER, with which a restarted follower logs in to ask its leader for the peer port.

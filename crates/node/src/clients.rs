@@ -205,7 +205,12 @@ impl Mark {
 }
 
 impl ClientRecord {
-    fn new(address: Address, peer: SocketAddr, local: SocketAddr, now_ms: u64) -> ClientRecord {
+    pub(crate) fn new(
+        address: Address,
+        peer: SocketAddr,
+        local: SocketAddr,
+        now_ms: u64,
+    ) -> ClientRecord {
         ClientRecord {
             address,
             peer,

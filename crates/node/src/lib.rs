@@ -16,6 +16,7 @@ pub mod node;
 pub mod pubsub;
 pub mod scripting;
 pub mod session;
+pub mod sql_login;
 mod sync;
 pub mod table;
 pub mod testing;

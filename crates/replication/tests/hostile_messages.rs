@@ -58,7 +58,16 @@ fn message() -> impl Strategy<Value = Message<'static>> {
         |(end, epochs, flushed, applied, adopts)| {
             let (flushed, applied) = (Lsn(flushed), Lsn(applied));
             let (partial, client_port) = (None, 0);
-            Message::Follow(Follow { end, epochs, flushed, applied, partial, adopts, client_port })
+            Message::Follow(Follow {
+                end,
+                epochs,
+                flushed,
+                applied,
+                partial,
+                adopts,
+                client_port,
+                slot_name: String::new(),
+            })
         },
     );
     let welcome = (position(), epochs(), number()).prop_map(|(fork, epochs, commit)| {

@@ -63,7 +63,7 @@ pub(crate) fn run(options: &MemcachedOptions) -> Result<()> {
     let serves_resp = settings.port.load(Relaxed) != 0
         || settings.tls_port.load(Relaxed) != 0
         || settings.is_given("unixsocket");
-    serve::start(settings, if serves_resp { front::bind } else { front::bind_memcache })
+    serve::start(settings, if serves_resp { front::bind } else { front::bind_gateways })
 }
 
 impl MemcachedOptions {

@@ -40,7 +40,7 @@ use crate::options::ServerOptions;
 use crate::runtime_file::RuntimeFile;
 use crate::threads::{Parts, Threads, Wiring, join, or_exit, spawn};
 use crate::transport::{Connector, PeerListener, announce};
-use crate::{peers, startup, supervision};
+use crate::{peers, sql, startup, supervision};
 use data_dir::DataDir;
 
 /// How long a leader that stops waits for another one to lead, and how often it looks.
@@ -69,6 +69,11 @@ pub(crate) fn start(
     if !settings.memcache.persistence.load(Ordering::Relaxed) {
         return cache::run(settings, listeners);
     }
+    recover_and_run(settings, listeners)
+}
+
+/// Opens the data directory, loads it and runs the node.
+fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let http = Http::start(&settings)?;
     let peers = PeerListener::bind(&settings)?;
     let DataDir { disk, identity, mut manifest } = DataDir::open(&settings)?;
@@ -196,19 +201,19 @@ fn run(
         let (node, port) = (node.replication.identity().node, door.address.port());
         regions.set_home(regions.map().own(), Home { node, host: ip.to_string(), port });
     }
+    doors.http.share_status(&node, &connector)?;
     let redis_links = crate::redis_links::start(&node, disk.clone(), client_port)?;
     let parts = Parts { loaded, place, options, disk, client_port, connector, control };
     let threads = Threads::start(&node, wiring, parts)?;
     let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
     let archiver = Archiver::start(&node.replica)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
-    let (acceptor, stop_accepting) = open(&node, doors.clients, &doors.http, &mailboxes)?;
+    let accepting = open(&node, doors.clients, &doors.http, &mailboxes)?;
     wait_for_stop(&node, signals)?;
     redis_links.stop();
     hand_over(&node);
     doors.http.on_stopping();
-    stop_accepting.wake()?;
-    join(acceptor)?;
+    accepting.stop()?;
     drop(archiver);
     membership.map_or(Ok(()), |thread| thread.stop())?;
     threads.stop(&node)?;
@@ -247,13 +252,28 @@ fn fsync(settings: &Settings) -> Fsync {
     }
 }
 
+/// The threads that accept clients.
+struct Accepting {
+    acceptor: JoinHandle<()>,
+    stop: mio::Waker,
+    sql: Option<trefoil_sql::Server>,
+}
+
+impl Accepting {
+    fn stop(self) -> Result<()> {
+        drop(self.sql);
+        self.stop.wake()?;
+        join(self.acceptor)
+    }
+}
+
 /// Lets clients in and says so.
 fn open(
     node: &Arc<Node>,
     listeners: Vec<Listener>,
     http: &Http,
     mailboxes: &Arc<Mailboxes>,
-) -> Result<(JoinHandle<()>, mio::Waker)> {
+) -> Result<Accepting> {
     let tls = match listeners.iter().any(|listener| listener.tls) {
         true => Some(front::server_config(&node.settings)?),
         false => None,
@@ -266,7 +286,7 @@ fn open(
         });
     let backlog = i32::try_from(node.settings.tcp_backlog.load(Ordering::Relaxed))?;
     let mut ready = String::from("ready");
-    let mut doors = Vec::new();
+    let (mut doors, mut sql) = (Vec::new(), None);
     for listener in listeners {
         ready.push_str(&format!(" {listener}"));
         let layers = front::Layers {
@@ -274,7 +294,10 @@ fn open(
             memcache: memcache.clone().filter(|_| listener.kind == ListenerKind::Memcache),
         };
         listener.listen(backlog)?;
-        doors.push((listener, layers));
+        match listener.kind {
+            ListenerKind::Sql => sql = Some(sql::start(node, listener, layers.tls)?),
+            _ => doors.push((listener, layers)),
+        }
     }
     let (acceptor, stop) = Acceptor::new(doors, Arc::clone(node), Arc::clone(mailboxes))?;
     let acceptor = spawn("acceptor".into(), move || or_exit(acceptor.run()))?;
@@ -287,7 +310,7 @@ fn open(
     let mut stdout = std::io::stdout();
     // Nobody may be there to read it.
     let _ = writeln!(stdout, "{ready}").and_then(|()| stdout.flush());
-    Ok((acceptor, stop))
+    Ok(Accepting { acceptor, stop, sql })
 }
 
 /// A leader that stops lets another one lead first, if one can: clients wait, and lose nothing.

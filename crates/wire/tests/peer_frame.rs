@@ -53,6 +53,24 @@ fn the_bytes_of_every_message_are_pinned() {
 }
 
 #[test]
+fn a_slot_name_is_appended_to_follow_and_validated() {
+    let Message::Follow(mut follow) = messages().remove(0) else { panic!("Follow comes first") };
+    let unnamed = frame(&Message::Follow(follow.clone()));
+    follow.slot_name = "db_1".into();
+    let message = Message::Follow(follow);
+    let named = frame(&message);
+    assert_eq!(named[8..], [&unnamed[8..], b"\x04db_1"].concat());
+    let mut reader = FrameReader::new();
+    reader.feed(&named);
+    assert_eq!(reader.next_message(), Ok(Some((FENCE, message))));
+    for (at, byte) in [(unnamed.len(), 3), (unnamed.len() + 1, b'\n')] {
+        let mut invalid = named.clone();
+        invalid[at] = byte;
+        assert_eq!(read(&sealed(invalid)), Err(FrameError::Malformed { kind: 1 }));
+    }
+}
+
+#[test]
 fn every_kind_of_message_is_among_the_pinned_ones() {
     for kind in Kind::ALL {
         assert!(messages().iter().any(|message| message.kind() == kind), "{kind:?}");

@@ -264,6 +264,24 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
     fields
 }
 
+/// The newest entries of the conflict log, without their values and with long names cut.
+pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
+    const NAME_BYTES_MAX: usize = 256;
+    let (Some(regions), Some(conflicts)) = (&node.regions, node.keyspace.conflicts()) else {
+        return Vec::new();
+    };
+    let row = |Conflict { table, key, name, kept, lost }: &Conflict| {
+        let mut fields = Fields::default();
+        fields.number("db", node.keyspace.db_of(*table).into());
+        fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
+        fields.text("name", &name[..name.len().min(NAME_BYTES_MAX)]);
+        who(&mut fields, regions.map(), kept.dot, ["kept-region", "kept-ms"]);
+        who(&mut fields, regions.map(), lost.dot, ["lost-region", "lost-ms"]);
+        fields
+    };
+    conflicts.newest().take(count).map(row).collect()
+}
+
 const RESET: Command<NodeHandler> = Command::new(
     Spec {
         name: "reset",

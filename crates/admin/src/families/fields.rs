@@ -11,6 +11,7 @@ enum Value {
     Number(u64),
     Flag(bool),
     List(Vec<String>),
+    Map(Fields),
     Maps(Vec<Fields>),
     Unknown,
 }
@@ -37,6 +38,11 @@ impl Fields {
         self.0.push((name, Value::List(texts)));
     }
 
+    /// A nested map, or nil.
+    pub(super) fn map(&mut self, name: &'static str, map: Option<Fields>) {
+        self.0.push((name, map.map_or(Value::Unknown, Value::Map)));
+    }
+
     /// An array of maps.
     pub(super) fn maps(&mut self, name: &'static str, maps: Vec<Fields>) {
         self.0.push((name, Value::Maps(maps)));
@@ -52,6 +58,7 @@ impl Fields {
                 Value::Number(number) => reply.integer(number.cast_signed()),
                 Value::Flag(flag) => reply.boolean(*flag),
                 Value::List(texts) => write_texts(reply, texts),
+                Value::Map(map) => map.write(reply),
                 Value::Maps(maps) => write_all(reply, maps),
                 Value::Unknown => reply.null(),
             }

@@ -1,8 +1,7 @@
 //! HINTS: the state of hinted handoff to unavailable replicas.
 
-use std::sync::Arc;
-
 use trefoil_commands::{Command, Flags, Group, Spec};
+use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::leaderless::Hint;
 use trefoil_replica::regions::Regions;
@@ -25,7 +24,13 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
 )];
 
 fn hints(call: &mut NodeCall<'_>) -> Result<Flow, trefoil_commands::CommandError> {
-    let node = Arc::clone(&call.worker.node);
+    let rows = rows(&call.worker.node);
+    write_all(&mut call.reply(), &rows);
+    Ok(Flow::Continue)
+}
+
+/// The reply of HINTS.
+pub(super) fn rows(node: &Node) -> Vec<Fields> {
     let row = |regions: &Regions, hint: Hint| {
         let Hint { shard, homes, records, bytes } = hint;
         let name = |region| regions.map().name(region).to_owned();
@@ -39,8 +44,6 @@ fn hints(call: &mut NodeCall<'_>) -> Result<Flow, trefoil_commands::CommandError
     let rows = node
         .regions
         .iter()
-        .flat_map(|regions| regions.hints(&node).into_iter().map(move |hint| row(regions, hint)));
-    let rows: Vec<Fields> = rows.collect();
-    write_all(&mut call.reply(), &rows);
-    Ok(Flow::Continue)
+        .flat_map(|regions| regions.hints(node).into_iter().map(move |hint| row(regions, hint)));
+    rows.collect()
 }

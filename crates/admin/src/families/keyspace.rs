@@ -89,7 +89,12 @@ const SHOW: Command<NodeHandler> =
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     check_name(call, 2)?;
-    let node = &call.worker.node;
+    describe(&call.worker.node).write(&mut call.reply());
+    Ok(Flow::Continue)
+}
+
+/// The reply of KEYSPACE INFO.
+pub(super) fn describe(node: &Node) -> Fields {
     let mut fields = Fields::default();
     fields.text("name", DEFAULT);
     fields.text("mode", Mode::of(node).name());
@@ -115,20 +120,19 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     fields.number("memory", node.keyspace.memory());
     fields.number("epoch", node.replication.epoch().0);
     fields.number("lsn", node.keyspace.sequencer().last_lsn().0);
-    fields.write(&mut call.reply());
-    Ok(Flow::Continue)
+    fields
 }
 
 /// How the keyspace is replicated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     SingleLeader,
     MultiLeader,
     Leaderless,
 }
 
 impl Mode {
-    pub(super) fn of(node: &Node) -> Mode {
+    pub(crate) fn of(node: &Node) -> Mode {
         let Quorums { reads, writes } = node.quorums();
         match node.regions {
             None => Mode::SingleLeader,

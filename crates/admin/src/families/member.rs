@@ -61,25 +61,28 @@ const LIST: Command<NodeHandler> = Command::new(
         ..CHANGES
     },
     |call| {
-        let node = Arc::clone(&call.worker.node);
-        let view = node.control_plane.live.view().ok_or(NOT_LIVE)?;
-        let (table, mut fields) = (&view.table, Fields::default());
-        fields.text("cluster", table.cluster.to_string());
-        fields.text("mode", table.mode.name());
-        fields.number("version", table.version.revision);
-        fields.text("own-state", table.state_of(node.replication.identity().node).name());
-        fields.text("raft-leader", view.leader.map(|node| node.to_string()).unwrap_or_default());
-        fields.optional("n", table.placement.as_ref().map(|placement| placement.n.into()));
-        fields.number("ids-left", (IDS_MAX - table.members.len()) as u64);
-        fields.text("change", table.progress().unwrap_or_default());
-        let vacancy = table.vacancy.map(|id| table.members[usize::from(id)].name.as_str());
-        fields.text("awaits-replacement", vacancy.unwrap_or_default());
-        fields
-            .maps("nodes", table.live().flat_map(|(id, it)| rows(&node, &view, id, it)).collect());
-        fields.write(&mut call.reply());
+        describe(&call.worker.node).ok_or(NOT_LIVE)?.write(&mut call.reply());
         Ok(Flow::Continue)
     },
 );
+
+/// The reply of MEMBER LIST. `None` without live membership.
+pub(super) fn describe(node: &Node) -> Option<Fields> {
+    let view = node.control_plane.live.view()?;
+    let (table, mut fields) = (&view.table, Fields::default());
+    fields.text("cluster", table.cluster.to_string());
+    fields.text("mode", table.mode.name());
+    fields.number("version", table.version.revision);
+    fields.text("own-state", table.state_of(node.replication.identity().node).name());
+    fields.text("raft-leader", view.leader.map(|node| node.to_string()).unwrap_or_default());
+    fields.optional("n", table.placement.as_ref().map(|placement| placement.n.into()));
+    fields.number("ids-left", (IDS_MAX - table.members.len()) as u64);
+    fields.text("change", table.progress().unwrap_or_default());
+    let vacancy = table.vacancy.map(|id| table.members[usize::from(id)].name.as_str());
+    fields.text("awaits-replacement", vacancy.unwrap_or_default());
+    fields.maps("nodes", table.live().flat_map(|(id, it)| rows(node, &view, id, it)).collect());
+    Some(fields)
+}
 
 /// One row for each node of a member.
 fn rows(node: &Node, view: &View, id: ReplicaId, member: &Member) -> Vec<Fields> {

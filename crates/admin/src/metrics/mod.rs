@@ -5,6 +5,7 @@
 
 mod backup;
 mod data;
+mod format;
 mod links;
 mod metric;
 mod process;
@@ -22,8 +23,7 @@ use trefoil_node::node::Node;
 
 use metric::{Metric, Seen};
 
-/// The media type of [`exposition`].
-pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub use format::Format;
 
 /// The chapters of the documentation, in its order.
 const CHAPTERS: &[(&str, &[Metric])] = &[
@@ -37,15 +37,14 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("Other regions", regions::METRICS),
 ];
 
-/// All metrics in the text format of OpenMetrics. The node is None while it loads its data: then there
-/// is only what is known without it.
+/// All metrics. While the node is loading its data, it is `None` and only process metrics exist.
 #[must_use]
-pub fn exposition(node: Option<&Arc<Node>>, now_ms: u64) -> String {
+pub fn exposition(node: Option<&Arc<Node>>, now_ms: u64, format: Format) -> String {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Scrape { node: node.cloned(), now_ms }));
     let mut out = String::new();
     text::encode(&mut out, &registry).expect("a string takes any text");
-    out
+    format.convert(out)
 }
 
 /// One answer.

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use trefoil_replica::leaderless::Hint;
 use trefoil_replication::multi_leader::LinkStatus;
 
-use super::metric::{Metric, Number, Samples, Seen, counter, gauge};
+use super::metric::{Metric, Number, Samples, Seen, counter, gauge, seconds};
 
 const REGION: &[&str] = &["region"];
 
@@ -25,6 +26,28 @@ pub(super) const METRICS: &[Metric] = &[
         |seen, out| each(seen, out, |link| link.unsent.map(Number::from)),
     )
     .labels(REGION),
+    gauge(
+        "trefoil_region_lag",
+        "Estimated delay of writes from the region, including clock offset; absent on followers.",
+        |seen, out| {
+            let lag_ms = |link: &LinkStatus| {
+                link.lag_ms(seen.now_ms).filter(|_| seen.node.replication.is_leading())
+            };
+            each(seen, out, |link| lag_ms(link).map(|ms| seconds(ms).into()))
+        },
+    )
+    .seconds()
+    .labels(REGION),
+    gauge("trefoil_hints_shards", "Shards for which this node holds hints.", |seen, out| {
+        sum_hints(seen, out, |_| 1)
+    }),
+    gauge("trefoil_hints_records", "Hinted records that await handoff.", |seen, out| {
+        sum_hints(seen, out, |hint| hint.records)
+    }),
+    gauge("trefoil_hints", "Size of the hinted records that await handoff.", |seen, out| {
+        sum_hints(seen, out, |hint| hint.bytes)
+    })
+    .bytes(),
     counter(
         "trefoil_region_conflicts",
         "Values that lost a conflict with a concurrent write.",
@@ -50,6 +73,11 @@ pub(super) const METRICS: &[Metric] = &[
         },
     ),
 ];
+
+fn sum_hints(seen: &Seen<'_>, out: &mut Samples<'_>, number: fn(&Hint) -> u64) -> fmt::Result {
+    let Some(regions) = &seen.node.regions else { return Ok(()) };
+    out.put(regions.hints(seen.node).iter().map(number).sum::<u64>())
+}
 
 fn each(
     seen: &Seen<'_>,

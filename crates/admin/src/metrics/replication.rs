@@ -3,10 +3,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
+use trefoil_cluster::state::Granted;
 use trefoil_node::node::Node;
-use trefoil_replica::replication::Role;
+use trefoil_replica::replication::{LinkState, Role};
 
-use super::metric::{Metric, counter, gauge};
+use super::metric::{Metric, counter, gauge, seconds};
 
 const ROLES: [Role; 5] =
     [Role::Leading, Role::Recovering, Role::Following, Role::Loading, Role::Deposed];
@@ -16,6 +17,20 @@ pub(super) const METRICS: &[Metric] = &[
         out.put_state(&[], &ROLES.map(Role::name), seen.node.replication.role().name())
     })
     .labels(&["role"]),
+    gauge(
+        "trefoil_replication_has_leader",
+        "1 if this node leads with a valid lease, or is connected to its leader.",
+        |seen, out| out.put(has_leader(seen.node)),
+    ),
+    gauge(
+        "trefoil_replication_lag_objective",
+        "The max-lag-ms limit; absent if it is 0.",
+        |seen, out| match seen.node.settings.replication.lag_limits().millis {
+            0 => Ok(()),
+            millis => out.put(seconds(millis)),
+        },
+    )
+    .seconds(),
     gauge("trefoil_replication_epoch", "The current leader epoch.", |seen, out| {
         out.put(seen.node.replication.epoch().0)
     }),
@@ -96,6 +111,20 @@ pub(super) const METRICS: &[Metric] = &[
         |seen, out| out.put(seen.node.replication.lag_alerts.load(Relaxed)),
     ),
 ];
+
+fn has_leader(node: &Node) -> bool {
+    if node.settings.replication.is_witness() {
+        // A witness has no replication link, so it reports the control plane's decision.
+        let view = node.control_plane.view().filter(|view| view.raft_leader.is_some());
+        let granted = view.and_then(|view| Some(view.state.shards.get(&view.shard)?.granted));
+        return granted == Some(Granted::Yes);
+    }
+    let is_linked = |state| matches!(state, LinkState::Streaming | LinkState::Loading { .. });
+    match node.replication.role() {
+        Role::Leading => node.control_plane.lease.holds(),
+        _ => node.replication.leader().is_some_and(|link| is_linked(link.state)),
+    }
+}
 
 /// The node's last record. A follower takes its LSNs from the leader.
 fn end(node: &Node) -> Lsn {

@@ -7,7 +7,7 @@ use trefoil_clock::{Lsn, NodeId};
 use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
 
 use super::metric::Kind;
-use super::{CHAPTERS, exposition};
+use super::{CHAPTERS, Format, exposition};
 use crate::test_node;
 
 /// Where docs/METRICS.md is; asked at run time, because a build may be used from another folder.
@@ -20,8 +20,8 @@ fn document_path() -> String {
 fn document() -> String {
     let mut text = String::from(
         "# Metrics\n\n\
-         `GET /metrics` on a node's HTTP address (parameter `http`) returns these metrics in the OpenMetrics text \
-         format, for Prometheus.\nThis page is generated, and a test checks that it is current. Regenerate it with \
+         `GET /metrics` on a node's HTTP address (parameter `http`) returns these metrics in the Prometheus text \
+         format, or in the OpenMetrics format if the Accept header prefers it.\nThis page is generated, and a test checks that it is current. Regenerate it with \
          `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node metrics`.\n\n\
          Counters reset when the process restarts, and some also on CONFIG RESETSTAT. While a node is loading its \
          data, only the process metrics are available.\n",
@@ -77,7 +77,7 @@ fn what_happened_is_told() {
     }
     node.run(&mut client, "SET c 1");
     node.run(&mut client, "CLIENT SETNAME me");
-    let text = exposition(Some(&node.node), 1_700_000_000_000);
+    let text = exposition(Some(&node.node), 1_700_000_000_000, Format::OpenMetrics);
     for (sample, expected) in [
         ("trefoil_ready", "1"),
         (r#"trefoil_keys{db="0"}"#, "2"),
@@ -107,7 +107,7 @@ fn every_sample_belongs_to_a_metric_that_was_announced() {
     let mut node = test_node(1);
     let mut client = node.client();
     node.run(&mut client, "SET a 1");
-    let text = exposition(Some(&node.node), 1);
+    let text = exposition(Some(&node.node), 1, Format::OpenMetrics);
     let announced: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -148,7 +148,7 @@ fn links_are_told_by_follower_and_by_state() {
         heard_ms: 9_000,
         trouble: None,
     }));
-    let text = exposition(Some(&node), 10_000);
+    let text = exposition(Some(&node), 10_000, Format::OpenMetrics);
     let of = r#"{node="00000000000000000000000000000007",address="127.0.0.1:6380""#;
     for (sample, expected) in [
         (format!("trefoil_follower_applied_lsn{of}}}"), "9"),
@@ -166,7 +166,7 @@ fn links_are_told_by_follower_and_by_state() {
 
 #[test]
 fn while_data_is_loaded_the_process_can_be_seen() {
-    let text = exposition(None, 1);
+    let text = exposition(None, 1, Format::OpenMetrics);
     assert_eq!(value(&text, "trefoil_ready"), Some("0"));
     assert!(value(&text, "process_cpu_seconds_total").is_some());
     assert!(!text.contains("trefoil_keys"));

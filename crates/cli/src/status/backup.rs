@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::gather::Answer;
+use super::answer::Answer;
 use crate::units::span;
 
 /// The `backup_*` fields of the leader's INFO.
@@ -19,7 +19,7 @@ pub(super) struct Backup {
 
 impl Backup {
     /// None: no member has `backup-to`.
-    pub(super) fn of(leader: &Answer, members: &[Answer]) -> Option<Backup> {
+    pub(super) fn of(leader: &Answer, members: &[&Answer]) -> Option<Backup> {
         members.iter().find(|member| member.info("backup_state").is_some_and(|it| it != "off"))?;
         Some(Backup {
             state: leader.info("backup_state").unwrap_or("off").into(),

@@ -1,12 +1,15 @@
 //! The rows of the members: what is agreed about each, what it says itself, what its leader says of it.
 
 use super::super::record::{Record, rows};
-use super::gather::Answer;
-use super::model::{Lag, Leader, Member, Region};
+use super::answer::Answer;
+use super::group::{Lag, Leader, Member, Region};
+
+/// A follower that can't be queried counts as reachable while its leader hears it this often.
+const HEARD_MS: u64 = 2_000;
 
 /// All members, and who follows by hand.
 pub(super) fn members(
-    answers: &[Answer],
+    answers: &[&Answer],
     view: Option<Record<'_>>,
     leader: Option<&Leader<'_>>,
 ) -> Vec<Member> {
@@ -15,8 +18,8 @@ pub(super) fn members(
         members.extend(view.records("members").into_iter().map(agreed));
         let shards = view.records("shards");
         let electable = shards.first().map(|shard| shard.texts("electable")).unwrap_or_default();
-        let gossip = answers.iter().find_map(|answer| answer.members.as_ref()).map(rows);
-        let gossip = gossip.unwrap_or_default();
+        let gossip = answers.iter().find_map(|answer| answer.view.as_ref());
+        let gossip = gossip.map(|view| Record::new(view).records("members")).unwrap_or_default();
         for member in &mut members {
             member.electable = electable.contains(&member.node);
             let row = gossip.iter().find(|row| row.text("node") == member.node);
@@ -28,7 +31,7 @@ pub(super) fn members(
     // Solo nodes know only themselves: who follows by hand is told by its leader, who leads by itself.
     for answer in answers {
         if let Some(node) = answer.node().filter(|node| members.iter().all(|it| it.node != *node)) {
-            let address = answer.address.clone();
+            let address = answer.contact.address.clone();
             members.push(Member { node, address, kind: "by-hand".into(), ..Member::default() });
         }
     }
@@ -44,10 +47,15 @@ pub(super) fn members(
         member.lag = rows.iter().find(|row| row.text("node") == member.node).map(|row| lag(*row));
         let is_its = |answer: &&Answer| match answer.node() {
             Some(node) => node == member.node,
-            None => answer.address == member.address,
+            None if answer.contact.node.is_empty() => {
+                !member.address.is_empty() && answer.contact.address == member.address
+            }
+            None => answer.contact.node == member.node,
         };
-        match answers.iter().find(is_its) {
+        match answers.iter().copied().find(is_its) {
             Some(answer) => put_answer(member, answer),
+            // The peer address of a manual follower is unknown, so the console relies on its leader.
+            None if member.lag.is_some() => member.trouble = member.lag.as_ref().and_then(silence),
             None if member.address.is_empty() => {
                 member.trouble = Some("it has no client address".into());
             }
@@ -57,12 +65,34 @@ pub(super) fn members(
     members
 }
 
+/// The nodes of a group that gave no report, as far as their ids are known.
+pub(super) fn absent(answers: &[&Answer]) -> Vec<Member> {
+    let mut members: Vec<Member> = Vec::new();
+    for answer in answers {
+        let (node, http) = (answer.contact.node.clone(), answer.report().said("http"));
+        if !node.is_empty() && members.iter().all(|member| member.node != node) {
+            let address = answer.contact.address.clone();
+            members.push(Member { node, address, http, ..Member::default() });
+        }
+    }
+    members
+}
+
+fn silence(lag: &Lag) -> Option<String> {
+    match lag.silent_ms {
+        _ if !lag.is_attached() => Some("it is not connected to its leader".into()),
+        Some(ms) if ms >= HEARD_MS => Some("it does not respond to its leader".into()),
+        _ => None,
+    }
+}
+
 /// Other regions that write the same keys, as the leader sees them.
 pub(super) fn regions(leader: Option<&Leader<'_>>) -> Vec<Region> {
     let rows = leader.and_then(|it| it.answer?.lag.as_ref()).map(rows).unwrap_or_default();
     let region = |row: &Record<'_>| {
         let (state, untold) = (row.text("state"), row.number("lag-records"));
-        Some(Region { name: row.said("region")?, state, untold, trouble: row.said("trouble") })
+        let (lag_ms, trouble) = (row.number("heard-lag-ms"), row.said("trouble"));
+        Some(Region { name: row.said("region")?, state, untold, lag_ms, trouble })
     };
     rows.iter().filter_map(region).collect()
 }
@@ -91,6 +121,7 @@ fn lag(row: Record<'_>) -> Lag {
         records: row.number("lag-records").unwrap_or(0),
         bytes: row.number("lag-bytes").unwrap_or(0),
         ms: row.number("lag-ms"),
+        silent_ms: row.number("silent-ms"),
         over: row.flag("lagging"),
         snapshot_percent: sent.map(percent),
     }
@@ -104,6 +135,18 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     member.memory = answer.number("used_memory");
     member.clients = answer.number("connected_clients");
     member.log_ok = answer.info("aof_last_write_status").map(|status| status == "ok");
-    member.diverged = answer.diverged as u64;
+    member.diverged = answer.diverged;
+    member.keys = answer.keyspace.as_ref().and_then(|it| Record::new(it).number("keys"));
+    let report = answer.report();
+    (member.not_ready, member.http) = (report.said("not-ready"), report.said("http"));
+    member.majority_lag_ms = match answer.info("region") {
+        Some(_) => report.number("majority-lag-ms"),
+        None => answer.trouble.is_none().then_some(0),
+    };
+    for (label, name) in [(&mut member.region, "region"), (&mut member.zone, "zone")] {
+        if label.is_empty() {
+            *label = report.text(name);
+        }
+    }
     member.lapsed_ms = answer.view.as_ref().and_then(|view| Record::new(view).number("lapsed-ms"));
 }

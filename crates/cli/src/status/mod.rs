@@ -1,17 +1,25 @@
-//! `trefoil status`: one page about a cluster, and whether it is well.
+//! The cluster status model, and `trefoil status`.
 //!
-//! Every member is asked, so that the page shows what each one says of itself, not only what the asked
-//! one has heard. The exit code is that of the page's first line.
+//! Every node gives its own report ([`Answer`]), and [`Status`] combines them. The command collects
+//! the reports on client ports; the server's HTTP endpoints collect them on peer ports.
 
 mod alerts;
+mod answer;
 mod backup;
+mod cluster_alerts;
+mod discovery;
 mod gather;
-mod live;
+mod group;
+mod group_alerts;
+mod history;
 mod members;
 mod model;
 mod page;
+mod shards;
+mod tables;
 #[cfg(test)]
 mod tests;
+mod topology;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -22,9 +30,12 @@ use clap::Args;
 use crate::paint::{Look, Tone};
 use crate::target::Target;
 use crate::{Reader, print};
-use gather::gather;
+use alerts::Health;
+pub use answer::{Answer, Contact, contacts};
+pub use discovery::NodeFilter;
 pub(crate) use gather::nodes;
-use model::{Health, Status};
+use gather::{Scope, gather};
+pub use model::Status;
 
 /// Options of `trefoil status`.
 #[derive(Args, Debug)]
@@ -88,7 +99,7 @@ pub fn run(options: &StatusOptions) -> Result<ExitCode> {
 }
 
 fn look_once(options: &StatusOptions, look: Look) -> Result<(Health, String)> {
-    let answers = gather(&options.target)?;
+    let answers = gather(&options.target, Scope::Cluster)?;
     let status = Status::of(&answers, wall_ms());
     let text = match options.json {
         true => format!("{}\n", serde_json::to_string_pretty(&status)?),

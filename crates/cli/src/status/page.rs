@@ -1,37 +1,57 @@
-//! The page itself.
+//! The text of `trefoil status`.
 
-use super::super::names::{short, shortened};
-use super::super::paint::{Look, Tone, usual};
-use super::super::units::{bytes, span, utc};
-use super::model::{Health, Keyspace, Member, Promise, Region, Status};
+use super::alerts::Health;
+use super::group::{Group, Keyspace, Member, Promise};
+use super::model::Status;
+use super::tables;
+use crate::names::{short, shortened};
+use crate::paint::{Look, Tone, usual};
+use crate::units::{bytes, span, utc};
 
-/// The page, for a terminal or for a pipe. Ends with a line end.
+/// The page, for a terminal or for a pipe. It ends with a newline.
 pub(super) fn page(status: &Status, look: Look) -> String {
-    let mut text = headline(status, look);
+    let (mut text, local) = (headline(status, look), &status.local);
     alerts(status, look, &mut text);
-    heading(look, "MEMBERS", &mut text);
-    let is_leaderless = status.membership.as_ref().is_some_and(|it| it.mode == "leaderless");
-    if let Some(table) = &status.membership {
-        text.push_str(&table.render(look));
-        heading(look, if is_leaderless { "THIS NODE" } else { "THIS REGION" }, &mut text);
-    }
-    text.push_str(&members(status, look));
-    if !status.regions.is_empty() {
-        heading(look, "OTHER REGIONS OR REPLICAS", &mut text);
-        text.push_str(&regions(status, look));
-    }
-    if !is_leaderless {
-        heading(look, "KEYSPACES", &mut text);
-        text.push_str(&keyspaces(status, look));
-    }
-    if let Some(backup) = &status.backup {
-        heading(look, "BACKUPS", &mut text);
-        text.push_str(&format!("{}\n", look.paint(Tone::Usual, &backup.summary())));
-    }
-    if let Some(promise) = &status.promise {
-        heading(look, "CURRENT GUARANTEES", &mut text);
-        text.push_str(&said(promise));
-    }
+    let mut section = |title: &str, body: Option<String>| {
+        if let Some(body) = body {
+            heading(look, title, &mut text);
+            text.push_str(&body);
+        }
+    };
+    let line = |text: String| format!("{}\n", look.paint(Tone::Usual, &text));
+    let (has_peers, has_leader) = (!local.name.is_empty(), status.mode != "leaderless");
+    section("NODES", has_peers.then(|| tables::nodes(status, look)));
+    section("LINKS", tables::links(status, look));
+    section("MEMBERSHIP", status.membership.as_ref().map(|table| table.render(look)));
+    section(
+        if has_peers { "THIS REGION" } else { "MEMBERS" },
+        has_leader.then(|| members(local, look)),
+    );
+    section("KEYSPACES", has_leader.then(|| keyspaces(local, look)));
+    section(
+        "SHARDS",
+        status.placement.as_ref().map(|it| {
+            line(format!(
+                "{} shards with {} replicas each; {} moving",
+                it.shards.len(),
+                it.n,
+                it.moving
+            ))
+        }),
+    );
+    section("HINTS", tables::hints(status, look));
+    let conflicts = status.conflicts.as_ref().map(|it| it.total).filter(|total| *total > 0);
+    section(
+        "CONFLICTS",
+        conflicts.map(|total| {
+            line(format!(
+                "values that lost to a concurrent write: {total}; CONFLICT LOG lists them"
+            ))
+        }),
+    );
+    section("FAILOVERS", tables::failovers(status, look));
+    section("BACKUPS", local.backup.as_ref().map(|backup| line(backup.summary())));
+    section("CURRENT GUARANTEES", local.promise.as_ref().map(said));
     text
 }
 
@@ -54,35 +74,15 @@ fn headline(status: &Status, look: Look) -> String {
         Health::Down => "DOWN",
     };
     let word = look.paint(tone(status.health), word);
-    let answering = status.members.iter().filter(|member| member.trouble.is_none()).count();
-    let all = status.members.len();
-    let cluster = status.membership.as_ref().map_or(&status.cluster, |table| &table.cluster);
+    let cluster = status.membership.as_ref().map_or(&status.local.cluster, |table| &table.cluster);
     let about = format!(
         "cluster {}, seen from {}, {}",
         if cluster.is_empty() { "(unknown ID)" } else { short(cluster) },
         status.asked,
         utc(status.at_ms)
     );
-    let summary = super::live::summary(status)
-        .unwrap_or_else(|| format!("{answering} of {all} nodes reachable; {}", decides(status)));
+    let summary = look.paint(Tone::Usual, &status.summary);
     format!("{word}  {summary}\n{}\n", look.paint(Tone::Faint, &about))
-}
-
-fn decides(status: &Status) -> String {
-    let control = &status.control;
-    match (&control.leader, status.managed) {
-        (_, false) if status.members.len() > 1 => "manual failover (REPLICAOF)".into(),
-        (_, false) => "no other members".into(),
-        (None, true) => "the control plane has no leader".into(),
-        (Some(leader), true) => {
-            let voters = control.voters.len();
-            format!(
-                "node {} leads the control plane of {voters} voters, term {}",
-                short(leader),
-                control.term
-            )
-        }
-    }
 }
 
 fn alerts(status: &Status, look: Look, text: &mut String) {
@@ -99,24 +99,21 @@ fn alerts(status: &Status, look: Look, text: &mut String) {
         let tone = if alert.health == Health::Healthy { Tone::Strong } else { tone(alert.health) };
         let word = look.paint(tone, &format!("{word:<8}"));
         text.push_str(&format!("{word}  {}\n", look.paint(Tone::Usual, &alert.text)));
-        if !alert.advice.is_empty() {
-            text.push_str(&look.paint(Tone::Faint, &format!("          {}", alert.advice)));
+        let command = format!("run: {}", alert.command);
+        for line in [&alert.advice, &command].into_iter().filter(|line| !line.is_empty()) {
+            text.push_str(&look.paint(Tone::Faint, &format!("          {line}")));
             text.push('\n');
         }
     }
 }
 
-fn members(status: &Status, look: Look) -> String {
+fn members(group: &Group, look: Look) -> String {
     let row = |member: &Member| {
         let place = [&member.region, &member.zone].map(String::as_str).join("/");
         [
             usual(short(&member.node)),
             usual(if member.address.is_empty() { "-" } else { &member.address }),
-            if status.mode == "leaderless" && member.leads {
-                usual("replica")
-            } else {
-                role(member)
-            },
+            role(member),
             usual(if member.vote.is_empty() { "-" } else { &member.vote }),
             state(member),
             usual(lag(member)),
@@ -125,7 +122,7 @@ fn members(status: &Status, look: Look) -> String {
             usual(member.uptime_s.map_or("-".into(), |s| span(s * 1_000))),
         ]
     };
-    let rows: Vec<_> = status.members.iter().map(row).collect();
+    let rows: Vec<_> = group.members.iter().map(row).collect();
     look.table(["node", "clients", "role", "vote", "state", "lag", "place", "memory", "up"], &rows)
 }
 
@@ -169,17 +166,7 @@ fn lag(member: &Member) -> String {
     }
 }
 
-fn regions(status: &Status, look: Look) -> String {
-    let row = |region: &Region| {
-        let tone = if region.state == "streaming" { Tone::Good } else { Tone::Bad };
-        let untold = region.untold.map_or("-".into(), |records| records.to_string());
-        [usual(&region.name), (tone, region.state.clone()), usual(untold)]
-    };
-    let rows: Vec<_> = status.regions.iter().map(row).collect();
-    look.table(["name", "state", "unsent records"], &rows)
-}
-
-fn keyspaces(status: &Status, look: Look) -> String {
+fn keyspaces(group: &Group, look: Look) -> String {
     let row = |keyspace: &Keyspace| {
         let leader = match &keyspace.leader {
             Some(leader) => (Tone::Strong, short(leader).to_owned()),
@@ -199,9 +186,9 @@ fn keyspaces(status: &Status, look: Look) -> String {
             acks => format!("{acks} {}, else {}", keyspace.ack_level, keyspace.on_lost_acks),
         };
         let failover = match (&keyspace.failover, keyspace.max_loss) {
-            _ if status.members.len() < 2 => "-".to_owned(),
+            _ if group.members.len() < 2 => "-".to_owned(),
             (None, _) => "manual".to_owned(),
-            (Some(_), _) if !status.managed => "manual".to_owned(),
+            (Some(_), _) if !group.managed => "manual".to_owned(),
             (Some(failover), None) => failover.clone(),
             (Some(failover), Some(max_loss)) => format!("{failover}, max-loss {max_loss}"),
         };
@@ -216,7 +203,7 @@ fn keyspaces(status: &Status, look: Look) -> String {
             usual(keyspace.keys.map_or("-".into(), |keys| keys.to_string())),
         ]
     };
-    let rows: Vec<_> = status.keyspaces.iter().map(row).collect();
+    let rows: Vec<_> = group.keyspaces.iter().map(row).collect();
     look.table(["name", "leader", "epoch", "electable", "acks", "failover", "fsync", "keys"], &rows)
 }
 

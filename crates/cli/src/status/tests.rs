@@ -4,12 +4,17 @@ use trefoil_wire::resp::client::Value;
 
 use super::super::paint::Look;
 use super::super::testing::{map, name, number, text, texts};
-use super::gather::Answer;
-use super::model::{Health, Status};
+use super::alerts::Health;
+use super::answer::{Answer, Contact};
+use super::model::Status;
 use super::page::page;
 
 fn address(digits: &str) -> String {
     format!("127.0.0.1:70{digits}")
+}
+
+fn contact(digits: &str) -> Contact {
+    Contact { address: address(digits), ..Contact::default() }
 }
 
 fn member(digits: &str, kind: &str, silent_ms: Option<i64>) -> Value {
@@ -103,7 +108,7 @@ fn three() -> Vec<Value> {
 
 fn answer(digits: &str, role: &str, members: Vec<Value>) -> Answer {
     Answer {
-        address: address(digits),
+        contact: contact(digits),
         view: Some(view(digits, 1, members)),
         info: info(digits, role),
         ..Answer::default()
@@ -222,7 +227,7 @@ fn what_is_wrong_is_said_the_worst_first() {
 fn nodes_that_are_led_by_hand_have_a_page_too() {
     let keyspace = map([("name", text("default")), ("acks", text("async")), ("epoch", number(2))]);
     let solo = |digits: &str, role: &str| Answer {
-        address: address(digits),
+        contact: contact(digits),
         info: info(digits, role),
         keyspace: Some(keyspace.clone()),
         ..Answer::default()

@@ -64,6 +64,8 @@ pub struct Node {
     pub scripting: Scripting,
     /// Clients that wait for a list or a sorted set.
     pub waiters: Waiters,
+    /// The address of the HTTP listener, if there is one.
+    pub http: std::sync::OnceLock<std::net::SocketAddr>,
 }
 
 impl std::ops::Deref for Node {
@@ -110,6 +112,7 @@ impl Node {
             long_calls: LongCalls::default(),
             scripting: Scripting::new(workers),
             waiters: Waiters::default(),
+            http: std::sync::OnceLock::new(),
             counters: Counters::new(workers, TABLE.len()),
             run_id: new_run_id(),
         }

@@ -10,6 +10,7 @@ mod membership;
 mod proposals;
 mod requests;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -42,9 +43,12 @@ pub struct ControlPlane {
     /// The most records that an asynchronous leader may be ahead of its best follower. `u64::MAX` means no limit.
     max_loss: AtomicU64,
     view: Mutex<Option<Arc<ControlView>>>,
-    /// The newest epoch that this node saw granted, and when, in milliseconds on the lease clock.
-    role_generation: Mutex<Option<(Epoch, u64)>>,
+    /// When this node saw the latest epochs granted, in milliseconds of the lease's clock.
+    granted_at_ms: Mutex<BTreeMap<Epoch, u64>>,
 }
+
+/// The number of epochs whose start time is remembered.
+const EPOCH_TIMES_MAX: usize = 64;
 
 impl Default for ControlPlane {
     fn default() -> ControlPlane {
@@ -58,7 +62,7 @@ impl Default for ControlPlane {
             managed: AtomicBool::new(false),
             max_loss: AtomicU64::new(u64::MAX),
             view: Mutex::default(),
-            role_generation: Mutex::default(),
+            granted_at_ms: Mutex::default(),
         }
     }
 }
@@ -103,16 +107,17 @@ impl ControlPlane {
         if let (Some(before), Some(epoch)) = (before, epoch(view))
             && before < epoch
         {
-            let now_ms = self.lease.now_ms();
-            *self.role_generation.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some((epoch, now_ms));
+            let mut times = self.granted_at_ms.lock().unwrap_or_else(PoisonError::into_inner);
+            times.insert(epoch, self.lease.now_ms());
+            if times.len() > EPOCH_TIMES_MAX {
+                times.pop_first();
+            }
         }
     }
 
     /// Milliseconds since this node learned of `epoch`, or `None` if that was before it started.
     pub fn epoch_age_ms(&self, epoch: Epoch) -> Option<u64> {
-        let role_generation = *self.role_generation.lock().unwrap_or_else(PoisonError::into_inner);
-        let (_, since_ms) = role_generation.filter(|(granted, _)| *granted == epoch)?;
-        Some(self.lease.now_ms().saturating_sub(since_ms))
+        let times = self.granted_at_ms.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(self.lease.now_ms().saturating_sub(*times.get(&epoch)?))
     }
 }

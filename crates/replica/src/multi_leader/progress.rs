@@ -38,6 +38,7 @@ impl Regions {
         self.quorum_core().on_known_writers(&writers.filter(|it| *it != map.own()).collect());
         *lock(&self.retention) = Retention::default();
         *lock(&self.remote_run) = RemoteRun::default();
+        lock(&self.links).values_mut().for_each(|link| link.acked = None);
         if map.copies().is_some() {
             // An interrupted import starts again.
             let holdings = ShardOwnership { takes: Shards::NONE, ..report.holdings };
@@ -113,6 +114,24 @@ impl Regions {
         self.pressure
             .lagging
             .store(merger.stability.lagging(map, &keyspace.clock(), wall_ms), Relaxed);
+        self.publish_acked(&merger.stability, keyspace);
+    }
+
+    /// Translates each peer's reported version vector into a position in the local log.
+    fn publish_acked(&self, stability: &Stability, keyspace: &Keyspace) {
+        // Read first, so that the version vector covers at least the records up to here.
+        let end = keyspace.sequencer().last_lsn();
+        let (map, clock, held) = (self.map(), keyspace.clock(), keyspace.held_by_all(Shards::ALL));
+        for (peer, (theirs, shards)) in map.others().zip(stability.matrix.told()) {
+            let acked = if stability.has_caught_up(peer, map, &clock.within(shards), &held) {
+                Some(end)
+            } else {
+                keyspace.reached_by(theirs, shards)
+            };
+            if let Some(link) = lock(&self.links).get_mut(&peer) {
+                link.acked = link.acked.max(acked);
+            }
+        }
     }
 }
 

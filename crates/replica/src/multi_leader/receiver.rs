@@ -63,6 +63,7 @@ impl Regions {
     /// A message arrived. Called before [`Regions::deliver`].
     pub fn on_message(&self, replica: &Replica, peer: RegionId, message: &Tell<'_>, wall_ms: u64) {
         self.drive_clock_skew(|skew| skew.on_message(wall_ms, peer, message));
+        lock(&self.links).entry(peer).or_default().on_heard(message.sent_ms, wall_ms);
         self.on_header(replica, peer, message);
     }
 
@@ -123,6 +124,9 @@ impl Regions {
             status.records += counts.records;
             status.states += counts.states;
             status.last_ms = status.last_ms.max(counts.last_ms);
+            if counts.records > 0 {
+                status.on_heard(counts.last_ms, wall_ms);
+            }
             drop(links);
             replica.resume_reads();
         }

@@ -152,6 +152,17 @@ impl Regions {
         lock(&self.links).get(&peer).cloned().unwrap_or_default()
     }
 
+    /// The estimated lag behind the freshest peers that form a majority with this node, so that
+    /// one stopped peer does not make the others look stale. `None` if too few were ever heard.
+    #[must_use]
+    pub fn majority_lag_ms(&self, wall_ms: u64) -> Option<u64> {
+        let peers: Vec<_> = self.map().others().map(|it| self.link(it).lag_ms(wall_ms)).collect();
+        let needed = peers.len().div_ceil(2);
+        let mut lags: Vec<u64> = peers.into_iter().flatten().chain([0]).collect();
+        lags.sort_unstable();
+        lags.get(needed).copied()
+    }
+
     /// The link from `peer` failed with `error`, or came up.
     pub fn set_link(&self, peer: RegionId, error: Option<LinkError>, wall_ms: u64) {
         if self.map().is_gone(peer) {

@@ -1,6 +1,7 @@
 //! The health of an inbound replication link, and the reasons why one fails.
 
 use thiserror::Error;
+use trefoil_clock::Lsn;
 use trefoil_store::record::DecodeError;
 
 /// Why a sender rejects a subscription. The text is sent to the receiver, which logs it.
@@ -105,9 +106,35 @@ pub struct LinkStatus {
     pub states: u64,
     /// Local records not yet sent to the peer; `None` unless it is subscribed.
     pub unsent: Option<u64>,
+    /// Unix time of the last message or merged record; 0 if there is none.
+    heard_ms: u64,
+    /// The age of that message or record at that time.
+    delay_ms: u64,
+    /// The last local record sent to the peer; `None` unless it is subscribed.
+    pub sent: Option<Lsn>,
+    /// The local record up to which the peer has reported a durable copy in this epoch.
+    pub acked: Option<Lsn>,
+    /// The age of the first record after `acked`.
+    pub unacked_ms: Option<u64>,
 }
 
+/// An idle peer sends a heartbeat every second. Longer silence counts as lag.
+const IDLE_SILENCE_MS: u64 = 1_100;
+
 impl LinkStatus {
+    /// A message arrived, or a record was merged, that the peer stamped with `stamp_ms`.
+    pub fn on_heard(&mut self, stamp_ms: u64, wall_ms: u64) {
+        (self.heard_ms, self.delay_ms) = (wall_ms, wall_ms.saturating_sub(stamp_ms));
+    }
+
+    /// Estimates the age of the peer's writes when they are merged here. It includes the offset
+    /// between the two clocks, so it is for monitoring only.
+    #[must_use]
+    pub fn lag_ms(&self, wall_ms: u64) -> Option<u64> {
+        let overdue_ms = wall_ms.saturating_sub(self.heard_ms + IDLE_SILENCE_MS);
+        (self.heard_ms > 0).then_some(self.delay_ms + overdue_ms)
+    }
+
     /// The link failed with `error`, or came up.
     pub fn on_change(&mut self, error: Option<LinkError>, wall_ms: u64) {
         if error.is_some() && (self.is_up || self.down_since_ms == 0) {

@@ -38,6 +38,7 @@ pub use recovering::{Recovering, RecoveringAction, RecoveringOptions};
 pub use session::{
     Consistency, Decision, Judgement, ReadView, SessionClock, Token, TokenError, decide, judge,
 };
+pub use trefoil_wire::peer::is_slot_name;
 
 use trefoil_clock::{Epoch, Lsn};
 

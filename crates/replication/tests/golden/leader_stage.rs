@@ -119,6 +119,7 @@ impl LeaderStage {
             partial: None,
             adopts: line.has("adopts"),
             client_port: 7_000,
+            slot_name: String::new(),
         })
     }
 

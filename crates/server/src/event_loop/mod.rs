@@ -496,7 +496,7 @@ impl EventLoop {
         match ends.kind {
             ListenerKind::Unix => session.record.mark(Mark::UNIX),
             ListenerKind::Sentinel => session.restrictions.set(Restrictions::SENTINEL),
-            ListenerKind::Resp | ListenerKind::Memcache => {}
+            ListenerKind::Resp | ListenerKind::Memcache | ListenerKind::Sql => {}
         }
         entry.insert(Connection::new(transport, session, self.timers.now_s));
     }

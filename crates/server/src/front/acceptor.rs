@@ -14,7 +14,7 @@ use mio::net::TcpStream;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use rustls::{ServerConfig, ServerConnection};
-use socket2::{SockRef, TcpKeepalive};
+use socket2::{SockRef, Socket, TcpKeepalive};
 use trefoil_config::settings::Settings;
 use trefoil_memcache::{Gateway, Login, Service};
 use trefoil_node::node::Node;
@@ -179,7 +179,7 @@ fn admit(
     };
     let tuned = transport.map_err(io::Error::other).and_then(|mut transport| {
         if ends.kind != ListenerKind::Unix {
-            tune(transport.stream_mut(), settings)?;
+            tune(&SockRef::from(&*transport.stream_mut()), settings)?;
         }
         let Some(service) = &layers.memcache else { return Ok(transport) };
         let login = if node.requires_auth() { Login::Required } else { Login::Done };
@@ -198,8 +198,9 @@ fn refuse(stream: &mut TcpStream, line: &[u8], layers: &Layers) {
     }
 }
 
-fn tune(stream: &TcpStream, settings: &Settings) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+/// Sets the TCP options of a client's socket.
+pub(crate) fn tune(socket: &Socket, settings: &Settings) -> io::Result<()> {
+    socket.set_tcp_nodelay(true)?;
     let seconds = settings.tcp_keepalive_seconds.load(Relaxed);
     if seconds == 0 {
         return Ok(());
@@ -208,11 +209,15 @@ fn tune(stream: &TcpStream, settings: &Settings) -> io::Result<()> {
         (Duration::from_secs(seconds), Duration::from_secs((seconds / u64::from(PROBES)).max(1)));
     let keepalive =
         TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(PROBES);
-    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+    socket.set_tcp_keepalive(&keepalive)
 }
 
 /// Whether protected mode keeps this peer out.
-fn is_denied(settings: &Settings, peer: SocketAddr, needs_login: impl FnOnce() -> bool) -> bool {
+pub(crate) fn is_denied(
+    settings: &Settings,
+    peer: SocketAddr,
+    needs_login: impl FnOnce() -> bool,
+) -> bool {
     settings.protected_mode.load(Relaxed)
         && !peer.ip().to_canonical().is_loopback()
         && !needs_login()

@@ -3,7 +3,7 @@
 //! Bound first and listening last: a port that is taken is told before anything is loaded, and who
 //! connects before the data is there is refused instead of kept waiting.
 
-mod memcache;
+mod gateways;
 mod unix;
 
 use std::io;
@@ -16,14 +16,14 @@ use trefoil_config::settings::Settings;
 
 use crate::runtime_file::RuntimeFile;
 
-pub(crate) use memcache::bind_memcache;
+pub(crate) use gateways::bind_gateways;
 
 /// A bound socket.
 pub(crate) struct Listener {
     pub(crate) address: SocketAddr,
     pub(crate) tls: bool,
     pub(crate) kind: ListenerKind,
-    pub(super) socket: Socket,
+    pub(crate) socket: Socket,
     /// The file of a Unix socket.
     file: Option<RuntimeFile>,
 }
@@ -35,6 +35,7 @@ pub(crate) enum ListenerKind {
     Unix,
     Sentinel,
     Memcache,
+    Sql,
 }
 
 /// An address of `bind`.
@@ -73,7 +74,7 @@ pub(crate) fn bind(settings: &Settings) -> Result<Vec<Listener>> {
     }
     listeners.extend(unix);
     ensure!(!listeners.is_empty(), "none of the `bind` addresses exists on this host");
-    listeners.extend(bind_memcache(settings)?);
+    listeners.extend(bind_gateways(settings)?);
     Ok(listeners)
 }
 
@@ -104,6 +105,7 @@ impl std::fmt::Display for Listener {
             (ListenerKind::Sentinel, _) => "sentinel://",
             (ListenerKind::Memcache, false) => "memcache://",
             (ListenerKind::Memcache, true) => "memcaches://",
+            (ListenerKind::Sql, _) => "postgresql://",
         };
         match &self.file {
             Some(file) => write!(f, "{scheme}{}", file.0.display()),

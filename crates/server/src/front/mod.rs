@@ -4,6 +4,6 @@ mod acceptor;
 mod listener;
 mod tls;
 
-pub(crate) use acceptor::{Acceptor, Endpoints, Layers, is_scarcity};
-pub(crate) use listener::{Listener, ListenerKind, bind, bind_memcache};
+pub(crate) use acceptor::{Acceptor, Endpoints, Layers, is_denied, is_scarcity, tune};
+pub(crate) use listener::{Listener, ListenerKind, bind, bind_gateways};
 pub(crate) use tls::server_config;

@@ -17,6 +17,7 @@ Each parameter has the same name in three places:
 | A running node, if the Runtime column says yes | `CONFIG SET maxmemory 2gb` |
 
 The file uses Redis's syntax: one `name value` per line, `#` for comments and `\"\"` for an empty value.
+A line of the form `name = value` uses [PostgreSQL's syntax](replication-for-postgresql-users.md#settings) instead.
 Sizes are in bytes and accept the suffixes `k`, `m`, `g` (powers of 1000) and `kb`, `mb`, `gb` (powers of 1024).
 
 `CONFIG SET` changes one node, and `CONFIG REWRITE` saves its settings to the file. Policies such as `acks`

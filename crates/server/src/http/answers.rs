@@ -1,22 +1,31 @@
-//! What is answered to a request, without sockets.
+//! Routes a request and computes its response, without sockets.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use http_body_util::Full;
-use hyper::body::Bytes;
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use hyper::{Method, Response, StatusCode};
-use trefoil_admin::metrics;
+use hyper::header::{ACCEPT, ALLOW, VARY};
+use hyper::{Method, StatusCode};
+use trefoil_admin::metrics::{Format, exposition};
+use trefoil_cli::{NodeFilter, Status};
 use trefoil_node::node::Node;
 use trefoil_replica::readiness::readiness;
 
+use super::access::Access;
+use super::message::{Request, Response, json, json_error, response, text, with_header};
 use super::probe::ForwardingProbe;
+use super::{balancer, console};
+use crate::status::Collector;
 
 const INDEX: &str = "Trefoil\n\n\
     /metrics  numbers for Prometheus\n\
     /readyz   200 if client commands work, otherwise 503 and the reason\n\
     /healthz  the same, but also 200 on a witness and during CLIENT PAUSE\n\
-    /livez    200 while the process runs\n";
+    /livez    200 while the process runs\n\
+    /primary  200 if this node is ready and runs writes itself\n\
+    /replica  200 on a ready follower or leaderless node; takes ?max-lag-ms=\n\n\
+    /console/     the web console\n\
+    /api/status   the cluster's status as JSON\n\
+    /api/nodes    healthy nodes; takes ?role=&region=&max-lag-ms=\n\
+    /api/targets  the same for Prometheus's HTTP service discovery\n";
 
 /// How far the process is.
 #[derive(Default)]
@@ -35,6 +44,8 @@ pub(super) enum Stage {
 pub(super) struct Answers {
     stage: RwLock<Stage>,
     probe: ForwardingProbe,
+    access: Access,
+    pub(super) collector: OnceLock<Collector>,
 }
 
 impl Answers {
@@ -50,30 +61,74 @@ impl Answers {
         }
     }
 
-    /// The answer to a request at this time, Unix milliseconds.
-    pub(super) fn answer(&self, method: &Method, path: &str, now_ms: u64) -> Response<Full<Bytes>> {
-        if method != Method::GET && method != Method::HEAD {
-            let mut response =
-                text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n".into());
-            response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-            return response;
+    /// May block while it waits for other nodes.
+    pub(super) fn answer(&self, request: &Request) -> Response {
+        if ![Method::GET, Method::HEAD].contains(&request.head.method) {
+            let refusal = text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n");
+            return with_header(refusal, ALLOW, "GET, HEAD");
         }
-        match path {
-            "/" => text(StatusCode::OK, INDEX.into()),
-            "/metrics" => self.metrics(now_ms),
+        let ready = || self.readiness(request.now_ms).and_then(|_| Ok(self.node()?));
+        match request.head.uri.path() {
+            "/" => {
+                let page = request.header(ACCEPT).contains("text/html").then(|| console::file(""));
+                let index = page.flatten().unwrap_or_else(|| text(StatusCode::OK, INDEX));
+                with_header(index, VARY, "Accept")
+            }
+            "/metrics" => {
+                let format = Format::negotiate(request.header(ACCEPT));
+                let body = exposition(self.node().ok().as_ref(), request.now_ms, format);
+                with_header(response(StatusCode::OK, format.content_type(), body), VARY, "Accept")
+            }
             "/healthz" => verdict(self.health()),
-            "/readyz" => verdict(self.readiness(now_ms)),
-            "/livez" => text(StatusCode::OK, "ok\n".into()),
-            _ => text(StatusCode::NOT_FOUND, "not found; / lists the endpoints\n".into()),
+            "/readyz" => verdict(self.readiness(request.now_ms)),
+            "/livez" => text(StatusCode::OK, "ok\n"),
+            "/primary" => verdict(ready().and_then(|node| balancer::primary(&node))),
+            "/replica" => match balancer::max_lag_ms(request) {
+                Ok(limit) => verdict(ready().and_then(|node| balancer::replica(&node, limit))),
+                Err(reason) => text(StatusCode::BAD_REQUEST, reason),
+            },
+            "/api/status" => self.api(request, "replication|status", |it| json(StatusCode::OK, it)),
+            "/api/nodes" => self.discover(request, Status::select_nodes),
+            "/api/targets" => self.discover(request, Status::select_targets),
+            path => path.strip_prefix("/console/").and_then(console::file).unwrap_or_else(|| {
+                text(StatusCode::NOT_FOUND, "not found; / lists the endpoints\n")
+            }),
         }
     }
 
-    fn metrics(&self, now_ms: u64) -> Response<Full<Bytes>> {
-        let mut response =
-            text(StatusCode::OK, metrics::exposition(self.node().ok().as_ref(), now_ms));
-        let kind = HeaderValue::from_static(metrics::CONTENT_TYPE);
-        response.headers_mut().insert(CONTENT_TYPE, kind);
-        response
+    /// Answers from the cluster status, if the request's user may run `command`.
+    fn api(
+        &self,
+        request: &Request,
+        command: &'static str,
+        render: impl FnOnce(&Status) -> Response,
+    ) -> Response {
+        let parts = self.node().and_then(|node| Ok((node, self.collector.get().ok_or("loading")?)));
+        let (node, collector) = match parts {
+            Ok(parts) => parts,
+            Err(stage) => {
+                return json_error(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    &format!("The node is {stage}."),
+                );
+            }
+        };
+        match self.access.check(&node, request, command) {
+            Ok(()) => render(&collector.status(&node)),
+            Err(denial) => denial.response(),
+        }
+    }
+
+    fn discover(
+        &self,
+        request: &Request,
+        select: fn(&Status, &NodeFilter) -> serde_json::Value,
+    ) -> Response {
+        let mut filter = NodeFilter::default();
+        match request.query().try_for_each(|(name, value)| filter.set(&name, &value)) {
+            Ok(()) => self.api(request, "role", |it| json(StatusCode::OK, &select(it, &filter))),
+            Err(reason) => json_error(StatusCode::BAD_REQUEST, reason),
+        }
     }
 
     /// The node's role if it does its job, otherwise the reason why it doesn't.
@@ -104,20 +159,11 @@ impl Answers {
     }
 }
 
-fn verdict(state: Result<&str, String>) -> Response<Full<Bytes>> {
+fn verdict(state: Result<&str, String>) -> Response {
     match state {
         Ok(role) => text(StatusCode::OK, format!("ok: {role}\n")),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
-}
-
-fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
 }
 
 #[cfg(test)]
@@ -125,7 +171,10 @@ mod tests {
     use super::*;
 
     fn status(answers: &Answers, method: Method, path: &str) -> u16 {
-        answers.answer(&method, path, 1).status().as_u16()
+        let request = hyper::Request::builder().method(method).uri(path).body(());
+        let (head, ()) = request.expect("a valid request").into_parts();
+        let peer = ([127, 0, 0, 1], 1).into();
+        answers.answer(&Request { head, peer, local: peer, now_ms: 1 }).status().as_u16()
     }
 
     #[test]
@@ -142,7 +191,7 @@ mod tests {
         let answers = Answers::default();
         for stage in [Stage::Loading, Stage::Stopping] {
             answers.set_stage(stage);
-            for path in ["/healthz", "/readyz"] {
+            for path in ["/healthz", "/readyz", "/primary", "/replica", "/api/status"] {
                 assert_eq!(status(&answers, Method::GET, path), 503);
             }
             assert_eq!(status(&answers, Method::GET, "/livez"), 200);

@@ -1,13 +1,16 @@
-//! HTTP: metrics for Prometheus, health for those who decide where clients go. No data, and nothing
-//! that changes anything.
+//! HTTP: metrics, health checks, the cluster status and the web console. No route changes anything.
 //!
 //! A thread of its own with a small runtime; whatever happens on it, the node goes on. It answers from
 //! before the data is loaded until the process ends.
 //!
 //! Invariants: a bounded number of connections, each for a bounded time.
 
+mod access;
 mod answers;
+mod balancer;
+mod console;
 mod door;
+mod message;
 mod probe;
 mod serving;
 
@@ -18,6 +21,8 @@ use anyhow::Result;
 use trefoil_config::settings::Settings;
 use trefoil_node::node::Node;
 
+use crate::status::Collector;
+use crate::transport::Connector;
 use answers::{Answers, Stage};
 use serving::Serving;
 
@@ -42,6 +47,16 @@ impl Http {
     /// Where it answers.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.serving.as_ref().map(|serving| serving.address)
+    }
+
+    /// Starts to exchange status reports with other nodes. Call it once, before clients are let in.
+    pub(crate) fn share_status(&self, node: &Arc<Node>, connector: &Connector) -> Result<()> {
+        if let Some(address) = self.address() {
+            node.http.get_or_init(|| address);
+        }
+        let collector = Collector::start(node, connector)?;
+        self.answers.collector.get_or_init(|| collector);
+        Ok(())
     }
 
     /// Clients are let in from now on.

@@ -16,6 +16,7 @@ use tokio::runtime;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::Answers;
+use super::message::Request;
 use crate::clock::wall_ms;
 
 /// Connections at once; more wait to be accepted.
@@ -77,11 +78,13 @@ async fn accept(listener: TcpListener, answers: Arc<Answers>) {
 }
 
 async fn serve(stream: TcpStream, answers: Arc<Answers>) -> hyper::Result<()> {
+    let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return Ok(()) };
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let answers = Arc::clone(&answers);
         // A health check may wait for another node, which must not delay other requests.
+        let (head, _) = request.into_parts();
         tokio::task::spawn_blocking(move || {
-            answers.answer(request.method(), request.uri().path(), wall_ms())
+            answers.answer(&Request { head, peer, local, now_ms: wall_ms() })
         })
     });
     http1::Builder::new()

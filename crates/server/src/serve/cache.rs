@@ -45,13 +45,13 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
     let connector = Connector::new(&node.settings, identity, None, None);
     let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector)?;
+    http.share_status(&node, &connector)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
-    let (acceptor, stop_accepting) = open(&node, listeners, &http, &wiring.mailboxes)?;
+    let accepting = open(&node, listeners, &http, &wiring.mailboxes)?;
     wait_for_stop(&node, signals)?;
 
     http.on_stopping();
-    stop_accepting.wake()?;
-    join(acceptor)?;
+    accepting.stop()?;
     wiring.mailboxes.stop_all();
     workers.into_iter().try_for_each(join)?;
     node.long_calls.stop();

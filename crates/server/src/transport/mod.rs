@@ -15,6 +15,7 @@ mod links;
 mod listener;
 mod network;
 mod seal;
+pub(crate) mod status;
 mod tls;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};

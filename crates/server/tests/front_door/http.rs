@@ -27,8 +27,11 @@ fn metrics_and_health_are_answered_where_the_ready_line_says() {
     assert_eq!(ask(&mut node.connect(), b"SET a 1\r\n", 5), b"+OK\r\n");
     let metrics = get(http, &path("/metrics"));
     assert!(metrics.starts_with("HTTP/1.1 200 OK\r\n"), "{metrics}");
-    assert!(metrics.contains("\r\ncontent-type: application/openmetrics-text;"), "{metrics}");
+    assert!(metrics.contains("\r\ncontent-type: text/plain; version=0.0.4"), "{metrics}");
     assert!(metrics.contains("\ntrefoil_keys{db=\"0\"} 1\n"), "{metrics}");
+    let accept = "Accept: application/openmetrics-text\r\nHost";
+    let metrics = get(http, &path("/metrics").replace("Host", accept));
+    assert!(metrics.contains("\r\ncontent-type: application/openmetrics-text;"), "{metrics}");
     assert!(metrics.ends_with("\n# EOF\n"), "{metrics}");
     for health in ["/healthz", "/readyz"] {
         let answer = get(http, &path(health));

@@ -7,7 +7,7 @@ use super::input::Input;
 use super::kind::Kind;
 use super::message::{
     Ack, Append, Chunk, Fence, Follow, Heartbeat, Listen, Message, Offer, Publish, Refuse,
-    RefuseReason, SnapshotId, Tell, Welcome,
+    RefuseReason, SnapshotId, Tell, Welcome, is_slot_name,
 };
 
 fn put_u64(out: &mut Vec<u8>, value: u64) {
@@ -150,6 +150,10 @@ fn put_follow(out: &mut Vec<u8>, follow: &Follow) {
         put_u64(out, bytes);
     }
     put_epochs(out, &follow.epochs);
+    if !follow.slot_name.is_empty() {
+        out.push(u8::try_from(follow.slot_name.len()).expect("a slot name is short"));
+        out.extend_from_slice(follow.slot_name.as_bytes());
+    }
 }
 
 fn put_welcome(out: &mut Vec<u8>, welcome: &Welcome) {
@@ -206,7 +210,14 @@ fn read_follow(input: &mut Input<'_>) -> Option<Follow> {
     let partial: Option<(SnapshotId, u64)> =
         if input.flag()? { Some((input.snapshot()?, input.u64()?)) } else { None };
     let epochs = input.epochs()?;
-    Some(Follow { end, epochs, flushed, applied, partial, adopts, client_port })
+    let slot_name = match input.rest() {
+        [] => String::new(),
+        [len, name @ ..] if usize::from(*len) == name.len() && is_slot_name(name) => {
+            String::from_utf8_lossy(name).into_owned()
+        }
+        _ => return None,
+    };
+    Some(Follow { end, epochs, flushed, applied, partial, adopts, client_port, slot_name })
 }
 
 fn read_welcome(input: &mut Input<'_>) -> Option<Welcome> {

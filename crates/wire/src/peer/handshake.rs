@@ -75,12 +75,16 @@ pub enum LinkKind {
     Membership = 2,
     /// Forwarded client commands.
     Forward = 3,
+    /// One status report, for the console and service discovery.
+    Status = 4,
 }
 
 impl LinkKind {
     fn from_byte(byte: u8) -> Option<LinkKind> {
-        use LinkKind::{Control, Forward, Membership, Replication};
-        [Replication, Control, Membership, Forward].into_iter().find(|&kind| kind as u8 == byte)
+        use LinkKind::{Control, Forward, Membership, Replication, Status};
+        [Replication, Control, Membership, Forward, Status]
+            .into_iter()
+            .find(|&kind| kind as u8 == byte)
     }
 }
 

@@ -106,6 +106,15 @@ pub struct Follow {
     pub adopts: bool,
     /// Where clients reach it, for ROLE and INFO: host (may be empty: the link's) and port.
     pub client_port: u16,
+    /// The name under which the leader lists it: empty, or valid by [`is_slot_name`].
+    pub slot_name: String,
+}
+
+/// PostgreSQL's rule for slot names: 1 to 63 lower-case letters, digits and underscores.
+#[must_use]
+pub fn is_slot_name(name: &[u8]) -> bool {
+    (1..=63).contains(&name.len())
+        && name.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
 }
 
 /// See [`Message::Welcome`].

@@ -29,6 +29,6 @@ pub use handshake::{
 pub use kind::{FRAME_MAX, Kind};
 pub use message::{
     Ack, Append, Chunk, Fence, Follow, Heartbeat, Listen, Message, Offer, Publish, Refuse,
-    RefuseReason, SnapshotId, Tell, Welcome,
+    RefuseReason, SnapshotId, Tell, Welcome, is_slot_name,
 };
 pub use reader::FrameReader;

@@ -10,7 +10,7 @@ mod placement;
 mod refused;
 mod slots;
 mod state;
-mod view;
+pub(super) mod view;
 mod voters;
 
 use trefoil_clock::NodeId;

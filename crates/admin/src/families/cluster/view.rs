@@ -7,6 +7,7 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{Granted, KeyspacePolicy, Origin, Shard};
 use trefoil_commands::{Command, CommandError, Flags, Spec};
+use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::{TELLS, members};
@@ -29,15 +30,20 @@ pub(super) const VIEW: Command<NodeHandler> = Command::new(
 fn view(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let view = asked::view(call)?;
     let view = call.worker.node.view_for_client(view, call.session.record.local);
-    let control_plane = &call.worker.node.control_plane;
+    describe(&call.worker.node, &view).write(&mut call.reply());
+    Ok(Flow::Continue)
+}
+
+/// The reply of CLUSTER VIEW.
+pub(in crate::families) fn describe(node: &Node, view: &ControlView) -> Fields {
+    let control_plane = &node.control_plane;
     let now_ms = control_plane.lease.now_ms();
     let since = |shard: &Shard| control_plane.epoch_age_ms(shard.epoch);
     let seen = control_plane.membership.seen();
-    let mut fields = of_view(&view, control_plane.is_managed(), now_ms, since);
-    fields.maps("members", members::rows(&view, &seen));
+    let mut fields = of_view(view, control_plane.is_managed(), now_ms, since);
+    fields.maps("members", members::rows(view, &seen));
     fields.optional("lapsed-ms", control_plane.lease.expired_for_ms());
-    fields.write(&mut call.reply());
-    Ok(Flow::Continue)
+    fields
 }
 
 fn of_view(

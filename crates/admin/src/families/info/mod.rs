@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 pub(super) use memory::MEMORY_STATS;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use sections::{InfoContext, Section};
@@ -36,26 +37,37 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let asked: Vec<&[u8]> = call.args.skip(1).iter().collect();
-    let seen = InfoContext {
-        node: &call.worker.node,
-        mode: call.session.server_mode(),
-        now_ms: call.worker.writer.now_ms,
-        counters: call.worker.node.counters.totals(),
-        tracks_latency: call.worker.node.settings.timing.tracks_latency.load(Relaxed),
-    };
-    let mut lines = Lines::default();
-    for section in sections::ALL {
+    let (mode, now_ms) = (call.session.server_mode(), call.worker.writer.now_ms);
+    let text = text(&call.worker.node, mode, now_ms, |section| {
         // A `role` field would make clients take a Sentinel for a data node.
         let exists = !call.session.is_sentinel()
             || ["Server", "Clients", "Stats", "CPU"].contains(&section.title);
-        if exists && is_asked(section, &asked) {
-            lines.section(section.title);
-            (section.write)(&seen, &mut lines);
-        }
-    }
-    let text = lines.into_text();
+        exists && is_asked(section, &asked)
+    });
     call.reply().verbatim(*b"txt", text.as_bytes());
     Ok(Flow::Continue)
+}
+
+/// The sections that REPLICATION STATUS includes.
+pub(super) fn status_sections(node: &Node, now_ms: u64) -> String {
+    let titles = ["Server", "Clients", "Memory", "Persistence", "Replication"];
+    text(node, "standalone", now_ms, |section| titles.contains(&section.title))
+}
+
+fn text(
+    node: &Node,
+    mode: &'static str,
+    now_ms: u64,
+    is_wanted: impl Fn(&Section) -> bool,
+) -> String {
+    let tracks_latency = node.settings.timing.tracks_latency.load(Relaxed);
+    let seen = InfoContext { node, mode, now_ms, counters: node.counters.totals(), tracks_latency };
+    let mut lines = Lines::default();
+    for section in sections::ALL.iter().filter(|section| is_wanted(section)) {
+        lines.section(section.title);
+        (section.write)(&seen, &mut lines);
+    }
+    lines.into_text()
 }
 
 fn is_asked(section: &Section, asked: &[&[u8]]) -> bool {

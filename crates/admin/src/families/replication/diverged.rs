@@ -200,7 +200,7 @@ fn tell_receipts(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     Ok(Flow::Continue)
 }
 
-fn of_receipt(receipt: Receipt) -> Fields {
+pub(super) fn of_receipt(receipt: Receipt) -> Fields {
     let mut fields = Fields::default();
     fields.text("id", receipt.id);
     fields.number("cut-at-ms", receipt.cut_at_ms);

@@ -28,15 +28,19 @@ pub(super) const LAG: Command<NodeHandler> = Command::new(
 
 fn lag(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     keyspace::check_name(call, 2)?;
-    let node = &call.worker.node;
-    let rows: Vec<Fields> = if is_master(&node.replication) {
-        let regions = node.regions.iter().flat_map(of_regions);
-        node.replication.followers().iter().map(of_follower).chain(regions).collect()
-    } else {
-        vec![of_itself(node, call.worker.writer.now_ms)]
-    };
+    let rows = rows(&call.worker.node, call.worker.writer.now_ms);
     write_all(&mut call.reply(), &rows);
     Ok(Flow::Continue)
+}
+
+/// The reply of REPLICATION LAG.
+pub(super) fn rows(node: &Node, now_ms: u64) -> Vec<Fields> {
+    if is_master(&node.replication) {
+        let regions = node.regions.iter().flat_map(|regions| of_regions(regions, now_ms));
+        node.replication.followers().iter().map(of_follower).chain(regions).collect()
+    } else {
+        vec![of_itself(node, now_ms)]
+    }
 }
 
 /// A follower's client address, or empty if it is unknown.
@@ -67,10 +71,11 @@ fn of_follower(row: &FollowerRow) -> Fields {
 }
 
 /// One row per remote region: what was received from it, and what remains to be sent.
-fn of_regions(regions: &Regions) -> Vec<Fields> {
+fn of_regions(regions: &Regions, now_ms: u64) -> Vec<Fields> {
     let row = |region| {
-        let LinkStatus { is_up, last_error, last_ms, records, states, unsent, .. } =
-            regions.link(region);
+        let link = regions.link(region);
+        let lag_ms = link.lag_ms(now_ms);
+        let LinkStatus { is_up, last_error, last_ms, records, states, unsent, .. } = link;
         let mut fields = Fields::default();
         fields.text("region", regions.map().name(region));
         fields.text("state", if is_up { "streaming" } else { "down" });
@@ -78,6 +83,7 @@ fn of_regions(regions: &Regions) -> Vec<Fields> {
         fields.number("heard-states", states);
         fields.optional("heard-last-ms", Some(last_ms).filter(|&ms| ms > 0));
         fields.optional("lag-records", unsent);
+        fields.optional("heard-lag-ms", lag_ms);
         let ahead_ms = regions.ahead_ms(region).map(|ms| ms.max(0).cast_unsigned());
         fields.optional("clock-ahead-ms", ahead_ms);
         if let Some(trouble) = last_error.map(|error| error.to_string()) {

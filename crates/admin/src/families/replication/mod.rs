@@ -9,6 +9,7 @@ mod members;
 mod peer;
 mod promise;
 mod repair;
+pub(crate) mod status;
 #[cfg(test)]
 mod testing;
 mod verify;
@@ -41,6 +42,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         promise::PROMISE,
         diverged::RECEIPTS,
         repair::REPAIR,
+        status::STATUS,
         verify::VERIFY,
     ],
 }];
@@ -66,6 +68,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    The current guarantees for acknowledged writes, and the writes at risk.",
             "LAG [<keyspace>]",
             "    The replication lag of each follower and region.",
+            "STATUS",
+            "    This node's part of `trefoil status` and the web console.",
             "MEMBERS",
             "    The followers whose acknowledgements count.",
             "FORGET <node>",

@@ -32,8 +32,12 @@ pub(super) const PROMISE: Command<NodeHandler> = Command::new(
 
 fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     keyspace::check_name(call, 2)?;
-    let now_ms = call.worker.writer.now_ms;
-    let node = &call.worker.node;
+    describe(&call.worker.node, call.worker.writer.now_ms).write(&mut call.reply());
+    Ok(Flow::Continue)
+}
+
+/// The reply of REPLICATION PROMISE.
+pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
     let mut fields = Fields::default();
     let policy = node.settings.policy();
     fields.text("keyspace", keyspace::DEFAULT);
@@ -69,8 +73,7 @@ fn promise(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         behind_the_leader(node, &mut fields);
     }
     fields.text("linearizable-scope", linearizable_scope(node));
-    fields.write(&mut call.reply());
-    Ok(Flow::Continue)
+    fields
 }
 
 fn acknowledgements(node: &Node, policy: AckPolicy) -> &'static str {

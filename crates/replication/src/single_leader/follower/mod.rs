@@ -169,6 +169,7 @@ impl Follower {
             partial: self.partial,
             adopts: self.options.adopts,
             client_port: self.options.client_port,
+            slot_name: String::new(),
         });
         out.push(FollowerAction::Send { message });
     }

@@ -76,6 +76,7 @@ mod tests {
             partial: None,
             adopts,
             client_port: 0,
+            slot_name: String::new(),
         })
     }
 

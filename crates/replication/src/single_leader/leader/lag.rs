@@ -52,6 +52,12 @@ impl Beats {
         }
     }
 
+    /// The age of the oldest record after `lsn`, or 0 if there is none.
+    pub(super) fn age_after_ms(&self, now_ms: u64, lsn: Lsn) -> u64 {
+        let next = self.ends.get(self.ends.partition_point(|&(_, end)| end <= lsn));
+        next.map_or(0, |&(at_ms, _)| now_ms.saturating_sub(at_ms))
+    }
+
     /// The id of the last heartbeat, or 0 if none was sent.
     pub(super) fn last_id(&self) -> u64 {
         self.last_id
@@ -182,6 +188,15 @@ mod tests {
         assert_eq!(beats.age_ms(1_090, 1, Lsn(187), Lsn(190), 2_000), Some(3));
         assert_eq!(beats.age_ms(1_090, 1, Lsn(100), Lsn(190), 2_000), Some(90), "by the heartbeat");
         assert_eq!(beats.age_ms(1_090, 0, Lsn(187), Lsn(190), 2_000), None, "it never answered");
+    }
+
+    #[test]
+    fn idle_time_does_not_count_towards_the_age_of_a_missing_record() {
+        let mut beats = Beats::default();
+        beats.on_end(1_000, Lsn(10));
+        beats.on_end(60_000, Lsn(20));
+        let ages = [9, 10, 19, 20].map(|lsn| beats.age_after_ms(60_005, Lsn(lsn)));
+        assert_eq!(ages, [59_005, 5, 5, 0]);
     }
 
     #[test]

@@ -41,6 +41,13 @@ impl Leader {
         }
     }
 
+    /// How long ago the record after `lsn` was logged, or 0 if there is none. For a record from
+    /// before this leader's epoch, the result is a lower bound.
+    #[must_use]
+    pub fn age_after_ms(&self, now_ms: u64, lsn: Lsn) -> u64 {
+        self.beats.age_after_ms(now_ms, lsn)
+    }
+
     /// The number of members that are attached and have caught up.
     #[must_use]
     pub fn attached_in_sync(&self) -> usize {

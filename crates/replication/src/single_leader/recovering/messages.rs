@@ -191,6 +191,7 @@ mod tests {
             partial: None,
             adopts: false,
             client_port: 0,
+            slot_name: String::new(),
         })
     }
 

@@ -1,0 +1,157 @@
+//! REPLICATION STATUS: one node's part of the cluster status.
+//!
+//! `trefoil status` requests it on client ports, and the HTTP endpoints on peer ports. Later
+//! releases may add fields.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{PoisonError, RwLock};
+
+use trefoil_clock::{EpochEntry, RegionId, ShardId, Shards};
+use trefoil_cluster::control::ControlView;
+use trefoil_cluster::state::PeerAddress;
+use trefoil_commands::{Command, Spec};
+use trefoil_log::list_diverged;
+use trefoil_node::node::Node;
+use trefoil_node::worker::{Flow, NodeHandler};
+use trefoil_replica::diverged;
+use trefoil_replica::readiness::readiness;
+use trefoil_replica::regions::Regions;
+use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
+
+use super::diverged::of_receipt;
+use super::{ABOUT, lag, promise};
+use crate::families::fields::Fields;
+use crate::families::{cluster, conflict, hints, info, keyspace, member};
+
+/// The most failovers, receipts and conflicts in a report.
+const HISTORY_MAX: usize = 20;
+
+pub(super) const STATUS: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "status",
+        arity: 2,
+        flags: super::REVEALS,
+        summary: "Returns this node's part of the cluster status.",
+        complexity: "O(N) in the number of members and clients",
+        ..ABOUT
+    },
+    |call| {
+        let node = &call.worker.node;
+        let for_client = |view| node.view_for_client(view, call.session.record.local);
+        let view = node.control_plane.view().map(for_client);
+        describe(node, view.as_deref(), call.worker.writer.now_ms).write(&mut call.reply());
+        Ok(Flow::Continue)
+    },
+);
+
+/// The RESP3 reply of REPLICATION STATUS. It can be called on any thread.
+#[must_use]
+pub fn status_report(node: &Node, now_ms: u64) -> Vec<u8> {
+    let mut out = ReplyBuf::new();
+    let fields = describe(node, node.control_plane.view().as_deref(), now_ms);
+    fields.write(&mut Reply::new(&mut out, Protocol::Resp3));
+    out.into_bytes()
+}
+
+fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
+    let (mut fields, settings) = (Fields::default(), &node.settings.replication);
+    let text = |it: &RwLock<Vec<u8>>| it.read().unwrap_or_else(PoisonError::into_inner).clone();
+    fields.text("region", text(&settings.region));
+    fields.text("zone", text(&settings.zone));
+    fields.text("http", http_address(node, view).unwrap_or_default());
+    fields.text("not-ready", readiness(node).err().map(|it| it.to_string()).unwrap_or_default());
+    fields.number("max-lag-ms", settings.lag_limits().millis);
+    fields.map("view", view.map(|view| cluster::view::describe(node, view)));
+    fields.map("table", member::describe(node));
+    // A cache guarantees nothing, and has no data directory.
+    let is_persistent = node.settings.memcache.persistence.load(Relaxed);
+    fields.map("promise", is_persistent.then(|| promise::describe(node, now_ms)));
+    fields.maps("lag", lag::rows(node, now_ms));
+    fields.map("keyspace", Some(keyspace::describe(node)));
+    fields.text("info", info::status_sections(node, now_ms));
+    fields.maps("failovers", failovers(node, now_ms));
+    if let Some(regions) = &node.regions {
+        let map = regions.map();
+        fields.optional("majority-lag-ms", regions.majority_lag_ms(now_ms));
+        fields.maps("groups", map.others().map(|other| group(regions, other)).collect());
+        fields.map("placement", placement(regions));
+        fields.maps("hints", hints::rows(node));
+        fields.maps("conflicts", conflict::recent(node, HISTORY_MAX));
+    }
+    if let Some(disk) = is_persistent.then(|| diverged::disk(&node.settings).ok()).flatten() {
+        let mut receipts = diverged::receipts(&disk).unwrap_or_default();
+        receipts.sort_by_key(|receipt| std::cmp::Reverse(receipt.cut_at_ms));
+        fields.maps("receipts", receipts.into_iter().take(HISTORY_MAX).map(of_receipt).collect());
+        fields.number("diverged", list_diverged(&disk).map_or(0, |all| all.len() as u64));
+    }
+    fields
+}
+
+/// The HTTP listener's address for other hosts. `None` if only the client port is open to them.
+fn http_address(node: &Node, view: Option<&ControlView>) -> Option<String> {
+    let bound: SocketAddr = *node.http.get()?;
+    let own = view.and_then(|view| view.state.members.get(&view.own));
+    let host = own.map_or("127.0.0.1", |own| own.addresses.client_host.as_str());
+    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    match bound.ip() {
+        ip if ip.is_unspecified() => Some(address(host, bound.port())),
+        ip if ip.is_loopback() && !is_local => None,
+        _ => Some(bound.to_string()),
+    }
+}
+
+fn address(host: &str, port: u16) -> String {
+    let text = format!("{host}:{port}");
+    text.parse().map_or(text, |address: PeerAddress| address.to_string())
+}
+
+/// The epochs whose leader differs from the previous one, newest first.
+fn failovers(node: &Node, now_ms: u64) -> Vec<Fields> {
+    let row = |before: &EpochEntry, entry: &EpochEntry| {
+        let mut fields = Fields::default();
+        fields.number("epoch", entry.epoch.0);
+        fields.text("from", before.leader.to_string());
+        fields.text("to", entry.leader.to_string());
+        fields.number("first-lsn", entry.first_lsn.0);
+        let age_ms = node.control_plane.epoch_age_ms(entry.epoch);
+        fields.optional("at-ms", age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)));
+        fields
+    };
+    let epochs = node.replication.epochs();
+    let changes = epochs.entries().windows(2).rev().filter(|it| it[0].leader != it[1].leader);
+    changes.take(HISTORY_MAX).map(|pair| row(&pair[0], &pair[1])).collect()
+}
+
+/// Another region or leaderless node: its peer addresses, and the node last linked to.
+fn group(regions: &Regions, other: RegionId) -> Fields {
+    let (mut fields, map) = (Fields::default(), regions.map());
+    fields.text("name", map.name(other));
+    fields
+        .list("peers", map.nodes(other).iter().map(|(host, port)| address(host, *port)).collect());
+    if let Some(home) = regions.member_home(other) {
+        fields.text("node", home.node.to_string());
+        fields.text("address", address(&home.host, home.port));
+    }
+    fields
+}
+
+/// The assigned and the actual replicas of each shard. `None` unless the data is sharded.
+fn placement(regions: &Regions) -> Option<Fields> {
+    let (mut fields, map) = (Fields::default(), regions.map());
+    fields.number("n", map.copies()? as u64);
+    let members: Vec<RegionId> = map.all().filter(|member| !map.is_gone(*member)).collect();
+    let row = |shard: ShardId| {
+        let names = |shards: &dyn Fn(RegionId) -> Shards| {
+            let members = members.iter().filter(|member| shards(**member).has(shard));
+            members.map(|member| map.name(*member).to_owned()).collect()
+        };
+        let mut fields = Fields::default();
+        fields.number("shard", shard.0.into());
+        fields.list("assigned", names(&|member| map.shards_of(member)));
+        fields.list("serving", names(&|member| regions.served_by(member)));
+        fields
+    };
+    fields.maps("shards", Shards::DATA.iter().map(row).collect());
+    Some(fields)
+}

@@ -1,0 +1,96 @@
+//! The cluster-wide tables of `trefoil status`. A table without rows is `None`.
+
+use super::history::Failover;
+use super::model::Status;
+use super::shards::Hints;
+use super::topology::{Link, Node};
+use crate::paint::{Look, Tone, usual};
+use crate::units::{bytes, span, utc};
+
+/// The JSON has more.
+const FAILOVERS_SHOWN: usize = 5;
+
+type Cell = (Tone, String);
+
+fn optional(number: Option<u64>, format: impl Fn(u64) -> String) -> Cell {
+    usual(number.map_or("-".into(), format))
+}
+
+fn table<const N: usize>(look: Look, names: [&str; N], rows: &[[Cell; N]]) -> Option<String> {
+    (!rows.is_empty()).then(|| look.table(names, rows))
+}
+
+pub(super) fn nodes(status: &Status, look: Look) -> String {
+    let row = |node: &Node| {
+        let tone = match node.is_reachable() {
+            true if node.healthy => Tone::Good,
+            true => Tone::Warning,
+            false => Tone::Bad,
+        };
+        [
+            usual(&node.name),
+            usual(if node.region == node.name { "-" } else { &node.region }),
+            usual(if node.address.is_empty() { "-" } else { &node.address }),
+            usual(node.role.name()),
+            (tone, node.state.name().into()),
+            optional(node.lag_ms, span),
+            optional(node.keys, |keys| keys.to_string()),
+            optional(node.memory, bytes),
+            optional(node.uptime_s, |seconds| span(seconds * 1_000)),
+        ]
+    };
+    let rows: Vec<_> = status.nodes.iter().map(row).collect();
+    look.table(["name", "region", "clients", "role", "state", "lag", "keys", "memory", "up"], &rows)
+}
+
+/// The links into the asked node's group. The alerts cover the others.
+pub(super) fn links(status: &Status, look: Look) -> Option<String> {
+    let is_local = |name: &str| {
+        status.nodes.iter().any(|node| node.name == name && node.group == status.local.name)
+    };
+    let row = |link: &Link| {
+        [
+            usual(&link.from),
+            usual(&link.to),
+            (if link.up { Tone::Good } else { Tone::Bad }, link.state.clone()),
+            optional(link.lag_ms, span),
+            optional(link.lag_records, |records| records.to_string()),
+        ]
+    };
+    let links = status.links.iter().filter(|link| link.kind == "peer" && is_local(&link.to));
+    table(look, ["from", "to", "state", "lag", "unsent records"], &Vec::from_iter(links.map(row)))
+}
+
+pub(super) fn hints(status: &Status, look: Look) -> Option<String> {
+    let row = |hints: &Hints| {
+        [
+            usual(&hints.node),
+            usual(Vec::from_iter(hints.targets.iter().map(String::as_str)).join(" ")),
+            usual(hints.shards.to_string()),
+            usual(hints.records.to_string()),
+            usual(bytes(hints.bytes)),
+        ]
+    };
+    let rows: Vec<_> = status.hints.iter().map(row).collect();
+    table(look, ["node", "for", "shards", "records", "size"], &rows)
+}
+
+pub(super) fn failovers(status: &Status, look: Look) -> Option<String> {
+    let row = |failover: &Failover| {
+        let receipts = status.receipts.iter().filter(|receipt| {
+            receipt.group == failover.group && receipt.failover_epoch == Some(failover.epoch)
+        });
+        // Several nodes can cut the same records.
+        let lost = receipts.map(|receipt| receipt.acknowledged_records).max();
+        [
+            optional(failover.at_ms, utc),
+            usual(&failover.group),
+            usual(failover.epoch.to_string()),
+            usual(&failover.from),
+            usual(&failover.to),
+            optional(lost, |records| records.to_string()),
+        ]
+    };
+    let rows: Vec<_> = status.failovers.iter().take(FAILOVERS_SHOWN).map(row).collect();
+    table(look, ["time", "group", "epoch", "from", "to", "acknowledged records cut"], &rows)
+}

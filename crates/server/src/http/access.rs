@@ -1,0 +1,203 @@
+//! Decides who may read the JSON routes, by the rules of the client port.
+//!
+//! Every request carries its credentials (HTTP Basic), so there are no sessions to steal or revoke.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::StatusCode;
+use hyper::header::{AUTHORIZATION, HOST, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::http::uri::Authority;
+use trefoil_node::acl::Account;
+use trefoil_node::auth::{authenticate_request, may_run};
+use trefoil_node::node::Node;
+
+use super::message::{Request, Response, json_error, with_header};
+
+/// A client that fails this often within [`WINDOW`] is refused for the rest of it.
+const FAILURES_MAX: u32 = 10;
+const WINDOW: Duration = Duration::from_secs(60);
+/// The most clients whose failures are remembered.
+const CLIENTS_MAX: usize = 4_096;
+const CREDENTIALS_BYTES_MAX: usize = 4_096;
+
+/// Why a request is not answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Denial {
+    Protected,
+    NoLogin,
+    WrongLogin,
+    TooManyFailures,
+    /// The user may not run this command.
+    NoPermission(&'static str),
+}
+
+impl Denial {
+    pub(super) fn response(self) -> Response {
+        let challenge = |message| {
+            let response = json_error(StatusCode::UNAUTHORIZED, message);
+            with_header(response, WWW_AUTHENTICATE, r#"Basic realm="Trefoil", charset="UTF-8""#)
+        };
+        match self {
+            Denial::Protected => json_error(
+                StatusCode::FORBIDDEN,
+                "This node is in protected mode and has no password, so it answers only clients on \
+                 its own host that use localhost or an IP address. Set requirepass, or on a trusted \
+                 network set protected-mode no.",
+            ),
+            Denial::NoLogin => challenge("Log in with a user name and password."),
+            Denial::WrongLogin => {
+                challenge("Wrong user name or password, or the user is disabled.")
+            }
+            Denial::TooManyFailures => {
+                let message = "Too many failed logins from this address. Try again in a minute.";
+                with_header(json_error(StatusCode::TOO_MANY_REQUESTS, message), RETRY_AFTER, "60")
+            }
+            Denial::NoPermission(command) => {
+                let message = format!("This user lacks the ACL permission +{command}.");
+                json_error(StatusCode::FORBIDDEN, &message)
+            }
+        }
+    }
+}
+
+/// Checks requests, and limits the rate of failed logins.
+#[derive(Default)]
+pub(super) struct Access {
+    failures: Mutex<Failures>,
+}
+
+impl Access {
+    /// Admits a request whose user may run `command`. Without credentials that is the default user.
+    pub(super) fn check(
+        &self,
+        node: &Node,
+        request: &Request,
+        command: &'static str,
+    ) -> Result<(), Denial> {
+        let is_open = !node.requires_auth();
+        if is_open && node.settings.protected_mode.load(Relaxed) && !is_local(request) {
+            return Err(Denial::Protected);
+        }
+        if !request.head.headers.contains_key(AUTHORIZATION) {
+            let is_allowed = is_open && may_run(node.users().default_account(), command);
+            return is_allowed.then_some(()).ok_or(Denial::NoLogin);
+        }
+        let account = self.log_in(node, request)?;
+        may_run(&account, command).then_some(()).ok_or(Denial::NoPermission(command))
+    }
+
+    fn log_in(&self, node: &Node, request: &Request) -> Result<Arc<Account>, Denial> {
+        // The lock is held during the check, so that parallel requests can't exceed the limit.
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let (client, now) = (request.peer.ip(), Instant::now());
+        if failures.is_blocked(client, now) {
+            return Err(Denial::TooManyFailures);
+        }
+        let account = credentials(request.header(AUTHORIZATION)).and_then(|(name, password)| {
+            authenticate_request(
+                node,
+                (&name, &password),
+                (request.peer, request.local),
+                request.now_ms,
+            )
+        });
+        account.ok_or_else(|| {
+            failures.record(client, now);
+            Denial::WrongLogin
+        })
+    }
+}
+
+/// Whether the client is on this host and used a name that no DNS server controls. Otherwise a web
+/// page could point its own domain at the loopback address (DNS rebinding).
+fn is_local(request: &Request) -> bool {
+    let is_literal = |authority: Authority| {
+        let host = authority.host();
+        host.eq_ignore_ascii_case("localhost")
+            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    };
+    request.peer.ip().to_canonical().is_loopback()
+        && request.header(HOST).parse().is_ok_and(is_literal)
+}
+
+/// The user name and password in an Authorization header. An empty name means `default`.
+fn credentials(header: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (_, encoded) = header.split_once(' ').filter(|(it, _)| it.eq_ignore_ascii_case("basic"))?;
+    let mut decoded = [0; CREDENTIALS_BYTES_MAX];
+    let len = STANDARD.decode_slice(encoded.trim(), &mut decoded).ok()?;
+    let mut parts = decoded[..len].splitn(2, |byte| *byte == b':');
+    let name = parts.next().filter(|name| !name.is_empty()).unwrap_or(b"default");
+    Some((name.to_vec(), parts.next()?.to_vec()))
+}
+
+/// For each client, the start of its window and its failures since then.
+#[derive(Default)]
+struct Failures(HashMap<IpAddr, (Instant, u32)>);
+
+impl Failures {
+    fn is_blocked(&self, client: IpAddr, now: Instant) -> bool {
+        let entry = self.0.get(&network(client));
+        entry.is_some_and(|(since, count)| now - *since < WINDOW && *count >= FAILURES_MAX)
+    }
+
+    fn record(&mut self, client: IpAddr, now: Instant) {
+        self.0.retain(|_, (since, _)| now - *since < WINDOW);
+        self.0.entry(network(client)).or_insert((now, 0)).1 += 1;
+        let oldest = || self.0.iter().min_by_key(|(_, (since, _))| *since).map(|(key, _)| *key);
+        if let Some(oldest) = (self.0.len() > CLIENTS_MAX).then(oldest).flatten() {
+            self.0.remove(&oldest);
+        }
+    }
+}
+
+/// One IPv6 host can use a whole /64.
+fn network(client: IpAddr) -> IpAddr {
+    match client.to_canonical() {
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+        ip => ip,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_block_one_network_for_one_window() {
+        let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
+        let (mut failures, start) = (Failures::default(), Instant::now());
+        for _ in 0..FAILURES_MAX {
+            assert!(!failures.is_blocked(ip("fd00::1"), start));
+            failures.record(ip("fd00::1"), start);
+        }
+        assert!(failures.is_blocked(ip("fd00::2"), start));
+        assert!(!failures.is_blocked(ip("fd00:0:0:1::1"), start));
+        assert!(!failures.is_blocked(ip("fd00::1"), start + WINDOW));
+    }
+
+    #[test]
+    fn protected_mode_needs_a_local_client_and_a_literal_host() {
+        for (peer, host, expected) in [
+            ("127.0.0.1:1", "localhost:8379", true),
+            ("[::1]:1", "[::1]:8379", true),
+            ("127.0.0.1:1", "127.0.0.1.example.org", false),
+            ("127.0.0.1:1", "", false),
+            ("192.0.2.1:1", "localhost", false),
+        ] {
+            let request = hyper::Request::builder().header(HOST, host).body(());
+            let (head, ()) = request.expect("a valid request").into_parts();
+            let peer = peer.parse().expect("an address");
+            assert_eq!(
+                is_local(&Request { head, peer, local: peer, now_ms: 1 }),
+                expected,
+                "{host}"
+            );
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Samples the node's replication state for the SQL views.
+
+use trefoil_clock::{NodeId, RegionId};
+use trefoil_node::node::Node;
+use trefoil_replica::regions::Regions;
+use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState};
+use trefoil_replication::single_leader::Acks;
+use trefoil_sql::{Receiver, Replica, ReplicaState, Slot, Status, SyncState};
+
+/// The parameters in `pg_settings`. `primary_conninfo` would need the permission for CONFIG GET.
+const SETTINGS: [&str; 5] = [
+    "max_wal_senders",
+    "primary_slot_name",
+    "synchronous_commit",
+    "synchronous_standby_names",
+    "wal_level",
+];
+
+pub(super) fn sample(node: &Node, now_ms: u64) -> Status {
+    let (replication, mut replicas) = (&node.replication, Vec::new());
+    let is_leading = replication.is_leading();
+    if is_leading {
+        replicas.extend(replication.followers().iter().map(|row| follower(node, row, now_ms)));
+        if let Some(regions) = &node.regions {
+            replicas.extend(regions.map().others().map(|id| peer(node, regions, id)));
+        }
+    }
+    let setting = |name: &'static str| {
+        let text = trefoil_config::find(name.as_bytes())?.text(&node.settings);
+        Some((name, String::from_utf8_lossy(&text).into_owned()))
+    };
+    // The node's own positions are read last, so that no replica appears to be ahead of them.
+    Status {
+        now_ms,
+        is_in_recovery: !is_leading,
+        applied: node.keyspace.sequencer().last_lsn().0,
+        flushed: node.log.durable().0,
+        written: node.log.appended().0,
+        fresh_at_ms: Some(replication.fresh_at_ms()).filter(|&ms| ms > 0),
+        replicas,
+        receiver: if is_leading { None } else { receiver(node) },
+        settings: SETTINGS.into_iter().filter_map(setting).collect(),
+    }
+}
+
+fn follower(node: &Node, row: &FollowerRow, now_ms: u64) -> Replica {
+    let details = node.replication.follower_details(row.node);
+    // A follower that has not acknowledged anything reports position 0.
+    let has_acked = row.received.0 > 0 || row.state == FollowerState::Streaming;
+    let known = |value: u64| has_acked.then_some(value);
+    Replica {
+        id: (row.node.0 >> 97) as u32,
+        name: slot_name(details.slot_name, row.node),
+        address: row.ip.map(|ip| (ip.to_canonical().to_string(), row.port)),
+        state: match row.state {
+            FollowerState::Snapshot { .. } => Some(ReplicaState::Backup),
+            FollowerState::CatchingUp => Some(ReplicaState::Catchup),
+            FollowerState::Streaming => Some(ReplicaState::Streaming),
+            FollowerState::Detached | FollowerState::Lost => None,
+        },
+        sync_state: match (node.settings.policy().acks, row.is_member) {
+            (Acks::Async, _) | (_, false) => SyncState::Async,
+            (Acks::SemiSync(_), true) => SyncState::Quorum,
+            (Acks::Sync, true) => SyncState::Sync,
+        },
+        sent: Some(row.sent.0),
+        written: known(row.received.0),
+        flushed: known(row.flushed.0),
+        applied: known(row.applied.0),
+        write_lag_ms: known(details.write_lag_ms),
+        flush_lag_ms: known(details.flush_lag_ms),
+        replay_lag_ms: row.lag_ms,
+        lag_bytes: known(row.lag_bytes),
+        reply_ms: now_ms.checked_sub(row.silent_ms),
+        slot: if row.state == FollowerState::Lost { Slot::Lost } else { Slot::Reserved },
+    }
+}
+
+/// Another region or leaderless node. It reports one position: records that are merged and durable.
+fn peer(node: &Node, regions: &Regions, id: RegionId) -> Replica {
+    let link = regions.link(id);
+    let acked = link.acked.map(|lsn| lsn.0);
+    let is_lost = link.acked.is_some_and(|lsn| lsn < node.replication.log_floor());
+    Replica {
+        id: id.0 + 1,
+        name: regions.map().name(id).to_owned(),
+        address: regions.member_home(id).map(|home| (home.host.clone(), home.port)),
+        state: link.sent.map(|_| match link.acked {
+            Some(_) => ReplicaState::Streaming,
+            None => ReplicaState::Catchup,
+        }),
+        sync_state: match regions.quorum.waits_for_acks() {
+            true => SyncState::Quorum,
+            false => SyncState::Async,
+        },
+        // The sender may not have passed records yet that the peer does not need.
+        sent: link.sent.max(link.acked).map(|lsn| lsn.0),
+        written: acked,
+        flushed: acked,
+        applied: acked,
+        write_lag_ms: link.unacked_ms,
+        flush_lag_ms: link.unacked_ms,
+        replay_lag_ms: link.unacked_ms,
+        lag_bytes: None,
+        reply_ms: None,
+        slot: if is_lost { Slot::Lost } else { Slot::Reserved },
+    }
+}
+
+fn receiver(node: &Node) -> Option<Receiver> {
+    let replication = &node.replication;
+    let link = replication.leader().filter(|link| link.state != LinkState::Down)?;
+    Some(Receiver {
+        is_streaming: link.state == LinkState::Streaming,
+        host: link.host,
+        port: link.port,
+        epoch: replication.epoch().0,
+        leader_end: link.end.0,
+        received_ms: Some(link.heard_ms).filter(|&ms| ms > 0),
+        slot_name: slot_name(node.settings.postgres.slot_name(), replication.identity().node),
+    })
+}
+
+fn slot_name(configured: String, node: NodeId) -> String {
+    if configured.is_empty() { node.to_string() } else { configured }
+}

@@ -1,0 +1,119 @@
+//! Collects the cluster status for the HTTP endpoints, and gives other nodes this node's report.
+//!
+//! Reports travel over the peer port, so they need neither client credentials nor client
+//! certificates. Nothing is collected unless a request asks for it.
+
+mod fetcher;
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use trefoil_admin::status_report;
+use trefoil_cli::{Answer, Contact, Status, contacts};
+use trefoil_cluster::state::PeerAddress;
+use trefoil_node::node::Node;
+use trefoil_wire::resp::client::{Value, decode};
+
+use crate::clock::wall_ms;
+use crate::transport::{Connector, LinkKind, PeerStream, status as link};
+use fetcher::Fetcher;
+
+/// All requests within this time share one collection.
+const CACHE_FOR: Duration = Duration::from_millis(500);
+/// The longest chain is a manual follower, its leader, another region's leader, and its followers.
+const ROUNDS: usize = 4;
+/// Further status links are closed while this many wait for their report.
+const QUEUED_MAX: usize = 64;
+
+/// Collects and caches the cluster status.
+pub(crate) struct Collector {
+    connector: Connector,
+    fetcher: Fetcher,
+    /// Locked during a collection, so that only one runs.
+    cached: Mutex<Option<(Instant, Arc<Status>)>>,
+}
+
+impl Collector {
+    /// Also starts to answer other nodes, which happens even if this node serves no HTTP.
+    pub(crate) fn start(node: &Arc<Node>, connector: &Connector) -> Result<Collector> {
+        if connector.address().is_some() {
+            let (queue, streams) = mpsc::sync_channel::<PeerStream>(QUEUED_MAX);
+            let node = Arc::clone(node);
+            let answer = move || {
+                for stream in streams {
+                    if let Err(error) = link::send(stream, &status_report(&node, wall_ms())) {
+                        tracing::debug!("cannot send a status report: {error}");
+                    }
+                }
+            };
+            let thread = thread::Builder::new().name("status".into());
+            thread.spawn(answer).context("cannot start the status thread")?;
+            connector.on_accept(LinkKind::Status, move |stream| drop(queue.try_send(stream)));
+        }
+        let fetcher = Fetcher::new(connector.clone());
+        Ok(Collector { connector: connector.clone(), fetcher, cached: Mutex::default() })
+    }
+
+    /// The status as `node` sees it. Blocks while it collects.
+    pub(crate) fn status(&self, node: &Node) -> Arc<Status> {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, status)) = cached.as_ref().filter(|(at, _)| at.elapsed() < CACHE_FOR) {
+            return Arc::clone(status);
+        }
+        let status = Arc::new(self.collect(node));
+        *cached = Some((Instant::now(), Arc::clone(&status)));
+        status
+    }
+
+    fn collect(&self, node: &Node) -> Status {
+        let (begun, mut answers) = (Instant::now(), vec![Arc::new(own_answer(node))]);
+        let mut visited: Vec<Contact> = Vec::new();
+        for _ in 0..ROUNDS {
+            let known = visited.len();
+            let named = contacts(&Vec::from_iter(answers.iter().map(Arc::as_ref)));
+            for contact in named.into_iter().chain(self.manual_leader(node)) {
+                if !contact.peers.is_empty() && !visited.contains(&contact) {
+                    self.fetcher.request(&contact, begun);
+                    visited.push(contact);
+                }
+            }
+            if visited.len() == known {
+                break;
+            }
+            answers.extend(visited[known..].iter().map(|contact| self.fetcher.wait(contact)));
+        }
+        self.fetcher.retain(&visited);
+        Status::of(answers.iter().map(Arc::as_ref), wall_ms())
+    }
+
+    /// A leader that was set with REPLICAOF is in no member list.
+    fn manual_leader(&self, node: &Node) -> Option<Contact> {
+        let leader = node.replication.leader().filter(|_| !node.control_plane.is_managed())?;
+        Some(Contact {
+            node: leader.node.map(|id| id.to_string()).unwrap_or_default(),
+            group: String::new(),
+            address: address(&leader.host, leader.port),
+            peers: link::leader_address(&self.connector)?,
+        })
+    }
+}
+
+fn own_answer(node: &Node) -> Answer {
+    let view = node.control_plane.view();
+    let own = view.as_ref().and_then(|view| view.state.members.get(&view.own));
+    let address = match own {
+        Some(own) => address(&own.addresses.client_host, own.addresses.client_port),
+        None => address("127.0.0.1", node.settings.port.load(Relaxed) as u16),
+    };
+    let report = decode(&status_report(node, wall_ms())).ok().flatten();
+    let report = report.map_or(Value::Null, |(report, _)| report);
+    Answer::new(Contact { address, ..Contact::default() }, report)
+}
+
+fn address(host: &str, port: u16) -> String {
+    let text = format!("{host}:{port}");
+    text.parse().map_or(text, |address: PeerAddress| address.to_string())
+}

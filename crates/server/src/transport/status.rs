@@ -1,0 +1,89 @@
+//! Status links: after the handshake, the listener sends one RESP3 value and closes the connection.
+
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
+
+use mio::{Events, Interest, Poll, Token};
+use trefoil_cluster::state::PeerAddress;
+use trefoil_wire::resp::client::{Value, decode};
+
+use super::dialer::resolve;
+use super::{Connector, LinkKind, PeerStream, write_some};
+use crate::event_loop::Transport;
+
+/// Far above the report of a cluster with the most members.
+const REPORT_BYTES_MAX: usize = 4 << 20;
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Short, because one thread answers all peers.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The peer address at which replication last reached a leader.
+pub(crate) fn leader_address(connector: &Connector) -> Option<String> {
+    connector.leader_address().map(|(host, address)| format!("{host}:{}", address.port()))
+}
+
+/// Fetches the report of the node at a peer address. Blocks.
+pub(crate) fn fetch(connector: &Connector, address: &str) -> Result<Value, String> {
+    let address = address.parse::<PeerAddress>().map_err(|error| error.to_string())?;
+    let mut failure = "the host name does not resolve".to_owned();
+    for endpoint in resolve(&address).map_err(|error| error.to_string())? {
+        match connector.dial(&address.host(), endpoint, LinkKind::Status) {
+            Ok(stream) => return receive(stream).map_err(|error| error.to_string()),
+            Err(error) => failure = error.to_string(),
+        }
+    }
+    Err(failure)
+}
+
+fn receive(PeerStream { mut transport, mut unread, .. }: PeerStream) -> io::Result<Value> {
+    let mut buffer = vec![0; 64 << 10];
+    retry(&mut transport, Interest::READABLE, READ_TIMEOUT, |transport| {
+        loop {
+            if let Some((report, _)) = decode(&unread).map_err(io::Error::other)? {
+                return Ok(report);
+            }
+            match transport.read(&mut buffer)? {
+                0 => return Err(io::Error::other("it closed the connection")),
+                count if unread.len() + count > REPORT_BYTES_MAX => {
+                    return Err(io::Error::other("its report is too long"));
+                }
+                count => unread.extend_from_slice(&buffer[..count]),
+            }
+        }
+    })
+}
+
+/// Sends an encoded report. Blocks.
+pub(crate) fn send(mut stream: PeerStream, mut report: &[u8]) -> io::Result<()> {
+    retry(&mut stream.transport, Interest::WRITABLE, WRITE_TIMEOUT, |transport| {
+        report = &report[write_some(transport, report)?..];
+        match report.is_empty() && !transport.holds_back() {
+            true => Ok(()),
+            false => Err(ErrorKind::WouldBlock.into()),
+        }
+    })
+}
+
+/// Repeats `step` whenever the socket is ready, until it no longer would block.
+fn retry<T>(
+    transport: &mut Transport,
+    interest: Interest,
+    timeout: Duration,
+    mut step: impl FnMut(&mut Transport) -> io::Result<T>,
+) -> io::Result<T> {
+    let (mut poll, deadline) = (Poll::new()?, Instant::now() + timeout);
+    poll.registry().register(transport.stream_mut(), Token(0), interest)?;
+    loop {
+        let waited = match step(transport) {
+            Ok(value) => return Ok(value),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                let left = deadline.checked_duration_since(Instant::now());
+                poll.poll(&mut Events::with_capacity(1), Some(left.ok_or(ErrorKind::TimedOut)?))
+            }
+            Err(error) => Err(error),
+        };
+        if let Some(error) = waited.err().filter(|error| error.kind() != ErrorKind::Interrupted) {
+            return Err(error);
+        }
+    }
+}
