@@ -45,6 +45,17 @@ impl FollowerRow {
     }
 }
 
+/// More about a follower, which the leader refreshes ten times a second and not at every step.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct FollowerDetails {
+    /// Its `primary_slot_name`, or empty.
+    pub slot_name: String,
+    /// The age of the oldest record that it has not received; 0 if there is none.
+    pub write_lag_ms: u64,
+    /// The age of the oldest record that it has not flushed; 0 if there is none.
+    pub flush_lag_ms: u64,
+}
+
 /// The state of a follower, as seen by its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FollowerState {

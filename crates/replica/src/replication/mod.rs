@@ -9,6 +9,7 @@ mod lag;
 mod order;
 pub mod testing;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,7 +17,7 @@ use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Identity, Lsn, Nod
 
 use crate::wal::Stop;
 
-pub use follower::{FollowerRow, FollowerState, LeaderLink, LinkState};
+pub use follower::{FollowerDetails, FollowerRow, FollowerState, LeaderLink, LinkState};
 pub use lag::{LAG_CHANNEL, LagChange, LagEvent, LagKind, LagMonitor};
 pub use order::{PeerCommand, PeerCommands};
 
@@ -120,6 +121,7 @@ struct State {
     epochs: EpochTable,
     members: Vec<NodeId>,
     followers: Arc<[FollowerRow]>,
+    details: BTreeMap<NodeId, FollowerDetails>,
     leader: Option<LeaderLink>,
 }
 
@@ -156,6 +158,7 @@ impl Replication {
                 epochs,
                 members: Vec::new(),
                 followers: Arc::new([]),
+                details: BTreeMap::new(),
                 leader: None,
             }),
             peer_port: AtomicU16::new(0),
@@ -402,6 +405,22 @@ impl Replication {
         if more {
             self.on_change();
         }
+    }
+
+    /// A follower's slot name and its lag by stage.
+    #[must_use]
+    pub fn follower_details(&self, node: NodeId) -> FollowerDetails {
+        self.state().details.get(&node).cloned().unwrap_or_default()
+    }
+
+    /// Set by the peer thread.
+    pub(crate) fn set_slot_name(&self, node: NodeId, name: &str) {
+        name.clone_into(&mut self.state().details.entry(node).or_default().slot_name);
+    }
+
+    /// Set by the peer thread, for all followers.
+    pub(crate) fn set_follower_details(&self, details: BTreeMap<NodeId, FollowerDetails>) {
+        self.state().details = details;
     }
 
     /// Asks the peer thread to apply a changed configuration.

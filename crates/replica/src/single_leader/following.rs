@@ -176,7 +176,7 @@ impl<D: Disk> Peers<D> {
         more: &mut Vec<FollowerAction>,
     ) {
         match action {
-            FollowerAction::Send { message } => self.put_as_follower(&message),
+            FollowerAction::Send { message } => self.put_as_follower(&self.with_slot_name(message)),
             FollowerAction::Append { .. } => {
                 if let Some(Message::Append(append)) = current {
                     self.take_in(append);
@@ -304,6 +304,14 @@ impl<D: Disk> Peers<D> {
             following.incoming = None;
             following.core.on_install_failed(now_ms, more);
         }
+    }
+
+    /// The core does not know the slot name, which is only a label.
+    fn with_slot_name<'m>(&self, mut message: Message<'m>) -> Message<'m> {
+        if let Message::Follow(follow) = &mut message {
+            follow.slot_name = self.replica.settings.postgres.slot_name();
+        }
+        message
     }
 
     pub(super) fn on_leader_link(&mut self, peer: NodeId) {

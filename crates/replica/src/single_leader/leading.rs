@@ -474,7 +474,19 @@ impl<D: Disk> Peers<D> {
                 "only cluster members can replicate from this leader: start the node with --join";
             return self.refuse(link, RefuseReason::Busy, text);
         }
+        if !self.has_wal_sender_for(peer) {
+            let text = "the leader has as many followers as its max_wal_senders allows";
+            return self.refuse(link, RefuseReason::Busy, text);
+        }
         self.lead(|core, now_ms, out| core.on_link(now_ms, link, peer, out));
+    }
+
+    /// A follower's new link replaces its old one, which therefore does not count.
+    fn has_wal_sender_for(&self, peer: NodeId) -> bool {
+        let Part::Leading(leading) = &self.part else { return true };
+        let rows = leading.core.rows(self.now_ms);
+        let others = rows.iter().filter(|row| row.link.is_some() && row.node != peer).count();
+        (others as u64) < self.replica.settings.postgres.max_wal_senders.load(Relaxed)
     }
 
     pub(super) fn on_follower_message(
@@ -485,6 +497,9 @@ impl<D: Disk> Peers<D> {
     ) {
         let goes_on = self.knows_all_of(link, fence, message);
         self.lead(|core, now_ms, out| core.on_message(now_ms, link, fence, message, out));
+        if let Message::Follow(follow) = message {
+            self.note_slot_name(link, &follow.slot_name);
+        }
         if goes_on {
             self.count_welcomed(link);
         }

@@ -11,7 +11,7 @@ use trefoil_replication::single_leader::{
 use trefoil_wire::peer::{Fence, Message, RefuseReason};
 
 use super::{Part, Peers};
-use crate::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
+use crate::replication::{FollowerDetails, FollowerRow, FollowerState, LeaderLink, LinkState};
 
 /// How often the status is refreshed when there are no events.
 const REPORT_MS: u64 = 100;
@@ -22,6 +22,7 @@ impl<D: Disk> Peers<D> {
         if self.now_ms >= self.report_at_ms {
             self.report_at_ms = self.now_ms + REPORT_MS;
             self.report_regions();
+            self.report_details();
         }
         match &self.part {
             Part::Idle | Part::Recovering(_) => {}
@@ -71,6 +72,28 @@ impl<D: Disk> Peers<D> {
         self.replica.replication.set_log_floor(floor);
         self.publish_watermarks();
         self.send_publications(&links);
+    }
+
+    fn report_details(&self) {
+        let Part::Leading(leading) = &self.part else { return };
+        let (core, replication) = (&leading.core, &self.replica.replication);
+        let details = core.rows(self.now_ms).into_iter().map(|row| {
+            let details = FollowerDetails {
+                write_lag_ms: core.age_after_ms(self.now_ms, row.received),
+                flush_lag_ms: core.age_after_ms(self.now_ms, row.flushed),
+                ..replication.follower_details(row.node)
+            };
+            (row.node, details)
+        });
+        replication.set_follower_details(details.collect());
+    }
+
+    /// Publishes the slot name in a follower's request.
+    pub(super) fn note_slot_name(&self, link: LinkId, name: &str) {
+        let Part::Leading(leading) = &self.part else { return };
+        if let Some(row) = leading.core.rows(self.now_ms).iter().find(|it| it.link == Some(link)) {
+            self.replica.replication.set_slot_name(row.node, name);
+        }
     }
 
     /// Whether the message asks to resume a follower's log that has not diverged.

@@ -180,9 +180,16 @@ impl<D: Disk> Peers<D> {
         let Some(regions) = &self.replica.regions else { return };
         let end = self.replica.log.appended();
         let mut links = lock(&regions.links);
-        links.values_mut().for_each(|link| link.unsent = None);
+        let core = if let Part::Leading(leading) = &self.part { Some(&leading.core) } else { None };
+        for link in links.values_mut() {
+            (link.unsent, link.sent) = (None, None);
+            link.unacked_ms =
+                core.zip(link.acked).map(|(it, lsn)| it.age_after_ms(self.now_ms, lsn));
+        }
         for OutboundLink { peer, sender, .. } in self.subscribers.links.values() {
-            links.entry(*peer).or_default().unsent = Some(end.0.saturating_sub(sender.after().0));
+            let link = links.entry(*peer).or_default();
+            link.unsent = Some(end.0.saturating_sub(sender.after().0));
+            link.sent = Some(sender.after());
         }
     }
 
