@@ -1,3 +1,31 @@
 //! A read-only PostgreSQL-protocol endpoint for the monitoring views.
+//!
+//! `connection` logs a client in, and `session` answers its messages. `translate` turns a SELECT
+//! into SQLite's dialect, and `engine` runs it on a throwaway in-memory database that holds one
+//! [`Status`]. The crate knows the node only through [`Backend`].
 
 #![forbid(unsafe_code)]
+
+mod backend;
+mod connection;
+mod engine;
+mod error;
+mod lexer;
+mod limits;
+mod parameters;
+mod server;
+mod session;
+mod statement;
+mod translate;
+mod types;
+mod views;
+mod wire;
+
+pub use backend::{
+    Backend, Denied, Login, Receiver, Replica, ReplicaState, Slot, Status, SyncState,
+};
+pub use server::Server;
+pub use statement::check_syntax;
+
+#[cfg(test)]
+mod tests;

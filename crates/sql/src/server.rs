@@ -1,0 +1,69 @@
+//! The endpoint's threads: one for all sockets, and one that runs queries in turn.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::backend::Backend;
+use crate::connection::serve;
+use crate::limits::{CONNECTIONS_MAX, SESSIONS_MAX};
+
+/// Enough for the translator's and SQLite's recursion on the most deeply nested query.
+const STACK_BYTES: usize = 16 << 20;
+/// The pause after a failed `accept`, for example when descriptors have run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A running endpoint. Dropping it closes the listener and all connections.
+pub struct Server {
+    _stop: oneshot::Sender<Infallible>,
+}
+
+impl Server {
+    /// Starts serving on a listening socket.
+    ///
+    /// # Errors
+    /// The thread or its runtime cannot be created.
+    pub fn start(listener: std::net::TcpListener, backend: Arc<dyn Backend>) -> io::Result<Server> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .enable_time()
+            // Queries then use at most one core, and each has SQLite's heap limit to itself.
+            .max_blocking_threads(1)
+            .thread_name("sql-query")
+            .thread_stack_size(STACK_BYTES)
+            .build()?;
+        listener.set_nonblocking(true)?;
+        let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
+        runtime.spawn(accept(listener, backend));
+        let (stop, stopped) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("sql".into()).stack_size(STACK_BYTES);
+        thread.spawn(move || runtime.block_on(stopped))?;
+        Ok(Server { _stop: stop })
+    }
+}
+
+async fn accept(listener: TcpListener, backend: Arc<dyn Backend>) {
+    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
+    loop {
+        let Ok((stream, peer)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else {
+            tracing::debug!(client = %peer, "rejected a SQL connection: too many are open");
+            continue;
+        };
+        let (backend, sessions) = (Arc::clone(&backend), Arc::clone(&sessions));
+        tokio::spawn(async move {
+            if let Err(reason) = serve(stream, &*backend, &sessions).await {
+                tracing::debug!(client = %peer, "closed a SQL connection: {reason}");
+            }
+            drop(permit);
+        });
+    }
+}
