@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+use std::fmt;
 use std::marker::PhantomData;
 
 /// A histogram that stays empty.
@@ -44,6 +45,12 @@ pub struct PercentileStats {
     pub p90: u64,
     pub p99: u64,
     pub p99_9: u64,
+}
+
+impl fmt::Display for PercentileStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("not recorded")
+    }
 }
 
 /// A chart that stays empty.
