@@ -106,7 +106,7 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let managed = control.is_managed();
     let place = peers::start::role(&settings, &disk, managed)?;
     let begun = Instant::now();
-    let (keyspace, mut loaded) = recover(&settings, &disk, &options, place.0)?;
+    let (keyspace, mut loaded) = recover(&settings, &disk, &options, &place.0)?;
     let manifest =
         ManifestFile::create(disk.clone(), manifest).context("cannot write the manifest")?;
     // Otherwise members are asked first, or another node leads.
@@ -128,7 +128,7 @@ fn recover(
     settings: &Settings,
     disk: &FsDisk,
     options: &StartOptions,
-    role: SavedRole,
+    role: &SavedRole,
 ) -> Result<(Keyspace, Loaded<FsDisk>)> {
     let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
     let keyspace = Keyspace::new(options.hasher, sequencer, options.tallies);
@@ -142,7 +142,7 @@ fn recover(
     let loaded = load_into(&keyspace, disk.clone(), options)?;
     startup::check_databases(settings, &keyspace)?;
     // A follower has its leader's data, and may be about to become another region.
-    if let Some(map) = regions.filter(|_| role == SavedRole::Leader) {
+    if let Some(map) = regions.filter(|_| *role == SavedRole::Leader) {
         check_region(&map, &keyspace)?;
     }
     Ok((keyspace, loaded))
