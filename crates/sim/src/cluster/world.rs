@@ -56,6 +56,8 @@ pub(crate) enum Event {
     },
     /// People do something, in a cluster that agrees on its leader.
     People,
+    /// The electable set has changed, and may now lose its disks.
+    ElectableChanged,
     /// A person gives a machine a new identity.
     Renew(usize),
     Kill(usize),
@@ -319,6 +321,7 @@ impl World {
             Event::Heal => self.heal(),
             Event::Datagram { from, to, bytes } => self.on_datagram(from, to, bytes),
             Event::People => self.on_people(),
+            Event::ElectableChanged => self.hit_electable_disks(),
             Event::Renew(slot) => self.on_renew_identity(slot),
             Event::Kill(slot) => self.on_kill(slot),
             Event::Stop(slot) => self.on_stop(slot),

@@ -10,26 +10,27 @@ use trefoil_cluster::raft::{Index, Term};
 
 use super::Judge;
 
-/// What nodes said of the agreement.
+/// The states and leaders that nodes have reported. Each recovery starts a new Raft group, so indexes
+/// and terms are paired with the number of recoveries. Epochs must be unique across them.
 #[derive(Default)]
 pub(super) struct Agreed {
-    states: BTreeMap<Index, Arc<ControlView>>,
-    raft_leaders: BTreeMap<Term, NodeId>,
+    states: BTreeMap<(u64, Index), Arc<ControlView>>,
+    raft_leaders: BTreeMap<(u64, Term), NodeId>,
     granted: BTreeMap<Epoch, NodeId>,
 }
 
 impl Judge {
     /// A node tells what it knows.
     pub(crate) fn on_agreed(&mut self, slot: usize, view: &Arc<ControlView>) {
-        let index = view.index;
-        let first = self.agreed.states.entry(index).or_insert_with(|| Arc::clone(view));
+        let (group, index) = (view.state.incarnation.count, view.index);
+        let first = self.agreed.states.entry((group, index)).or_insert_with(|| Arc::clone(view));
         if first.state != view.state {
             let (here, there) = (&view.state, &first.state);
             let text = format!("n{slot} at entry {}: {here:?}, another node: {there:?}", index.0);
             return self.broken("agreement", text);
         }
         if let Some(leader) = view.raft_leader {
-            let known = *self.agreed.raft_leaders.entry(view.term).or_insert(leader);
+            let known = *self.agreed.raft_leaders.entry((group, view.term)).or_insert(leader);
             if known != leader {
                 let text = format!("term {} has two leaders: {known} and {leader}", view.term.0);
                 self.broken("agreement", text);

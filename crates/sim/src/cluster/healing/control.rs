@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use trefoil_clock::Epoch;
-use trefoil_cluster::control::{Action, Control, ControlStart, ControlView, Event, LocalReport};
+use trefoil_cluster::control::{
+    Action, Control, ControlStart, ControlView, Event, LocalReport, Recovery,
+};
 use trefoil_cluster::state::{
     Addresses, DEFAULT_KEYSPACE, Directive, KeyspacePolicy, Member, Origin, next_generation,
 };
@@ -31,7 +33,8 @@ impl World {
         let now_ms = self.now / MS;
         let papers = &mut self.nodes[slot].disk.papers;
         papers.generation = next_generation(papers.generation, now_ms);
-        let belongs = papers.start.belongs_to_others(own);
+        let belongs =
+            papers.start.belongs_to_others(own) || Recovery::is_recorded_in(&papers.start);
         let joins = papers.joins && !belongs;
         let managed = belongs || joins;
         if !managed {
@@ -164,6 +167,7 @@ impl World {
                 ));
                 let agreed = Electable { epoch, nodes: electable, acks };
                 self.put_order(slot, Order::Published(agreed));
+                self.watch_electable();
             }
             Action::Pause { to, deadline_ms } => {
                 self.put_order(slot, Order::HandOver { to, until_ms: deadline_ms });
@@ -248,6 +252,7 @@ impl World {
                 self.judge.promoted_against_the_rule();
             }
             Event::JoinRefused(why) => self.on_join_refused(slot, *why),
+            Event::Fenced { .. } => self.on_fenced(slot),
             Event::Granted { from, to, .. } => {
                 self.met.event("grants seen");
                 self.judge_region(*from, *to);

@@ -21,6 +21,7 @@ impl World {
             .filter_map(|slot| self.part_of(slot)?.view.as_ref())
             .all(|view| view.voters == newest.voters);
         let formed = settled
+            && healing.recovers_at.is_none()
             && agree
             && newest.state.barred.is_empty()
             && newest.state.members.len() >= self.nodes.len()
@@ -33,8 +34,8 @@ impl World {
         self.healing.as_ref().is_some_and(|healing| healing.gone.len() > 1)
     }
 
-    /// Whether this is the last electable node with data. Its loss needs `cluster recover`, which
-    /// gives up the guarantees that these runs check.
+    /// Whether this is the last electable node with data. Its loss is a disaster, which needs
+    /// `cluster recover`.
     fn is_spared(&self, slot: usize) -> bool {
         let newest = self.healing.as_ref().and_then(|healing| healing.newest.as_ref());
         let shard = newest.and_then(|view| view.state.shards.get(&SHARD));
@@ -52,7 +53,7 @@ impl World {
     pub(super) fn hit_lost_disk(&mut self, slot: usize) {
         let spared = self.is_spared(slot) || self.nodes[slot].process.is_none();
         if spared || !self.may_lose_voter(slot) || !self.may_lose() {
-            return;
+            return self.hit_voter_disks();
         }
         self.met.fault("disk lost");
         self.trace(format_args!("n{slot} loses its disk"));

@@ -13,6 +13,7 @@ mod acks;
 mod control;
 mod copies;
 mod datagrams;
+mod disaster;
 mod ending;
 mod gate;
 mod nemesis;
@@ -62,6 +63,10 @@ pub(crate) struct Healing {
     gone: BTreeSet<NodeId>,
     /// Copies of disks, made earlier.
     copies: BTreeMap<usize, Disk>,
+    /// When the operator runs `cluster recover` after a disaster.
+    recovers_at: Option<Micros>,
+    /// A run has at most one.
+    has_had_disaster: bool,
     strike: Strike,
     permits: Permits,
     /// A client got a write acknowledged after everything had healed.
@@ -81,6 +86,8 @@ impl Healing {
             revocations: BTreeSet::new(),
             gone: BTreeSet::new(),
             copies: BTreeMap::new(),
+            recovers_at: None,
+            has_had_disaster: false,
             strike: Strike::Nothing,
             permits: Permits::default(),
             served: false,

@@ -16,6 +16,7 @@ impl World {
         let gap = if self.healed { 100 * MS } else { healing.plan.whim_gap };
         let again = gap / 2 + self.dice.below(gap);
         self.agenda.put(self.now + again, Event::People);
+        self.recover_if_due();
         self.want_voters();
         if self.healed || self.dice.one_in(3) {
             self.remove_the_gone();

@@ -130,7 +130,8 @@ impl World {
         }
         self.judge.on_agreed(slot, view);
         let Some(healing) = &mut self.healing else { return };
-        if healing.newest.as_ref().is_none_or(|newest| newest.index < view.index) {
+        let position = |view: &ControlView| (view.state.incarnation.count, view.index);
+        if healing.newest.as_ref().is_none_or(|newest| position(newest) < position(view)) {
             healing.newest = Some(Arc::clone(view));
         }
     }
