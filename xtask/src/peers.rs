@@ -24,7 +24,9 @@ const DEBIAN_PACKAGES: &[(&str, &str)] = &[
     ("npm", "npm"),
     ("ip", "iproute2"),
     ("openssl", "openssl"),
+    ("psql", "postgresql-client"),
     ("sidekiq", "ruby-sidekiq"),
+    ("chromium", "chromium"),
 ];
 
 /// The newest kevy that our toolchain builds.
@@ -44,6 +46,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     install_python_packages()?;
     install_node_packages()?;
     install_conda_packages()?;
+    install_promtool()?;
     if options.bench {
         install_kevy()?;
     }
@@ -146,8 +149,7 @@ fn install_debian_packages() -> Result<()> {
         return Ok(());
     }
     let install = format!("apt-get install -y {}", missing.join(" "));
-    // Who owns /proc/self is who we are; only root may install.
-    if find_program("apt-get").is_none() || std::fs::metadata("/proc/self")?.uid() != 0 {
+    if find_program("apt-get").is_none() || !is_root()? {
         bail!("missing programs; install them as root: `{install}` (or your system's equal)");
     }
     workspace::run(Command::new("apt-get").args(["update", "-qq"]))?;
@@ -157,6 +159,49 @@ fn install_debian_packages() -> Result<()> {
             .args(missing)
             .env("DEBIAN_FRONTEND", "noninteractive"),
     )
+}
+
+/// The owner of /proc/self is this process's user.
+fn is_root() -> Result<bool> {
+    Ok(std::fs::metadata("/proc/self")?.uid() == 0)
+}
+
+/// Puts promtool into target/peers/bin, from PATH or else from a Debian package. The package is
+/// unpacked rather than installed, because installing it would start a Prometheus server.
+fn install_promtool() -> Result<()> {
+    let promtool = folder().join("bin/promtool");
+    if promtool.exists() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(folder().join("bin"))?;
+    if let Some(found) = find_program("promtool") {
+        std::fs::copy(found, promtool)?;
+        return Ok(());
+    }
+    let scratch = folder().join("promtool-package");
+    if scratch.exists() {
+        std::fs::remove_dir_all(&scratch)?;
+    }
+    std::fs::create_dir_all(&scratch)?;
+    unpack_promtool(&scratch).context(
+        "cannot fetch promtool: run `apt-get update` as root, or put promtool on PATH, and run \
+         this command again",
+    )?;
+    std::fs::rename(scratch.join("usr/bin/promtool"), promtool)?;
+    Ok(std::fs::remove_dir_all(scratch)?)
+}
+
+fn unpack_promtool(into: &Path) -> Result<()> {
+    if is_root()? {
+        workspace::run(Command::new("apt-get").args(["update", "-qq"]))?;
+    }
+    // Debian 13 has a package for promtool alone; Debian 12 ships it with the server.
+    let download = |package: &str| {
+        output_of(Command::new("apt-get").args(["download", package]).current_dir(into))
+    };
+    download("promtool").or_else(|_| download("prometheus"))?;
+    let package = std::fs::read_dir(into)?.next().context("apt-get downloaded no package")??;
+    workspace::run(Command::new("dpkg-deb").arg("--extract").arg(package.path()).arg(into))
 }
 
 fn install_python_packages() -> Result<()> {

@@ -19,6 +19,9 @@ use crate::{chaos, peers, tidy};
 /// Client tests mostly wait for servers, so even two cores keep this many busy.
 const CLIENT_WORKERS: &str = "4";
 
+/// The web console's source files.
+const CONSOLE: &str = "crates/server/console";
+
 /// Name filters for the slow property tests that `--quick` leaves out.
 const SLOW_UNIT_TESTS: &[&str] = &["tests::histories"];
 
@@ -53,7 +56,7 @@ pub(super) enum Step {
     Tidy,
     /// cargo fmt --check
     Fmt,
-    /// ruff and eslint
+    /// ruff, eslint, and tsc on the web console
     Lint,
     /// cargo clippy, warnings denied
     Clippy,
@@ -144,7 +147,11 @@ fn lint() -> Result<()> {
     workspace::run(Command::new(peers::python()?).args(ruff).current_dir(&tests))?;
     let modules = peers::node_modules()?;
     let mut eslint = Command::new(modules.join(".bin/eslint"));
-    workspace::run(eslint.arg("--max-warnings=0").env("NODE_PATH", modules).current_dir(tests))
+    eslint.args(["--max-warnings=0", "--config", "tests/eslint.config.js", "tests", CONSOLE]);
+    workspace::run(eslint.env("NODE_PATH", &modules).current_dir(workspace::root()))?;
+    let mut tsc = Command::new(modules.join(".bin/tsc"));
+    tsc.args(["--checkJs", "--noEmit", "--project", "jsconfig.json"]);
+    workspace::run(tsc.current_dir(workspace::root().join(CONSOLE)))
 }
 
 pub(super) fn cargo_test() -> Command {

@@ -1,0 +1,201 @@
+"""The web console in Chromium, against real clusters of each mode."""
+
+import contextlib
+import re
+import shutil
+
+import pytest
+from clusters import caught_up, until
+from deployments import Deployment, wait_ready
+from playwright.sync_api import expect, sync_playwright
+from raw_resp import RawConnection, encode
+
+pytestmark = pytest.mark.trefoil
+
+HOSTILE_KEY = "<img src=x onerror=alert(1)></bdi><script>alert('&amp;')</script>"
+SECONDS = 60
+
+expect.set_options(timeout=SECONDS * 1000)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    chromium = shutil.which("chromium")
+    assert chromium, "chromium is not on PATH: run `cargo xtask peers`"
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=chromium, args=["--disable-gpu", "--disable-quic"])
+
+
+@pytest.fixture
+def page(browser):
+    """A page that fails the test on a script error, a dialog or a violation of the content security policy."""
+    problems = []
+    with contextlib.closing(browser.new_context()) as context:
+        page = context.new_page()
+        page.set_default_timeout(SECONDS * 1000)
+        page.on("pageerror", lambda error: problems.append(error))
+        page.on("dialog", lambda dialog: (problems.append(dialog.message), dialog.dismiss()))
+        page.expose_function("reportViolation", lambda directive: problems.append(directive))
+        page.add_init_script("addEventListener('securitypolicyviolation', e => reportViolation(e.violatedDirective))")
+        yield page
+    assert not problems
+
+
+@pytest.fixture
+def world(tmp_path):
+    deployment = Deployment(tmp_path, {"threads": 1})
+    yield deployment
+    for node in deployment.nodes:
+        node.kill()
+
+
+def visit(page, node):
+    page.goto(f"http://{node.options['http']}/")
+
+
+def expect_health(page, health):
+    expect(page.locator("#overview h1")).to_have_text(health)
+
+
+def name_of(page, node):
+    """The name under which the console lists a node."""
+    row = page.locator("#nodes tr", has_text=f"127.0.0.1:{node.port}")
+    return row.locator("td").first.inner_text()
+
+
+def plotted_lag_ms(page, name):
+    """The newest point of a node's series, as the plot's legend shows it."""
+    entry = page.locator("#lag-time .u-series", has=page.get_by_text(name, exact=True))
+    found = re.fullmatch(r"([\d.]+) (ms|s)", entry.locator(".u-value").inner_text())
+    return float(found[1]) * {"ms": 1, "s": 1000}[found[2]] if found else 0
+
+
+def pause_and_resume(page, writer, paused):
+    """Checks that a paused node's lag rises and raises an alert with a command, and that both go away."""
+    expect_health(page, "Healthy")
+    name = name_of(page, paused)
+    with paused.frozen():
+        writer.ask("SET", "written", "during the pause")
+        first = until(lambda: (lag := plotted_lag_ms(page, name)) >= 1000 and lag, "lag", SECONDS)
+        until(lambda: plotted_lag_ms(page, name) > first, "rising lag", SECONDS)
+        alert = page.locator("#alerts .alert", has_text=name).first
+        expect(alert.locator("code")).to_have_text(re.compile(r"^(trefoil|redis-cli) "))
+        expect(page.locator("#topology .node:not(.good) .name")).to_have_text([name])
+        expect(page.locator("#topology .link:not(.good)")).not_to_have_count(0)
+        expect_health(page, "Degraded")
+    expect_health(page, "Healthy")
+    until(lambda: plotted_lag_ms(page, name) < 1000, "lag that has gone", SECONDS)
+
+
+def test_single_leader_shows_lag_and_failover(page, world, tmp_path):
+    world.options |= {"max_lag_ms": 1000, "backup_to": tmp_path / "backups"}
+    world.start("follower")
+    leader = until(lambda: next((node for node in world.nodes if node.info()["role"] == "master"), None))
+    paused, watched = (node for node in world.nodes if node is not leader)
+    visit(page, watched)
+    expect(page.locator("#topology .link.good")).to_have_count(2)
+    expect(page.locator("#guarantee")).to_contain_text("acks semi-sync:1")
+    expect(page.locator("#backups .state")).to_have_text("ok")
+    pause_and_resume(page, leader, paused)
+
+    leader = until(lambda: next((node for node in world.nodes if node.info()["role"] == "master"), None))
+    watched = next(node for node in world.nodes if node is not leader)
+    visit(page, watched)
+    old = name_of(page, leader)
+    leader.kill()
+    expect(page.locator("#failovers li").first).to_contain_text(f"{old} → ")
+    new = page.locator("#failovers li .literal").nth(1).inner_text()
+    expect(page.locator("#topology .node.leader.good .name")).to_have_text(new)
+
+    watched.kill()
+    expect(page.locator("#notice")).to_contain_text("No status from")
+    expect(page.locator("#notice a")).not_to_have_count(0)
+    watched.restart()
+    expect(page.locator("#connection")).to_have_text("Live")
+
+
+def test_multi_leader_shows_lag_and_conflicting_keys_as_text(page, world):
+    world.options["max_lag_ms"] = 1000
+    world.start("region-follower")
+    first, second, follower = world.nodes
+    visit(page, second)
+    expect(page.locator("#topology .frame text")).to_have_text(["n0", "n1"])
+    expect(page.locator("#topology .link.good")).to_have_count(2)
+    pause_and_resume(page, first, follower)
+
+    with RawConnection(first.port) as one, RawConnection(second.port) as other:
+
+        def write_concurrently():
+            for connection, value in ((one, b"a"), (other, b"b")):
+                connection.socket.sendall(encode([b"SET", HOSTILE_KEY.encode(), value]) * 20)
+            for connection in (one, other) * 20:
+                connection.reply()
+            return second.ask("CONFLICT", "LOG")
+
+        until(write_concurrently, "a conflict", SECONDS)
+    expect(page.locator("#conflicts td .literal").first).to_have_text(HOSTILE_KEY)
+    expect(page.locator("main img, main script")).to_have_count(0)
+
+
+def test_leaderless_shows_lag_hints_and_placement(page, world):
+    world.add_peers(4, n=2, r=2, w=2, sloppy="yes")
+    wait_ready(*world.nodes)
+    visit(page, world.origin)
+    expect(page.locator("#topology .link.good")).to_have_count(6)
+    expect(page.locator("#placement .cells")).to_have_count(4)
+    expect(page.locator("#placement .cells .serving")).to_have_count(2 * page.locator(".cells:nth-child(2) i").count())
+    expect(page.locator("#topology .leader")).to_have_count(0)
+    pause_and_resume(page, world.origin, world.entry)
+
+    world.entry.kill()
+    until(lambda: all(world.origin.ask("SET", f"key:{at}", at) for at in range(40)), "sloppy writes", SECONDS)
+    expect(page.locator("#hints td:nth-child(2)").first).to_have_text("n3")
+    expect(page.locator("#placement .cells.down")).to_have_count(1)
+
+
+def test_a_receipt_names_lost_keys_as_text(page, world):
+    old = world.add()
+    new = world.add(replicaof=f"127.0.0.1 {old.port}")
+    caught_up(old, new)
+    new.lead()
+    old.ask("MSET", HOSTILE_KEY, 1, "\u202eright-to-left", 2)
+    old.follow(new)
+    caught_up(new, old)
+    visit(page, old)
+    keys = page.locator("#failovers .receipt .keys .literal")
+    expect(keys).to_have_count(2)
+    expect(keys.filter(has_text=HOSTILE_KEY)).to_have_count(1)
+    assert "\u202e" not in page.locator("body").inner_text()
+    expect(page.locator("#failovers .receipt code")).to_contain_text("trefoil diverged show")
+    expect(page.locator("main img, main script")).to_have_count(0)
+
+
+def test_a_password_needs_a_login(page, world):
+    node = world.add(requirepass="pä:ss")
+    node.ask("ACL", "SETUSER", "app", "on", ">secret", "+get", "~*")
+    responses = []
+    page.on("response", lambda response: responses.append(response))
+    visit(page, node)
+
+    def log_in(user, password):
+        page.get_by_label("User").fill(user)
+        page.get_by_label("Password").fill(password)
+        with page.expect_response("**/api/status") as answer:
+            page.get_by_role("button", name="Log in").click()
+        return answer.value.status
+
+    for user, password, status in (("", "wrong", 401), ("app", "secret", 403)):
+        assert log_in(user, password) == status
+        expect(page.locator("#login-error")).to_be_visible()
+        assert str(node.port) not in page.content()
+    assert log_in("", "pä:ss") == 200
+    expect_health(page, "Healthy")
+    expect(page.locator("#nodes")).to_contain_text(str(node.port))
+    page.get_by_role("button", name="Log out").click()
+    expect(page.locator("#login")).to_be_visible()
+    assert str(node.port) not in page.content()
+
+    assert all(response.url.startswith(page.url) for response in responses)
+    files = {response.url: response for response in responses if "/api/" not in response.url}
+    assert all(response.ok for response in files.values())
+    assert 50_000 < sum(int(response.headers["content-length"]) for response in files.values()) < 300_000
