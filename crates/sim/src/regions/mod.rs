@@ -157,7 +157,7 @@ pub fn run_leaderless(seed: u64) -> Result<Met, Failure> {
 /// # Errors
 /// The history is not linearizable, or another guarantee was broken.
 pub fn run_races(seed: u64, defect: Defect) -> Result<Met, Failure> {
-    let (count, copies) = [(3, None), (4, Some(3)), (3, None), (5, None)][seed as usize % 4];
+    let (count, copies) = [(3, Some(3)), (4, Some(3)), (3, None), (5, None)][seed as usize % 4];
     let plan = Plan {
         place: Place { count, copies, ..Place::default() },
         fsync: Fsync::Always,
