@@ -143,7 +143,7 @@ def test_data_categories_grant_no_administration(server):
     admin("ACL SETUSER data ~* +@read +@write +@keyspace +@connection")
     admin("ACL SETUSER most ~* +@all -@admin")
     calls = """KEYSPACE ALTER default acks sync; CONFLICT HANDLER DEL default; CONFLICT RESOLVE k v; CONFLICT LIST;
-        REPLICATION VERIFY; REPLICATION REPAIR MEMBERS;
+        REPLICATION VERIFY; REPLICATION REPAIR MEMBERS; REPLICATION STATUS;
         REPLICATION DIVERGED LIST; REPLICATION FORGET x; REPLICATION LAG; HINTS; FAILOVER;
         CLUSTER FORGET x; CLUSTER PROMOTE-VOTER x; ACL SETUSER x"""
     for call in calls.split(";"):

@@ -1,0 +1,81 @@
+"""Reads the cluster status over HTTP and with `trefoil status`."""
+
+import base64
+import contextlib
+import http.client
+import json
+
+import pytest
+from clusters import until
+from deployments import Deployment
+from topologies import cli
+
+
+@pytest.fixture
+def world(tmp_path):
+    deployment = Deployment(tmp_path, {"threads": 1})
+    yield deployment
+    for node in deployment.nodes:
+        node.kill()
+
+
+def get(node, path, login=None, **headers):
+    """The status code, headers and text of a response."""
+    if login is not None:
+        headers["Authorization"] = "Basic " + base64.b64encode(login.encode()).decode()
+    with contextlib.closing(http.client.HTTPConnection(node.options["http"], timeout=20)) as connection:
+        connection.request("GET", path, headers=headers)
+        response = connection.getresponse()
+        return response.status, response.headers, response.read().decode()
+
+
+def api(node, path="status", login=None):
+    code, _, body = get(node, f"/api/{path}", login)
+    assert code == 200, body
+    return json.loads(body)
+
+
+def eventually(node, condition, login=None):
+    """The first status that meets the condition."""
+    seen = [None]
+
+    def check():
+        seen[0] = api(node, login=login)
+        return condition(seen[0]) and seen[0]
+
+    try:
+        return until(check, "the expected status", 60)
+    except AssertionError as error:
+        raise AssertionError(json.dumps(seen[0], indent=1)) from error
+
+
+def healthy(node, count, login=None):
+    def is_healthy(status):
+        return status["health"] == "healthy" and [it["healthy"] for it in status["nodes"]] == [True] * count
+
+    return eventually(node, is_healthy, login)
+
+
+def row(status, node):
+    (found,) = [it for it in status["nodes"] if it["address"] == f"127.0.0.1:{node.port}"]
+    return found
+
+
+def kinds(status):
+    assert all(alert["command"] for alert in status["alerts"])
+    return {alert["kind"] for alert in status["alerts"]}
+
+
+def assert_cli_agrees(node, status):
+    """`trefoil status` collects on client ports, and must arrive at the same topology."""
+
+    def outline(it):
+        nodes = [[one[key] for key in ("name", "group", "role", "state", "address", "http")] for one in it["nodes"]]
+        return sorted(it), it["mode"], it["health"], nodes, [(link["from"], link["to"]) for link in it["links"]]
+
+    until(lambda: outline(json.loads(cli(node, "status", "--json"))) == outline(status), "the same status")
+
+
+def metric(node, name):
+    lines = get(node, "/metrics")[2].splitlines()
+    return next((float(line.split()[-1]) for line in lines if line.startswith(f"{name} ")), None)

@@ -1,0 +1,161 @@
+"""The cluster-wide status and service discovery in each mode, with real processes."""
+
+import json
+
+import pytest
+from clusters import caught_up, until
+from conftest import free_port
+from live_members import settle
+from peer_network import formed
+from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row, world  # noqa: F401
+from topologies import cli
+
+pytestmark = pytest.mark.trefoil
+
+
+def ports(nodes):
+    return {int(node["address"].rpartition(":")[2]) for node in nodes}
+
+
+def codes(node, *paths):
+    return [get(node, path)[0] for path in paths]
+
+
+def test_single_leader_shows_lag_and_a_failover(world):  # noqa: F811
+    world.options |= {"max_lag_ms": 1000, "acks": "semi-sync:1"}
+    world.start("follower")
+    leader = formed(world.nodes)
+    paused, other = (node for node in world.nodes if node is not leader)
+    status = healthy(other, 3)
+    assert_cli_agrees(paused, status)
+    assert status["groups"][0]["leader"] == row(status, leader)["name"]
+    assert status["groups"][0]["guarantee"]["writes"] == "accepted"
+    assert ports(api(other, "nodes?role=follower&max-lag-ms=60000")) == {paused.port, other.port}
+    (target,) = api(other, "targets?role=leader")
+    assert (target["targets"], target["labels"]["__meta_trefoil_role"]) == ([leader.options["http"]], "leader")
+    assert codes(leader, "/primary", "/replica") == [200, 503]
+    until(lambda: codes(other, "/primary", "/replica", "/replica?max-lag-ms=0") == [503, 200, 200])
+    assert [metric(node, "trefoil_replication_has_leader") for node in world.nodes] == [1] * 3
+    assert metric(leader, "trefoil_replication_lag_objective_seconds") == 1
+
+    with paused.frozen():
+        until(lambda: leader.ask("SET", "key", "value"))
+        status = eventually(other, lambda it: {"lag", "node-down"} <= kinds(it) and row(it, paused)["lag-ms"] > 1000)
+        assert row(status, paused)["state"] == "unreachable" and row(status, paused)["lag-records"] > 0
+        assert paused.port not in ports(api(other, "nodes"))
+        assert len(api(other, "targets?healthy=any")) == 3
+    healthy(other, 3)
+
+    leader = formed(world.nodes)
+    survivor, last = (node for node in world.nodes if node is not leader)
+    before = row(healthy(survivor, 3), leader)["name"]
+    leader.kill()
+    status = eventually(survivor, lambda it: it["failovers"] and it["failovers"][0]["from"] == before)
+    assert status["failovers"][0]["at-ms"] and status["groups"][0]["leader"] == status["failovers"][0]["to"]
+    assert "FAILOVERS" in cli(survivor, "status")
+    last.kill()
+    eventually(survivor, lambda it: it["health"] == "down")
+    until(lambda: metric(survivor, "trefoil_replication_has_leader") == 0)
+    assert codes(survivor, "/primary", "/replica") == [503, 503]
+
+
+def test_a_manual_failover_has_a_receipt(world):  # noqa: F811
+    old = world.add()
+    new = world.add(replicaof=f"127.0.0.1 {old.port}", follower_writes="readonly", default_consistency="eventual")
+    old.ask("SET", "kept", "value")
+    caught_up(old, new)
+    for node in (old, new):
+        assert {it["role"] for it in healthy(node, 2)["nodes"]} == {"leader", "follower"}
+    with old.frozen():
+        # This follower is ready without a leader, but can't confirm that it is current.
+        assert codes(new, "/replica") == [200]
+        until(lambda: "lag" in get(new, "/replica?max-lag-ms=0")[2])
+    new.lead()
+    old.ask("SET", "<lost>", "value")
+    old.follow(new)
+    status = eventually(old, lambda it: it["receipts"] and it["failovers"] and "diverged" in kinds(it))
+    (failover,), (receipt,) = status["failovers"], status["receipts"]
+    assert (failover["from"], failover["to"]) == (row(status, old)["name"], row(status, new)["name"])
+    assert (receipt["failover-epoch"], receipt["keys-named"]) == (failover["epoch"], ['"<lost>"'])
+    (alert,) = [it for it in status["alerts"] if it["kind"] == "diverged"]
+    assert alert["command"] == f"trefoil diverged list --host 127.0.0.1 --port {old.port}"
+
+
+def test_static_regions_show_followers_conflicts_and_links(world):  # noqa: F811
+    world.options |= {"max_lag_ms": 1000}
+    world.start("region-follower")
+    first, second, follower = world.nodes
+    status = healthy(second, 3)
+    assert status["summary"] == "3 of 3 nodes reachable; multi-leader, regions n0, n1"
+    assert sorted(link["kind"] for link in status["links"] if link["up"]) == ["follower", "peer", "peer"]
+    assert len(status["members"]) == 1, "the released fields describe the asked node's region"
+    assert_cli_agrees(follower, status)
+    assert ports(api(second, "nodes?region=n0")) == {first.port, follower.port}
+    assert ports(api(follower, "nodes?role=leader")) == {first.port, second.port}
+
+    with second.frozen():
+        status = eventually(first, lambda it: "lag" in kinds(it) and row(it, second)["state"] == "unreachable")
+        assert status["health"] == "degraded" and row(status, second)["lag-ms"] > 1000
+        assert metric(first, 'trefoil_region_lag_seconds{region="n1"}') > 1
+    second.kill()
+    eventually(first, lambda it: "link-down" in kinds(it))
+    first.ask("SET", "key", "first")
+    with first.frozen(), follower.frozen():
+        second.restart()
+        until(lambda: second.ask("SET", "key", "second"))
+    conflicts = eventually(follower, lambda it: it["conflicts"]["total"])["conflicts"]
+    assert [(it["key"], it["kept-region"], it["lost-region"]) for it in conflicts["recent"]] == [("key", "n1", "n0")]
+
+
+def test_static_leaderless_shows_placement_and_hints(world):  # noqa: F811
+    world.add_peers(3, n=2, r=2, w=2, sloppy="yes")
+    first, second, lost = world.nodes
+    status = eventually(first, lambda it: it["health"] == "healthy" and it["placement"]["moving"] == 0)
+    assert status["summary"] == "3 of 3 nodes reachable; leaderless, n 2, r 2, w 2"
+    assert [(it["name"], it["role"]) for it in status["nodes"]] == [(f"n{at}", "replica") for at in range(3)]
+    assert [len(shard["serving"]) for shard in status["placement"]["shards"]] == [2] * 32
+    assert len(status["links"]) == 6 and {group["leader"] for group in status["groups"]} == {None}
+    assert_cli_agrees(second, status)
+    assert " leader " not in cli(second, "status").partition("CURRENT GUARANTEES")[0]
+    until(lambda: codes(first, "/primary", "/replica?max-lag-ms=60000") == [200, 200])
+
+    lost.kill()
+    for key in range(20):
+        until(lambda key=key: first.ask("SET", key, "value"), "a sloppy write")
+    status = eventually(second, lambda it: {"hints", "link-down", "node-down"} <= kinds(it))
+    assert status["summary"].startswith("2 of 3 nodes") and row(status, lost)["state"] == "unreachable"
+    assert len(api(first, "targets?healthy=any")) == 3
+    assert {name for hints in status["hints"] for name in hints["for"]} == {"n2"}
+    assert sum(metric(node, "trefoil_hints_records") for node in (first, second)) > 0
+    lost.restart()
+    eventually(first, lambda it: it["health"] == "healthy" and not it["hints"])
+    until(lambda: [metric(node, "trefoil_hints_records") for node in world.nodes] == [0] * 3)
+
+
+@pytest.mark.parametrize(("mode", "names"), [("leaderless", "abc"), ("multi-leader", "abb")])
+def test_live_membership_follows_joins(world, mode, names):  # noqa: F811
+    unsharded = {"n": "all"} if mode == "leaderless" else {}
+    first = world.add(mode=mode, region=names[0], peer=f"127.0.0.1:{free_port()}", **unsharded)
+    eventually(first, lambda it: it["mode"] == mode and [node["healthy"] for node in it["nodes"]] == [True])
+    for name in names[1:]:
+        world.add(region=name, join=first.options["peer"])
+        settle(world.nodes)
+    status = healthy(first, 3)
+    assert [it["region"] for it in status["nodes"]] == list(names)
+    assert_cli_agrees(world.entry, status)
+    world.entry.kill()
+    status = eventually(first, lambda it: it["summary"].startswith("2 of 3") and "node-down" in kinds(it))
+    assert row(status, world.entry)["state"] == "unreachable"
+
+
+def test_a_region_that_refuses_the_password_is_only_a_note(world):  # noqa: F811
+    peers = {name: f"127.0.0.1:{free_port()}" for name in ("eu", "us")}
+    regions = ",".join(f"{name}={peer}" for name, peer in peers.items())
+    eu = world.add(region="eu", regions=regions, peer=peers["eu"])
+    world.add(region="us", regions=regions, peer=peers["us"], requirepass="other")
+
+    def is_noted():
+        status = json.loads(cli(eu, "status", "--json"))
+        return status["health"] == "healthy" and "can't be queried" in str(status["alerts"])
+
+    until(is_noted, "a note")
