@@ -228,15 +228,20 @@ impl<D: Disk> Peers<D> {
             FollowerAction::Ready => self.on_ready(),
             FollowerAction::ProbeAnswered { id, commit } => self.on_probe(id, Some(commit)),
             FollowerAction::ProbeLost { id } => self.on_probe(id, None),
-            FollowerAction::Close { reason } => {
-                let busy = reason == FollowerCloseReason::Refused(RefuseReason::Busy);
-                let Part::Following(following) = &self.part else { return };
-                // For a Busy refusal, keep the earlier error, which gives the cause.
-                let known = following.trouble.clone().filter(|_| busy);
-                self.leave_leader(known.unwrap_or_else(|| super::report::left_because(reason)));
-            }
+            FollowerAction::Close { reason } => self.close_leader_link(reason, current),
             FollowerAction::Event(event) => self.on_follower_event(&event),
         }
+    }
+
+    fn close_leader_link(&mut self, reason: FollowerCloseReason, current: Option<&Message<'_>>) {
+        let Part::Following(following) = &self.part else { return };
+        let is_busy = reason == FollowerCloseReason::Refused(RefuseReason::Busy);
+        self.leave_leader(match current {
+            Some(Message::Refuse(refusal)) if is_busy => {
+                super::report::refused_because(following.trouble.as_deref(), refusal.text)
+            }
+            _ => super::report::left_because(reason),
+        });
     }
 
     /// Delivers the pub/sub messages whose records are applied.

@@ -262,6 +262,15 @@ pub(super) fn left_because(reason: FollowerCloseReason) -> String {
     }
 }
 
+/// The leader's reason for a Busy refusal, after the previous error, which may have caused it.
+pub(super) fn refused_because(previous: Option<&str>, text: &str) -> String {
+    const BUSY: &str = "it is busy: ";
+    let cause =
+        previous.and_then(|it| it.split(BUSY).next()).map_or("", |it| it.trim_end_matches("; "));
+    let separator = if cause.is_empty() { "" } else { "; " };
+    format!("{cause}{separator}{BUSY}{}", text[..text.floor_char_boundary(200)].escape_debug())
+}
+
 /// Logs a change in this follower's replication state.
 pub(super) fn log_follower_event(event: &FollowerEvent) {
     match event {
