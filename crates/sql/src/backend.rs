@@ -72,8 +72,8 @@ pub struct Status {
     pub written: u64,
     /// The last record synced to the local disk.
     pub flushed: u64,
-    /// The time up to which a follower is known to have applied its leader's writes.
-    pub fresh_at_ms: Option<u64>,
+    /// The timestamp of the last record that readers see.
+    pub applied_at_ms: Option<u64>,
     /// The followers and peers that receive this node's log, connected or not.
     pub replicas: Vec<Replica>,
     /// A follower's link to its leader.

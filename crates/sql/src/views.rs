@@ -200,7 +200,7 @@ fn function_row(Sample { status, settings }: &Sample) -> Vec<Value> {
         on_leader(status.flushed),
         on_follower(status.written),
         on_follower(status.applied),
-        seconds(status.fresh_at_ms.filter(|_| status.is_in_recovery)),
+        seconds(status.applied_at_ms.filter(|_| status.is_in_recovery)),
         false.into(),
         format!("PostgreSQL {}", setting("server_version")).into(),
         text("pg_catalog"),

@@ -36,7 +36,7 @@ pub(super) fn sample(node: &Node, now_ms: u64) -> Status {
         applied: node.keyspace.sequencer().last_lsn().0,
         flushed: node.log.durable().0,
         written: node.log.appended().0,
-        fresh_at_ms: Some(replication.fresh_at_ms()).filter(|&ms| ms > 0),
+        applied_at_ms: Some(node.keyspace.sequencer().last().hlc.millis()).filter(|&ms| ms > 0),
         replicas,
         receiver: if is_leading { None } else { receiver(node) },
         settings: SETTINGS.into_iter().filter_map(setting).collect(),
