@@ -31,12 +31,7 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     section(
         "SHARDS",
         status.placement.as_ref().map(|it| {
-            line(format!(
-                "{} shards with {} replicas each; {} moving",
-                it.shards.len(),
-                it.n,
-                it.moving
-            ))
+            line(format!("{} shards, n {}; {} moving", it.shards.len(), it.n, it.moving))
         }),
     );
     section("HINTS", tables::hints(status, look));

@@ -45,7 +45,10 @@ pub(super) fn placement(topology: &Topology<'_>, answer: &Answer) -> Option<Plac
     };
     let shards: Vec<Shard> = placement.records("shards").into_iter().map(shard).collect();
     let moving = shards.iter().filter(|shard| shard.assigned != shard.serving).count();
-    Some(Placement { n: placement.number("n")?, moving, shards })
+    // Quorums count fewer replicas than the configured `n` until enough nodes have joined.
+    let effective = placement.number("n")?;
+    let configured = answer.keyspace.as_ref().and_then(|it| Record::new(it).number("n"));
+    Some(Placement { n: configured.unwrap_or(effective), moving, shards })
 }
 
 pub(super) fn hints(topology: &Topology<'_>, answers: &[&Answer]) -> Vec<Hints> {
