@@ -39,13 +39,13 @@ tests:
   - name: lag over the configured objective (a) or the default (b), but not within the objective (c)
     interval: 1m
     input_series:
-      - series: trefoil_follower_lagging{instance="a", address="f"}
+      - series: trefoil_follower_lagging{instance="a", node="f00d0000aaaa"}
         values: 0 1 1 0
-      - series: trefoil_follower_lag_seconds{instance="a", address="f"}
+      - series: trefoil_follower_lag_seconds{instance="a", node="f00d0000aaaa"}
         values: 0 30 30 0
-      - series: trefoil_follower_lag_seconds{instance="b", address="f"}
+      - series: trefoil_follower_lag_seconds{instance="b", node="f00d0000aaaa"}
         values: 0 11 11 9
-      - series: trefoil_follower_lag_seconds{instance="c", address="f"}
+      - series: trefoil_follower_lag_seconds{instance="c", node="f00d0000aaaa"}
         values: 30x3
       - series: trefoil_replication_lag_objective_seconds{instance="c"}
         values: 60x3
@@ -54,13 +54,13 @@ tests:
       - eval_time: 2m
         alertname: TrefoilFollowerLag
         exp_alerts:
-          - exp_labels: { instance: a, address: f, severity: warning }
+          - exp_labels: { instance: a, node: f00d0000aaaa, severity: warning }
             exp_annotations:
-              summary: Follower f lags behind a by more than the objective.
+              summary: Follower f00d0000 lags behind a by more than the objective.
               action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
-          - exp_labels: { instance: b, address: f, severity: warning }
+          - exp_labels: { instance: b, node: f00d0000aaaa, severity: warning }
             exp_annotations:
-              summary: Follower f lags behind b by more than the objective.
+              summary: Follower f00d0000 lags behind b by more than the objective.
               action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
       - { eval_time: 3m, alertname: TrefoilFollowerLag, exp_alerts: [] }
 
@@ -135,20 +135,20 @@ tests:
   - name: a follower that is detached and then lost
     interval: 1m
     input_series:
-      - series: trefoil_follower_state{instance="a", address="f", state="streaming"}
+      - series: trefoil_follower_state{instance="a", node="f00d0000aaaa", state="streaming"}
         values: 1 0 0 1
-      - series: trefoil_follower_state{instance="a", address="f", state="detached"}
+      - series: trefoil_follower_state{instance="a", node="f00d0000aaaa", state="detached"}
         values: 0 1 0 0
-      - series: trefoil_follower_state{instance="a", address="f", state="lost"}
+      - series: trefoil_follower_state{instance="a", node="f00d0000aaaa", state="lost"}
         values: 0 0 1 0
     alert_rule_test:
       - { eval_time: 1m, alertname: TrefoilFollowerLinkDown, exp_alerts: [] }
       - eval_time: 2m
         alertname: TrefoilFollowerLinkDown
         exp_alerts:
-          - exp_labels: { instance: a, address: f, severity: warning }
+          - exp_labels: { instance: a, node: f00d0000aaaa, severity: warning }
             exp_annotations:
-              summary: Follower f is not connected to a.
+              summary: Follower f00d0000 is not connected to a.
               action: Run `trefoil status`. If the follower is gone for good, run `trefoil cluster remove`.
       - { eval_time: 3m, alertname: TrefoilFollowerLinkDown, exp_alerts: [] }
 

@@ -30,7 +30,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Follower {{ $labels.address }} lags behind {{ $labels.instance }} by more than the objective.
+          summary: Follower {{ printf "%.8s" $labels.node }} lags behind {{ $labels.instance }} by more than the objective.
           action: Run `REPLICATION LAG` on the leader, and check the follower's disk, CPU and network.
 
       - alert: TrefoilRegionLag
@@ -68,7 +68,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Follower {{ $labels.address }} is not connected to {{ $labels.instance }}.
+          summary: Follower {{ printf "%.8s" $labels.node }} is not connected to {{ $labels.instance }}.
           action: Run `trefoil status`. If the follower is gone for good, run `trefoil cluster remove`.
 
       # Only a region's leader has links to other regions. Every leaderless node reports the leader role.

@@ -74,8 +74,8 @@ export function nodeTone(node) {
 export function linkTone(link, status) {
   if (!link.up) return "bad";
   // A link to a paused node stays connected for a while, but nothing is applied.
-  const receiver = status.nodes.find((node) => node.name === link.to);
-  const isStalled = receiver?.state === "unreachable" || (link.kind === "follower" && receiver?.state === "lagging");
+  const [from, to] = [link.from, link.to].map((name) => status.nodes.find((node) => node.name === name)?.state);
+  const isStalled = from === "unreachable" || to === "unreachable" || (link.kind === "follower" && to === "lagging");
   return link.state === "streaming" && !isStalled ? "good" : "warn";
 }
 

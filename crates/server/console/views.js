@@ -40,6 +40,14 @@ function ratio(label, checks) {
   return figure(label, `${passed} / ${checks.length}`, passed < checks.length ? "warn" : "plain");
 }
 
+/** @param {Member[]} nodes */
+function highestLag(nodes) {
+  // The healthy nodes' lag says nothing about a node that is cut off.
+  const isUnknown = nodes.some((node) => node.role !== "witness" && !node.healthy && node["lag-ms"] == null);
+  if (isUnknown) return figure("Highest lag", "Unknown", "warn");
+  return figure("Highest lag", duration(largest(nodes.map((node) => node["lag-ms"]))));
+}
+
 /** @param {Status} status */
 export function overview(status) {
   const { tone, title } = HEALTH[status.health];
@@ -60,7 +68,7 @@ export function overview(status) {
       "dl.figures",
       ratio("Healthy nodes", status.nodes.map((node) => node.healthy)),
       status.links.length > 0 && ratio("Links up", status.links.map((link) => link.up)),
-      figure("Highest lag", duration(largest(status.nodes.map((node) => node["lag-ms"])))),
+      highestLag(status.nodes),
       figure("Backup lag", backupLag, backupTone),
     ),
   ];
