@@ -56,6 +56,14 @@ pub(crate) fn open(sql: &str, sample: &Sample, deadline: Instant) -> Result<Conn
         load(&database, view, sample)?;
     }
     add_functions(&mut database)?;
+    // SQLite checks the deadline only in loops, but one row can evaluate many slow LIKEs.
+    database.create_scalar_function("pg_in_time", 1, FunctionFlags::SQLITE_UTF8, move |call| {
+        if Instant::now() < deadline {
+            return call.get::<Value>(0);
+        }
+        let interrupt = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_INTERRUPT);
+        Err(rusqlite::Error::SqliteFailure(interrupt, None))
+    })?;
     database.pragma_update(None, "query_only", true)?;
     database.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
     database.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)?;

@@ -132,6 +132,15 @@ fn no_prefix_of_a_query_panics() {
 }
 
 #[test]
+fn a_pattern_match_checks_the_deadline() {
+    let tokens = lexer::tokenize("SELECT 'a' LIKE 'a'").expect("valid tokens");
+    let plan = translate(&tokens, Vec::new()).expect("a valid query");
+    let database = engine::open(&plan.sql, &sample(), Instant::now()).expect("a database");
+    let error = database.query_row(&plan.sql, [], |_| Ok(())).expect_err("it is too late");
+    assert_eq!(error.sqlite_error_code(), Some(rusqlite::ErrorCode::OperationInterrupted));
+}
+
+#[test]
 fn the_database_itself_refuses_writes_and_files() {
     let deadline = Instant::now() + Duration::from_secs(60);
     let database = engine::open("pg_settings", &sample(), deadline).expect("a database");

@@ -75,6 +75,7 @@ impl Translator<'_> {
                 let ty = if operator.ends_with("like") { Type::Text } else { Type::Bool };
                 let right = self.operation(right)?;
                 let (left, right) = (self.coerce(left, ty)?.sql, self.coerce(right, ty)?.sql);
+                let left = if ty == Type::Text { format!("pg_in_time({left})") } else { left };
                 match operator.strip_suffix("ilike") {
                     Some(not) => format!(r"lower({left}) {not}LIKE lower({right}) ESCAPE '\'"),
                     None if ty == Type::Text => format!(r"{left} {operator} {right} ESCAPE '\'"),
