@@ -52,6 +52,12 @@ def test_logins_follow_acl_rules_and_failures_are_limited(world):  # noqa: F811
     assert {get(node, path)[0] for path in ("/", "/console/", "/metrics", "/readyz", "/primary")} == {200}
 
 
+def test_a_renamed_command_closes_its_routes(world, tmp_path):  # noqa: F811
+    (tmp_path / "rename.conf").write_text("rename-command ROLE hidden")
+    node = world.add(include=tmp_path / "rename.conf")
+    assert [get(node, f"/api/{path}")[0] for path in ("status", "nodes")] == [200, 401]
+
+
 def test_the_status_crosses_peer_tls_without_a_default_user(world, tmp_path):  # noqa: F811
     tls = Authority(tmp_path / "ca").issue("localhost")
     world.options |= {name: path for name, path in tls.items() if name.startswith("peer")}

@@ -92,7 +92,7 @@ pub fn authenticate_request(
 pub fn may_run(account: &Account, name: &str) -> bool {
     let mut words = OwnedArgs::default();
     name.split('|').for_each(|word| words.push(&[word.as_bytes()]));
-    let entry = TABLE.with_subcommands().find(|entry| entry.full_name == name);
+    let entry = TABLE.resolve(words.args()).filter(|entry| entry.full_name == name);
     entry.is_some_and(|entry| account.user.check(entry, words.args()).is_ok())
 }
 
