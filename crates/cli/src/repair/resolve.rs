@@ -84,7 +84,9 @@ impl Resolver<'_> {
         for suspect in &keys {
             if suspect.has_diverged {
                 self.counts.different += 1;
-                self.report("different", suspect, "it has unstable writes, or writes are paused");
+                let reason =
+                    "it still has CRDT metadata, or writes are paused; retry or rewrite it";
+                self.report("different", suspect, reason);
             } else {
                 self.counts.unverified += 1;
                 self.report("unverified", suspect, "it keeps changing, or a replica is lagging");

@@ -276,6 +276,11 @@ impl DotMap {
         self.siblings().next().is_some()
     }
 
+    /// Whether every cell holds siblings. Other cells can contain a copy of the stored value.
+    pub(crate) fn has_only_siblings(&self) -> bool {
+        self.cells.iter().all(|(place, cell)| cell.has_siblings(place))
+    }
+
     /// Drops causally stable metadata. Returns whether the map is now empty.
     pub fn compact(&mut self, stable: &VersionVector) -> bool {
         if !self.cells.is_empty() && !stable.includes(&self.kept_until) {

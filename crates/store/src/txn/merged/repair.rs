@@ -110,7 +110,7 @@ impl<'a> Txn<'a> {
         format!("{}-{version}-{}", self.crdt().known().origin.0, unseen.0)
     }
 
-    /// Whether the key has no metadata that is still to be dropped. Such metadata can hold a copy
+    /// Whether the key has no metadata besides stable siblings. Other metadata can hold a copy
     /// of the wrong value, which the next merge would bring back.
     fn is_stable(&self, key: &Key<'_>) -> bool {
         let crdt = self.crdt();
@@ -119,7 +119,7 @@ impl<'a> Txn<'a> {
         let Some(dots) = keys.known.get(key.bytes()) else { return true };
         let mut compacted = DotMap::clone(&dots);
         compacted.compact(&keys.clock(&crdt.clock()));
-        compacted == *dots
+        compacted == *dots && dots.has_only_siblings()
     }
 
     /// Validates a payload like a remote record, and moves its effect to the selected table.

@@ -80,3 +80,14 @@ fn a_repair_waits_for_stability_and_rejects_bad_payloads() {
     assert_eq!(repair(&mut regions[1], &token, &payload), Ok(true));
     assert_eq!(regions[1].contents(), regions[0].contents());
 }
+
+#[test]
+fn a_key_whose_metadata_outlives_stability_is_not_repaired() {
+    let mut regions = regions();
+    regions[0].run(b"k", &[Command::AddMember(0)]);
+    regions[2].run(b"k", &[Command::IncreaseField(0, 1)]);
+    deliver_all(&mut regions);
+    (0..3).for_each(|_| compact(&mut regions));
+    let (token, payload) = (sample(&mut regions[1]).token, sample(&mut regions[0]).payload(b"k"));
+    assert_eq!(repair(&mut regions[1], &token, &payload), Ok(false));
+}
