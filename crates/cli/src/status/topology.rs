@@ -175,7 +175,9 @@ impl<'a> Topology<'a> {
         };
         let (lag_ms, lag_records) = match (role, &member.lag) {
             (Role::Leader, _) => (member.majority_lag_ms, self.unsent_to(group)),
-            (Role::Follower, Some(lag)) => (lag.ms.or(lag.silent_ms), Some(lag.records)),
+            (Role::Follower, Some(lag)) => {
+                (lag.ms.or(lag.silent_ms).or(member.silent_ms), Some(lag.records))
+            }
             _ => (None, None),
         };
         Node {
@@ -285,7 +287,7 @@ impl<'a> Topology<'a> {
             kind: "follower",
             up: lag.is_some_and(|lag| lag.is_attached()),
             state: lag.map_or("detached", |lag| &lag.state).into(),
-            lag_ms: lag.and_then(|lag| lag.ms.or(lag.silent_ms)),
+            lag_ms: lag.and_then(|lag| lag.ms.or(lag.silent_ms).or(follower.silent_ms)),
             lag_records: lag.map(|lag| lag.records),
             lag_bytes: lag.map(|lag| lag.bytes),
             error: follower.trouble.clone(),
