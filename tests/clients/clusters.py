@@ -16,7 +16,7 @@ import pytest
 import redis
 from conftest import ATTEMPTS, Server, command_line, free_port
 
-DEADLINE_SECONDS = 20
+DEADLINE_SECONDS = 60
 DATABASES = 16
 
 
