@@ -106,7 +106,8 @@ class Load:
             if self.stop.wait(0.01):
                 return
             nodes, key = self.nodes, f"load:{number}"
-            clients |= {node: node.client(socket_timeout=30, retry=Retry(NoBackoff(), 0)) for node in nodes if node not in clients}
+            for node in set(nodes) - set(clients):
+                clients[node] = node.client(socket_timeout=30, retry=Retry(NoBackoff(), 0))
             writer, reader = (clients[nodes[(number + step) % len(nodes)]] for step in (0, 1))
             try:
                 # NX goes through the shard's primary, which has to move with the shard.

@@ -76,7 +76,8 @@ class Network:
         for host in hosts + re.findall(ADDRESS, command):
             if not re.fullmatch(r"127(\.\d+){3}", host):
                 raise ValueError(f"{host} has no loopback mapping; use 10.X.0.Y in examples")
-        return re.sub(r"(-p |-port |REPLICAOF \S+ |\.\d+:)(\d+)", lambda port: f"{port[1]}{self.ports[int(port[2])]}", command)
+        pattern = r"(-p |-port |REPLICAOF \S+ |\.\d+:)(\d+)"
+        return re.sub(pattern, lambda port: f"{port[1]}{self.ports[int(port[2])]}", command)
 
     @staticmethod
     def with_defaults(call: str) -> str:

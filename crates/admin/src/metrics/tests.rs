@@ -22,7 +22,7 @@ fn document() -> String {
         "# Metrics\n\n\
          `GET /metrics` on a node's HTTP address (parameter `http`) returns these metrics in the Prometheus text \
          format, or in the OpenMetrics format if the Accept header prefers it.\nThis page is generated, and a test checks that it is current. Regenerate it with \
-         `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-node metrics`.\n\n\
+         `TREFOIL_WRITE_DOCS=1 cargo test -p trefoil-admin metrics`.\n\n\
          Counters reset when the process restarts, and some also on CONFIG RESETSTAT. While a node is loading its \
          data, only the process metrics are available.\n",
     );
