@@ -88,6 +88,9 @@ impl Worker {
             Err(NoRoute::Scattered) => {
                 return Some(self.turn_down_or_abort(session, entry, APART, out));
             }
+            Err(NoRoute::Unreachable) if self.awaits_first_links() => {
+                return Some(Ran::independent(Flow::Retry));
+            }
             Err(NoRoute::Unreachable) => {
                 return Some(self.turn_down_or_abort(session, entry, AWAY, out));
             }

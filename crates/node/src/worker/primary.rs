@@ -107,6 +107,9 @@ impl Worker {
         if regions.quorum.served().includes(shards)
             && let Some(lack) = regions.quorum.unavailable(session.quorums(&self.node), shards)
         {
+            if self.awaits_first_links() {
+                return Some(Ran::independent(Flow::Retry));
+            }
             let text = format!("NOQUORUM {lack}; nothing was done");
             return Some(self.refuse_conditional(session, entry, &text, out));
         }

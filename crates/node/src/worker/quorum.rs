@@ -18,6 +18,9 @@ use crate::worker::follower_read::ReadRoute;
 pub(super) const WATCH: &str =
     "ERR WATCH in leaderless mode needs majority read and write quorums and sloppy no";
 
+/// How long after its start a node delays commands that lack a quorum, instead of refusing them.
+const FIRST_LINKS_MS: u64 = 1_000;
+
 impl Worker {
     /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.
     pub(super) fn admit_by_quorum(
@@ -54,7 +57,8 @@ impl Worker {
             let is_sloppy = self.node.settings.replication.sloppy.load(Relaxed);
             let may_come =
                 !lack.need.is_local && regions.quorum.unavailable(needed, Shards::COMMON).is_none();
-            if is_sloppy && may_come && self.waits_for_others(session) {
+            if self.awaits_first_links() || is_sloppy && may_come && self.waits_for_others(session)
+            {
                 return Some(Ran::independent(Flow::Retry));
             }
             let text = format!("NOQUORUM {lack}; nothing was done");
@@ -114,6 +118,17 @@ impl Worker {
             quorum.need(reads),
         );
         Some(self.turn_down_or_abort(session, entry, &text, out))
+    }
+
+    /// Whether the node has only just started, so that a missing quorum means that its links are
+    /// still connecting. If so, the command must be retried.
+    pub(super) fn awaits_first_links(&mut self) -> bool {
+        let waits = self.writer.now_ms.abs_diff(self.node.counters.started_ms()) < FIRST_LINKS_MS;
+        if waits {
+            self.expect_change();
+            self.puts_off = true;
+        }
+        waits
     }
 
     /// Whether the command may keep waiting for other replicas. The wait has a timeout.
