@@ -20,8 +20,9 @@ pytestmark = pytest.mark.trefoil
 
 MB = 1 << 20
 LIMIT_MB = int(os.environ.get("MAXMEMORY_MB", "8"))
-# Below about 13 MB, the program text and the link buffers would leave no margin.
-RESIDENT_MB_MAX = 2 * max(LIMIT_MB, 13) + 30
+# Below about 13 MB, the link buffers would leave no margin. The executable's pages are not counted,
+# because a debug build's are about twice as large. They take half of the manual's 30 MB.
+RESIDENT_MB_MAX = 2 * max(LIMIT_MB, 13) + 15
 OPTIONS = {"maxmemory": LIMIT_MB * MB, "threads": 2}
 VALUE = "v" * 64
 DEADLINE_SECONDS = 180
@@ -53,8 +54,12 @@ def status_mb(server, field):
     return int(re.search(rf"{field}:\s*(\d+)", status)[1]) // 1024
 
 
+def peak_mb(server):
+    return status_mb(server, "VmHWM") - status_mb(server, "RssFile")
+
+
 def check_peaks(phase, *servers):
-    peaks = [status_mb(server, "VmHWM") for server in servers]
+    peaks = [peak_mb(server) for server in servers]
     print(f"{phase}: peak {peaks} MB, now {[status_mb(server, 'VmRSS') for server in servers]} MB")
     assert max(peaks) < RESIDENT_MB_MAX, phase
 
@@ -134,7 +139,7 @@ def test_metadata_that_must_stay_refuses_writes_until_the_replica_returns(replic
     memory = first.info("memory")
     assert memory["used_memory"] == memory["used_memory_dataset"] + memory["used_memory_crdt_metadata"]
     assert memory["used_memory"] == pytest.approx(LIMIT_MB * MB, rel=0.02)
-    until(lambda: second.ask("SAVE"), "a snapshot", DEADLINE_SECONDS)
+    until(lambda: second.one(socket_timeout=DEADLINE_SECONDS).save(), "a snapshot", DEADLINE_SECONDS)
     check_peaks("outage", first, second)
     restart(second)
     assert metadata(second) == pytest.approx(metadata(first), abs=MB)
@@ -151,7 +156,7 @@ def test_memory_is_released_on_the_survivors_of_an_outage(replicas):
     stop(absent, first)
     # Values and their metadata fall into the same allocator size class.
     assert send(first, [f"SET key:{{}} {'v' * 1_100}"], range(50_000)) is None
-    until(lambda: second.ask("SAVE"), "a snapshot", DEADLINE_SECONDS)
+    until(lambda: second.one(socket_timeout=DEADLINE_SECONDS).save(), "a snapshot", DEADLINE_SECONDS)
     restart(second)
     assert min(metadata(first), metadata(second)) > 50 * MB
     absent.restart()
@@ -198,7 +203,7 @@ def test_a_full_region_restarts_within_the_bound(node):  # noqa: F811
     assert send(us, command, range(1_000)) is None
     keys = int(0.98 * LIMIT_MB * MB / us.info("memory")["used_memory_dataset"] * 1_000)
     assert send(us, command, range(keys)) is None, "short-lived metadata refuses no write"
-    loaded = max(status_mb(server, "VmHWM") for server in (us, eu, follower))
+    loaded = max(peak_mb(server) for server in (us, eu, follower))
     for server in (us, eu, follower):
         restart(server)
     wait_until_stable(us, eu, follower)

@@ -47,6 +47,9 @@ use data_dir::DataDir;
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 const HAND_OVER_POLL: Duration = Duration::from_millis(5);
 
+/// The most memory for deferred CRDT metadata during recovery.
+const REPLAY_DEFERRED_BYTES_MAX: u64 = 128 << 20;
+
 /// Runs a node until it is told to stop.
 pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
     let Some(settings) = crate::configuration::settings(options)? else { return Ok(()) };
@@ -139,6 +142,11 @@ fn recover(
             .with_handlers(handlers_of(MapHistory::of(&settings.replication, map.clone()))),
         None => keyspace,
     };
+    // Nothing compacts deferred writes during the replay, so they must not grow past a limit.
+    keyspace.compact_metadata(match settings.maxmemory.load(Ordering::Relaxed) {
+        0 => REPLAY_DEFERRED_BYTES_MAX,
+        limit => REPLAY_DEFERRED_BYTES_MAX.min(limit / 64),
+    });
     let loaded = load_into(&keyspace, disk.clone(), options)?;
     startup::check_databases(settings, &keyspace)?;
     // A follower has its leader's data, and may be about to become another region.
