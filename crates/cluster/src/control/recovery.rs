@@ -70,6 +70,8 @@ impl Recovery {
             shard.leader = own.node;
             shard.electable = [own.node].into();
             shard.acks = Acks::Async;
+            // The replayed entries can include a grant that was never committed.
+            shard.reigns.clear();
         }
         let log = log.force_new_cluster(own.node, snapshot::encode(&after));
         Ok(Recovery { before, after, log })
