@@ -112,7 +112,7 @@ pub struct Settings {
     pub freshness: FreshnessSettings,
     /// The value of `notify-keyspace-events`.
     pub notify_text: RwLock<Vec<u8>>,
-    /// The same as bits, see [`trefoil_replica::notify`]; 0: none.
+    /// The same as bits, see [`crate::event_classes`]; 0: none.
     pub notify: AtomicU64,
     /// Which collections OBJECT ENCODING calls compact.
     pub encodings: EncodingSettings,

@@ -72,7 +72,7 @@ pub struct Counters {
     samples: Mutex<VecDeque<Sample>>,
     started_ms: AtomicU64,
     memory_peak: AtomicU64,
-    /// Sessions that wait within a command: see [`trefoil_node::session::Waiting`].
+    /// Sessions that wait within a command: see `trefoil_node::session::Waiting`.
     pub waiting: Arc<AtomicU64>,
 }
 
@@ -110,7 +110,7 @@ impl Counters {
         }
     }
 
-    /// The calls that a worker counts, by [`trefoil_node::table::Entry::id`].
+    /// The calls that a worker counts, by `trefoil_node::table::Entry::id`.
     #[must_use]
     pub fn calls(&self, worker: usize) -> Arc<[Calls]> {
         Arc::clone(&self.calls[worker])

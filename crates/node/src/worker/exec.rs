@@ -1,6 +1,6 @@
 //! EXEC: runs the queued commands as one transaction, which is logged as one atomic record.
 //!
-//! The stripes of all queued and watched keys are locked together. With more than [`STRIPES_MAX`] stripes, or with a
+//! The stripes of all queued and watched keys are locked together. With more than `STRIPES_MAX` stripes, or with a
 //! keyspace scan or a server command, EXEC takes the exclusive gate. The transaction borrows the worker's writer, so
 //! the worker gets a substitute that lets connection commands run in between.
 //!
