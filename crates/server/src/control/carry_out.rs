@@ -177,6 +177,7 @@ impl ControlThread {
             self.control.keep_leading(now_ms, &mut out);
         }
         while let Some(asked) = self.node.control_plane.requests.take() {
+            self.note_requested_policy(&asked.request);
             let id = self.control.request(now_ms, asked.request, &mut out);
             self.asked.insert(id, asked.id);
         }

@@ -50,6 +50,16 @@ impl ControlThread {
         }
     }
 
+    /// A client's proposal already carries a lone node's configuration. A second proposal, built from
+    /// the committed policy, would undo the client's other changes.
+    pub(super) fn note_requested_policy(&mut self, request: &Request) {
+        if let Request::SetPolicy { policy, .. } = request
+            && !self.is_member()
+        {
+            self.policy = Some(*policy);
+        }
+    }
+
     /// A node that is alone may be configured as it likes.
     pub(super) fn tell_own_policy(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         let acks = self.node.settings.policy();
