@@ -100,6 +100,8 @@ def slow_cluster(node, bytes_per_second):
     slow.target = leader.peer_port
     follower = node(join=f"127.0.0.1:{slow.port}", max_retained_log="1mb")
     caught_up(leader, follower)
+    # Lease renewals pass through the slow link too.
+    leader.alter(failover="manual")
     return leader, follower, slow
 
 
