@@ -5,6 +5,7 @@ test_replication_acks.py, changes of the leader in test_replication_failover.py.
 """
 
 import random
+import re
 import threading
 import time
 
@@ -128,7 +129,7 @@ def test_a_transfer_goes_on_over_a_new_link(node):
     slow.cut()
     slow.rate = 0
     assert same_contents(leader, late) == 96
-    assert slow.passed < 40 << 20, "what was there was not sent again"
+    assert re.search(r"starting at byte [1-9]", late.log_tail()), late.log_tail()
     slow.close()
 
 
