@@ -103,9 +103,11 @@ impl Client {
     /// Moves to any node and takes the session along, as a token. A token that is not taken there, or
     /// that could not be had, leaves the session without a promise: it begins anew.
     pub(super) fn move_with_token(&mut self, greetings: &[&[&str]]) {
+        // A token covers the client's earlier connections only after a successful read on this one.
+        let has_read = matches!(self.ask(&["EXISTS", "unused"]), Answer::Told(_));
         let token = match self.ask(&["SESSION", "TOKEN"]) {
-            Answer::Told(reply) => reply.text().map(str::to_owned),
-            Answer::Refused | Answer::Unknown => None,
+            Answer::Told(reply) if has_read => reply.text().map(str::to_owned),
+            _ => None,
         };
         self.go_anywhere();
         let resumed = match token {
