@@ -16,8 +16,8 @@ use super::{Options, prerequisites};
 use crate::workspace::{self, cargo};
 use crate::{chaos, peers, tidy};
 
-/// Client tests mostly wait for servers, so even two cores keep this many busy.
-const CLIENT_WORKERS: &str = "4";
+/// With more workers, two cores starve the servers until their leases expire.
+const CLIENT_WORKERS: &str = "3";
 
 /// The web console's source files.
 const CONSOLE: &str = "crates/server/console";
