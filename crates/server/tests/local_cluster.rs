@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -61,15 +62,15 @@ impl Drop for Cluster {
     }
 }
 
-/// A port such that all that a cluster of two needs are free.
+/// A base port whose cluster of two has free ports. They are below the ephemeral range, where an
+/// outgoing connection could take one before its node starts.
 fn base_port() -> u16 {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     loop {
-        let probe = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-        let port = probe.local_addr().expect("bound").port();
-        drop(probe);
-        let offsets = [0, 1, 1000, 1001, 2000, 2001];
-        if port < 60_000 && offsets.iter().all(|offset| is_free(port + offset)) {
+        let slot = (std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed)) % 2_000;
+        let port = 20_000 + 3 * slot as u16;
+        if [0, 1, 1000, 1001, 2000, 2001].iter().all(|offset| is_free(port + offset)) {
             return port;
         }
     }
