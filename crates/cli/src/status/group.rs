@@ -53,7 +53,7 @@ pub(super) struct GroupSummary {
     backup: Option<Backup>,
 }
 
-/// Who decides.
+/// The state of a group's control plane.
 #[derive(Clone, Default, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct ControlPlane {
@@ -254,7 +254,7 @@ impl Region {
     }
 }
 
-/// Who leads, and what it says.
+/// A group's leader and its report.
 pub(super) struct Leader<'a> {
     pub(super) node: String,
     /// None: it does not answer.
