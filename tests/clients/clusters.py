@@ -14,7 +14,7 @@ import time
 
 import pytest
 import redis
-from conftest import ATTEMPTS, Server, command_line, free_port
+from conftest import ATTEMPTS, REPLY_SECONDS, Server, command_line, free_port
 
 DEADLINE_SECONDS = 60
 DATABASES = 16
@@ -62,6 +62,7 @@ class Node(Server):
     def one(self, **arguments):
         """A client with one connection."""
         arguments.setdefault("password", self.options.get("requirepass"))
+        arguments.setdefault("socket_timeout", REPLY_SECONDS)
         return redis.Redis(port=self.port, single_connection_client=True, **arguments)
 
     def local(self, **arguments):

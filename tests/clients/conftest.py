@@ -21,7 +21,9 @@ import pytest
 import redis
 
 KIND = os.environ.get("SERVER_KIND", "trefoil")
-READY_SECONDS = 30
+READY_SECONDS = 60
+# redis-py gives up after 5 seconds and sends the command again, which a loaded machine turns into failures.
+REPLY_SECONDS = 60
 ATTEMPTS = 5
 
 # The kernel takes none of these for connections, of which tests make thousands.
@@ -104,6 +106,7 @@ class Server:
 
     def client(self, protocol=2, **arguments):
         arguments.setdefault("decode_responses", False)
+        arguments.setdefault("socket_timeout", REPLY_SECONDS)
         return redis.Redis(port=self.port, protocol=protocol, **arguments)
 
     def kill(self):
