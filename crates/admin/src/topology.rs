@@ -10,10 +10,10 @@ pub(crate) mod testing;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use trefoil_clock::{Epoch, Lsn, NodeId};
+use trefoil_clock::{Epoch, Lsn, NodeId, ShardId};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::gossip::MemberState;
-use trefoil_cluster::state::{Granted, Member, MemberKind};
+use trefoil_cluster::state::{Granted, Member, MemberKind, SlotSet};
 use trefoil_node::node::Node;
 use trefoil_replica::control_plane::MemberStatus;
 use trefoil_replica::replication::{FollowerRow, Replication, Role};
@@ -40,11 +40,13 @@ pub(crate) struct Seat {
     pub(crate) offset: Lsn,
 }
 
-/// The nodes that serve clients, with their addresses and roles.
+/// The nodes of one shard that serve clients, with their addresses and roles.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Topology {
     /// This node.
     pub(crate) own: NodeId,
+    /// The slots that the shard owns.
+    pub(crate) slots: SlotSet,
     /// The current or most recent leader, if one is known.
     pub(crate) leader: Option<NodeId>,
     /// The leader's epoch.
@@ -63,10 +65,21 @@ impl Topology {
         match node.control_plane.view() {
             Some(view) if node.control_plane.is_managed() => {
                 let view = node.view_for_client(view, local);
-                agreed(node, &view, &node.control_plane.membership.seen())
+                agreed(node, &view, view.shard, &node.control_plane.membership.seen())
             }
             _ => by_hand(node, local),
         }
+    }
+
+    /// Builds the topology of every shard that has nodes.
+    pub(crate) fn of_all_shards(node: &Node, local: SocketAddr) -> Vec<Topology> {
+        let view = node.control_plane.view().filter(|_| node.control_plane.is_managed());
+        let Some(view) = view.filter(|view| view.state.sharding.is_enabled()) else {
+            return vec![Topology::of(node, local)];
+        };
+        let (view, seen) =
+            (node.view_for_client(view, local), node.control_plane.membership.seen());
+        view.state.shards.keys().map(|shard| agreed(node, &view, *shard, &seen)).collect()
     }
 
     /// The leader.
@@ -101,10 +114,14 @@ impl Topology {
 }
 
 /// Builds the topology from the cluster state.
-fn agreed(node: &Node, view: &ControlView, seen: &[MemberStatus]) -> Topology {
-    let shard = view.state.shards.get(&view.shard);
+fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -> Topology {
+    let (shard, sharding) = (view.state.shards.get(&id), &view.state.sharding);
     let rows = node.replication.followers();
-    let serves = |it: &&Member| it.kind == MemberKind::Data && it.addresses.client_port != 0;
+    let serves = |it: &&Member| {
+        it.kind == MemberKind::Data
+            && it.addresses.client_port != 0
+            && view.state.shard_of(it.node) == id
+    };
     let seat = |member: &Member| {
         let gossiped = seen.iter().find(|it| it.node == member.node);
         let silent_ms = view.silent_ms.get(&member.node).copied().unwrap_or_default();
@@ -123,6 +140,7 @@ fn agreed(node: &Node, view: &ControlView, seen: &[MemberStatus]) -> Topology {
     };
     Topology {
         own: view.own,
+        slots: if sharding.is_enabled() { sharding.slots_of(id) } else { SlotSet::ALL },
         leader: shard.map(|shard| shard.leader),
         epoch: shard.map_or(Epoch::default(), |shard| shard.epoch),
         is_granted: shard.is_some_and(|shard| shard.granted == Granted::Yes),
@@ -168,7 +186,7 @@ fn by_hand(node: &Node, local: SocketAddr) -> Topology {
     }
     seats.sort_unstable_by_key(|seat| seat.node);
     let (epoch, is_granted) = (replication.epoch(), leader.is_some());
-    Topology { own, leader, epoch, is_granted, seats, voters: 1 }
+    Topology { own, slots: SlotSet::ALL, leader, epoch, is_granted, seats, voters: 1 }
 }
 
 fn applied(node: &Node) -> Lsn {
@@ -304,7 +322,7 @@ mod tests {
         let view = view_of_three();
         let seen = |state| [MemberStatus { node: NodeId(2), state, since_ms: 0, record: None }];
         let is_down = |state| {
-            let topology = agreed(&node.node, &view, &seen(state));
+            let topology = agreed(&node.node, &view, view.shard, &seen(state));
             topology.seat(NodeId(2)).is_some_and(|seat| seat.is_down)
         };
         assert!(is_down(MemberState::Down) && is_down(MemberState::Left));

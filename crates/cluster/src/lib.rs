@@ -11,6 +11,7 @@ pub mod controller;
 pub mod gossip;
 mod lease;
 mod message;
+pub mod sharding;
 pub mod state;
 
 pub use trefoil_consensus as raft;

@@ -201,6 +201,8 @@ pub(crate) struct Kept {
 pub(crate) struct Join {
     pub(crate) member: Member,
     pub(crate) admission: Admission,
+    /// The shard that a new data node asks for.
+    pub(crate) shard: Option<ShardId>,
 }
 
 /// Whether a node is known already.
@@ -241,6 +243,12 @@ pub enum JoinRefused {
          with the same values as the node that it joins"
     )]
     OtherRegion,
+    /// The shard that it asks for does not exist or is being removed.
+    #[error(
+        "the cluster has no shard {0} that takes nodes; omit --shard, or run `trefoil cluster \
+         add-shard`"
+    )]
+    NoShard(u32),
 }
 
 /// Why a datagram is not understood. Nothing was changed.

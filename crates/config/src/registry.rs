@@ -12,6 +12,7 @@ mod postgres;
 mod process;
 mod replication;
 mod scripting;
+mod sharding;
 mod timing;
 
 use std::sync::atomic::AtomicU64;
@@ -97,6 +98,7 @@ pub const SECTIONS: &[(&str, &[Parameter])] = &[
     ("Expiry", EXPIRY),
     ("Durability", DURABILITY),
     ("Replication", REPLICATION),
+    ("Sharding", sharding::SHARDING),
     ("Read consistency and forwarding", FRESHNESS),
     ("Encodings", ENCODINGS),
     ("Slow log and latency", TIMING),

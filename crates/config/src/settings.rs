@@ -12,6 +12,7 @@ mod postgres;
 mod process;
 mod replication;
 pub mod secrets;
+mod sharding;
 mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{OnceLock, PoisonError, RwLock};
 
 use trefoil_replication::single_leader::AckPolicy;
+use trefoil_store::eviction::{Policy, Ranking};
+use trefoil_store::walk::Population;
 
 use crate::{SavePoint, Value};
 
@@ -34,6 +37,7 @@ pub use process::{Directive, ProcessSettings};
 pub use replication::{
     COPIES, LOCAL, MEMBER_KINDS, QUORUM, QUORUMS, Quorums, ReplicationSettings, majority, quorum,
 };
+pub use sharding::ShardingSettings;
 pub use timing::TimingSettings;
 
 /// Values in force.
@@ -126,6 +130,8 @@ pub struct Settings {
     pub logging: LoggingSettings,
     /// Bootstrap, announced addresses and secret files.
     pub network: NetworkSettings,
+    /// Shards and the routing between them.
+    pub sharding: ShardingSettings,
     /// The memcached listener and cache mode.
     pub memcache: MemcacheSettings,
     /// The SQL endpoint and PostgreSQL's settings.
@@ -180,6 +186,24 @@ impl Default for EncodingSettings {
 }
 
 impl Settings {
+    /// The eviction policy, or `None` for no eviction.
+    #[must_use]
+    pub fn eviction_policy(&self) -> Option<Policy> {
+        use Population::{AllKeys, WithDeadline};
+        let (population, ranking) =
+            match self.maxmemory_policy.load(std::sync::atomic::Ordering::Relaxed) {
+                1 => (AllKeys, Ranking::Lru),
+                2 => (AllKeys, Ranking::Lfu),
+                3 => (AllKeys, Ranking::Random),
+                4 => (WithDeadline, Ranking::Lru),
+                5 => (WithDeadline, Ranking::Lfu),
+                6 => (WithDeadline, Ranking::Random),
+                7 => (WithDeadline, Ranking::Deadline),
+                _ => return None,
+            };
+        Some(Policy { population, ranking })
+    }
+
     /// The conditions for automatic snapshots.
     #[must_use]
     pub fn save_points(&self) -> Vec<SavePoint> {
@@ -276,6 +300,7 @@ impl Default for Settings {
             lua_memory_limit: AtomicU64::new(512 << 20),
             logging: LoggingSettings::default(),
             network: NetworkSettings::default(),
+            sharding: ShardingSettings::default(),
             memcache: MemcacheSettings::default(),
             postgres: PostgresSettings::default(),
             migration: MigrationSettings::default(),

@@ -68,6 +68,9 @@ impl Context {
         {
             return Err(io::Error::other("this node is no longer the leader"));
         }
+        if self.replica.sharding.is_enabled() {
+            return Err(io::Error::other("the cluster is sharded; use trefoil import and export"));
+        }
         Ok(())
     }
 

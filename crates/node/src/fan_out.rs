@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use trefoil_clock::Shards;
 use trefoil_replica::regions::Home;
+use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
-use trefoil_wire::resp::client::Value;
+use trefoil_wire::resp::client::{Value, encode_command};
 
 /// The subcommand for one node.
 pub struct Part {
@@ -20,6 +21,32 @@ pub struct Part {
     pub command: Vec<u8>,
     /// The indexes of the original command's keys that this part covers.
     pub keys: Vec<usize>,
+    /// The target is this follower's leader, whose position advances the session. Such a part comes first.
+    pub is_for_leader: bool,
+}
+
+impl Part {
+    /// Builds the subcommand for the keys that `is_own` selects among the arguments at `keys`.
+    pub(crate) fn of(
+        args: Args<'_>,
+        keys: &[usize],
+        (home, within): (Arc<Home>, Shards),
+        is_own: impl Fn(&[u8]) -> bool,
+    ) -> Part {
+        let (mut words, mut own) = (vec![args.name()], Vec::new());
+        for (nth, &at) in keys.iter().enumerate().filter(|(_, at)| is_own(args.get(**at))) {
+            // Each key takes the arguments up to the next key.
+            let end = keys.get(nth + 1).copied().unwrap_or(args.len());
+            words.extend((at..end).map(|at| args.get(at)));
+            own.push(nth);
+        }
+        if keys.is_empty() {
+            words.extend((1..args.len()).map(|at| args.get(at)));
+        }
+        let mut command = Vec::new();
+        encode_command(&mut command, &words);
+        Part { home, within, command, keys: own, is_for_leader: false }
+    }
 }
 
 /// The remaining parts of a split command, and the replies so far.
@@ -37,6 +64,8 @@ pub struct ScatterGather {
 pub(crate) enum Merge {
     /// Their sum.
     Sum,
+    /// Their minimum, element by element.
+    Min,
     /// Success if all parts succeeded.
     Succeeded,
     /// All elements, in the order of the keys if there are any.
@@ -51,6 +80,7 @@ impl Merge {
         let policy = tips.iter().find_map(|tip| tip.strip_prefix("response_policy:"));
         match policy {
             Some("agg_sum") => Merge::Sum,
+            Some("agg_min") => Merge::Min,
             Some("all_succeeded") => Merge::Succeeded,
             None => Merge::All,
             Some(_) => Merge::Any,
@@ -94,6 +124,9 @@ impl ScatterGather {
         match self.merge {
             Merge::Succeeded => out.ok(),
             Merge::Sum => out.integer(answers.filter_map(|(_, answer)| integer(&answer)).sum()),
+            Merge::Min => {
+                show(&answers.map(|(_, answer)| answer).reduce(min).unwrap_or(Value::Null), out);
+            }
             Merge::Any => {
                 let mut answers = answers.map(|(_, answer)| answer);
                 show(&answers.find(|answer| *answer != Value::Null).unwrap_or(Value::Null), out);
@@ -113,6 +146,16 @@ impl ScatterGather {
     }
 }
 
+fn min(one: Value, other: Value) -> Value {
+    match (one, other) {
+        (Value::Integer(one), Value::Integer(other)) => Value::Integer(one.min(other)),
+        (Value::Array(one), Value::Array(other)) => {
+            Value::Array(one.into_iter().zip(other).map(|(one, other)| min(one, other)).collect())
+        }
+        (one, _) => one,
+    }
+}
+
 fn integer(answer: &Value) -> Option<i64> {
     match answer {
         Value::Integer(number) => Some(*number),
@@ -125,6 +168,10 @@ fn show(value: &Value, out: &mut Reply<'_>) {
     match value {
         Value::Bulk(bytes) => out.bulk(bytes),
         Value::Integer(number) => out.integer(*number),
+        Value::Array(values) => {
+            out.array(values.len());
+            values.iter().for_each(|value| show(value, out));
+        }
         _ => out.null(),
     }
 }
@@ -139,6 +186,7 @@ mod tests {
     fn reply(tips: &[&str], answers: Vec<(Vec<usize>, Value)>) -> String {
         let home = Arc::new(Home { node: NodeId(1), host: "a".to_owned(), port: 1 });
         let part = |keys: &Vec<usize>| Part {
+            is_for_leader: false,
             home: Arc::clone(&home),
             within: Shards::DATA,
             command: Vec::new(),

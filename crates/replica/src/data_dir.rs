@@ -8,7 +8,8 @@ use trefoil_clock::{Identity, NodeId, ShardId};
 use trefoil_log::{Disk, Stream, read_small_file, replace_small_file};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
-/// The shard of the keyspace `default`.
+/// The shard in log records and snapshots. It is the same in every shard of a cluster, so that a
+/// backup of one can be restored anywhere.
 pub const SHARD: ShardId = ShardId(0);
 
 /// The stream of the keyspace `default`.

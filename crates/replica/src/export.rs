@@ -49,10 +49,11 @@ pub enum Piece {
     },
 }
 
-/// Identifies this replica's log. All nodes of a single-leader cluster or of a region share it.
+/// Identifies this replica's log. All nodes of a shard or of a region share it.
 #[must_use]
 pub fn stream_id(replica: &Replica) -> String {
-    let member = replica.regions.as_ref().map_or(0, |regions| regions.map().own().0);
+    let shard = replica.sharding.shard().0;
+    let member = replica.regions.as_ref().map_or(shard, |regions| regions.map().own().0);
     format!("{}-{member}", replica.replication.cluster())
 }
 

@@ -31,6 +31,7 @@ pub mod regions;
 mod replica;
 pub mod replication;
 pub mod sessions;
+pub mod sharding;
 pub mod single_leader;
 pub mod snapshot;
 pub mod snapshot_status;

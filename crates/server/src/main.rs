@@ -26,6 +26,7 @@ mod peers;
 mod redis_links;
 mod runtime_file;
 mod serve;
+mod shard_links;
 mod snapshots;
 mod sql;
 mod startup;

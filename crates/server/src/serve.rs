@@ -211,6 +211,7 @@ fn run(
     }
     doors.http.share_status(&node, &connector)?;
     let redis_links = crate::redis_links::start(&node, disk.clone(), client_port)?;
+    let shard_links = crate::shard_links::start(&node, disk.clone(), &connector)?;
     let parts = Parts { loaded, place, options, disk, client_port, connector, control };
     let threads = Threads::start(&node, wiring, parts)?;
     let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
@@ -220,6 +221,7 @@ fn run(
     wait_for_stop(&node, signals)?;
     redis_links.stop();
     hand_over(&node);
+    shard_links.stop();
     doors.http.on_stopping();
     accepting.stop()?;
     drop(archiver);

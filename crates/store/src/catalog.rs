@@ -30,16 +30,23 @@ pub enum Namespace {
     RedisSource = 3,
     /// The claims of shard primaries in leaderless mode.
     Primaries = 4,
+    /// The slots for which a shard of a single-leader cluster has complete data.
+    Slots = 5,
 }
 
 impl Namespace {
-    pub(crate) const ALL: [Namespace; 5] = [
+    pub(crate) const ALL: [Namespace; 6] = [
         Namespace::Users,
         Namespace::Functions,
         Namespace::Policies,
         Namespace::RedisSource,
         Namespace::Primaries,
+        Namespace::Slots,
     ];
+
+    /// The namespaces that are the same in all shards of a cluster.
+    pub const SHARED: [Namespace; 3] =
+        [Namespace::Users, Namespace::Functions, Namespace::Policies];
 }
 
 /// A requested change to one entry.
@@ -96,9 +103,14 @@ impl Catalog {
 
     /// Appends all entries and tombstones as one effect, or nothing if there are none.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let mut bytes = Vec::new();
-        for (namespace, registers) in Namespace::ALL.into_iter().zip(&*lock(&self.registers)) {
-            for (name, Register { dot, value }) in registers {
+        self.encode_some(&Namespace::ALL, out);
+    }
+
+    /// Like [`Catalog::encode`], for some namespaces.
+    pub fn encode_some(&self, namespaces: &[Namespace], out: &mut Vec<u8>) {
+        let (mut bytes, registers) = (Vec::new(), lock(&self.registers));
+        for &namespace in namespaces {
+            for (name, Register { dot, value }) in &registers[namespace as usize] {
                 let entry = CatalogEntry { namespace, name, dot: *dot, value: value.as_deref() };
                 entry.encode(&mut bytes);
             }
@@ -132,7 +144,8 @@ impl LockedCatalog<'_> {
     /// Returns whether `entry` wins over what is stored under its name.
     pub(crate) fn is_newer(&self, entry: &CatalogEntry<'_>) -> bool {
         let stored = self.registers[entry.namespace as usize].get(entry.name);
-        stored.is_none_or(|stored| entry.dot > stored.dot)
+        // Two shards can write the same entry with the same dot.
+        stored.is_none_or(|it| (entry.dot, entry.value) > (it.dot, it.value.as_deref()))
     }
 
     /// Stores those of `entries` that win.

@@ -70,7 +70,7 @@ impl Pool {
             }
             while let Some(candidate) = self.candidates.pop() {
                 let key = keyspace.key(&candidate.key);
-                if !keyspace.decides(key.stripe() as u16) {
+                if !keyspace.decides(key.stripe() as u16) || writer.hides(key.stripe() as u16) {
                     continue;
                 }
                 let mut txn = Txn::single_in_table(keyspace, writer, candidate.table, &key);

@@ -49,6 +49,7 @@ pub fn expire_step(
     if !keyspace.has_table(cursor.table)
         || usize::from(cursor.stripe) % shares != share
         || !keyspace.decides(cursor.stripe)
+        || writer.hides(cursor.stripe)
         || keyspace.sum(|tally| tally.timed(cursor.table)) == 0
     {
         step.wrapped = cursor.skip(keyspace, share, shares);

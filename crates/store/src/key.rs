@@ -130,6 +130,13 @@ impl<'a> Key<'a> {
 }
 
 impl KeyHash {
+    /// The slot of the key, `0..16384`.
+    #[inline]
+    #[must_use]
+    pub fn slot(&self) -> u16 {
+        self.slot
+    }
+
     /// The stripe of the key, `0..STRIPES`.
     #[inline]
     pub(crate) fn stripe(&self) -> usize {

@@ -36,6 +36,8 @@ pub struct Keyspace {
     names: [AtomicU8; TABLES as usize],
     /// When `names` last changed, for replay.
     names_version: AtomicU64,
+    /// How often a table was emptied or swapped in this process.
+    flushes: AtomicU64,
     hasher: KeyHasher,
     sequencer: Sequencer,
     tallies: Box<[CachePadded<Tally>]>,
@@ -65,6 +67,7 @@ impl Keyspace {
             tables: Default::default(),
             names: std::array::from_fn(|db| AtomicU8::new(db as u8)),
             names_version: AtomicU64::new(0),
+            flushes: AtomicU64::new(0),
             hasher,
             sequencer,
             tallies: (0..workers).map(|_| CachePadded::default()).collect(),
@@ -292,8 +295,19 @@ impl Keyspace {
         self.names_version.load(Relaxed)
     }
 
-    pub(crate) fn swap_names(&self, a: u8, b: u8, version: u64) {
+    /// Increases whenever a table is emptied or swapped.
+    #[must_use]
+    pub fn flushes(&self) -> u64 {
+        self.flushes.load(Relaxed)
+    }
+
+    pub(crate) fn on_flush(&self) {
+        self.flushes.fetch_add(1, Relaxed);
         self.observer.on_all_changed();
+    }
+
+    pub(crate) fn swap_names(&self, a: u8, b: u8, version: u64) {
+        self.on_flush();
         let (was_a, was_b) = (self.table_of(a), self.table_of(b));
         self.names[usize::from(a)].store(was_b, Relaxed);
         self.names[usize::from(b)].store(was_a, Relaxed);

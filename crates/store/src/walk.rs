@@ -47,7 +47,13 @@ pub struct Met<'a> {
 /// The shard whose keys SCAN goes on with at a cursor, where data is divided.
 #[must_use]
 pub fn shard_of_cursor(cursor: u64) -> ShardId {
-    shard_of_stripe(((cursor >> STRIPE_SHIFT) as usize).min(STRIPES - 1))
+    shard_of_stripe(usize::from(slot_of_cursor(cursor) / SLOTS_PER_STRIPE))
+}
+
+/// The first slot of the stripe in which SCAN continues at a cursor.
+#[must_use]
+pub fn slot_of_cursor(cursor: u64) -> u16 {
+    (cursor >> STRIPE_SHIFT).min(STRIPES as u64 - 1) as u16 * SLOTS_PER_STRIPE
 }
 
 /// One step of SCAN over a database: visits at least `count` keys, or to the end, a bucket at a
@@ -73,7 +79,8 @@ pub(crate) fn scan_table(
     mut visit: impl FnMut(Met<'_>),
 ) -> u64 {
     let holdings = keyspace.holdings();
-    if cursor >= CURSOR_END || !(keyspace.has_table(table) || holdings.is_some()) {
+    let spans_nodes = holdings.is_some() || writer.scans_all_shards;
+    if cursor >= CURSOR_END || !(keyspace.has_table(table) || spans_nodes) {
         return 0;
     }
     let mut stripe = (cursor >> STRIPE_SHIFT) as u16;
@@ -88,14 +95,18 @@ pub(crate) fn scan_table(
     let has_few = keyspace.sum(|tally| tally.keys(table)) <= count as i64;
     let mut steps = if has_few { usize::MAX } else { count.saturating_mul(10).max(64) };
     while usize::from(stripe) < STRIPES {
-        if keyspace.shard_of(stripe.into()) != shard {
-            return u64::from(stripe) << STRIPE_SHIFT;
+        if keyspace.shard_of(stripe.into()) != shard || (spans_nodes && writer.hides(stripe)) {
+            return cursor.max(u64::from(stripe) << STRIPE_SHIFT);
+        }
+        if writer.hides(stripe) {
+            (stripe, place) = (stripe + 1, 0);
+            continue;
         }
         let held = keyspace.hold(table, stripe);
         let mut next = Some(place);
         while let Some(place) = next {
             // Another node may be asked to go on, which has its own order of hashes. A reply has an end all the same.
-            let is_known_by_all = holdings.is_some() && met < count.max(SLOT_KEYS_MAX);
+            let is_known_by_all = spans_nodes && met < count.max(SLOT_KEYS_MAX);
             let shown = if is_known_by_all { place & SLOT_BITS } else { place };
             let reached = (u64::from(stripe) << STRIPE_SHIFT) | (shown >> PLACE_DROPPED_BITS);
             // Rounded down, a place may fall into the bucket before it: then there is no progress
@@ -136,7 +147,7 @@ pub(crate) fn each_key_of_table(
     shards: Shards,
     mut visit: impl FnMut(Met<'_>),
 ) {
-    for stripe in stripes_within(keyspace, table, shards) {
+    for stripe in stripes_within(keyspace, writer, table, shards) {
         keyspace.hold(table, stripe).state().index.for_each(|pointer| {
             let entry = Entry::from_pointer(pointer);
             if entry.deadline().is_none_or(|deadline| deadline > writer.data_ms()) {
@@ -146,20 +157,28 @@ pub(crate) fn each_key_of_table(
     }
 }
 
-/// Keys of some shards of a table, without a look at them.
-pub(crate) fn count_within(keyspace: &Keyspace, table: Table, shards: Shards) -> u64 {
-    let mut count = 0;
-    for stripe in stripes_within(keyspace, table, shards) {
-        keyspace.hold(table, stripe).state().index.for_each(|_| count += 1);
-    }
-    count
+/// Counts the keys in some shards of a table, except hidden ones.
+pub(crate) fn count_within(
+    keyspace: &Keyspace,
+    writer: &Writer,
+    table: Table,
+    shards: Shards,
+) -> u64 {
+    let count = |stripe| keyspace.hold(table, stripe).state().index.count();
+    stripes_within(keyspace, writer, table, shards).map(count).sum()
 }
 
-/// The stripes of some shards; none of a table that there is not.
-fn stripes_within(keyspace: &Keyspace, table: Table, shards: Shards) -> impl Iterator<Item = u16> {
-    let stripes = if keyspace.has_table(table) { 0..STRIPES } else { 0..0 };
-    let wanted = stripes.filter(move |stripe| shards.has(keyspace.shard_of(*stripe)));
-    wanted.map(|stripe| stripe as u16)
+/// The visible stripes of some shards; none if the table does not exist.
+fn stripes_within<'a>(
+    keyspace: &'a Keyspace,
+    writer: &'a Writer,
+    table: Table,
+    shards: Shards,
+) -> impl Iterator<Item = u16> + 'a {
+    let stripes = if keyspace.has_table(table) { 0..STRIPES as u16 } else { 0..0 };
+    stripes.filter(move |&stripe| {
+        shards.has(keyspace.shard_of(stripe.into())) && !writer.hides(stripe)
+    })
 }
 
 /// Visits the live keys of a slot of a database, holding its stripe's lock, until `visit` has enough.
@@ -171,7 +190,7 @@ pub fn visit_slot(
     mut visit: impl FnMut(&[u8]) -> ControlFlow<()>,
 ) {
     let table = keyspace.table_of(db);
-    if !keyspace.has_table(table) || slot >= SLOTS {
+    if !keyspace.has_table(table) || slot >= SLOTS || writer.hides(slot / SLOTS_PER_STRIPE) {
         return;
     }
     let held = keyspace.hold(table, slot / SLOTS_PER_STRIPE);
@@ -249,7 +268,7 @@ pub fn sample(
     let mut place = (u64::from(writer.random()) << 32) | u64::from(writer.random());
     for i in 0..STRIPES {
         let stripe = ((start + i) % STRIPES) as u16;
-        if !keyspace.serves(stripe) {
+        if !keyspace.serves(stripe) || writer.hides(stripe) {
             continue;
         }
         let held = keyspace.hold(table, stripe);

@@ -40,6 +40,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     ("crates/backup", "clock commands config log membership replica store"),
     ("crates/migrate", "clock commands config log replica script store wire"),
+    ("crates/sharding", "clock cluster config log replica store"),
     ("crates/cli", "backup clock commands migrate wire"),
     ("crates/sql", ""),
     ("crates/bench", ""),

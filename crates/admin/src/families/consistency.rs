@@ -1,5 +1,5 @@
-//! CONSISTENCY and SESSION: read guarantees, and moving a session between nodes. READONLY,
-//! READWRITE and ASKING are accepted for cluster clients and have no effect.
+//! CONSISTENCY and SESSION: read guarantees, and moving a session between nodes. READONLY and
+//! READWRITE matter only in a sharded cluster. ASKING has no effect, because slots move atomically.
 
 mod level;
 mod reads;
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
             ..BASE
         },
         run: container,
-        subcommands: &[HELP, LEADER, reads::READS, RESUME, ROUTE, SHARDS, TOKEN, USER],
+        subcommands: &[HELP, LEADER, reads::READS, RESUME, ROUTE, ROUTING, SHARDS, TOKEN, USER],
     },
 ];
 
@@ -69,10 +69,13 @@ const READONLY: Command<NodeHandler> = Command::new(
         arity: 1,
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
         since: "3.0.0",
-        summary: "No effect: followers serve reads without it.",
+        summary: "Lets a follower in a sharded cluster serve reads instead of redirecting them.",
         ..BASE
     },
-    ok,
+    |call| {
+        call.session.routes().is_readonly = true;
+        ok(call)
+    },
 );
 
 const READWRITE: Command<NodeHandler> = Command::new(
@@ -81,10 +84,35 @@ const READWRITE: Command<NodeHandler> = Command::new(
         arity: 1,
         flags: Flags::LOADING.with(Flags::STALE).with(Flags::FAST),
         since: "3.0.0",
-        summary: "No effect: followers forward writes without it.",
+        summary: "Undoes READONLY.",
         ..BASE
     },
-    ok,
+    |call| {
+        call.session.routes().is_readonly = false;
+        ok(call)
+    },
+);
+
+const ROUTING: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "routing",
+        arity: 3,
+        flags: BASE.flags.with(Flags::SKIP_MONITOR),
+        summary: "Overrides shard-routing for this connection.",
+        args: &[Arg::required(
+            "mode",
+            ArgKind::OneOf(&[Arg::word("redirect", "REDIRECT"), Arg::word("forward", "FORWARD")]),
+        )],
+        ..BASE
+    },
+    |call| {
+        call.session.routes().forwards = Some(match &call.args.get(2).to_ascii_lowercase()[..] {
+            b"forward" => true,
+            b"redirect" => false,
+            _ => return Err(CommandError::Syntax),
+        });
+        ok(call)
+    },
 );
 
 fn ok(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
@@ -115,6 +143,8 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let last = node.keyspace.sequencer().last_lsn();
         call.depends_on = last;
         replication.epochs().position(last)
+    } else if let Some(flow) = worker.route_token(session, call.out) {
+        return Ok(flow);
     } else {
         let view = &worker.follower;
         let seen = session.seen(&worker.node, view);
@@ -132,7 +162,8 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     // The current version vector covers everything that the session has read.
     let (region, clock) = (own_region(&node), node.keyspace.clock());
-    let token = Token { region, clock, ..Token::new(replication.cluster(), position) };
+    let shard = node.sharding.shard();
+    let token = Token { shard, region, clock, ..Token::new(replication.cluster(), position) };
     let token = token.encode();
     call.reply().bulk(token.as_bytes());
     Ok(Flow::Continue)
@@ -168,13 +199,19 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
         return Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"));
     }
-    if replication.is_leading() {
+    if token.shard != worker.node.sharding.shard() {
+        // The position is in another shard's log.
+    } else if replication.is_leading() {
         let last = worker.node.keyspace.sequencer().last_lsn();
         check_branch(token.position, last, &replication.epochs())?;
     } else if worker.follower.has_lost(token.position) {
         return Err(LOST);
     } else {
         session.resume(&worker.node, &worker.follower, token.position);
+    }
+    if worker.node.sharding.is_enabled() {
+        // The session may have written to this shard through any other. A probe covers those writes.
+        session.probe_again();
     }
     call.reply().ok();
     Ok(Flow::Continue)
@@ -355,6 +392,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Resume a session from a token, on any node in any region.",
             "ROUTE <user>",
             "    Hosts and ports of the nodes that this user should read from, the best one first.",
+            "ROUTING (REDIRECT|FORWARD)",
+            "    Choose what happens to this connection's commands for other shards.",
             "LEADER <node-id>",
             "    Internal: bind a forwarding connection to the leader with this ID.",
             "READS (START|STOP)",

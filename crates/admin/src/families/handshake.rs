@@ -158,7 +158,7 @@ fn introduce(call: &mut NodeCall<'_>) {
     let id = call.session.address.id as i64;
     let version = if call.session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let is_master = is_master(&call.worker.node.replication);
-    let mode = call.session.server_mode();
+    let mode = call.session.server_mode(&call.worker.node);
     let mut reply = call.reply();
     reply.map(7);
     reply.bulk(b"server");

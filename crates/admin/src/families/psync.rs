@@ -47,9 +47,9 @@ const PSYNC: Command<NodeHandler> = Command::new(
 
 fn hand_over(call: &mut NodeCall<'_>, request: SyncRequest) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
-    if node.regions.is_some() {
+    if node.regions.is_some() || node.sharding.is_enabled() {
         return Err(CommandError::Other(
-            "ERR SYNC and PSYNC need single-leader mode; use trefoil export",
+            "ERR SYNC and PSYNC need single-leader mode without shards; use trefoil export",
         ));
     }
     if !node.replication.is_leading() {

@@ -9,7 +9,7 @@ use trefoil_replica::redis_links::{LinkPhase, Source};
 use trefoil_store::catalog::Namespace;
 
 const PARTITIONED: CommandError = CommandError::Other(
-    "ERR a cluster that partitions its keys (--n) cannot follow a Redis server; use trefoil import",
+    "ERR a cluster that partitions its keys (--n or shards) cannot follow a Redis server; use trefoil import",
 );
 const LOADING: CommandError = CommandError::Other(
     "LOADING the source's data is only partly loaded; retry when the full sync has finished",
@@ -88,7 +88,7 @@ pub(super) fn follow(
 
 fn start(call: &mut NodeCall<'_>, target: &Source) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
-    if node.keyspace.holdings().is_some() {
+    if node.keyspace.holdings().is_some() || node.sharding.is_enabled() {
         return Err(PARTITIONED);
     }
     // Two links would apply the same commands twice until the change had replicated.

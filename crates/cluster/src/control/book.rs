@@ -32,9 +32,10 @@ impl Book {
         let mut written = BTreeMap::new();
         for entry in &start.entries {
             if let Payload::Command(bytes) = &entry.payload
-                && let Ok(Command::Join(member)) = Command::decode(bytes)
+                && let Ok(command) = Command::decode(bytes)
+                && let Some(member) = command.member()
             {
-                written.insert(member.node, member.addresses.peers);
+                written.insert(member.node, member.addresses.peers.clone());
             }
         }
         Book { written, ..Book::default() }

@@ -65,7 +65,7 @@ impl Control {
             // Whoever leads now knows nothing of what was told to the one before.
             self.asks.ask_at_once(now_ms);
             self.reporting.report_at_once(now_ms);
-            self.voting.tell_at_once(now_ms);
+            self.votes.values_mut().for_each(|vote| vote.report_at_once(now_ms));
             self.leading.resign_at_once(now_ms);
         }
         if role == raft::Role::Leader && self.state.is_managed() {

@@ -14,7 +14,6 @@ impl Control {
             self.controller = Some(Controller::new(
                 self.options.controller,
                 self.own.node,
-                self.shard,
                 self.options.lease_ms,
                 now_ms,
                 self.transferred_ms,
@@ -49,7 +48,8 @@ impl Control {
             committed: self.raft.committed(),
             durable: self.raft.durable(),
             progress: self.raft.progress(),
-            damped_until_ms: self.damped_until_ms(now_ms),
+            damping: &self.damping,
+            options: &self.options.controller,
             may_admit: self.state.is_managed() || is_settled,
         }
     }

@@ -7,7 +7,7 @@ use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
 use crate::controller::Lack;
 use crate::message::JoinRefused;
 use crate::raft::Index;
-use crate::state::{PeerAddress, RevokeReason};
+use crate::state::{Migration, PeerAddress, RevokeReason};
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -64,6 +64,12 @@ pub enum Event {
         /// Who was to lead.
         to: NodeId,
     },
+    /// A migration has committed.
+    SlotsMoved(Migration),
+    /// A migration has failed for this reason. It will be tried again.
+    MigrationAborted(Migration, String),
+    /// A drained shard has been removed.
+    ShardRemoved(ShardId),
     /// A node belongs to the cluster.
     MemberJoined(NodeId),
     /// A member has started again, or moved.
@@ -133,6 +139,9 @@ impl fmt::Display for Event {
             Event::HandoverUndone { shard, to } => {
                 write!(f, "shard {}: node {to} could not take over in time", shard.0)
             }
+            Event::SlotsMoved(migration) => write!(f, "moved {migration}"),
+            Event::MigrationAborted(migration, why) => write!(f, "cannot move {migration}: {why}"),
+            Event::ShardRemoved(shard) => write!(f, "shard {} was removed", shard.0),
             Event::MemberJoined(node) => write!(f, "node {node} joined"),
             Event::MemberStarted(node) => write!(f, "node {node} restarted"),
             Event::MemberLeft(node) => write!(f, "node {node} left"),

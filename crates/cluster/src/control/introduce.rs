@@ -66,8 +66,8 @@ impl Control {
         self.introduction.next_ms = now_ms.saturating_add(self.options.ask_ms);
         let joins = self.introduction.is_joining();
         let admission = if joins { self.new_admission() } else { Admission::Known };
-        let message = || Message::Join(Join { member: self.own.clone(), admission });
-        let message = message();
+        let shard = self.options.wanted_shard;
+        let message = Message::Join(Join { member: self.own.clone(), admission, shard });
         if let Some(address) = self.introduction.named.take() {
             self.send_to(&address, message, out);
         } else if let Some(seeds) = &self.introduction.seeds {

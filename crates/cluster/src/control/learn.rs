@@ -7,19 +7,18 @@ use trefoil_clock::{Epoch, NodeId, ShardId};
 
 use super::{Action, Control, Event, snapshot};
 use crate::raft::{Entry, Index, Payload, Snapshot, Start, Write};
-use crate::state::{Command, Granted, Refusal, Shard};
+use crate::state::{Command, ControlState, Granted, Refusal, Shard, ShardCommand};
 
-/// Revocations of the shard that are in the log and not applied yet.
-#[derive(Debug)]
+/// Revocations that are in the log and not applied yet.
+#[derive(Debug, Default)]
 pub(super) struct Revocations {
-    shard: ShardId,
-    at: BTreeMap<Index, Epoch>,
+    at: BTreeMap<Index, (ShardId, Epoch)>,
 }
 
 impl Revocations {
     /// Of a log as it is found.
-    pub(super) fn new(shard: ShardId, start: &Start) -> Revocations {
-        let mut revocations = Revocations { shard, at: BTreeMap::new() };
+    pub(super) fn new(start: &Start) -> Revocations {
+        let mut revocations = Revocations::default();
         start.entries.iter().for_each(|entry| revocations.note(entry));
         revocations
     }
@@ -28,9 +27,8 @@ impl Revocations {
         // What can't be read is dealt with when it is agreed upon.
         if let Payload::Command(bytes) = &entry.payload
             && let Ok(Command::Revoke { shard, epoch, .. }) = Command::decode(bytes)
-            && shard == self.shard
         {
-            self.at.insert(entry.index, epoch);
+            self.at.insert(entry.index, (shard, epoch));
         }
     }
 
@@ -47,9 +45,10 @@ impl Revocations {
     }
 
     /// The newest epoch that is revoked, or is about to be.
-    pub(super) fn newest(&self, shard: Option<&Shard>) -> Option<Epoch> {
+    pub(super) fn newest(&self, id: ShardId, shard: Option<&Shard>) -> Option<Epoch> {
         let agreed = shard.filter(|shard| shard.granted == Granted::Revoked);
-        self.at.values().copied().max().max(agreed.map(|shard| shard.epoch))
+        let appended = self.at.values().filter(|(of, _)| *of == id).map(|(_, epoch)| *epoch);
+        appended.max().max(agreed.map(|shard| shard.epoch))
     }
 }
 
@@ -78,6 +77,7 @@ impl Control {
             return self.become_mute(Event::Unreadable(snapshot.index), out);
         };
         self.state = state;
+        self.adopt_shard();
         self.holdings.learn(&self.state);
         self.applied = snapshot.index;
         self.revocations.on_applied(self.applied);
@@ -90,19 +90,18 @@ impl Control {
         command: &Command,
         out: &mut Vec<Action>,
     ) -> Result<(), Refusal> {
-        let leader = self.own_shard().map(|shard| shard.leader);
-        let known = matches!(command, Command::Join(member)
-            if self.state.members.contains_key(&member.node));
+        let event = event_of(command, &self.state);
         self.state.apply(command)?;
+        self.adopt_shard();
         if matches!(command, Command::Leave(_) | Command::Held { .. }) {
             self.holdings.retain_members(&self.state);
         }
         // What happened before this start is no news, and no sign of trouble now.
         if self.informed {
-            if let Command::Revoke { reason, .. } = command {
-                self.damping.on_revoked(now_ms, *reason, &self.options.controller);
+            if let Command::Revoke { shard, reason, .. } = command {
+                let damping = self.damping.entry(*shard).or_default();
+                damping.on_revoked(now_ms, *reason, &self.options.controller);
             }
-            let event = leader.and_then(|leader| event_of(command, leader, known));
             out.extend(event.map(Action::Event));
         }
         Ok(())
@@ -151,17 +150,26 @@ impl Control {
     }
 }
 
-/// What a command that was applied means to people.
-fn event_of(command: &Command, leader: NodeId, known: bool) -> Option<Event> {
+/// The event to report if a command succeeds in this state.
+fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
+    let leader = |shard| Some(state.shards.get(&shard)?.leader);
+    let migration = || state.sharding.migration.clone();
     match *command {
         Command::Revoke { shard, epoch, reason } => {
-            Some(Event::Revoked { shard, epoch, leader, reason })
+            Some(Event::Revoked { shard, epoch, leader: leader(shard)?, reason })
         }
         Command::Grant { shard, epoch, leader: to, generation: _ } => {
-            Some(Event::Granted { shard, epoch, from: leader, to })
+            Some(Event::Granted { shard, epoch, from: leader(shard)?, to })
         }
-        Command::Join(ref member) if known => Some(Event::MemberStarted(member.node)),
-        Command::Join(ref member) => Some(Event::MemberJoined(member.node)),
+        Command::Join(ref member) | Command::JoinShard(ref member, _) => {
+            let is_known = state.members.contains_key(&member.node);
+            Some(if is_known { Event::MemberStarted } else { Event::MemberJoined }(member.node))
+        }
+        Command::Shards(ShardCommand::Commit(_)) => Some(Event::SlotsMoved(migration()?)),
+        Command::Shards(ShardCommand::Abort(_, ref reason)) => {
+            Some(Event::MigrationAborted(migration()?, reason.clone()))
+        }
+        Command::Shards(ShardCommand::Remove(shard)) => Some(Event::ShardRemoved(shard)),
         Command::Leave(node) => Some(Event::MemberLeft(node)),
         Command::Found { .. }
         | Command::Advance { .. }
@@ -170,6 +178,7 @@ fn event_of(command: &Command, leader: NodeId, known: bool) -> Option<Event> {
         | Command::SetVoters(_)
         | Command::Bar(_)
         | Command::Unbar(_)
+        | Command::Shards(_)
         | Command::Held { .. } => None,
     }
 }

@@ -46,13 +46,13 @@ mod start;
 mod view;
 mod vote;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use trefoil_clock::{Epoch, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Controller, Damping, Decision};
-use crate::lease::{Holder, Voter};
+use crate::lease::Holder;
 use crate::message::Message;
 use crate::raft::{self, Index, Raft};
 use crate::state::{ControlState, Member, PeerAddress, ResignReason, Shard};
@@ -77,7 +77,7 @@ use lead::Leading;
 use learn::Revocations;
 use report::Reporting;
 use settle::Told;
-use vote::Voting;
+use vote::Vote;
 
 /// See the module.
 #[derive(Debug)]
@@ -101,8 +101,8 @@ pub struct Control {
     introduction: Introduction,
     book: Book,
     local: LocalReport,
-    voter: Voter,
-    voting: Voting,
+    /// This voter's watch over each shard's leader.
+    votes: BTreeMap<ShardId, Vote>,
     /// Whether this process has been a voter, or has learned that its vote is not needed.
     is_vote_decided: bool,
     holder: Holder,
@@ -113,7 +113,7 @@ pub struct Control {
     reporting: Reporting,
     /// While this node leads consensus and knows all that is agreed upon.
     controller: Option<Controller>,
-    damping: Damping,
+    damping: BTreeMap<ShardId, Damping>,
     /// When this node last handed consensus on.
     transferred_ms: Option<u64>,
     told: Told,
@@ -226,8 +226,20 @@ impl Control {
         &self.state
     }
 
+    /// This node's shard. A node that was removed keeps its last one.
+    #[must_use]
+    pub fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    /// The last entry that [`Control::state`] includes.
+    #[must_use]
+    pub fn applied(&self) -> Index {
+        self.applied
+    }
+
     fn damped_until_ms(&self, now_ms: u64) -> Option<u64> {
-        self.damping.held_until_ms(now_ms, &self.options.controller)
+        self.damping.get(&self.shard)?.held_until_ms(now_ms, &self.options.controller)
     }
 
     /// The shard, if anything is agreed upon.

@@ -5,7 +5,7 @@ use trefoil_clock::{ClusterId, Epoch, ShardId};
 
 use crate::controller::ControllerOptions;
 use crate::raft;
-use crate::state::{KeyspacePolicy, Member};
+use crate::state::{KeyspacePolicy, Member, SHARD_SIZE};
 
 /// What all data nodes of one region must have in common.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,6 +27,12 @@ pub struct ControlOptions {
     pub created_ms: u64,
     /// The node's region. None: single-leader mode.
     pub region: Option<Region>,
+    /// The number of shards in a cluster that this node founds.
+    pub shards: u32,
+    /// The number of nodes in each of them.
+    pub shard_size: u8,
+    /// The shard that this node asks for when it joins. `None` lets the cluster choose.
+    pub wanted_shard: Option<ShardId>,
     /// How often a leader asks the voters for its lease.
     pub renew_ms: u64,
     /// For how long an answer lets a leader go on, counted from its question. The same on all nodes.
@@ -55,6 +61,9 @@ impl Default for ControlOptions {
             seed: 0,
             created_ms: 0,
             region: None,
+            shards: 1,
+            shard_size: SHARD_SIZE,
+            wanted_shard: None,
             renew_ms: 50,
             lease_ms: 350,
             heard_ms: 100,
@@ -78,7 +87,7 @@ pub struct ControlStart {
     pub raft: Option<raft::Start>,
     /// The cluster that the node's data belongs to; for a founder and one that joins.
     pub cluster: ClusterId,
-    /// The shard whose leaders are agreed upon.
+    /// The first shard of a cluster that this node founds.
     pub shard: ShardId,
     /// Of a founder: the epoch that it has reached alone.
     pub epoch: Epoch,

@@ -100,7 +100,7 @@ impl Control {
             return;
         }
         self.with_controller(now_ms, |controller, sight, decisions| match message {
-            Message::Heard(heard) => controller.on_heard(now_ms, from, heard),
+            Message::Heard(heard) => controller.on_heard(from, heard, sight),
             Message::Report(report) => controller.on_report(from, report, sight, decisions),
             Message::Resign(resign) => controller.on_resign(from, resign, sight),
             Message::Kept(kept) => controller.on_kept(from, kept, sight),

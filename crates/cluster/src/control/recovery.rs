@@ -52,7 +52,10 @@ impl Recovery {
         let before = replay(log)?;
         let own = before.members.get(&identity.node).filter(|_| before.is_managed());
         let own = own.ok_or(RecoveryError::NotMember)?;
-        if own.kind != MemberKind::Data || identity.cluster != before.cluster {
+        if own.kind != MemberKind::Data
+            || identity.cluster != before.cluster
+            || before.is_retired(own.node)
+        {
             return Err(RecoveryError::NoData);
         }
         let mut after = before.clone();
@@ -60,6 +63,7 @@ impl Recovery {
         after.members.retain(|&node, _| node == own.node);
         after.barred.clear();
         after.held.clear();
+        keep_only_shard(&mut after, own.node);
         for policy in after.keyspaces.values_mut().filter(|it| it.origin == Origin::Default) {
             policy.acks.acks = Acks::Async;
         }
@@ -76,13 +80,19 @@ impl Recovery {
         let log = log.force_new_cluster(own.node, snapshot::encode(&after));
         Ok(Recovery { before, after, log })
     }
+}
 
-    /// Whether a control log belongs to a cluster that has been recovered.
-    #[must_use]
-    pub fn is_recorded_in(log: &Start) -> bool {
-        let state = log.snapshot.as_ref().and_then(|kept| snapshot::decode(&kept.data));
-        state.is_some_and(|state| state.incarnation.count > 0)
-    }
+/// The survivor's shard becomes the only one, and owns all slots.
+fn keep_only_shard(state: &mut ControlState, node: NodeId) {
+    let shard = state.shard_of(node);
+    state.shards.retain(|id, _| *id == shard);
+    let sharding = &mut state.sharding;
+    sharding.shards.retain(|id, _| *id == shard);
+    sharding.shards.values_mut().for_each(|record| record.is_draining = false);
+    sharding.assigned.retain(|id, _| *id == node);
+    sharding.owners.fill(shard);
+    (sharding.migration, sharding.rebalance) = (None, None);
+    sharding.version += 1;
 }
 
 /// Applies every stored entry, because any of them may have been committed.

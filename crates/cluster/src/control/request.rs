@@ -10,7 +10,7 @@ use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Lack, Plan};
 use crate::raft::Refused;
-use crate::state::{KeyspacePolicy, Refusal};
+use crate::state::{KeyspacePolicy, Refusal, ShardCommand};
 
 /// Names a request over the whole cluster, so that asking again does not do it again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -65,6 +65,8 @@ pub enum Request {
     },
     /// The failover that is under way is not wanted any more.
     AbortFailover,
+    /// A change of the shards or the slot map.
+    Shards(ShardCommand),
 }
 
 impl Request {

@@ -138,7 +138,7 @@ impl Control {
     }
 
     fn stage(&self) -> Option<Stage> {
-        let stage = self.controller.as_ref().map_or(Stage::Learning, |it| it.stage());
+        let stage = self.controller.as_ref().map_or(Stage::Learning, |it| it.stage(self.shard));
         self.raft.is_leader().then_some(stage)
     }
 

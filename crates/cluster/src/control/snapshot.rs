@@ -1,12 +1,12 @@
 //! What is agreed upon, as bytes: what consensus keeps instead of its oldest entries.
 
-use crate::state::{ControlState, Incarnation};
+use crate::state::ControlState;
 
-/// The first byte. Version 2 appends the incarnation to the state of version 1.
+/// The first byte. Version 2 appends the incarnation and the slot map to the state of version 1.
 const VERSION: u8 = 2;
 
 pub(super) fn encode(state: &ControlState) -> Vec<u8> {
-    postcard::to_extend(&(state, state.incarnation), vec![VERSION])
+    postcard::to_extend(&(state, state.incarnation, &state.sharding), vec![VERSION])
         .expect("a state has nothing that cannot be encoded")
 }
 
@@ -14,12 +14,12 @@ pub(super) fn encode(state: &ControlState) -> Vec<u8> {
 pub(super) fn decode(bytes: &[u8]) -> Option<ControlState> {
     let (&version, rest) = bytes.split_first()?;
     let (state, rest) = postcard::take_from_bytes(rest).ok()?;
-    let (incarnation, rest) = match version {
-        1 => (Incarnation::default(), rest),
+    let ((incarnation, sharding), rest) = match version {
+        1 => (Default::default(), rest),
         VERSION => postcard::take_from_bytes(rest).ok()?,
         _ => return None,
     };
-    rest.is_empty().then_some(ControlState { incarnation, ..state })
+    rest.is_empty().then_some(ControlState { incarnation, sharding, ..state })
 }
 
 #[cfg(test)]
@@ -27,11 +27,13 @@ mod tests {
     use trefoil_clock::ClusterId;
 
     use super::*;
+    use crate::state::{Incarnation, Sharding};
 
     #[test]
     fn a_state_comes_back_and_another_release_is_refused() {
         let state = ControlState {
             incarnation: Incarnation { count: 1, at_ms: 9 },
+            sharding: Sharding { version: 4, last_shard: 2, ..Sharding::default() },
             ..ControlState::new(ClusterId(7))
         };
         let mut bytes = encode(&state);

@@ -1,8 +1,8 @@
 //! How a control begins: from what was written down, by founding a cluster of one, or by giving that up.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use trefoil_clock::ClusterId;
+use trefoil_clock::{ClusterId, ShardId};
 
 use super::asks::Asks;
 use super::book::Book;
@@ -13,12 +13,10 @@ use super::lead::Leading;
 use super::learn::Revocations;
 use super::report::Reporting;
 use super::settle::Told;
-use super::vote::Voting;
 use super::{Action, Control, ControlOptions, ControlStart, ControlWrite, LocalReport, snapshot};
-use crate::controller::Damping;
-use crate::lease::{Holder, Voter};
+use crate::lease::Holder;
 use crate::raft::{Index, Options, Payload, Raft, Start, StartError};
-use crate::state::{Command, ControlState, Member, PeerAddress};
+use crate::state::{Command, ControlState, Member, PeerAddress, ShardCommand};
 
 impl Control {
     /// The member records in a stored control log, oldest first: one for each start that it retains.
@@ -29,12 +27,20 @@ impl Control {
             state.into_iter().flat_map(|state| state.members.into_values()).collect();
         for entry in &log.entries {
             if let Payload::Command(bytes) = &entry.payload
-                && let Ok(Command::Join(member)) = Command::decode(bytes)
+                && let Ok(command) = Command::decode(bytes)
             {
-                members.push(member);
+                members.extend(command.member().cloned());
             }
         }
         members
+    }
+
+    /// Whether a stored control log belongs to a cluster whose epochs are granted by consensus.
+    #[must_use]
+    pub fn is_managed_in(log: &Start) -> bool {
+        let state = log.snapshot.as_ref().and_then(|kept| snapshot::decode(&kept.data));
+        state
+            .is_some_and(|state| state.incarnation.count > 0 || !state.sharding.assigned.is_empty())
     }
 
     /// A control that goes on from what was written down, or founds a cluster of one.
@@ -81,17 +87,17 @@ impl Control {
         let (written, state) = match found {
             Some(written) => (written.clone(), state_of(written, start.cluster)?),
             None => {
-                let state = founded(start)?;
+                let state = founded(start, &options)?;
                 let written = Start::founding(own.node, snapshot::encode(&state));
                 let write = ControlWrite::Raft(written.write());
                 out.push(Action::Persist { ticket: tickets.begin_anew(), write });
                 (written, state)
             }
         };
-        let shard = start.shard;
+        let shard = state.shard_of(own.node);
         let (generation, node) = (own.generation, own.node);
         let applied = written.snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);
-        let revocations = Revocations::new(shard, &written);
+        let revocations = Revocations::new(&written);
         let holdings = Holdings::new(&state, &written);
         let book = Book::new(&written);
         let raft = Raft::new(Options::new(node, options.seed), written, now_ms)?;
@@ -108,8 +114,7 @@ impl Control {
             introduction: Introduction::new(now_ms),
             book,
             local: LocalReport::default(),
-            voter: Voter::default(),
-            voting: Voting::default(),
+            votes: BTreeMap::new(),
             is_vote_decided: false,
             holder: Holder::new(node, shard, generation, options.renew_ms, options.lease_ms),
             leading: Leading::default(),
@@ -118,7 +123,7 @@ impl Control {
             asks: Asks::default(),
             reporting: Reporting::default(),
             controller: None,
-            damping: Damping::default(),
+            damping: BTreeMap::new(),
             transferred_ms: None,
             told: Told::default(),
             wanted: Vec::new(),
@@ -151,32 +156,51 @@ impl Control {
         self.settle(now_ms, out);
     }
 
+    /// Takes this node's shard from the state. It changes only when the node is admitted.
+    pub(super) fn adopt_shard(&mut self) {
+        let (Member { node, generation, .. }, options) = (&self.own, &self.options);
+        let shard = self.state.shard_of(*node);
+        let is_removed = !self.state.members.is_empty() && !self.state.members.contains_key(node);
+        if shard != self.shard && !is_removed {
+            self.shard = shard;
+            self.holder =
+                Holder::new(*node, shard, *generation, options.renew_ms, options.lease_ms);
+        }
+    }
+
     /// Nothing is known of what that cluster agreed upon.
     pub(super) fn become_nobody(&mut self, cluster: ClusterId) {
         self.state = ControlState::new(cluster);
         self.applied = Index::ZERO;
         self.informed = false;
         self.is_vote_decided = false;
-        self.revocations = Revocations::new(self.shard, &Start::default());
+        self.revocations = Revocations::default();
         self.holdings = Holdings::default();
-        self.voter = Voter::default();
+        self.votes.clear();
+        self.adopt_shard();
         self.leading = Leading::default();
         (self.wish, self.handing, self.controller) = (None, None, None);
-        self.damping = Damping::default();
+        self.damping.clear();
         self.wanted.clear();
         self.inbox.clear();
         self.decisions.clear();
     }
 }
 
-/// The cluster of one.
-fn founded(start: &ControlStart) -> Result<ControlState, StartError> {
+/// The cluster of one. Its first shard owns all slots, and hands them over as the others get nodes.
+fn founded(start: &ControlStart, options: &ControlOptions) -> Result<ControlState, StartError> {
     let ControlStart { own, cluster, shard, epoch, policy, .. } = start;
     let (member, shard, epoch, policy) = (own.clone(), *shard, *epoch, *policy);
     let mut state = ControlState::new(*cluster);
     state
         .apply(&Command::Found { member, shard, epoch, policy })
         .map_err(|_| StartError::LongName)?;
+    let size = options.shard_size;
+    let added = (1..options.shards).map(|id| ShardCommand::Add { shard: ShardId(id), size });
+    for command in added.chain([ShardCommand::StartRebalance]) {
+        // An unsharded cluster refuses the rebalance. The caller has checked the count and the size.
+        let _ = state.apply(&Command::Shards(command));
+    }
     Ok(state)
 }
 

@@ -13,7 +13,7 @@ use crate::state::ControlState;
 pub struct ControlView {
     /// This node.
     pub own: NodeId,
-    /// The shard whose leaders are agreed upon.
+    /// This node's shard.
     pub shard: ShardId,
     /// What is agreed upon, as far as this node knows.
     pub state: ControlState,
@@ -31,7 +31,7 @@ pub struct ControlView {
     pub awaits_vote: bool,
     /// On the raft leader: for how long each other member was not heard, milliseconds.
     pub silent_ms: BTreeMap<NodeId, u64>,
-    /// On the raft leader: what it is doing about the shard.
+    /// On the raft leader: what it is doing about this node's shard.
     pub stage: Option<Stage>,
     /// The next automatic failover waits until then, milliseconds of the clock that is passed in.
     pub damped_until_ms: Option<u64>,

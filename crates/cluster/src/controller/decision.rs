@@ -1,7 +1,10 @@
 //! What a controller sees, and what it wants done.
 
-use trefoil_clock::NodeId;
+use std::collections::BTreeMap;
 
+use trefoil_clock::{NodeId, ShardId};
+
+use super::{ControllerOptions, Damping};
 use crate::control::{Done, Event, RequestError, RequestId};
 use crate::message::Message;
 use crate::raft::{Config, Index, ProgressRow, Quorum};
@@ -23,10 +26,19 @@ pub(crate) struct Sight<'a> {
     pub(crate) durable: Index,
     /// What the raft leader knows of the others.
     pub(crate) progress: &'a [ProgressRow],
-    /// The next automatic failover waits until then.
-    pub(crate) damped_until_ms: Option<u64>,
+    /// Each shard's recent failovers.
+    pub(crate) damping: &'a BTreeMap<ShardId, Damping>,
+    /// The current options, which may have changed since the controller was built.
+    pub(crate) options: &'a ControllerOptions,
     /// Whether strangers may be taken in now.
     pub(crate) may_admit: bool,
+}
+
+impl Sight<'_> {
+    /// Until when a shard's next automatic failover is delayed.
+    pub(super) fn damped_until_ms(&self, shard: ShardId) -> Option<u64> {
+        self.damping.get(&shard)?.held_until_ms(self.now_ms, self.options)
+    }
 }
 
 /// What is to be done, in this order.
@@ -58,12 +70,14 @@ pub(crate) enum Decision {
 /// What a proposal is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// A revocation or a grant; one at a time.
-    Failover,
+    /// A revocation or a grant; one at a time in each shard.
+    Failover(ShardId),
+    /// A step of a rebalance; one at a time.
+    Rebalance,
     /// Somebody waits for it.
     Asked(RequestId),
     /// A node wants to be a member, as it now is.
     Joining(NodeId),
-    /// Who has what of the control log; said again anyway.
-    Holding,
+    /// Maintenance that is proposed again if it is lost.
+    Upkeep,
 }

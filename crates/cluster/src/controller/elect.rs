@@ -7,7 +7,7 @@ use trefoil_clock::{Epoch, NodeId, Position};
 use super::choose::{Ballot, Choice, Terms, Wanted, choose, lacks};
 use super::handover::Order;
 use super::watch::policy;
-use super::{Controller, Decision, Lack, Sight, Stage};
+use super::{Decision, Lack, ShardController, Sight, Stage};
 use crate::control::{Event, Force};
 use crate::state::{Command, Failover, ResignReason, Shard};
 
@@ -21,7 +21,7 @@ pub(super) struct Fence {
     given_back: bool,
 }
 
-impl Controller {
+impl ShardController {
     pub(super) fn elect(&mut self, sight: &Sight<'_>, shard: &Shard, out: &mut Vec<Decision>) {
         if self.proposed.is_some() {
             return;

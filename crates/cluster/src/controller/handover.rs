@@ -5,7 +5,7 @@
 
 use trefoil_clock::{Epoch, NodeId};
 
-use super::{Controller, Decision, Fitness, Lack, Sight, Stage};
+use super::{Decision, Fitness, Lack, ShardController, Sight, Stage};
 use crate::control::{Done, Event, Force, RequestError, RequestId};
 use crate::message::{Handover, Kept, Message};
 use crate::state::{Granted, MemberKind, Shard};
@@ -34,7 +34,7 @@ enum Phase {
     Revoke,
 }
 
-impl Controller {
+impl ShardController {
     /// A person asks for another leader. What can be answered at once is.
     pub(super) fn order_failover(
         &mut self,
@@ -125,7 +125,7 @@ impl Controller {
     }
 
     /// The leader could not hand over.
-    pub(crate) fn on_kept(&mut self, from: NodeId, kept: Kept, sight: &Sight<'_>) {
+    pub(super) fn on_kept(&mut self, from: NodeId, kept: Kept, sight: &Sight<'_>) {
         let is_leaders =
             sight.state.shards.get(&self.shard).is_some_and(|shard| shard.leader == from);
         if let Some(order) = self.order.as_mut().filter(|order| order.id == kept.id)
@@ -138,13 +138,13 @@ impl Controller {
     }
 
     /// An order is over when somebody leads in a later epoch.
-    pub(super) fn close_order(&mut self, shard: &Shard, out: &mut Vec<Decision>) {
+    pub(super) fn close_order(&mut self, shard: &Shard) {
         let over = |order: &mut Order| shard.granted == Granted::Yes && shard.epoch > order.epoch;
         if let Some(order) = self.order.take_if(over) {
             let done = Done::Leads { node: shard.leader, epoch: shard.epoch };
-            self.desk.answer(order.id, Ok(done), out);
+            self.answers.push((order.id, Ok(done)));
             if let Some(aborter) = order.aborter {
-                self.desk.answer(aborter, Err(RequestError::TooLate), out);
+                self.answers.push((aborter, Err(RequestError::TooLate)));
             }
         }
     }
@@ -193,11 +193,11 @@ impl Controller {
         }
         self.order = None;
         if let Some(aborter) = order.aborter {
-            self.desk.answer(order.id, Err(RequestError::Aborted), out);
-            self.desk.answer(aborter, Ok(Done::Agreed), out);
+            self.answers.push((order.id, Err(RequestError::Aborted)));
+            self.answers.push((aborter, Ok(Done::Agreed)));
         } else {
             out.push(Decision::Event(Event::HandoverUndone { shard: self.shard, to }));
-            self.desk.answer(order.id, Err(RequestError::HandoverUndone(to)), out);
+            self.answers.push((order.id, Err(RequestError::HandoverUndone(to))));
         }
         false
     }

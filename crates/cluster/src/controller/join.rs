@@ -1,10 +1,11 @@
 //! Nodes that want to be members, and members that have started again.
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, ShardId};
 
 use super::{Controller, Decision, Purpose, Sight};
 use crate::message::{Admission, Join, JoinRefused, Message};
-use crate::state::{Command, MEMBERS_MAX};
+use crate::sharding::{Resident, choose_shard};
+use crate::state::{Command, FIRST_SHARD, MEMBERS_MAX, Member, MemberKind};
 
 impl Controller {
     /// Answered when it is agreed upon, and asked again until the answer has come.
@@ -15,19 +16,25 @@ impl Controller {
         sight: &Sight<'_>,
         out: &mut Vec<Decision>,
     ) {
-        let Join { member, admission } = join;
+        let Join { member, admission, shard: wanted } = join;
         if member.node != from || self.joining.contains_key(&from) {
             return;
         }
         let known = sight.state.members.get(&from);
+        let sharding = &sight.state.sharding;
+        let is_open = |shard: &ShardId| match sharding.shards.get(shard) {
+            Some(record) => !record.is_draining,
+            None => *shard == FIRST_SHARD && !sharding.is_enabled(),
+        };
         let refused = match known {
             None if admission == Admission::Known => Some(JoinRefused::Removed),
             None if sight.state.members.len() >= MEMBERS_MAX => Some(JoinRefused::Full),
+            None => wanted.filter(|it| !is_open(it)).map(|it| JoinRefused::NoShard(it.0)),
             Some(_) if admission != Admission::Known && sight.config.is_voter(from) => {
                 Some(JoinRefused::Voter)
             }
             Some(known) if known.generation > member.generation => Some(JoinRefused::OldGeneration),
-            _ => None,
+            Some(_) => None,
         };
         if let Some(why) = refused {
             tell(from, Message::JoinRefused(why), out);
@@ -38,9 +45,42 @@ impl Controller {
                 tell(from, Message::Joined, out);
             }
         } else if known.is_some() || sight.may_admit {
-            let command = Command::Join(member);
+            let is_placed = known.is_none() && member.kind == MemberKind::Data;
+            let chosen = || wanted.or_else(|| self.choose_shard(sight, &member));
+            let command = match (is_placed && sharding.is_enabled()).then(chosen).flatten() {
+                Some(shard) => {
+                    self.placing.insert(from, (shard, member.place.zone.clone()));
+                    Command::JoinShard(member, shard)
+                }
+                None => Command::Join(member),
+            };
             out.push(Decision::Propose { command, purpose: Purpose::Joining(from) });
         }
+    }
+
+    /// A node at a member's address has lost its disk, and returns to that member's shard.
+    fn choose_shard(&self, sight: &Sight<'_>, member: &Member) -> Option<ShardId> {
+        let state = sight.state;
+        let data = || {
+            let members = state.members.values().filter(|it| it.kind == MemberKind::Data);
+            members.filter(|it| !state.is_retired(it.node))
+        };
+        if let Some(lost) = data().find(|it| it.addresses.peers == member.addresses.peers) {
+            return Some(state.shard_of(lost.node));
+        }
+        // A member that has never been heard has only just joined.
+        let is_gone = |node| {
+            sight.progress.iter().any(|row| row.node == node && row.heard_ms.is_some())
+                && self.silent_ms(sight, node) >= self.options.alive_ms
+        };
+        let present = data().filter(|it| !is_gone(it.node));
+        let present = present.map(|it| (state.shard_of(it.node), &it.place.zone));
+        let admitted = self.placing.iter().filter(|(node, _)| self.joining.contains_key(node));
+        let residents: Vec<Resident<'_>> = present
+            .chain(admitted.map(|(_, (shard, zone))| (*shard, zone)))
+            .map(|(shard, zone)| Resident { shard, zone })
+            .collect();
+        choose_shard(&state.sharding, &residents, &member.place.zone)
     }
 
     /// Tells those who were taken in as soon as they take part: they need not ask again.

@@ -1,26 +1,20 @@
-//! The raft leader's part: it notices that a shard's leader is gone, revokes, elects, grants; it looks
-//! after the voters, and does what members ask.
+//! The Raft leader's decisions: failover in each shard, membership, rebalancing, and members' requests.
 //!
-//! Built anew whenever this node begins to lead the control plane, so it holds nothing that must last:
-//! what must is agreed upon. Facts are told to it as they come; `Controller::step` then looks at all of
-//! them and decides. It sends nothing and proposes nothing itself.
-//!
-//! Invariants:
-//! * A leader is revoked if a majority of the voters is silent about it, if it resigned, or if a person
-//!   said so; never by this node's view alone.
-//! * A grant is proposed when the lease of the epoch before has run out since this controller learned of
-//!   the revocation, or the old leader has proved that it does not use it any more.
-//! * One revocation, grant or change of members is under way at a time.
+//! A controller is built whenever this node becomes the Raft leader, so everything that must last is
+//! in the replicated state. It collects facts as they arrive, and `Controller::step` decides. It sends
+//! and proposes nothing itself.
 
 mod choose;
 mod damping;
 mod decision;
 mod elect;
+mod failover;
 mod handover;
 mod join;
 mod options;
 mod plan;
 mod planning;
+mod rebalance;
 mod requests;
 mod stage;
 mod upkeep;
@@ -29,12 +23,12 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_clock::{NodeId, ShardId};
 
-use crate::control::{Event, RequestError};
-use crate::message::{Heard, Message, Report, Resign};
+use crate::control::RequestError;
+use crate::message::{Heard, Kept, Message, Report, Resign};
 use crate::raft::Index;
-use crate::state::{Command, Granted, Refusal};
+use crate::state::Refusal;
 
 pub(crate) use damping::Damping;
 pub(crate) use decision::{Decision, Purpose, Sight};
@@ -42,39 +36,35 @@ pub use options::ControllerOptions;
 pub use plan::{Fitness, Outcome, Plan, PlanRow};
 pub use stage::{Lack, Stage};
 
-use elect::Fence;
-use handover::Order;
+use failover::ShardController;
+use rebalance::Rebalancer;
 use requests::Desk;
 use upkeep::Upkeep;
 
-/// See the module.
+/// The state of one term of Raft leadership.
 #[derive(Debug)]
 pub(crate) struct Controller {
     options: ControllerOptions,
     own: NodeId,
-    shard: ShardId,
-    /// A lease and the drift of clocks over it.
+    /// A lease's length plus the clock drift over it.
     wait_ms: u64,
-    /// Since when this node leads the control plane and knows all that was agreed upon.
+    /// Since when this node has led Raft and known all committed entries.
     since_ms: u64,
-    /// What voters said of the shard's leader, and when it came.
-    heard: BTreeMap<NodeId, Told<Heard>>,
-    /// Where members stand, and when they said it.
-    reports: BTreeMap<NodeId, Told<Report>>,
-    /// A leader's resignation, of the newest epoch of which one came.
-    resigned: Option<Resign>,
-    fence: Option<Fence>,
-    order: Option<Order>,
-    /// A revocation or a grant is under way.
-    proposed: Option<Index>,
-    /// Members whose start is being agreed upon.
+    shards: BTreeMap<ShardId, ShardController>,
+    /// The committed entry that the shards were last stepped for.
+    stepped: Option<Index>,
+    /// The generation and sequence number of each member's latest report.
+    reported: BTreeMap<NodeId, Told<(u64, u64)>>,
+    /// Members whose start has been proposed.
     joining: BTreeMap<NodeId, Index>,
-    /// Members whose start is agreed upon, and who are to be told.
+    /// The shard and zone of those that are new.
+    placing: BTreeMap<NodeId, (ShardId, String)>,
+    /// Members whose start is committed, and that have not been told yet.
     joined: BTreeSet<NodeId>,
     desk: Desk,
     upkeep: Upkeep,
-    stage: Stage,
-    /// When to look again.
+    rebalancer: Rebalancer,
+    /// When the next step is due.
     next_ms: Option<u64>,
 }
 
@@ -90,7 +80,6 @@ impl Controller {
     pub(crate) fn new(
         options: ControllerOptions,
         own: NodeId,
-        shard: ShardId,
         lease_ms: u64,
         now_ms: u64,
         transferred_ms: Option<u64>,
@@ -98,41 +87,45 @@ impl Controller {
         Controller {
             options,
             own,
-            shard,
             wait_ms: lease_ms.saturating_add(options.drift_ms),
             since_ms: now_ms,
-            heard: BTreeMap::new(),
-            reports: BTreeMap::new(),
-            resigned: None,
-            fence: None,
-            order: None,
-            proposed: None,
+            shards: BTreeMap::new(),
+            stepped: None,
+            reported: BTreeMap::new(),
             joining: BTreeMap::new(),
+            placing: BTreeMap::new(),
             joined: BTreeSet::new(),
             desk: Desk::default(),
             upkeep: Upkeep::new(now_ms, transferred_ms),
-            stage: Stage::Watching,
+            rebalancer: Rebalancer::default(),
             next_ms: None,
         }
     }
 
-    pub(crate) fn stage(&self) -> Stage {
-        self.stage
+    pub(crate) fn stage(&self, shard: ShardId) -> Stage {
+        self.shards.get(&shard).map_or(Stage::Watching, |it| it.stage)
     }
 
-    /// When `Controller::step` has something to do though nothing was told.
+    /// When `Controller::step` has something to do even if nothing arrives.
     pub(crate) fn deadline(&self) -> Option<u64> {
-        self.next_ms
+        self.shards.values().filter_map(|it| it.next_ms).chain(self.next_ms).min()
     }
 
-    /// A voter says how long it has not answered the shard's leader.
-    pub(crate) fn on_heard(&mut self, now_ms: u64, from: NodeId, heard: Heard) {
-        if heard.shard == self.shard {
-            self.heard.insert(from, Told { what: heard, at_ms: now_ms });
-        }
+    /// A shard's controller, which is about to get input and so is due for a step.
+    fn shard(&mut self, id: ShardId, sight: &Sight<'_>) -> &mut ShardController {
+        let new = || ShardController::new(self.options, self.own, id, self.wait_ms);
+        let shard = self.shards.entry(id).or_insert_with(new);
+        shard.wake(sight.now_ms);
+        shard
     }
 
-    /// A member says where it stands. Of its reports the newest counts, in whatever order they come.
+    /// Records how long a voter has not heard a shard's leader.
+    pub(crate) fn on_heard(&mut self, from: NodeId, heard: Heard, sight: &Sight<'_>) {
+        let told = Told { what: heard, at_ms: sight.now_ms };
+        self.shard(heard.shard, sight).heard.insert(from, told);
+    }
+
+    /// Records a member's status. The newest report counts, in whatever order they arrive.
     pub(crate) fn on_report(
         &mut self,
         from: NodeId,
@@ -140,31 +133,27 @@ impl Controller {
         sight: &Sight<'_>,
         out: &mut Vec<Decision>,
     ) {
-        let order = |report: &Report| (report.generation, report.seq);
-        let is_old =
-            self.reports.get(&from).is_some_and(|known| order(&known.what) >= order(&report));
-        if report.shard == self.shard && !is_old {
-            let generation = report.generation;
-            if self.stays_learner(sight, from, generation) {
-                out.push(Decision::Tell {
-                    to: from,
-                    message: Message::StaysLearner { generation },
-                });
-            }
-            self.reports.insert(from, Told { what: report, at_ms: sight.now_ms });
+        let (generation, at_ms) = (report.generation, sight.now_ms);
+        let order = (generation, report.seq);
+        let is_old = self.reported.get(&from).is_some_and(|known| known.what >= order);
+        if report.shard != sight.state.shard_of(from) || is_old {
+            return;
         }
+        if self.stays_learner(sight, from, generation) {
+            out.push(Decision::Tell { to: from, message: Message::StaysLearner { generation } });
+        }
+        self.reported.insert(from, Told { what: order, at_ms });
+        self.shard(report.shard, sight).reports.insert(from, Told { what: report, at_ms });
     }
 
-    /// A leader has given its lease back.
+    /// Records that a leader has given its lease back.
     pub(crate) fn on_resign(&mut self, from: NodeId, resign: Resign, sight: &Sight<'_>) {
-        let Some(shard) = sight.state.shards.get(&self.shard) else { return };
-        let is_leaders = resign.shard == self.shard
-            && shard.leader == from
-            && shard.epoch == resign.epoch
-            && sight.state.members.get(&from).is_some_and(|it| it.generation <= resign.generation);
-        if is_leaders && self.resigned.is_none_or(|known| newer(&resign, &known)) {
-            self.resigned = Some(resign);
-        }
+        self.shard(resign.shard, sight).on_resign(from, resign, sight);
+    }
+
+    /// Records that a leader could not hand over.
+    pub(crate) fn on_kept(&mut self, from: NodeId, kept: Kept, sight: &Sight<'_>) {
+        self.shard(kept.shard, sight).on_kept(from, kept, sight);
     }
 
     /// An entry of the log is agreed upon, and this is what it did.
@@ -174,9 +163,13 @@ impl Controller {
         result: &Result<(), Refusal>,
         out: &mut Vec<Decision>,
     ) {
-        self.proposed.take_if(|proposed| *proposed <= index);
+        let failovers = self.shards.values_mut().map(|shard| &mut shard.proposed);
+        for proposed in failovers.chain([&mut self.rebalancer.proposed]) {
+            proposed.take_if(|proposed| *proposed <= index);
+        }
         let joined = self.joining.extract_if(.., |_, joining| *joining <= index);
         self.joined.extend(joined.map(|(node, _)| node));
+        self.placing.retain(|node, _| self.joining.contains_key(node));
         let result = result.clone().map_err(RequestError::from);
         self.desk.on_applied(index, result, out);
     }
@@ -185,11 +178,18 @@ impl Controller {
     /// upon anew.
     pub(crate) fn on_proposed(&mut self, purpose: Purpose, index: Option<Index>) {
         match (purpose, index) {
-            (Purpose::Failover, index) => self.proposed = index,
+            (Purpose::Failover(shard), index) => {
+                if let Some(shard) = self.shards.get_mut(&shard) {
+                    shard.proposed = index;
+                    // The next step reports the new stage, or proposes again.
+                    self.stepped = None;
+                }
+            }
+            (Purpose::Rebalance, index) => self.rebalancer.proposed = index,
             (Purpose::Joining(node), Some(index)) => {
                 self.joining.insert(node, index);
             }
-            (Purpose::Joining(_), None) | (Purpose::Holding, _) => {}
+            (Purpose::Joining(_), None) | (Purpose::Upkeep, _) => {}
             (Purpose::Asked(id), index) => self.desk.on_proposed(id, index),
         }
     }
@@ -217,49 +217,26 @@ impl Controller {
     /// Looks at everything, and decides.
     pub(crate) fn step(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
         self.next_ms = None;
-        let Some(shard) = sight.state.shards.get(&self.shard) else { return };
-        self.close_order(shard, out);
+        if sight.state.shards.is_empty() {
+            self.shards.clear();
+            return;
+        }
         self.welcome(sight, out);
-        let before = self.stage;
-        match shard.granted {
-            Granted::Yes => self.watch(sight, shard, out),
-            Granted::Revoked => self.elect(sight, shard, out),
+        if self.stepped.replace(sight.committed) != Some(sight.committed) {
+            sight.state.shards.keys().for_each(|id| _ = self.shard(*id, sight));
+            self.shards.retain(|id, _| sight.state.shards.contains_key(id));
         }
-        if before != self.stage {
-            self.tell_stage(sight, out);
+        let is_due = |it: &&mut ShardController| it.next_ms.is_some_and(|ms| ms <= sight.now_ms);
+        for shard in self.shards.values_mut().filter(is_due) {
+            shard.step(sight, out);
+            shard.answers.drain(..).for_each(|(id, result)| self.desk.answer(id, result, out));
         }
+        self.rebalance(sight, out);
         self.keep_up(sight, out);
     }
 
-    fn tell_stage(&self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
-        let shard = self.shard;
-        match self.stage {
-            Stage::Electing(lack) if lack != Lack::Settling => {
-                out.push(Decision::Event(Event::ElectionWaits { shard, lack }));
-            }
-            Stage::Damped { until_ms } => {
-                let hold_ms = until_ms.saturating_sub(sight.now_ms);
-                out.push(Decision::Event(Event::Damped { shard, hold_ms }));
-            }
-            _ => {}
-        }
-    }
-
-    fn propose_failover(&mut self, command: Command, out: &mut Vec<Decision>) {
-        out.push(Decision::Propose { command, purpose: Purpose::Failover });
-    }
-
-    /// Wants `Controller::step` then.
+    /// Schedules a step.
     fn wake(&mut self, at_ms: u64) {
         self.next_ms = Some(self.next_ms.map_or(at_ms, |next_ms| next_ms.min(at_ms)));
     }
-
-    /// The resignation of the leader of this epoch.
-    fn resigned(&self, epoch: Epoch) -> Option<&Resign> {
-        self.resigned.as_ref().filter(|resign| resign.epoch == epoch)
-    }
-}
-
-fn newer(resign: &Resign, known: &Resign) -> bool {
-    (resign.epoch, resign.generation) > (known.epoch, known.generation)
 }

@@ -6,25 +6,24 @@ use trefoil_clock::NodeId;
 
 use super::choose::{Ballot, Choice, Terms, Wanted, choose, lacks};
 use super::watch::policy;
-use super::{Controller, Fitness, Lack, Outcome, Plan, PlanRow, Sight};
+use super::{Fitness, Lack, Outcome, Plan, PlanRow, ShardController, Sight};
 use crate::message::Report;
-use crate::state::{Failover, Granted, MemberKind, Shard};
+use crate::state::{Failover, Granted, Shard};
 
-impl Controller {
+impl ShardController {
     /// None: there is no shard.
     pub(super) fn plan(&self, sight: &Sight<'_>) -> Option<Plan> {
         let shard = sight.state.shards.get(&self.shard)?;
         let leader_end = self.leader_end(shard);
-        let data = sight.state.members.values().filter(|it| it.kind == MemberKind::Data);
-        let rows = data.map(|member| {
-            let told = self.reports.get(&member.node);
+        let rows = sight.state.nodes_of(self.shard).map(|node| {
+            let told = self.reports.get(&node);
             let end = told.map(|told| told.what.end);
             PlanRow {
-                node: member.node,
+                node,
                 end,
                 lacks: end.map(|end| lacks(leader_end, end)),
                 silent_ms: told.map(|told| sight.now_ms.saturating_sub(told.at_ms)),
-                fitness: self.fitness(sight, shard, member.node),
+                fitness: self.fitness(sight, shard, node),
             }
         });
         Some(Plan {

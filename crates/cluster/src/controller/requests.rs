@@ -110,24 +110,28 @@ impl Controller {
         sight: &Sight<'_>,
         out: &mut Vec<Decision>,
     ) -> Next {
+        let asker = sight.state.shard_of(id.node);
         match request {
             Request::Failover { to, force, within_ms } => {
-                let shard = sight.state.shards.get(&self.shard);
+                let shard = sight.state.shards.get(&asker);
                 if let Some(shard) =
                     shard.filter(|it| it.granted == Granted::Yes && it.epoch > epoch)
                 {
                     let (node, epoch) = (shard.leader, shard.epoch);
                     return Next::Answer(Ok(Done::Leads { node, epoch }));
                 }
-                self.order_failover(sight, id, (to, force), within_ms)
+                self.shard(asker, sight)
+                    .order_failover(sight, id, (to, force), within_ms)
                     .map_or(Next::Wait, Next::Answer)
             }
             Request::AbortFailover => {
-                self.abort_failover(sight, id).map_or(Next::Wait, Next::Answer)
+                self.shard(asker, sight).abort_failover(sight, id).map_or(Next::Wait, Next::Answer)
             }
-            Request::Plan => Next::Answer(
-                self.plan(sight).map(|plan| Done::Plan(Box::new(plan))).ok_or(RequestError::Alone),
-            ),
+            Request::Plan => {
+                let plan = self.shard(asker, sight).plan(sight);
+                Next::Answer(plan.map(|plan| Done::Plan(Box::new(plan))).ok_or(RequestError::Alone))
+            }
+            Request::Shards(command) => Next::Propose(Command::Shards(command)),
             Request::SetPolicy { keyspace, policy } => {
                 Next::Propose(Command::SetPolicy { keyspace, policy })
             }
@@ -136,7 +140,7 @@ impl Controller {
             Request::RemoveVoter(node) => self.remove_voter(sight, node),
             Request::RemoveMember(node) => self.remove_member(id, sight, node, out),
             Request::Electable { epoch, version, electable, acks } => {
-                let shard = self.shard;
+                let shard = asker;
                 let done = sight.state.shards.get(&shard).is_some_and(|it| {
                     it.epoch == epoch
                         && it.version == version

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::NodeId;
 
 use super::voters::{is_witness, without};
-use super::{Controller, Decision, Purpose, Sight, Stage};
+use super::{Controller, Decision, Purpose, ShardController, Sight, Stage};
 use crate::control::RequestId;
 use crate::raft::{Config, ProgressRow};
 use crate::state::{Command, Granted};
@@ -78,6 +78,7 @@ impl Controller {
             self.upkeep.even_since_ms = None;
         }
         self.note_held(sight, out);
+        self.remove_retired(sight, out);
         if let Some(to) = self.must_transfer(sight) {
             out.push(Decision::Transfer(to));
         } else if sight.may_reconfigure
@@ -102,7 +103,20 @@ impl Controller {
         if is_news || sight.now_ms >= self.upkeep.held_ms {
             self.upkeep.held_ms = sight.now_ms.saturating_add(self.options.held_ms);
             let command = Command::Held { upto, nodes };
-            out.push(Decision::Propose { command, purpose: Purpose::Holding });
+            out.push(Decision::Propose { command, purpose: Purpose::Upkeep });
+        }
+    }
+
+    /// Removes the nodes of removed shards, once they have handed their votes over.
+    fn remove_retired(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
+        let may_go = |node: &&NodeId| {
+            sight.may_reconfigure
+                && sight.state.is_retired(**node)
+                && !sight.config.is_voter(**node)
+        };
+        for &node in sight.state.barred.iter().filter(may_go) {
+            self.upkeep.left.insert(node, sight.now_ms.saturating_add(LINGER_MS));
+            out.push(Decision::Propose { command: Command::Leave(node), purpose: Purpose::Upkeep });
         }
     }
 
@@ -143,7 +157,9 @@ impl Controller {
         let fit =
             |row: &&ProgressRow| row.is_voter && row.node != self.own && self.is_close(sight, row);
         let nodes = sight.progress.iter().filter(fit).map(|row| row.node);
-        nodes.min_by_key(|&node| (leads(node), !is_witness(sight, node), node))
+        nodes.min_by_key(|&node| {
+            (sight.state.barred.contains(&node), leads(node), !is_witness(sight, node), node)
+        })
     }
 
     /// A node that leads the shard should not also decide about it: its death would cost two elections.
@@ -154,7 +170,8 @@ impl Controller {
             .values()
             .any(|shard| shard.leader == self.own && shard.granted == Granted::Yes);
         let leaves = !sight.config.is_voter(self.own) || sight.state.barred.contains(&self.own);
-        let quiet = self.stage == Stage::Watching && sight.may_reconfigure;
+        let is_calm = |it: &ShardController| it.stage == Stage::Watching;
+        let quiet = sight.may_reconfigure && (leaves || self.shards.values().all(is_calm));
         let rested = self
             .upkeep
             .transferred_ms
@@ -163,7 +180,8 @@ impl Controller {
             return None;
         }
         let other = |node: &NodeId| {
-            leaves || !sight.state.shards.values().any(|shard| shard.leader == *node)
+            !sight.state.barred.contains(node)
+                && (leaves || !sight.state.shards.values().any(|shard| shard.leader == *node))
         };
         self.successor(sight).filter(other)
     }

@@ -40,7 +40,7 @@ impl Controller {
         row.heard_ms.is_some_and(|at_ms| sight.now_ms.saturating_sub(at_ms) < self.options.alive_ms)
     }
 
-    fn silent_ms(&self, sight: &Sight<'_>, node: NodeId) -> u64 {
+    pub(super) fn silent_ms(&self, sight: &Sight<'_>, node: NodeId) -> u64 {
         let row = sight.progress.iter().find(|row| row.node == node);
         row.map_or(0, |row| sight.now_ms.saturating_sub(row.heard_ms.unwrap_or(self.since_ms)))
     }
@@ -67,7 +67,7 @@ impl Controller {
         Some(candidates.get(..step)?.iter().copied().fold(sight.config.clone(), with))
     }
 
-    /// Hands an unreachable voter's vote to a learner. A learner of another kind or in another zone
+    /// Hands an unreachable or retired voter's vote to a learner. A learner of another kind or in another zone
     /// has to wait longer, so that a restart does not undo the operator's placement of the voters.
     pub(super) fn replace_voter(&self, sight: &Sight<'_>) -> Option<Config> {
         let placement = |node| sight.state.members.get(&node).map(|it| (it.kind, &it.place));
@@ -75,7 +75,8 @@ impl Controller {
             let differs = |node| placement(node) != placement(voter);
             let heir = self.candidates(sight).min_by_key(|&node| (differs(node), node))?;
             let wait_ms = if differs(heir) { self.options.dead_ms } else { self.options.alive_ms };
-            (self.silent_ms(sight, voter) >= wait_ms)
+            let is_retired = voter != self.own && sight.state.is_retired(voter);
+            (is_retired || self.silent_ms(sight, voter) >= wait_ms)
                 .then(|| with(without(sight.config, voter), heir))
         })
     }
@@ -102,7 +103,7 @@ impl Controller {
     /// Whether the learner `node` is not needed as a voter. That is only certain once every voter has
     /// responded after the learner's previous report, since it may replace one that has just died.
     pub(super) fn stays_learner(&self, sight: &Sight<'_>, node: NodeId, generation: u64) -> bool {
-        let previous = self.reports.get(&node).filter(|told| told.what.generation == generation);
+        let previous = self.reported.get(&node).filter(|told| told.what.0 == generation);
         let has_responded =
             |row: &ProgressRow| previous.is_some_and(|told| row.heard_ms > Some(told.at_ms));
         sight.state.barred.contains(&node)

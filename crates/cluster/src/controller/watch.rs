@@ -2,12 +2,12 @@
 //!
 //! Only what voters said since this controller began counts, and only what they said a moment ago.
 
-use super::{Controller, Decision, Sight, Stage};
+use super::{Decision, ShardController, Sight, Stage};
 use crate::state::{
     Command, DEFAULT_KEYSPACE, Failover, KeyspacePolicy, ResignReason, RevokeReason, Shard,
 };
 
-impl Controller {
+impl ShardController {
     pub(super) fn watch(&mut self, sight: &Sight<'_>, shard: &Shard, out: &mut Vec<Decision>) {
         self.fence = None;
         self.stage = Stage::Watching;
@@ -31,7 +31,7 @@ impl Controller {
         }
         if policy(sight).failover == Failover::Manual {
             self.stage = Stage::Manual;
-        } else if let Some(until_ms) = sight.damped_until_ms {
+        } else if let Some(until_ms) = sight.damped_until_ms(self.shard) {
             self.stage = Stage::Damped { until_ms };
             self.wake(until_ms);
         } else {

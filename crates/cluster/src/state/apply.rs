@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_replication::single_leader::Acks;
 
 use super::{
-    Command, ControlState, DEFAULT_KEYSPACE, Granted, KeyspacePolicy, MEMBERS_MAX, Member,
-    MemberKind, NAME_BYTES_MAX, Origin, Shard, VOTERS_ALLOWED,
+    Command, ControlState, DEFAULT_KEYSPACE, FIRST_SHARD, Granted, KeyspacePolicy, MEMBERS_MAX,
+    Member, MemberKind, NAME_BYTES_MAX, Origin, Shard, ShardRefusal, VOTERS_ALLOWED,
 };
 use crate::raft::Index;
 
@@ -80,6 +81,9 @@ pub enum Refusal {
     /// From the second member on nobody begins an epoch by itself.
     #[error("epochs are granted by the cluster")]
     Managed,
+    /// A sharding command does not fit the state.
+    #[error(transparent)]
+    Sharding(#[from] ShardRefusal),
 }
 
 impl ControlState {
@@ -102,7 +106,9 @@ impl ControlState {
                 Ok(())
             }
             Command::Advance { shard, epoch } => self.advance(*shard, *epoch),
-            Command::Join(member) => self.join(member),
+            Command::Join(member) => self.join(member, FIRST_SHARD),
+            Command::JoinShard(member, shard) => self.join(member, *shard),
+            Command::Shards(command) => Ok(self.change_shards(command)?),
             Command::Leave(node) => self.leave(*node),
             Command::SetPolicy { keyspace, policy } => {
                 let known = self.keyspaces.get_mut(keyspace);
@@ -111,29 +117,11 @@ impl ControlState {
                 Ok(())
             }
             Command::Electable { shard, epoch, generation, version, electable, acks } => {
-                let members = &self.members;
-                let shard = granted(self.shards.get_mut(shard), *shard, *epoch)?;
-                let present = members.get(&shard.leader).map_or(0, |leader| leader.generation);
-                if *generation != present {
-                    let (node, given) = (shard.leader, *generation);
-                    return Err(Refusal::OldGeneration { node, given, present });
-                }
-                if *version != shard.version + 1 {
-                    return Err(Refusal::OldVersion { given: *version, present: shard.version });
-                }
-                if !electable.contains(&shard.leader) {
-                    return Err(Refusal::BadElectable(shard.leader));
-                }
-                if let Some(&stranger) = electable.iter().find(|node| !members.contains_key(node)) {
-                    return Err(Refusal::BadElectable(stranger));
-                }
-                shard.electable.clone_from(electable);
-                shard.acks = *acks;
-                shard.version = *version;
-                Ok(())
+                self.set_electable((*shard, *epoch, *generation), *version, electable, *acks)
             }
             Command::Revoke { shard, epoch, reason: _ } => {
                 granted(self.shards.get_mut(shard), *shard, *epoch)?.granted = Granted::Revoked;
+                self.sharding.on_revoked(*shard);
                 Ok(())
             }
             Command::SetVoters(voters) => {
@@ -144,6 +132,7 @@ impl ControlState {
                 Ok(())
             }
             Command::Bar(node) => self.bar(*node),
+            Command::Unbar(node) if self.is_retired(*node) => Err(Refusal::NoMember(*node)),
             Command::Unbar(node) => {
                 self.barred.remove(node);
                 Ok(())
@@ -156,6 +145,38 @@ impl ControlState {
                 Ok(())
             }
         }
+    }
+
+    fn set_electable(
+        &mut self,
+        (shard, epoch, generation): (ShardId, Epoch, u64),
+        version: u64,
+        electable: &BTreeSet<NodeId>,
+        acks: Acks,
+    ) -> Result<(), Refusal> {
+        let is_foreign = |node: &&NodeId| self.shard_of(**node) != shard;
+        let foreign = electable.iter().find(is_foreign).copied();
+        let members = &self.members;
+        let shard = granted(self.shards.get_mut(&shard), shard, epoch)?;
+        let present = members.get(&shard.leader).map_or(0, |leader| leader.generation);
+        if generation != present {
+            let (node, given) = (shard.leader, generation);
+            return Err(Refusal::OldGeneration { node, given, present });
+        }
+        if version != shard.version + 1 {
+            return Err(Refusal::OldVersion { given: version, present: shard.version });
+        }
+        if !electable.contains(&shard.leader) {
+            return Err(Refusal::BadElectable(shard.leader));
+        }
+        let unknown = electable.iter().copied().find(|node| !members.contains_key(node));
+        if let Some(stranger) = unknown.or(foreign) {
+            return Err(Refusal::BadElectable(stranger));
+        }
+        shard.electable.clone_from(electable);
+        shard.acks = acks;
+        shard.version = version;
+        Ok(())
     }
 
     fn bar(&mut self, node: NodeId) -> Result<(), Refusal> {
@@ -187,8 +208,12 @@ impl ControlState {
         Ok(())
     }
 
-    fn join(&mut self, member: &Member) -> Result<(), Refusal> {
+    /// `shard` applies only to a new data node.
+    fn join(&mut self, member: &Member, shard: ShardId) -> Result<(), Refusal> {
         check_names(member)?;
+        let is_placed = self.sharding.is_enabled()
+            && member.kind == MemberKind::Data
+            && !self.members.contains_key(&member.node);
         match self.members.get(&member.node) {
             Some(known) if known.generation > member.generation => Err(Refusal::OldGeneration {
                 node: member.node,
@@ -196,6 +221,9 @@ impl ControlState {
                 present: known.generation,
             }),
             None if self.members.len() >= MEMBERS_MAX => Err(Refusal::TooManyMembers),
+            None if is_placed && !self.sharding.shards.contains_key(&shard) => {
+                Err(Refusal::NoShard(shard.0))
+            }
             _ => {
                 if !self.is_managed() {
                     // A founder that is still alone goes on leading when it has started again.
@@ -203,12 +231,33 @@ impl ControlState {
                     led.for_each(|shard| shard.generation = member.generation);
                 }
                 self.members.insert(member.node, member.clone());
-                let holds_data = |member: &&Member| member.kind == MemberKind::Data;
-                let data = self.members.values().filter(holds_data).count();
+                if is_placed {
+                    self.place(member, shard);
+                }
+                let data = self.smallest_shard();
                 self.keyspaces.values_mut().for_each(|policy| policy.on_members(data));
                 Ok(())
             }
         }
+    }
+
+    fn place(&mut self, member: &Member, shard: ShardId) {
+        if shard != FIRST_SHARD {
+            self.sharding.assigned.insert(member.node, shard);
+        }
+        // The first node has acknowledged nothing, so elections start from the weakest rule.
+        let founded = || Shard::founded(Epoch(1), (member.node, member.generation), Acks::Async);
+        self.shards.entry(shard).or_insert_with(founded);
+    }
+
+    /// The number of data nodes that every shard with slots has, now and later.
+    fn smallest_shard(&self) -> usize {
+        if !self.sharding.is_enabled() {
+            return self.nodes_of(FIRST_SHARD).count();
+        }
+        let owning = self.shards.keys().filter(|shard| self.sharding.owners.contains(shard));
+        let sizes = owning.map(|shard| self.nodes_of(*shard).count());
+        sizes.fold(self.sharding.shard_size.into(), usize::min)
     }
 
     fn leave(&mut self, node: NodeId) -> Result<(), Refusal> {
@@ -217,6 +266,7 @@ impl ControlState {
         }
         self.barred.remove(&node);
         self.held.remove(&node);
+        self.sharding.assigned.remove(&node);
         self.members.remove(&node).map(|_| ()).ok_or(Refusal::NoMember(node))
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::{Epoch, NodeId, ShardId};
 use trefoil_replication::single_leader::Acks;
 
-use super::{KeyspacePolicy, Member};
+use super::{KeyspacePolicy, Member, ShardCommand};
 use crate::raft::Index;
 
 /// A change of the state. Each carries what it was decided upon, so that one that comes late is refused
@@ -93,6 +93,10 @@ pub enum Command {
         /// Who.
         nodes: BTreeSet<NodeId>,
     },
+    /// A new data node joins this shard of a sharded cluster. A shard's first node leads it.
+    JoinShard(Member, ShardId),
+    /// A change of the shards or the slot map.
+    Shards(ShardCommand),
 }
 
 /// Why a leader leads no more.
@@ -136,6 +140,15 @@ impl fmt::Display for RevokeReason {
 }
 
 impl Command {
+    /// The member record that the command stores, if any.
+    #[must_use]
+    pub fn member(&self) -> Option<&Member> {
+        match self {
+            Command::Join(member) | Command::JoinShard(member, _) => Some(member),
+            _ => None,
+        }
+    }
+
     /// For a log entry.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

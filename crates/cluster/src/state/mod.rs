@@ -16,6 +16,8 @@ mod directive;
 mod member;
 mod policy;
 mod shard;
+mod sharding;
+mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +33,11 @@ pub use directive::Directive;
 pub use member::{Member, MemberKind, Place, next_generation};
 pub use policy::{Failover, KeyspacePolicy, Origin};
 pub use shard::{Granted, Reign, Shard};
+pub use sharding::{
+    FIRST_SHARD, Migration, Rebalance, SHARD_SIZE, SHARDS_MAX, ShardCommand, ShardRecord,
+    ShardRefusal, Sharding,
+};
+pub use slots::{GROUP_SLOTS, GROUPS, SlotSet, slots_of};
 
 /// The longest name of a keyspace, region or zone, bytes.
 pub const NAME_BYTES_MAX: usize = 64;
@@ -64,6 +71,9 @@ pub struct ControlState {
     /// Snapshots store this separately, so that the other fields keep the encoding of version 1.
     #[serde(skip)]
     pub incarnation: Incarnation,
+    /// The slot map. Snapshots store it separately too.
+    #[serde(skip)]
+    pub sharding: Sharding,
 }
 
 /// Identifies the last disaster recovery in a cluster's history.
@@ -88,13 +98,15 @@ impl ControlState {
             barred: BTreeSet::new(),
             held: BTreeMap::new(),
             incarnation: Incarnation::default(),
+            sharding: Sharding::default(),
         }
     }
 
-    /// Whether epochs are granted by consensus only: the cluster has several members or was recovered.
+    /// Whether epochs are granted by consensus only: the cluster has several members, was recovered,
+    /// or has a node outside its first shard.
     #[must_use]
     pub fn is_managed(&self) -> bool {
-        self.members.len() > 1 || self.incarnation.count > 0
+        self.members.len() > 1 || self.incarnation.count > 0 || !self.sharding.assigned.is_empty()
     }
 
     /// Panics where an invariant of the module does not hold.
@@ -109,5 +121,6 @@ impl ControlState {
         }
         let is_member = |node: &NodeId| self.members.contains_key(node);
         assert!(self.held.keys().all(is_member), "who is no member held nothing");
+        self.validate_sharding();
     }
 }

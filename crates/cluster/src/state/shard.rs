@@ -86,6 +86,16 @@ impl Shard {
         reports >= self.reports_needed()
     }
 
+    /// Whether any election finds a record that the leader and these followers have. Under `async`
+    /// an election may pass over unreachable nodes, so every electable node needs the record.
+    #[must_use]
+    pub fn survives_failover(&self, has_record: impl Fn(NodeId) -> bool) -> bool {
+        let followers = || self.electable.iter().filter(|node| **node != self.leader);
+        let needed = self.acks.needed(followers().count()).filter(|_| self.acks != Acks::Async);
+        let holders = followers().filter(|node| has_record(**node)).count();
+        holders >= needed.unwrap_or(followers().count())
+    }
+
     pub(super) fn grant(&mut self, epoch: Epoch, (leader, generation): (NodeId, u64)) {
         self.epoch = epoch;
         (self.leader, self.generation) = (leader, generation);

@@ -67,11 +67,7 @@ pub(super) const FOREIGN: &[Parameter] = &[
     number("cluster-node-timeout", "15000", CLUSTERS),
     switch("cluster-require-full-coverage", "yes", CLUSTERS),
     switch("cluster-allow-reads-when-down", "no", CLUSTERS),
-    only(
-        "cluster-enabled",
-        "no",
-        "clusters are formed with --join, and Redis Cluster clients work without this setting",
-    ),
+    only("cluster-enabled", "no", "clusters are formed with --join and sharded with --shards"),
     only("activedefrag", "no", "active defragmentation is not supported"),
     only(
         "maxmemory-clients",

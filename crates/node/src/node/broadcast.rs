@@ -1,9 +1,11 @@
 //! Decides which other nodes receive a published message.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
 use trefoil_replica::outbox::{Kind, Posted};
+use trefoil_replica::regions::Home;
 
 use crate::mail::Mail;
 use crate::node::Node;
@@ -13,7 +15,7 @@ use crate::node::Node;
 pub enum Relay {
     /// A follower of this node, which has already delivered them to its own subscribers.
     Follower(NodeId),
-    /// Another leaderless node or region, which sends them to each of its peers itself.
+    /// Another leaderless node, region or shard, which sends them to each of its peers itself.
     Peer,
 }
 
@@ -38,7 +40,10 @@ impl Node {
             self.post.wake_peers();
         }
         let travels_on = match self.replication.is_leading() {
-            true => relay != Some(Relay::Peer) && self.publishes_to_peers(),
+            true => {
+                let crosses_shards = kind == Kind::Plain && self.sharding.is_enabled();
+                relay != Some(Relay::Peer) && (crosses_shards || self.publishes_to_peers())
+            }
             false => relay.is_none(),
         };
         if travels_on {
@@ -46,6 +51,15 @@ impl Node {
             self.post.post(0, Mail::Wake);
         }
         self.hub.publish(&*self.post, kind, (channel, payload), after)
+    }
+
+    /// The leaders of the other shards.
+    #[must_use]
+    pub fn other_shard_leaders(&self) -> Vec<Arc<Home>> {
+        let Some(table) = self.sharding.table() else { return Vec::new() };
+        let others =
+            table.leaders.iter().filter(|(id, it)| **id != table.own && it.epoch.is_some());
+        others.map(|(_, leader)| Arc::new(Home::from(leader))).collect()
     }
 
     /// Whether messages go to the other members: always in leaderless mode, and between regions with

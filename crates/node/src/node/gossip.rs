@@ -6,7 +6,6 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::gossip::{DiskHealth, Load, Metadata, NodeKind, Seat, ShardClock};
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Member, MemberKind};
 use trefoil_config::version::TREFOIL_VERSION;
-use trefoil_replica::data_dir::SHARD;
 use trefoil_replica::wal::LogHealth;
 
 use super::Node;
@@ -30,7 +29,7 @@ impl Node {
         let seat = if standing.led.is_some() { Seat::Leader } else { Seat::Follower };
         let shard = ShardClock {
             keyspace: DEFAULT_KEYSPACE.to_owned(),
-            shard: SHARD,
+            shard: self.sharding.shard(),
             seat,
             epoch: standing.end.epoch,
             lsn: standing.end.lsn,

@@ -109,6 +109,16 @@ impl Freshness {
 }
 
 impl Session {
+    /// Whether the session clock covers what the leader had acknowledged when the connection opened.
+    pub(crate) fn is_probe_done(&self) -> bool {
+        self.freshness.as_ref().is_some_and(|it| it.probe == Probe::Done)
+    }
+
+    /// Whether the leader has answered the probe with a position that is not applied yet.
+    pub(crate) fn is_behind_probe(&self) -> bool {
+        self.freshness.as_ref().is_some_and(|it| matches!(it.probe, Probe::Behind(_)))
+    }
+
     pub(crate) fn term(&self) -> Option<Term> {
         self.freshness.as_ref()?.term
     }
@@ -234,6 +244,13 @@ impl Session {
         }
     }
 
+    /// Makes the next read wait for all that the leader has acknowledged until then.
+    pub fn probe_again(&mut self) {
+        if let Some(freshness) = &mut self.freshness {
+            freshness.probe = Probe::None;
+        }
+    }
+
     /// Advances the session to the leader's position after a forwarded command.
     pub fn on_leader_position(&mut self, node: &Node, at: Position) {
         if self.login.changes_users {
@@ -355,6 +372,7 @@ impl Session {
 
     /// Starts a new session for RESET, keeping track of commands still in flight.
     pub fn reset_freshness(&mut self) {
+        self.reset_routing();
         let Some(before) = self.freshness.take() else { return };
         let watched = self.needs_leader();
         self.end_watching();

@@ -36,6 +36,7 @@ pub use forwarded::ForwardedRequest;
 pub use freshness::Freshness;
 pub use login::{Caller, Identity, Login};
 pub use routes::Routes;
+pub(crate) use routes::SlotWatch;
 
 /// The conditions that take a session off the fast path. One branch tests all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

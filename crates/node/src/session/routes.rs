@@ -3,6 +3,8 @@
 //! Invariant: a session's commands on one shard are in flight on at most one node.
 
 use trefoil_clock::{NodeId, Shards};
+use trefoil_cluster::state::SlotSet;
+use trefoil_config::settings::Settings;
 
 use super::Session;
 use crate::node::Relay;
@@ -21,6 +23,22 @@ pub struct Routes {
     pub relay: Option<Relay>,
     /// The node that forwards this session's commands over a peer link.
     pub origin: Option<NodeId>,
+    /// SESSION ROUTING: whether commands for other shards are forwarded. `None` follows `shard-routing`.
+    pub forwards: Option<bool>,
+    /// Set by READONLY.
+    pub is_readonly: bool,
+    /// Whether the current command was routed with forwarding.
+    is_forwarding: bool,
+    pub(crate) watch: Option<SlotWatch>,
+}
+
+/// The watched keys of a session in a sharded cluster.
+#[derive(Clone, Copy)]
+pub(crate) struct SlotWatch {
+    /// Their slot groups.
+    pub(crate) groups: SlotSet,
+    /// The node that watches them, unless that is this one.
+    pub(crate) at: Option<NodeId>,
 }
 
 impl Routes {
@@ -55,5 +73,42 @@ impl Session {
     /// Its routing state, which is created on first use.
     pub fn routes(&mut self) -> &mut Routes {
         self.routes.get_or_insert_default()
+    }
+
+    /// Whether the session's commands for other shards are forwarded instead of redirected.
+    #[must_use]
+    pub fn forwards_to_shards(&self, settings: &Settings) -> bool {
+        let chosen = self.routes.as_ref().and_then(|routes| routes.forwards);
+        chosen.unwrap_or_else(|| settings.sharding.forwards() && !self.is_peer())
+    }
+
+    /// Like [`Session::forwards_to_shards`], and remembers the answer for the current command.
+    pub(crate) fn choose_routing(&mut self, settings: &Settings) -> bool {
+        let forwards = self.forwards_to_shards(settings);
+        if forwards != self.is_forwarding_to_shards() {
+            self.routes().is_forwarding = forwards;
+        }
+        forwards
+    }
+
+    /// Whether the current command was routed with forwarding. The node that runs it has to know.
+    #[must_use]
+    pub fn is_forwarding_to_shards(&self) -> bool {
+        self.routes.as_ref().is_some_and(|routes| routes.is_forwarding)
+    }
+
+    /// Undoes READONLY and SESSION ROUTING, for RESET.
+    pub(super) fn reset_routing(&mut self) {
+        if let Some(routes) = &mut self.routes {
+            (routes.forwards, routes.is_readonly) = (None, false);
+        }
+    }
+
+    pub(crate) fn is_readonly(&self) -> bool {
+        self.routes.as_ref().is_some_and(|routes| routes.is_readonly)
+    }
+
+    pub(crate) fn slot_watch(&self) -> Option<SlotWatch> {
+        self.routes.as_ref()?.watch.filter(|_| self.needs_leader() || self.watched() > 0)
     }
 }

@@ -14,8 +14,14 @@ impl Session {
 
     /// The server mode that INFO and HELLO report to this client.
     #[must_use]
-    pub fn server_mode(&self) -> &'static str {
-        if self.is_sentinel() { "sentinel" } else { "standalone" }
+    pub fn server_mode(&self, node: &Node) -> &'static str {
+        if self.is_sentinel() {
+            "sentinel"
+        } else if node.sharding.is_enabled() && !self.forwards_to_shards(&node.settings) {
+            "cluster"
+        } else {
+            "standalone"
+        }
     }
 
     /// The channels that this client can subscribe to.

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashSet;
+use trefoil_cluster::state::SlotSet;
 use trefoil_replica::outbox::Kind;
-use trefoil_wire::resp::ReplyBuf;
+use trefoil_store::slot::slot_of;
+use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use crate::clients::Mark;
 use crate::mail::delivery::{Delivery, Source};
@@ -97,6 +99,22 @@ impl Session {
                 self.unsubscribe(hub, topic, &name);
             }
         }
+    }
+
+    /// Ends the subscriptions to shard channels whose slots this node's shard no longer owns, and
+    /// tells the client so that it subscribes at the new owner. Returns whether there were any.
+    pub fn leave_moved_channels(&mut self, hub: &Hub, owned: &SlotSet, out: &mut ReplyBuf) -> bool {
+        let mut moved = self.subscribed_to(Topic::ShardChannel);
+        moved.retain(|name| !owned.has_slot(slot_of(name)));
+        for name in &moved {
+            self.unsubscribe(hub, Topic::ShardChannel, name);
+            let mut reply = Reply::new(out, self.protocol);
+            reply.push(3);
+            reply.bulk(b"sunsubscribe");
+            reply.bulk(name);
+            reply.integer(self.subscription_count(Topic::ShardChannel) as i64);
+        }
+        !moved.is_empty()
     }
 
     /// The sorted names that it subscribes to.

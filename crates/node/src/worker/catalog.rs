@@ -3,7 +3,9 @@
 //! [`Flags::CATALOG`]: trefoil_commands::Flags::CATALOG
 
 use trefoil_clock::Shards;
+use trefoil_cluster::state::FIRST_SHARD;
 use trefoil_commands::CommandError;
+use trefoil_replica::sharding::stored_holdings;
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::{Writer, change_catalog};
@@ -39,6 +41,12 @@ impl NodeCall<'_> {
         }
         if worker.node.replication.is_blocked() {
             return Err(CommandError::Other("NOREPLICAS Not enough good replicas to write."));
+        }
+        let is_new_shard = worker.node.sharding.shard() != FIRST_SHARD;
+        if is_new_shard && stored_holdings(&worker.node.keyspace).is_none() {
+            return Err(CommandError::Other(
+                "LOADING this new shard has not received the cluster's users and functions yet",
+            ));
         }
         let client = self.session.address.id;
         let write = |node: &Node, writer: &mut Writer| {

@@ -86,6 +86,7 @@ impl Worker {
         }
         if (!session.restrictions.is_none()
             || self.node.is_special()
+            || self.needs_routing(prepared)
             || !session.login.admits(&self.node, entry, args))
             && let Some(ran) = self.admit(session, entry, prepared, args, out)
         {

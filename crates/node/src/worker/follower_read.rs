@@ -4,9 +4,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_replica::replication::PeerCommand;
 use trefoil_replication::single_leader::{Consistency, Decision, ReadView, SessionClock, decide};
+use trefoil_wire::resp::ReplyBuf;
 
 use crate::session::Session;
-use crate::worker::Worker;
+use crate::table::TABLE;
+use crate::worker::role::Kind;
+use crate::worker::{Flow, Worker};
 
 /// How a read is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +43,25 @@ impl Worker {
                 verdict
             }
             (verdict, None) => verdict,
+        }
+    }
+
+    /// Delays or forwards SESSION TOKEN on a follower until it covers as much as a first read would.
+    pub fn route_token(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Option<Flow> {
+        if session.is_probe_done()
+            || session.consistency(&self.node.settings) != Consistency::Session
+        {
+            return None;
+        }
+        match self.route_read(session) {
+            ReadRoute::Wait => {
+                self.expect_change();
+                Some(Flow::Retry)
+            }
+            ReadRoute::Forward if session.is_behind_probe() && self.follower.leader.is_some() => {
+                Some(self.forward(session, TABLE.by_id(session.command)?, Kind::Asks, out).flow)
+            }
+            ReadRoute::Serve | ReadRoute::Forward | ReadRoute::Lost => None,
         }
     }
 

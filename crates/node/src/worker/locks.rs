@@ -99,6 +99,12 @@ impl Worker {
         if alone {
             self.alone_since = self.stopwatch.now();
         }
+        if alone && self.are_slots_stale() {
+            // Slots may have been frozen since the command was admitted.
+            self.leave_exclusive();
+            self.puts_off = true;
+            return false;
+        }
         alone
     }
 
@@ -116,5 +122,6 @@ impl Worker {
         self.notice_redis_source();
         self.gated |= self.node.is_gated();
         self.refresh_cas_issuer();
+        self.refresh_slots();
     }
 }

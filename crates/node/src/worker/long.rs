@@ -180,8 +180,9 @@ impl Worker {
         let finished = session.promised.take()?.take()?;
         // A follower checked the read's consistency when the keys were detached.
         let is_of_now = finished.effort.role_generation == self.node.replication.role_generation();
-        let may_write =
-            self.writer.following_ms.is_none() && self.node.log.health() == LogHealth::Writing;
+        let may_write = self.writer.following_ms.is_none()
+            && self.node.log.health() == LogHealth::Writing
+            && self.serves_keys(entry, args);
         if !is_of_now || (writes && !may_write) {
             return None;
         }

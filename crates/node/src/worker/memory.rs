@@ -11,8 +11,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_replica::regions::Metadata;
 use trefoil_replica::wal::LogHealth;
-use trefoil_store::eviction::{Policy, Ranking};
-use trefoil_store::walk::Population;
 use trefoil_telemetry::timing::Event;
 
 use super::Worker;
@@ -30,22 +28,6 @@ pub(super) enum Room {
     Soon,
     /// Memory is full and nothing may be evicted.
     None,
-}
-
-/// The policy for an index into [`trefoil_config::POLICIES`], or `None` for no eviction.
-fn policy(index: u8) -> Option<Policy> {
-    use Population::{AllKeys, WithDeadline};
-    let (population, ranking) = match index {
-        1 => (AllKeys, Ranking::Lru),
-        2 => (AllKeys, Ranking::Lfu),
-        3 => (AllKeys, Ranking::Random),
-        4 => (WithDeadline, Ranking::Lru),
-        5 => (WithDeadline, Ranking::Lfu),
-        6 => (WithDeadline, Ranking::Random),
-        7 => (WithDeadline, Ranking::Deadline),
-        _ => return None,
-    };
-    Some(Policy { population, ranking })
 }
 
 impl Worker {
@@ -116,7 +98,7 @@ impl Worker {
         {
             return Room::Enough;
         }
-        let Some(policy) = policy(self.node.settings.maxmemory_policy.load(Relaxed)) else {
+        let Some(policy) = self.node.settings.eviction_policy() else {
             return Room::None;
         };
         let samples = self.node.settings.maxmemory_samples.load(Relaxed) as usize;

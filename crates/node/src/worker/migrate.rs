@@ -117,7 +117,7 @@ impl Worker {
         }
         session.restrictions.clear(Restrictions::WAITS);
         let mut migration = *session.migration.take()?;
-        if !self.may_finish(session, &migration) {
+        if !self.may_finish(session, &migration) || !self.serves_keys(entry, args) {
             return Some(self.end_migration(session, entry, Err(NOT_WRITABLE), Lsn::ZERO, out));
         }
         let moved = if migration.request.copies { &[] } else { &report.restored[..] };

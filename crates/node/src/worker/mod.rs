@@ -32,6 +32,7 @@ mod redis_source;
 mod role;
 pub mod script;
 mod serve;
+mod slots;
 mod tick;
 mod tracked;
 mod waits;
@@ -124,6 +125,8 @@ pub struct Worker {
     cas_issuer_version: u64,
     /// On a follower: the replication state against which this turn's reads are checked.
     pub follower: FollowerView,
+    /// The routing table of a sharded cluster.
+    slots: slots::SlotCache,
 }
 
 /// The result of looking up a command before it runs.
@@ -190,6 +193,7 @@ impl Worker {
             next_sample_ms: 0,
             cas_issuer_version: 0,
             follower: FollowerView::default(),
+            slots: slots::SlotCache::default(),
         }
     }
 
@@ -213,6 +217,7 @@ impl Worker {
             self.follower.refresh(&self.node);
         }
         self.refresh_cas_issuer();
+        self.refresh_slots();
         if self.unled_since_ms.is_some() {
             self.notice_leader();
         }

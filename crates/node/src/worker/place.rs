@@ -15,7 +15,6 @@ use trefoil_store::slot::slot_of;
 use trefoil_store::walk::shard_of_cursor;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
-use trefoil_wire::resp::client::encode_command;
 
 use super::quorum::WATCH;
 use super::role::Kind;
@@ -119,18 +118,35 @@ impl Worker {
         let node = Arc::clone(&self.node);
         let homes = node.regions.as_ref().and_then(|regions| regions.spread(shards));
         let Some(homes) = homes else { return self.turn_down(session, entry, AWAY, out) };
-        if homes.iter().any(|(home, _)| session.is_backing_off(home.node, self.writer.now_ms)) {
-            self.expect_change();
-            self.puts_off = true;
-            return Ran::independent(Flow::Retry);
-        }
         let keys: Vec<usize> = entry.key_indexes(args).collect();
         if keys.first().is_some_and(|first| *first != 1) {
             // The arguments before the first key apply to all keys, so the command cannot be split.
             return self.turn_down(session, entry, APART, out);
         }
-        let parts = homes.into_iter().map(|(home, within)| part(args, &keys, (home, within)));
-        let parts: Vec<Part> = parts.collect();
+        let part = |(home, within): (Arc<Home>, Shards)| {
+            Part::of(args, &keys, (home, within), |key| within.has(shard_of_slot(slot_of(key))))
+        };
+        self.send_parts(session, entry, homes.into_iter().map(part).collect())
+    }
+
+    /// Whether this node stores only some of the keys: in leaderless mode with `n`, or with shards.
+    pub(super) fn is_partitioned(&self) -> bool {
+        self.slots.table.is_some()
+            || self.node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some())
+    }
+
+    /// Forwards the parts of a split command. The session has nothing in flight.
+    pub(super) fn send_parts(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        parts: Vec<Part>,
+    ) -> Ran {
+        if parts.iter().any(|part| session.is_backing_off(part.home.node, self.writer.now_ms)) {
+            self.expect_change();
+            self.puts_off = true;
+            return Ran::independent(Flow::Retry);
+        }
         let first = &parts[0].home;
         let forwarded = ForwardedRequest {
             to: first.node,
@@ -163,25 +179,6 @@ fn preferred(session: &Session, node: &Node, shards: Shards, now_ms: u64) -> (Op
     // A zone-local quorum must be coordinated within the zone.
     let at = session.freshness.as_ref().and_then(|freshness| freshness.at);
     (at.filter(|_| !quorums.are_local()), session.address.id)
-}
-
-/// Builds the subcommand for the node that serves the shards `within`.
-fn part(args: Args<'_>, keys: &[usize], (home, within): (Arc<Home>, Shards)) -> Part {
-    let (mut words, mut own) = (vec![args.name()], Vec::new());
-    for (nth, &at) in keys.iter().enumerate() {
-        if within.has(shard_of_slot(slot_of(args.get(at)))) {
-            // Each key takes the arguments up to the next key.
-            let end = keys.get(nth + 1).copied().unwrap_or(args.len());
-            words.extend((at..end).map(|at| args.get(at)));
-            own.push(nth);
-        }
-    }
-    if keys.is_empty() {
-        words.extend((1..args.len()).map(|at| args.get(at)));
-    }
-    let mut command = Vec::new();
-    encode_command(&mut command, &words);
-    Part { home, within, command, keys: own }
 }
 
 /// The shards of a transaction's keys, and whether one of its commands may touch any local key.

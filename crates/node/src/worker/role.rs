@@ -47,7 +47,7 @@ pub const LOST: &str = "LOSTBRANCH writes that this session has seen are no long
      session with SESSION RESUME, RESET or a new connection";
 const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
      node; nothing was done";
-const LAPSED: &str =
+pub(super) const LAPSED: &str =
     "MASTERDOWN this node has lost contact with the majority of the cluster; nothing was done";
 const WITNESS: &str =
     "ERR this node is a witness and holds no data; connect to a data node (see CLUSTER NODES)";
@@ -74,11 +74,13 @@ impl Worker {
         args: Args<'_>,
         out: &mut ReplyBuf,
     ) -> Option<Ran> {
-        let replication = &self.node.replication;
         if self.node.settings.replication.is_witness() {
             return self.admit_idle(session, entry, WITNESS, out);
         }
-        let role = replication.role();
+        if let Some(ran) = self.admit_by_slot(session, entry, args, out) {
+            return Some(ran);
+        }
+        let role = self.node.replication.role();
         if role != Role::Leading
             && let Some(ran) = self.unblock(session, entry, out)
         {
@@ -153,7 +155,7 @@ impl Worker {
     }
 
     /// Whether a command may keep waiting for a leader, or for the leader's followers.
-    fn may_wait_for_leader(&mut self) -> bool {
+    pub(super) fn may_wait_for_leader(&mut self) -> bool {
         if !self.node.control_plane.is_managed() {
             return false;
         }
@@ -189,7 +191,7 @@ impl Worker {
         if session.restrictions.has(Restrictions::IN_FLIGHT) {
             return Some(Ran::independent(Flow::Retry));
         }
-        if session.watched_shards().is_none() {
+        if session.watched_shards().is_none() && session.slot_watch().is_none() {
             session.abandon_leader();
         }
         if self.node.control_plane.lease.expired_for_ms().is_some() && needs_leader(session, entry)
@@ -243,7 +245,10 @@ impl Worker {
             return Some(self.follow(session, entry, kind, out));
         }
         let at = session.freshness.as_ref().and_then(|freshness| freshness.at);
-        if self.follower.leader.is_some_and(|leader| at != Some(leader)) {
+        // In a sharded cluster, EXEC checks that it goes where the watches are.
+        if self.follower.leader.is_some_and(|leader| at != Some(leader))
+            && session.slot_watch().is_none()
+        {
             session.abandon_leader();
         }
         if session.restrictions.has(Restrictions::IN_MULTI) {

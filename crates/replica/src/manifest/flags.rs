@@ -91,6 +91,12 @@ pub(super) fn check_topology(
 ) -> Result<(), ManifestError> {
     let changed = |name| given(settings, name).filter(|value| value != manifest.value(name));
     let members = manifest.value("regions");
+    if let Some(shard) =
+        changed("shard").filter(|it| it != "auto" && manifest.value("shard") != "auto")
+    {
+        let remedy = "A node never changes its shard; start a new node in an empty --data-dir";
+        return Err(contradiction(manifest, "shard", shard, remedy.into()));
+    }
     // The mode of a static list follows its quorums, which may have been altered.
     if let Some(mode) =
         given(settings, "mode").filter(|mode| (mode == "single-leader") != members.is_empty())

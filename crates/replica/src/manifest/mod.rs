@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{NodeId, ShardId};
 use trefoil_config::settings::Settings;
 use trefoil_log::{Disk, FsDisk, read_small_file, replace_small_file};
 use trefoil_replication::single_leader::AckPolicy;
@@ -155,6 +155,14 @@ impl ManifestFile {
     /// The file cannot be written.
     pub fn set_member(&self) -> io::Result<()> {
         self.update(|manifest| manifest.is_member = true)
+    }
+
+    /// Records the node's shard in a sharded cluster.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn set_shard(&self, shard: ShardId) -> io::Result<()> {
+        self.update(|manifest| _ = manifest.values.insert("shard".into(), shard.0.to_string()))
     }
 
     pub(crate) fn is_founder(&self) -> bool {

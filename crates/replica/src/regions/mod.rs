@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
+use trefoil_cluster::sharding::ShardLeader;
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
 use trefoil_replication::leaderless::{Quorum, Watermarks};
@@ -203,5 +204,12 @@ impl Regions {
         merger.stability.validate();
         merger.rebalancer.validate();
         self.quorum_core().validate();
+    }
+}
+
+impl From<&ShardLeader> for Home {
+    fn from(leader: &ShardLeader) -> Home {
+        let ShardLeader { node, addresses, .. } = leader;
+        Home { node: *node, host: addresses.client_host.clone(), port: addresses.client_port }
     }
 }

@@ -30,6 +30,7 @@ use crate::redis_links::RedisLinks;
 use crate::regions::Regions;
 use crate::replication::Replication;
 use crate::sessions::Sessions;
+use crate::sharding::Sharding;
 use crate::snapshot_status::SnapshotStatus;
 use crate::wal::LogQueue;
 
@@ -47,6 +48,8 @@ pub struct Replica {
     pub replication: Replication,
     /// State shared with the control thread.
     pub control_plane: ControlPlane,
+    /// The routing table of a sharded cluster.
+    pub sharding: Sharding,
     /// The leader's records that are waiting to be applied.
     pub applier: ApplyQueue,
     /// The session clocks, used on a follower.
@@ -115,9 +118,10 @@ impl Replica {
             log,
             replication: Replication::new(identity, epochs),
             control_plane: ControlPlane::default(),
+            sharding: Sharding::default(),
             sessions: Sessions::default(),
-            // Besides the workers: the applier, the peer thread, the merger, Redis links and snapshots.
-            exclusive: ExclusiveGate::new(workers + 5),
+            // Besides the workers: the applier, the peer thread, the merger, Redis links, slot migration and snapshots.
+            exclusive: ExclusiveGate::new(workers + 6),
             settings,
             snapshots: SnapshotStatus::default(),
             redis: RedisLinks::default(),
@@ -178,6 +182,12 @@ impl Replica {
     #[must_use]
     pub fn applier_seat(&self) -> usize {
         self.workers
+    }
+
+    /// The slot in the exclusive gate for the threads that move slots between shards.
+    #[must_use]
+    pub fn sharding_seat(&self) -> usize {
+        self.workers + 4
     }
 
     /// Recomputes the `RESTRAINED` flag from the role, the lease and write admission.

@@ -4,7 +4,7 @@
 //! fenced it accepts no record of that epoch; after resigning it acknowledges nothing.
 
 use trefoil_clock::{ClusterId, Epoch, NodeId, Position};
-use trefoil_cluster::state::{Addresses, Directive, ResignReason};
+use trefoil_cluster::state::{Addresses, Directive, FIRST_SHARD, ResignReason};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{AckLevel, Acks, LinkId, Proposals};
 
@@ -25,6 +25,8 @@ pub(super) struct ControlState {
     /// The epoch that was revoked, until another one is granted.
     fenced: Option<Epoch>,
     handover: Option<Handover>,
+    /// The epoch that this node starts once it has taken over the cluster id.
+    pub(super) leads_after_adopting: Option<Epoch>,
     /// Proposed electable sets that are not yet committed.
     pub(super) asked: Proposals<SavedMembers>,
     /// The resignation to report once this node has stopped acknowledging.
@@ -50,10 +52,12 @@ impl<D: Disk> Peers<D> {
         self.replica.control_plane.is_managed()
     }
 
-    /// Whether `node` is missing from the latest known membership.
+    /// Whether `node` is missing from this shard's latest known membership.
     pub(super) fn is_unknown_node(&self, node: NodeId) -> bool {
         let view = self.replica.control_plane.view().filter(|_| self.is_managed());
-        view.is_some_and(|view| !view.state.members.contains_key(&node))
+        view.is_some_and(|view| {
+            !view.state.members.contains_key(&node) || view.state.shard_of(node) != view.shard
+        })
     }
 
     /// Starts a managed node, which idles until it gets a directive.
@@ -91,13 +95,23 @@ impl<D: Disk> Peers<D> {
                 let nodes = members.into_iter().collect();
                 self.members = SavedMembers { acks, nodes };
                 self.agreed.asked.clear();
-                self.change = Some(Transition::lead(NextEpoch::Granted(epoch)));
+                self.agreed.leads_after_adopting = self.must_adopt(cluster).then_some(epoch);
+                self.change = Some(match self.agreed.leads_after_adopting {
+                    Some(_) => Transition::adopt(cluster),
+                    None => Transition::lead(NextEpoch::Granted(epoch)),
+                });
                 self.advance_transition();
             }
             Directive::Follow { addresses, .. } => {
                 self.follow_member(cluster, &addresses);
             }
         }
+    }
+
+    /// The first node of a new shard starts the shard's log, and has no leader to take the cluster id from.
+    fn must_adopt(&self, cluster: ClusterId) -> bool {
+        self.replica.sharding.shard() != FIRST_SHARD
+            && self.replica.replication.cluster() != cluster
     }
 
     fn follow_member(&mut self, cluster: ClusterId, addresses: &Addresses) {

@@ -106,7 +106,7 @@ impl<D: Disk> Peers<D> {
         let options = FollowerOptions {
             node: me,
             cluster,
-            shard: SHARD,
+            shard: replica.sharding.shard(),
             adopts,
             client_port: self.options.client_port,
             link_timeout_ms: super::leading::leader_options(

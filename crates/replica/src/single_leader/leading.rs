@@ -15,7 +15,7 @@ use trefoil_wire::peer::{Append, Fence, Heartbeat, Message, Publish, RefuseReaso
 use super::link::Inbound;
 use super::snapshots::HeldSnapshot;
 use super::{Part, Peers};
-use crate::data_dir::{SHARD, SavedMembers, save_members, stream};
+use crate::data_dir::{SavedMembers, save_members, stream};
 use crate::outbox::Kind;
 use crate::replica::Replica;
 use crate::replication::PeerCommand;
@@ -58,7 +58,7 @@ pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOpt
         retained_bytes_max: settings.max_retained_log.load(Relaxed),
         absent_after_ms: replica.control_plane.is_managed().then_some(ABSENT_AFTER_MS),
         max_loss: replica.control_plane.max_loss(),
-        ..LeaderOptions::new(identity.node, identity.cluster, SHARD)
+        ..LeaderOptions::new(identity.node, identity.cluster, replica.sharding.shard())
     }
 }
 
@@ -306,7 +306,8 @@ impl<D: Disk> Peers<D> {
     /// Whether followers must sync each Append immediately.
     fn wants_flush(&self) -> bool {
         let policy = self.replica.settings.policy();
-        policy.acks != Acks::Async && policy.level != AckLevel::Received
+        (policy.acks != Acks::Async && policy.level != AckLevel::Received)
+            || self.replica.sharding.wants_flush.load(Relaxed)
     }
 
     /// The clock that decides expiry. Never earlier than the last record's timestamp.

@@ -31,7 +31,7 @@ use trefoil_wire::peer::{
     ClusterSecret, Fence, Hello, Message, PEER_VERSIONS, Refuse, RefuseReason, SecretState,
 };
 
-use crate::data_dir::{LeaderAddress, PortKind, SHARD, SavedMembers, SavedRole, save_role};
+use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole, save_role};
 use crate::exclusive::GateHandle;
 use crate::manifest::{ACK_POLICIES, store_policies};
 use crate::replica::Replica;
@@ -344,7 +344,12 @@ impl<D: Disk> Peers<D> {
     /// The fence for messages sent outside a role's state machine.
     fn own_fence(&self) -> Fence {
         let Identity { node, cluster } = self.replica.replication.identity();
-        Fence { cluster, shard: SHARD, epoch: self.replica.replication.epoch(), sender: node }
+        Fence {
+            cluster,
+            shard: self.replica.sharding.shard(),
+            epoch: self.replica.replication.epoch(),
+            sender: node,
+        }
     }
 
     fn log_end(&self) -> Lsn {

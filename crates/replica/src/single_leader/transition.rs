@@ -462,6 +462,10 @@ impl<D: Disk> Peers<D> {
                     let Installed { end, epochs, applied } = self.after_reload(&report);
                     self.forget_members();
                     self.replica.applier.resume();
+                    if let Some(epoch) = self.agreed.leads_after_adopting.take() {
+                        self.part = Part::Idle;
+                        self.change = Some(Transition::lead(NextEpoch::Granted(epoch)));
+                    }
                     self.follow(None, |core, now_ms, out| {
                         core.on_cut_done(now_ms, end, epochs, applied, out);
                     });

@@ -11,7 +11,6 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::control::Recovery;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Granted, Origin, Shard};
 use trefoil_log::FsDisk;
-use trefoil_replica::data_dir::SHARD;
 use trefoil_replication::single_leader::Acks;
 
 use crate::clock::wall_ms;
@@ -55,8 +54,12 @@ fn describe(recovery: &Recovery, own: NodeId) -> String {
     }
     text += "They shut down when they reach the recovered cluster. Until then, a majority of them\n\
              could still accept writes, so keep them stopped.\n\nWhat may be lost:\n";
-    if let Some(shard) = before.shards.get(&SHARD) {
+    if let Some(shard) = before.shards.get(&before.shard_of(own)) {
         text += &format!("  - {}\n", data_at_risk(shard, own));
+    }
+    if before.sharding.is_enabled() {
+        text += "  - The keys of all other shards. Recover one node of each separately, and merge them\n    \
+                 with `trefoil export` and `trefoil import`.\n";
     }
     text +=
         "  - Writes and policy changes that the others made while this node was down or cut off.\n";

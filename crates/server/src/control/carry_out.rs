@@ -7,7 +7,6 @@ use trefoil_clock::{Epoch, Lsn};
 use trefoil_cluster::control::{Action, ControlView, Event, LocalReport};
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Directive, Failover, ResignReason};
 use trefoil_replica::control_plane::Electable;
-use trefoil_replica::data_dir::SHARD;
 use trefoil_replica::outbox::Kind;
 use trefoil_replica::replication::{FollowerState, PeerCommand};
 
@@ -20,10 +19,29 @@ const CHANNEL: &[u8] = b"__trefoil__:cluster";
 
 impl ControlThread {
     pub(super) fn carry_out(&mut self, actions: Vec<Action>) -> io::Result<()> {
+        self.publish_slot_map();
         for action in actions {
             self.do_one(action)?;
         }
         Ok(())
+    }
+
+    /// A new leader must know the outcome of its predecessor's migration, so this precedes directives.
+    fn publish_slot_map(&mut self) {
+        let (state, shard) = (self.control.state(), self.control.shard());
+        let seen = Some((state.cluster, self.control.applied()));
+        if std::mem::replace(&mut self.slot_map_at, seen) == seen {
+            return;
+        }
+        if self.node.sharding.set_state(state, shard) {
+            self.node.note_answer();
+        }
+        let is_placed =
+            state.sharding.is_enabled() && self.control.is_start_agreed() && state.is_managed();
+        let manifest = self.node.manifest.get().filter(|_| is_placed);
+        if let Some(Err(error)) = manifest.map(|manifest| manifest.set_shard(shard)) {
+            tracing::error!("cannot record this node's shard in the manifest: {error}");
+        }
     }
 
     fn do_one(&mut self, action: Action) -> io::Result<()> {
@@ -140,6 +158,7 @@ impl ControlThread {
             | Event::ElectionWaits { .. }
             | Event::MayLack { .. }
             | Event::Damped { .. }
+            | Event::MigrationAborted(..)
             | Event::HandoverUndone { .. } => tracing::warn!("{event}"),
             _ => tracing::info!("{event}"),
         }
@@ -188,7 +207,11 @@ impl ControlThread {
     }
 
     pub(super) fn agreed_epoch(&self) -> Epoch {
-        self.control.state().shards.get(&SHARD).map_or(Epoch::default(), |shard| shard.epoch)
+        self.control
+            .state()
+            .shards
+            .get(&self.control.shard())
+            .map_or(Epoch::default(), |shard| shard.epoch)
     }
 
     fn report(&mut self) -> LocalReport {

@@ -25,7 +25,9 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use mio::{Events, Poll, Token};
+use trefoil_clock::ClusterId;
 use trefoil_cluster::control::{Action, Control, ControlOptions, ControlStart, Region, RequestId};
+use trefoil_cluster::raft::Index;
 use trefoil_cluster::state::{Directive, KeyspacePolicy, Member};
 use trefoil_node::node::Node;
 use trefoil_replica::manifest::ManifestFile;
@@ -70,6 +72,8 @@ pub(crate) struct ControlThread {
     asked: BTreeMap<RequestId, u64>,
     /// The policy that the settings were set to last.
     policy: Option<KeyspacePolicy>,
+    /// The control log entry whose slot map the node routes by.
+    slot_map_at: Option<(ClusterId, Index)>,
 }
 
 impl ControlThread {
@@ -116,7 +120,7 @@ impl ControlThread {
                 replication_factor: regions.map().copies(),
                 member_table,
             }),
-            ..ControlOptions::default()
+            ..start::options(&node.settings)
         };
         let start = ControlStart { raft: Some(start), ..start::control_start(node, own.clone()) };
         let (now_ms, mut out) = (uptime_ms(), Vec::new());
@@ -152,6 +156,7 @@ impl ControlThread {
             lease_until_ms: None,
             asked: BTreeMap::new(),
             policy: None,
+            slot_map_at: None,
         };
         thread.carry_out(out)?;
         Ok((thread, writer))

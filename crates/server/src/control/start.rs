@@ -1,11 +1,16 @@
 //! What the control thread starts with: the store, the generation, the seeds, who this node is.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use anyhow::{Context as _, Result, bail};
 use trefoil_clock::ClusterId;
 use trefoil_cluster::bootstrap::Rank;
-use trefoil_cluster::control::{ControlStart, Recovery};
+use trefoil_cluster::control::{Control, ControlOptions, ControlStart};
 use trefoil_cluster::raft::Start;
-use trefoil_cluster::state::{Addresses, Member, MemberKind, PeerAddress, Place, next_generation};
+use trefoil_cluster::state::{
+    Addresses, FIRST_SHARD, Member, MemberKind, PeerAddress, Place, next_generation,
+};
+use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
@@ -48,7 +53,7 @@ impl ControlPlace {
         let (storage, start) = Storage::open(disk, node, first)?;
         let generation = next_generation(before, wall_ms());
         save_generation(disk, generation).context("cannot save the node's generation number")?;
-        let belongs = start.belongs_to_others(node) || Recovery::is_recorded_in(&start);
+        let belongs = start.belongs_to_others(node) || Control::is_managed_in(&start);
         let seeds = announce::seeds(settings)?;
         if settings.replication.is_witness() && !belongs && seeds.is_empty() {
             bail!(
@@ -59,6 +64,7 @@ impl ControlPlace {
         if !belongs && !seeds.is_empty() && connector.address().is_none() {
             bail!("--join needs a peer listener: set --peer HOST:PORT");
         }
+        check_sharding(settings, belongs || !seeds.is_empty())?;
         let place = Place {
             region: text(&settings.replication.region),
             zone: text(&settings.replication.zone),
@@ -84,6 +90,32 @@ impl ControlPlace {
     }
 }
 
+/// The control plane's options that come from the settings.
+pub(super) fn options(settings: &Settings) -> ControlOptions {
+    let sharding = &settings.sharding;
+    ControlOptions {
+        shards: sharding.shards.load(Relaxed) as u32,
+        shard_size: sharding.shard_size.load(Relaxed) as u8,
+        wanted_shard: sharding.shard(),
+        ..ControlOptions::default()
+    }
+}
+
+fn check_sharding(settings: &Settings, has_cluster: bool) -> Result<()> {
+    let ControlOptions { shards, shard_size, wanted_shard, .. } = options(settings);
+    let is_single_leader =
+        RegionMap::configured(&settings.replication).is_ok_and(|it| it.is_none());
+    let acks = settings.policy().acks;
+    if shards > 1 && (!is_single_leader || settings.replication.replicaof().is_some()) {
+        bail!("--shards needs a single-leader cluster that is formed with --join");
+    } else if shards > 1 && acks.needed(usize::from(shard_size) - 1).is_none() {
+        bail!("--shard-size {shard_size} is too small for acks {acks}");
+    } else if wanted_shard.is_some_and(|shard| shard != FIRST_SHARD) && !has_cluster {
+        bail!("--shard needs an existing cluster: name one of its nodes with --join HOST:PEERPORT");
+    }
+    Ok(())
+}
+
 /// The state with which this node would found a cluster.
 pub(super) fn control_start(node: &Node, own: Member) -> ControlStart {
     ControlStart {
@@ -100,6 +132,8 @@ pub(super) fn control_start(node: &Node, own: Member) -> ControlStart {
 pub(super) fn rank(node: &Node) -> Rank {
     match kind(&node.settings) {
         MemberKind::Witness => Rank::Witness,
+        // The founder belongs to the first shard.
+        _ if node.settings.sharding.shard().is_some_and(|it| it != FIRST_SHARD) => Rank::Witness,
         MemberKind::Data if (0..TABLES).all(|db| node.keyspace.is_empty(db)) => Rank::Empty,
         MemberKind::Data => Rank::HasData,
     }
@@ -130,8 +164,6 @@ fn check_kind(settings: &Settings, disk: &FsDisk, first: First) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering::Relaxed;
-
     use super::*;
 
     #[test]

@@ -1,4 +1,5 @@
-//! Invalidation feeds, for client-side caching in a leaderless cluster with `n`.
+//! Invalidation feeds, for client-side caching in a leaderless cluster with `n`, and for reads
+//! that are forwarded to other shards.
 //!
 //! A node there doesn't receive writes to shards that it doesn't store. While it has tracking
 //! clients, it subscribes to the names of changed keys on every other node (CLIENT TRACKING BCAST),
@@ -10,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -34,11 +36,14 @@ impl Feeds {
     /// Starts the feeds that are needed and not running.
     pub(super) fn on_tick(&mut self, node: &Arc<Node>) {
         self.0.retain(|_, thread| !thread.is_finished());
-        if node.regions.is_none() || node.tracking.clients() == 0 {
+        if node.tracking.clients() == 0 {
             return;
         }
         let mut missing: Vec<_> =
             node.regions.iter().flat_map(Regions::forwarding_targets).collect();
+        if node.sharding.tracks_other_shards.load(Relaxed) {
+            missing.extend(node.other_shard_leaders());
+        }
         missing.retain(|home| !self.0.contains_key(&home.node));
         for home in missing {
             let (id, shared) = (home.node, Arc::clone(node));

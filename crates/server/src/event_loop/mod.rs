@@ -102,6 +102,8 @@ pub(crate) struct EventLoop {
     impatient: bool,
     /// The version of the ACL users that all connections were last checked against.
     users_version: u64,
+    /// The version of the routing table that all subscriptions were last checked against.
+    slots_version: u64,
     /// Slots were freed that may still be in lists.
     freed: bool,
     stopping: bool,
@@ -138,6 +140,7 @@ impl EventLoop {
             feeds: Feeds::default(),
             impatient: false,
             users_version: 0,
+            slots_version: 0,
             freed: false,
             stopping: false,
         })
@@ -278,6 +281,7 @@ impl EventLoop {
         self.worker.begin_turn(now_ms);
         self.notice_reign();
         self.close_revoked();
+        self.leave_moved_channels();
         self.turn.begin(&self.worker.node.settings, self.timers.now_s(now_ms));
         self.relay();
         self.rouse_late(now_ms);
@@ -496,7 +500,9 @@ impl EventLoop {
         match ends.kind {
             ListenerKind::Unix => session.record.mark(Mark::UNIX),
             ListenerKind::Sentinel => session.restrictions.set(Restrictions::SENTINEL),
-            ListenerKind::Resp | ListenerKind::Memcache | ListenerKind::Sql => {}
+            // memcached has no redirects.
+            ListenerKind::Memcache => session.routes().forwards = Some(true),
+            ListenerKind::Resp | ListenerKind::Sql => {}
         }
         entry.insert(Connection::new(transport, session, self.timers.now_s));
     }

@@ -1,4 +1,5 @@
-//! Closes connections that have lost access through an ACL change, made here or on another node.
+//! Closes connections that have lost access through an ACL change, made here or on another node,
+//! and ends subscriptions to shard channels that have moved.
 
 use super::EventLoop;
 
@@ -15,5 +16,21 @@ impl EventLoop {
             .filter_map(|(key, connection)| (!connection.session.keeps_access(node)).then_some(key))
             .collect();
         revoked.into_iter().for_each(|key| self.abort(key));
+    }
+
+    #[inline]
+    pub(super) fn leave_moved_channels(&mut self) {
+        let version = self.worker.slots_version();
+        if std::mem::replace(&mut self.slots_version, version) == version {
+            return;
+        }
+        let node = &self.worker.node;
+        let Some(table) = node.sharding.table() else { return };
+        for (key, connection) in &mut self.connections {
+            let (session, out) = (&mut connection.session, &mut connection.out);
+            if session.leave_moved_channels(&node.hub, &table.owned, out) {
+                connection.enlist(key, &mut self.flush);
+            }
+        }
     }
 }

@@ -53,9 +53,20 @@ pub(crate) fn dial(
     to: NodeId,
     timeout: Duration,
 ) -> Result<PeerStream, String> {
+    dial_for(LinkKind::Forward, connector, node, to, timeout)
+}
+
+/// Like [`dial`], for any kind of link.
+pub(crate) fn dial_for(
+    kind: LinkKind,
+    connector: &Connector,
+    node: &Node,
+    to: NodeId,
+    timeout: Duration,
+) -> Result<PeerStream, String> {
     let mut failure = "its peer address is not known".to_owned();
     for (host, address) in addresses(connector, node, to) {
-        failure = match connector.dial_within(&host, address, LinkKind::Forward, timeout) {
+        failure = match connector.dial_within(&host, address, kind, timeout) {
             Ok(stream) if stream.peer.node == to => return Ok(stream),
             Ok(_) => format!("{address} belongs to another node"),
             Err(error) => format!("{address}: {error}"),
@@ -69,6 +80,10 @@ fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, Soc
         return connector.leader_address().into_iter().collect();
     }
     let names = node.regions.iter().flat_map(|regions| regions.peer_addresses(to));
+    let table = node.sharding.table();
+    let leader = table.iter().flat_map(|it| it.leaders.values()).filter(|it| it.node == to);
+    let names =
+        names.chain(leader.map(|it| (it.addresses.peers.host(), it.addresses.peers.port())));
     let resolve = |(host, port): (String, u16)| {
         let found = (host.as_str(), port).to_socket_addrs().unwrap_or_default();
         found.map(move |address| (host.clone(), address))

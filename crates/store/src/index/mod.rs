@@ -137,6 +137,14 @@ impl Index {
         self.retired = retired;
     }
 
+    /// The number of entries.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        let mut count = 0;
+        self.for_each_segment(|segment| count += u64::from(segment.live()));
+        count
+    }
+
     /// Calls `visit` with every entry.
     pub fn for_each(&self, mut visit: impl FnMut(NonNull<u8>)) {
         self.for_each_segment(|segment| segment.for_each(|_, entry| visit(entry)));

@@ -89,7 +89,7 @@ pub enum Effect<'a> {
         /// How the value came to be.
         marks: Marks,
     },
-    /// The collection has these elements as well: in a snapshot, where one that is large comes in parts.
+    /// The collection has these elements as well: a large one comes in parts in a snapshot or a slot migration.
     Extend {
         /// Where.
         table: Table,
@@ -454,6 +454,11 @@ fn decode_raise<'a>(
     let key = take_bytes(input)?;
     let updates = Updates::decode(take_bytes(input)?).ok_or(DecodeError::NotAValue)?;
     Ok(Effect::RaiseRegisters { table, key, updates, encoding })
+}
+
+/// Moves an encoded effect on a key to another table.
+pub(crate) fn set_table(effect: &mut [u8], table: Table) {
+    effect[1] = table;
 }
 
 /// Appends a version, as snapshots put it before the effect that rebuilds an entry.

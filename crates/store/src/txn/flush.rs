@@ -70,7 +70,7 @@ impl Txn<'_> {
 
     /// Deletes what a flush at this stamp deletes: entries that were not changed after it.
     fn flush_table(&mut self, table: u8, stamp: Stamp) {
-        self.keyspace.observer().on_all_changed();
+        self.keyspace.on_flush();
         if !self.keyspace.has_table(table) {
             return;
         }

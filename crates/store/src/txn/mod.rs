@@ -17,6 +17,7 @@ mod collections;
 mod edit;
 mod editors;
 mod flush;
+mod import;
 mod item;
 mod merged;
 mod mutate;
@@ -36,7 +37,7 @@ use trefoil_clock::{Hlc, Lsn, Shards};
 use crate::arrivals::Arrival;
 use crate::hyperloglog::EstimateCache;
 use crate::item::CasIssuer;
-use crate::key::Key;
+use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
 use crate::record::{LogBuffer, Stamp};
 use crate::stripe::Held;
@@ -49,6 +50,7 @@ pub use collections::Kept;
 pub(crate) use edit::EXPIRED_PER_STEP;
 pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
 pub(crate) use flush::drop_entries;
+pub use import::{import_effects, purge_step};
 pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, merge_catalog_state};
 pub(crate) use merged::keep;
@@ -74,6 +76,11 @@ pub struct Writer {
     pub no_touch: bool,
     /// Of what is walked over only these shards count, where data is divided; set per command.
     pub within: Option<Shards>,
+    /// In a sharded cluster: a bit for each stripe that belongs to another shard. Walks, expiry and
+    /// eviction pass over those. Set per batch.
+    pub hidden: Option<[u64; STRIPES / 64]>,
+    /// SCAN stops at a hidden stripe, with a cursor that the stripe's owner continues; set per command.
+    pub scans_all_shards: bool,
     /// Expired keys that are met are not deleted, only not shown (CLIENT PAUSE); set per batch.
     pub hides_expired: bool,
     /// Nothing counts as expired. Set to replay a Redis server's commands, which include its deletions.
@@ -108,6 +115,8 @@ impl Writer {
             now_ms: 0,
             no_touch: false,
             within: None,
+            hidden: None,
+            scans_all_shards: false,
             hides_expired: false,
             ignores_expiry: false,
             following_ms: None,
@@ -132,8 +141,17 @@ impl Writer {
             no_touch,
             hides_expired,
             following_ms,
+            hidden: self.hidden,
             ..Writer::new(worker, self.random())
         }
+    }
+
+    /// Whether a stripe belongs to another shard.
+    #[inline]
+    pub(crate) fn hides(&self, stripe: u16) -> bool {
+        self.hidden
+            .as_ref()
+            .is_some_and(|bits| bits[usize::from(stripe / 64)] >> (stripe % 64) & 1 != 0)
     }
 
     /// The time that data knows: whether a key has expired and when it was used goes by this.

@@ -107,10 +107,12 @@ impl<'a> Txn<'a> {
             (Effect::RaiseRegisters { updates, encoding, .. }, Some(found)) => {
                 self.replay_updates(key, found, updates, encoding, stamp);
             }
+            (Effect::Extend { content, .. }, Some(found)) => {
+                self.extend(key, found, content);
+                self.find(key).inspect(|(_, entry)| entry.set_version(stamp.lsn.0));
+            }
             // No mistake: a record further on deletes the key, or made it.
             (_, None) => {}
-            // Snapshots have it, not the log.
-            (Effect::Extend { .. }, _) => {}
             (Effect::Note(_), _) => {}
             (Effect::Flush { .. } | Effect::Swap { .. }, _) => {
                 unreachable!("a key is not what this effect changes")

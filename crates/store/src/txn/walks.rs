@@ -38,8 +38,9 @@ impl Txn<'_> {
     pub fn count_keys(&mut self) -> u64 {
         self.saw_everything();
         let table = self.table;
-        if let Some(shards) = self.writer.within {
-            return count_within(self.keyspace, table, shards);
+        if let Some(shards) = self.writer.within.or(self.writer.hidden.map(|_| Shards::ALL)) {
+            self.prepare_to_walk();
+            return count_within(self.keyspace, self.writer, table, shards);
         }
         u64::try_from(self.keyspace.sum(|tally| tally.keys(table))).unwrap_or(0)
     }

@@ -77,12 +77,14 @@ pub enum LinkKind {
     Forward = 3,
     /// One status report, for the console and service discovery.
     Status = 4,
+    /// Slots and the shared catalog, between the leaders of two shards.
+    Shard = 5,
 }
 
 impl LinkKind {
     fn from_byte(byte: u8) -> Option<LinkKind> {
-        use LinkKind::{Control, Forward, Membership, Replication, Status};
-        [Replication, Control, Membership, Forward, Status]
+        use LinkKind::{Control, Forward, Membership, Replication, Shard, Status};
+        [Replication, Control, Membership, Forward, Status, Shard]
             .into_iter()
             .find(|&kind| kind as u8 == byte)
     }

@@ -39,7 +39,8 @@ pub(super) fn rows(view: &ControlView, seen: &[MemberStatus]) -> Vec<Fields> {
 
 fn row(view: &ControlView, member: &Member, seen: &[MemberStatus]) -> Fields {
     let node = member.node;
-    let shard = view.state.shards.get(&view.shard);
+    let id = view.state.shard_of(node);
+    let shard = view.state.shards.get(&id);
     let gossiped = seen.iter().find(|it| it.node == node);
     let mut fields = Fields::default();
     fields.text("node", node.to_string());
@@ -70,6 +71,7 @@ fn row(view: &ControlView, member: &Member, seen: &[MemberStatus]) -> Fields {
     fields.optional("silent-ms", view.silent_ms.get(&node).copied());
     let version = gossiped.and_then(|it| it.record.as_ref()).map(|it| it.metadata.version.as_str());
     fields.text("version", version.unwrap_or_default());
+    fields.optional("shard", (member.kind == MemberKind::Data).then_some(id.0.into()));
     fields
 }
 

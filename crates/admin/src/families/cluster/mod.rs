@@ -1,6 +1,6 @@
 //! CLUSTER: discovery for Redis Cluster clients, and cluster administration.
 //!
-//! One shard has all slots, so clients are redirected only if `follower-writes` asks for it.
+//! An unsharded cluster appears as one shard with all slots.
 
 mod failover;
 mod keys;
@@ -8,6 +8,7 @@ mod members;
 mod nodes;
 mod placement;
 mod refused;
+mod shards;
 mod slots;
 mod state;
 pub(super) mod view;
@@ -33,6 +34,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     },
     run: container,
     subcommands: &[
+        shards::ADD_SHARD,
         refused::ADDSLOTS,
         refused::ADDSLOTSRANGE,
         refused::BUMPEPOCH,
@@ -55,6 +57,8 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         state::MYSHARDID,
         nodes::NODES,
         voters::PROMOTE_VOTER,
+        shards::REBALANCE,
+        shards::REMOVE_SHARD,
         nodes::REPLICAS,
         refused::REPLICATE,
         refused::RESET,
@@ -89,17 +93,15 @@ const CHANGES: Spec = Spec {
     ..Spec::BASE
 };
 
-/// The one shard has all slots, from the first to this one.
-const LAST_SLOT: u16 = trefoil_store::slot::SLOTS - 1;
-
-/// The topology as the calling client should see it.
-fn topology(call: &NodeCall<'_>) -> Topology {
-    Topology::of(&call.worker.node, call.session.record.local)
+/// The shards as the calling client should see them. There is at least one.
+fn topologies(call: &NodeCall<'_>) -> Vec<Topology> {
+    Topology::of_all_shards(&call.worker.node, call.session.record.local)
 }
 
-/// Finds a node by id, or returns Redis's error.
-fn known(topology: &Topology, text: &[u8]) -> Result<NodeId, CommandError> {
-    let node = parse_id(text).filter(|&node| topology.seat(node).is_some());
+/// Finds a node and its shard by the node's id, or returns Redis's error.
+fn known(call: &NodeCall<'_>, text: &[u8]) -> Result<(NodeId, Topology), CommandError> {
+    let shard_of = |node| topologies(call).into_iter().find(|it| it.seat(node).is_some());
+    let node = parse_id(text).and_then(|node| Some((node, shard_of(node)?)));
     node.ok_or_else(|| {
         let text = String::from_utf8_lossy(&text[..text.len().min(128)]);
         CommandError::Detailed(format!("ERR Unknown node {text}"))
@@ -130,6 +132,10 @@ const HELP: Command<NodeHandler> = {
                 "    Add a member to the voters, or remove it from them.",
                 "FORGET <node>",
                 "    Permanently remove a node from the cluster.",
+                "ADD-SHARD [<nodes>] | REMOVE-SHARD <shard>",
+                "    Create an empty shard, or move a shard's slots away and remove it.",
+                "REBALANCE (START|CANCEL|STATUS|THROTTLE <bytes-per-second>|AUTO (YES|NO))",
+                "    Even out the slots between the shards.",
                 "HELP",
                 "    Show this help.",
             ],

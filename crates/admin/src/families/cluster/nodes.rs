@@ -6,18 +6,19 @@ use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::placement::Placement;
-use super::{LAST_SLOT, TELLS, known, topology};
+use super::{TELLS, known, topologies};
 use crate::topology::{Seat, Topology, long_id};
 
 pub(super) const NODES: Command<NodeHandler> = Command::new(
     Spec { name: "nodes", summary: "Describes all nodes, a line for each.", ..TELLS },
     |call| {
-        let (topology, now_ms) = (topology(call), call.worker.writer.now_ms);
-        let mut text = String::new();
+        let (mut text, now_ms) = (String::new(), call.worker.writer.now_ms);
         let placement = Placement::of(call);
-        for seat in placement.as_ref().map_or(&topology.seats, |it| &it.seats) {
-            text.push_str(&line(&topology, placement.as_ref(), seat, now_ms));
-            text.push('\n');
+        for shard in &topologies(call) {
+            for seat in placement.as_ref().map_or(&shard.seats, |it| &it.seats) {
+                text.push_str(&line(shard, placement.as_ref(), seat, now_ms));
+                text.push('\n');
+            }
         }
         call.reply().verbatim(*b"txt", text.as_bytes());
         Ok(Flow::Continue)
@@ -42,8 +43,7 @@ pub(super) const SLAVES: Command<NodeHandler> = Command::new(
 );
 
 fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let (topology, now_ms) = (topology(call), call.worker.writer.now_ms);
-    let node = known(&topology, call.args.get(2))?;
+    let ((node, topology), now_ms) = (known(call, call.args.get(2))?, call.worker.writer.now_ms);
     if topology.leader != Some(node) {
         return Err(CommandError::Other("ERR The specified node is not a master"));
     }
@@ -68,8 +68,7 @@ pub(super) const COUNT_FAILURE_REPORTS: Command<NodeHandler> = Command::new(
         ..OF_NODE
     },
     |call| {
-        let topology = topology(call);
-        let node = known(&topology, call.args.get(2))?;
+        let (node, topology) = known(call, call.args.get(2))?;
         let is_down = topology.seat(node).is_some_and(|seat| seat.is_down);
         call.reply().integer(i64::from(is_down));
         Ok(Flow::Continue)
@@ -119,7 +118,9 @@ fn line(topology: &Topology, placement: Option<&Placement>, seat: &Seat, now_ms:
             let _infallible = write!(line, " {}-{}", slots.start(), slots.end());
         }
     } else if leads {
-        let _infallible = write!(line, " 0-{LAST_SLOT}");
+        for slots in topology.slots.ranges() {
+            let _infallible = write!(line, " {}-{}", slots.start(), slots.end());
+        }
     }
     line
 }

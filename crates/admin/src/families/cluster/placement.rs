@@ -8,8 +8,7 @@ use trefoil_replica::regions::Regions;
 use trefoil_store::key::shard_of_slot;
 use trefoil_store::slot::SLOTS;
 
-use super::topology;
-use crate::topology::Seat;
+use crate::topology::{Seat, Topology};
 
 /// One shard's slots and replicas.
 pub(super) struct SlotRange {
@@ -33,7 +32,7 @@ impl Placement {
         if node.is_tls_client(call.session.record.local) || !node.replication.is_leading() {
             return None;
         }
-        let topology = topology(call);
+        let topology = Topology::of(node, call.session.record.local);
         let own = topology.seat(topology.own)?;
         let seat = |member| match member == regions.map().own() {
             true => Some(own.clone()),

@@ -1,4 +1,4 @@
-//! CLUSTER SLOTS and SHARDS: the shards of a leaderless cluster with `n`, or else one shard with all slots.
+//! CLUSTER SLOTS and SHARDS: the shards of a leaderless cluster with `n`, or of a single-leader cluster.
 
 use std::ops::RangeInclusive;
 
@@ -8,7 +8,7 @@ use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_wire::resp::Reply;
 
 use super::placement::Placement;
-use super::{LAST_SLOT, TELLS, topology};
+use super::{TELLS, topologies};
 use crate::topology::{Seat, long_id};
 
 pub(super) const SLOTS: Command<NodeHandler> = Command::new(
@@ -28,16 +28,18 @@ fn slots(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
         return Ok(Flow::Continue);
     }
-    let topology = topology(call);
+    let shards = topologies(call);
+    let mut ranges = Vec::new();
+    for shard in &shards {
+        let Some(leader) = shard.leader() else { continue };
+        let replicas = shard.followers().filter(|seat| !seat.is_down);
+        let seats: Vec<&Seat> = std::iter::once(leader).chain(replicas).collect();
+        ranges.extend(shard.slots.ranges().into_iter().map(|slots| (slots, seats.clone())));
+    }
+    ranges.sort_by_key(|(slots, _)| *slots.start());
     let mut reply = call.reply();
-    let Some(leader) = topology.leader() else {
-        reply.empty_array();
-        return Ok(Flow::Continue);
-    };
-    let replicas = topology.followers().filter(|seat| !seat.is_down);
-    let seats: Vec<&Seat> = std::iter::once(leader).chain(replicas).collect();
-    reply.array(1);
-    slot_range(&mut reply, &(0..=LAST_SLOT), &seats);
+    reply.array(ranges.len());
+    ranges.iter().for_each(|(slots, seats)| slot_range(&mut reply, slots, seats));
     Ok(Flow::Continue)
 }
 
@@ -68,22 +70,23 @@ pub(super) const SHARDS: Command<NodeHandler> = Command::new(
             return Ok(Flow::Continue);
         }
         let is_tls = call.worker.node.is_tls_client(call.session.record.local);
-        let topology = topology(call);
+        let shards = topologies(call);
         let mut reply = call.reply();
-        reply.array(1);
-        reply.map(2);
-        reply.bulk(b"slots");
-        if topology.leader().is_some() {
-            reply.array(2);
-            reply.integer(0);
-            reply.integer(i64::from(LAST_SLOT));
-        } else {
-            reply.empty_array();
-        }
-        reply.bulk(b"nodes");
-        reply.array(topology.seats.len());
-        for seat in &topology.seats {
-            shard_node(&mut reply, topology.leader, seat, is_tls.then_some(seat.port));
+        reply.array(shards.len());
+        for shard in &shards {
+            let ranges = shard.leader().map(|_| shard.slots.ranges()).unwrap_or_default();
+            reply.map(2);
+            reply.bulk(b"slots");
+            reply.array(2 * ranges.len());
+            for slots in ranges {
+                reply.integer(i64::from(*slots.start()));
+                reply.integer(i64::from(*slots.end()));
+            }
+            reply.bulk(b"nodes");
+            reply.array(shard.seats.len());
+            for seat in &shard.seats {
+                shard_node(&mut reply, shard.leader, seat, is_tls.then_some(seat.port));
+            }
         }
         Ok(Flow::Continue)
     },

@@ -4,12 +4,11 @@ use std::fmt::Write as _;
 
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::data_dir::SHARD;
 use trefoil_store::slot::SLOTS;
 
 use super::placement::Placement;
-use super::{CHANGES, TELLS, topology};
-use crate::topology::long_id;
+use super::{CHANGES, TELLS, topologies};
+use crate::topology::{Topology, long_id};
 
 pub(super) const INFO: Command<NodeHandler> = Command::new(
     Spec {
@@ -22,20 +21,25 @@ pub(super) const INFO: Command<NodeHandler> = Command::new(
 );
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let mut topology = topology(call);
-    let mut masters = usize::from(topology.leader().is_some());
+    let mut shards = topologies(call);
+    let is_master = |it: &&Topology| it.leader().is_some() && !it.slots.is_empty();
+    let mut masters = shards.iter().filter(is_master).count();
     if let Some(placement) = Placement::of(call) {
         masters = placement
             .seats
             .iter()
             .filter(|it| placement.slots_of(it.node).next().is_some())
             .count();
-        topology.seats = placement.seats;
+        shards[0].seats = placement.seats;
     }
-    let assigned = if topology.leader().is_some() { SLOTS } else { 0 };
-    let well = if topology.is_well() { assigned } else { 0 };
-    let down = topology.seats.iter().filter(|seat| seat.is_down).count();
-    let leaders_down = usize::from(topology.leader().is_some_and(|leader| leader.is_down));
+    let led = || shards.iter().filter(is_master);
+    let assigned: u32 = led().map(|it| it.slots.slot_count()).sum();
+    let well: u32 = led().filter(|it| it.is_well()).map(|it| it.slots.slot_count()).sum();
+    let seats = || shards.iter().flat_map(|shard| &shard.seats);
+    let down = seats().filter(|seat| seat.is_down).count();
+    let leaders_down = led().filter_map(Topology::leader).filter(|leader| leader.is_down).count();
+    let epoch = shards.iter().map(|shard| shard.epoch).max().unwrap_or_default();
+    let own = shards.iter().find(|shard| shard.seat(shard.own).is_some());
     let mut text = String::new();
     let mut line = |name: &str, value: u64| {
         let _infallible = write!(text, "{name}:{value}\r\n");
@@ -48,14 +52,14 @@ fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     line("cluster_nodes_fail", down as u64);
     line("cluster_voting_nodes_pfail", 0);
     line("cluster_voting_nodes_fail", leaders_down as u64);
-    line("cluster_known_nodes", topology.seats.len() as u64);
+    line("cluster_known_nodes", seats().count() as u64);
     line("cluster_size", masters as u64);
-    line("cluster_current_epoch", topology.epoch.0);
-    line("cluster_my_epoch", topology.epoch.0);
+    line("cluster_current_epoch", epoch.0);
+    line("cluster_my_epoch", own.map_or(epoch, |shard| shard.epoch).0);
     line("cluster_stats_messages_sent", 0);
     line("cluster_stats_messages_received", 0);
     line("total_cluster_links_buffer_limit_exceeded", 0);
-    let state = if topology.is_well() { "ok" } else { "fail" };
+    let state = if well == u32::from(SLOTS) { "ok" } else { "fail" };
     let text = format!("cluster_state:{state}\r\n{text}");
     call.reply().verbatim(*b"txt", text.as_bytes());
     Ok(Flow::Continue)
@@ -85,7 +89,8 @@ pub(super) const MYSHARDID: Command<NodeHandler> = Command::new(
         ..TELLS
     },
     |call| {
-        let id = format!("{}{:08x}", call.worker.node.replication.cluster(), SHARD.0);
+        let node = &call.worker.node;
+        let id = format!("{}{:08x}", node.replication.cluster(), node.sharding.shard().0);
         call.reply().bulk(id.as_bytes());
         Ok(Flow::Continue)
     },

@@ -10,7 +10,7 @@ use trefoil_commands::{Command, CommandError, Flags, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
-use super::{TELLS, members};
+use super::{TELLS, members, shards};
 use crate::families::asked;
 use crate::families::failover::said;
 use crate::families::fields::Fields;
@@ -43,6 +43,9 @@ pub(in crate::families) fn describe(node: &Node, view: &ControlView) -> Fields {
     let mut fields = of_view(view, control_plane.is_managed(), now_ms, since);
     fields.maps("members", members::rows(view, &seen));
     fields.optional("lapsed-ms", control_plane.lease.expired_for_ms());
+    fields.number("own-shard", view.shard.0.into());
+    let state = Some(&view.state).filter(|state| state.sharding.is_enabled());
+    fields.map("sharding", state.map(shards::describe));
     fields
 }
 
@@ -71,7 +74,7 @@ fn of_view(
     fields.optional("damped-ms", damped_ms.filter(|&ms| ms > 0));
     fields.maps("keyspaces", state.keyspaces.iter().map(of_keyspace).collect());
     let of_shard = |(id, shard): (&trefoil_clock::ShardId, &Shard)| {
-        let mut fields = of_shard(shard, since(shard));
+        let mut fields = of_shard(shard, since(shard).filter(|_| *id == view.shard));
         fields.number("shard", u64::from(id.0));
         fields
     };

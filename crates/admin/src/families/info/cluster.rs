@@ -1,7 +1,7 @@
 //! INFO cluster, and the failover fields of INFO replication.
 //!
-//! `cluster_enabled` is 0, because clients would otherwise forbid SELECT and cross-slot commands.
-//! Cluster clients use CLUSTER instead.
+//! `cluster_enabled` is 1 only for clients that get redirected between shards. Others would needlessly
+//! forbid SELECT and cross-slot commands.
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
@@ -16,8 +16,13 @@ use crate::topology::client_address;
 
 pub(super) fn cluster(seen: &InfoContext<'_>, lines: &mut Lines) {
     let control_plane = &seen.node.control_plane;
-    lines.field("cluster_enabled", 0);
+    lines.field("cluster_enabled", u8::from(seen.mode == "cluster"));
     lines.field("cluster_managed", u8::from(control_plane.is_managed()));
+    if let Some(table) = seen.node.sharding.table() {
+        lines.field("cluster_shard", table.own.0);
+        lines.field("cluster_shard_slots", table.owned.slot_count());
+        lines.field("cluster_shard_migrating", u8::from(table.migration.is_some()));
+    }
     let Some(view) = control_plane.view().filter(|_| control_plane.is_managed()) else { return };
     let now_ms = control_plane.lease.now_ms();
     lines.field("cluster_members", view.state.members.len());

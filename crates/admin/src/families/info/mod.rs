@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
 
 fn info(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let asked: Vec<&[u8]> = call.args.skip(1).iter().collect();
-    let (mode, now_ms) = (call.session.server_mode(), call.worker.writer.now_ms);
+    let (mode, now_ms) = (call.session.server_mode(&call.worker.node), call.worker.writer.now_ms);
     let text = text(&call.worker.node, mode, now_ms, |section| {
         // A `role` field would make clients take a Sentinel for a data node.
         let exists = !call.session.is_sentinel()

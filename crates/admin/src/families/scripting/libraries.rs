@@ -44,10 +44,13 @@ pub(super) const DELETE: Command<NodeHandler> = Command::new(
     |call| {
         let name = call.args.get(2);
         let is_done = call.change_catalog(Namespace::Functions, |node| {
-            node.keyspace
-                .catalog()
-                .get(Namespace::Functions, name)
-                .ok_or(CommandError::Other("ERR Library not found"))?;
+            let catalog = node.keyspace.catalog();
+            // Cluster clients send this to every shard, and another one's deletion may arrive first.
+            let is_repeated =
+                node.sharding.is_enabled() && catalog.is_written(Namespace::Functions, name);
+            if !is_repeated && catalog.get(Namespace::Functions, name).is_none() {
+                return Err(CommandError::Other("ERR Library not found"));
+            }
             Ok(vec![Change { name: name.to_vec(), value: None }])
         })?;
         if is_done { ok(call) } else { Ok(Flow::Retry) }
@@ -171,8 +174,12 @@ fn plan(
     let mut added = BTreeMap::new();
     for source in sources {
         let name = library_name(source).map_err(CommandError::Detailed)?;
-        let is_taken =
-            policy == Policy::Append && runtime.libraries(node).contains_key(name.as_bytes());
+        // Cluster clients load a library on every shard, and another one's copy may arrive first.
+        let is_repeated = |known: &[u8]| node.sharding.is_enabled() && *known == **source;
+        let known = node.keyspace.catalog().get(Namespace::Functions, name.as_bytes());
+        let is_taken = policy == Policy::Append
+            && runtime.libraries(node).contains_key(name.as_bytes())
+            && !known.is_some_and(|known| is_repeated(&known));
         if is_taken || added.insert(name.as_bytes().to_vec(), source).is_some() {
             return Err(CommandError::Detailed(format!("ERR Library '{name}' already exists")));
         }

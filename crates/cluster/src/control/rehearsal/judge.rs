@@ -63,7 +63,8 @@ impl Judge {
         }
         for machine in machines.values() {
             let Some(control) = &machine.control else { continue };
-            self.note_answers(now_ms, machine.node, control.voter.answered_ms());
+            let vote = control.votes.get(&control.shard);
+            self.note_answers(now_ms, machine.node, vote.map_or(0, |it| it.voter.answered_ms()));
             let is_ours = control.state.cluster == trefoil_clock::ClusterId(1);
             if is_ours && control.raft.is_leader() {
                 let (term, node) = (control.raft.term(), machine.node);

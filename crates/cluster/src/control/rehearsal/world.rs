@@ -181,7 +181,7 @@ impl World {
         let clock_ms = |node| self.machines[&node].clock_ms(self.now_ms);
         let show = |control: &Control| {
             let (node, stage) =
-                (control.own.node, control.controller.as_ref().map(|it| it.stage()));
+                (control.own.node, control.controller.as_ref().map(|it| it.stage(SHARD)));
             let shard =
                 control.own_shard().map(|it| (it.epoch, it.leader, it.granted, &it.electable));
             let replica = &self.machines[&node].replica;

@@ -1,4 +1,4 @@
-//! Lets a leaderless node have one client's pipeline in flight on several nodes.
+//! Lets a leaderless node, or a shard's leader, have one client's pipeline in flight on several nodes.
 //!
 //! Routing by itself uses one node at a time. This layer lifts that limit for plain commands on
 //! keys, and keeps each shard on one node instead; see [`crate::session::Routes`].
@@ -28,7 +28,8 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Option<Ran> {
         let is_in_flight = session.restrictions.has(Restrictions::IN_FLIGHT);
-        if is_in_flight && self.node.regions.is_some() {
+        let has_peers = self.node.regions.is_some() || self.slots.table.is_some();
+        if is_in_flight && has_peers {
             if let Some(shards) = self.independent_shards(session, entry, args) {
                 return Some(self.fan_out(session, entry, args, shards, out));
             }
@@ -37,7 +38,7 @@ impl Worker {
             }
         }
         let ran = self.admit_by_role(session, entry, args, out)?;
-        if ran.flow == Flow::Forward && self.node.regions.is_some() {
+        if ran.flow == Flow::Forward && has_peers {
             if !is_in_flight {
                 session.routes().clear();
             }
@@ -54,7 +55,9 @@ impl Worker {
         entry: &Entry,
         args: Args<'_>,
     ) -> Option<Shards> {
-        self.node.regions.as_ref()?.quorum.replication_factor()?;
+        if self.slots.table.is_none() {
+            self.node.regions.as_ref()?.quorum.replication_factor()?;
+        }
         let is_plain = matches!(Kind::of(entry), Kind::Read | Kind::Write)
             && !entry.spec.flags.has(Flags::BLOCKING)
             && !entry.runs_script();
@@ -89,7 +92,7 @@ impl Worker {
         let routed =
             self.admit_by_role(session, entry, args, out).filter(|ran| ran.flow == Flow::Forward);
         let is_remote = routed.is_some();
-        let ran = routed.or_else(|| self.send_to_self(session, entry, shards));
+        let ran = routed.or_else(|| self.send_to_self(session, (entry, args), shards));
         let ran = ran.filter(|ran| ran.flow == Flow::Forward && self.pin(session, shards));
         let freshness = session.freshness.get_or_insert_default();
         freshness.in_flight = in_flight;
@@ -107,12 +110,17 @@ impl Worker {
     fn send_to_self(
         &mut self,
         session: &mut Session,
-        entry: &'static Entry,
+        (entry, args): (&'static Entry, Args<'_>),
         shards: Shards,
     ) -> Option<Ran> {
-        let regions =
-            self.node.regions.as_ref().filter(|it| it.quorum.served().includes(shards))?;
-        let home = regions.member_home(regions.map().own())?;
+        let home = if let Some(table) = &self.slots.table {
+            let home = self.slots.homes.get(&table.own).filter(|home| home.node == self.node.id);
+            home.filter(|_| self.serves_keys(entry, args))?.clone()
+        } else {
+            let regions =
+                self.node.regions.as_ref().filter(|it| it.quorum.served().includes(shards))?;
+            regions.member_home(regions.map().own())?
+        };
         Some(self.send_to(session, entry, Kind::of(entry), (home.node, Some(home))))
     }
 
@@ -120,13 +128,11 @@ impl Worker {
     /// node has commands on its shards.
     fn pin(&self, session: &mut Session, shards: Shards) -> bool {
         let request = session.freshness.as_ref().and_then(|it| it.forwarded.as_ref());
-        let Some((request, regions)) = request.zip(self.node.regions.as_ref()) else {
-            return false;
-        };
+        let Some(request) = request else { return false };
         let to = request.to;
         let shares_keys = request.home.is_some()
             && to != self.node.id
-            && !regions.shards().among(shards).is_empty();
+            && self.node.regions.as_ref().is_some_and(|it| !it.shards().among(shards).is_empty());
         let routes = session.routes();
         routes.follows_local_writes |= shares_keys;
         routes.try_pin(to, shards)

@@ -84,9 +84,8 @@ impl Worker {
 
     /// A forwarded FCALL can overtake the replication of a library that its client just loaded.
     pub(super) fn awaits_library(&mut self, session: &Session) -> bool {
-        let is_sharded =
-            self.node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some());
-        if !is_sharded || !session.is_peer() {
+        // Libraries reach other shards asynchronously, and cluster clients call those directly.
+        if !self.is_partitioned() || !(session.is_peer() || self.slots.table.is_some()) {
             return false;
         }
         // One timer per worker is enough: it restarts after a pause in the calls that miss.

@@ -32,7 +32,7 @@ const SLOW_AFTER: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_LOCKED: &str = "ERR Script attempted to access an undeclared key that another client is using; pass the key in KEYS";
-const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node; pass the key in KEYS, or give all keys the same {tag}";
+pub(in crate::worker) const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node; pass the key in KEYS, or give all keys the same {tag}";
 const NOT_ALL_LOCAL: &str =
     "ERR Script attempted to access the whole keyspace, but this node stores only some shards";
 
@@ -142,6 +142,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
                 );
             }
         }
+        self.worker.refusal_in_shard(entry, args).map_or(Ok(()), Err)?;
         Ok(self.admit_in_region(entry, args)?)
     }
 

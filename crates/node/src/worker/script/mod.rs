@@ -30,6 +30,7 @@ use crate::session::Session;
 use crate::table::Entry;
 use crate::worker::Flow;
 use crate::worker::script::runtime::{Runtime, Target};
+pub(super) use host::NOT_LOCAL;
 use host::ScriptHost;
 pub use supervise::{Supervision, Supervisor};
 
@@ -305,9 +306,7 @@ impl Worker {
     /// A script that declares flags is refused up front if its writes would fail.
     fn check_flags(&self, call: &ScriptCall<'_>) -> Result<(), &'static str> {
         let Some(flags) = call.target.flags else { return Ok(()) };
-        if flags.has(ScriptFlags::NO_CLUSTER)
-            && self.node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some())
-        {
+        if flags.has(ScriptFlags::NO_CLUSTER) && self.is_partitioned() {
             Err("ERR Can not run script on cluster, 'no-cluster' flag is set.")
         } else if flags.has(ScriptFlags::NO_WRITES) {
             Ok(())

@@ -2,19 +2,24 @@
 //!
 //! The format is `t1.<cluster>.<epoch>.<lsn>.<checksum>`. Epoch and LSN are decimal for readability, and the rest is
 //! hexadecimal. With several regions the prefix is `t2`, and the session's region and its version vector precede the
-//! checksum: `<region>.<origin>-<stamp>_<origin>-<stamp>...`, in hexadecimal.
+//! checksum: `<region>.<origin>-<stamp>_<origin>-<stamp>...`, in hexadecimal. In any shard but the first, the prefix is
+//! `t3` and the shard precedes the checksum.
 //!
 //! The checksum is the 32-bit FNV-1a (Fowler, Noll, Vo) of everything before its dot. It detects typos and truncation,
 //! not forgery, which would gain nothing.
 
 use std::fmt;
 
-use trefoil_clock::{ClusterId, Dot, Epoch, Hlc, Lsn, Origin, Position, RegionId, VersionVector};
+use trefoil_clock::{
+    ClusterId, Dot, Epoch, Hlc, Lsn, Origin, Position, RegionId, ShardId, VersionVector,
+};
 
 /// The token's prefix.
 const VERSION: &str = "t1";
 /// The prefix of a token with a version vector.
 const OF_REGIONS: &str = "t2";
+/// The prefix of a token with a shard.
+const OF_SHARD: &str = "t3";
 
 /// A session's clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,6 +28,8 @@ pub struct Token {
     pub cluster: ClusterId,
     /// What the session has seen.
     pub position: Position,
+    /// The shard whose log the position is in.
+    pub shard: ShardId,
     /// The session's region, if there are several. The cluster id can't identify it, because an added region inherits
     /// that from another.
     pub region: RegionId,
@@ -57,7 +64,13 @@ impl Token {
     /// A token for single-leader mode.
     #[must_use]
     pub fn new(cluster: ClusterId, position: Position) -> Token {
-        Token { cluster, position, region: RegionId(0), clock: VersionVector::default() }
+        Token {
+            cluster,
+            position,
+            shard: ShardId(0),
+            region: RegionId(0),
+            clock: VersionVector::default(),
+        }
     }
 
     /// Encodes the token as printable text without spaces.
@@ -67,6 +80,7 @@ impl Token {
         let ends = self.clock.ends().map(|end| format!("{:x}-{:x}", end.origin.0, end.stamp.0));
         let ends: Vec<String> = ends.collect();
         let (version, clock) = match ends.is_empty() {
+            true if self.shard.0 != 0 => (OF_SHARD, format!(".{}", self.shard.0)),
             true => (VERSION, String::new()),
             false => (OF_REGIONS, format!(".{:x}.{}", self.region.0, ends.join("_"))),
         };
@@ -89,11 +103,13 @@ impl Token {
             return Err(TokenError::NotAToken);
         }
         let (cluster, epoch, lsn, region, clock) = match parts[..] {
-            [VERSION, cluster, epoch, lsn, _] => (cluster, epoch, lsn, "0", ""),
+            [VERSION, cluster, epoch, lsn, _] | [OF_SHARD, cluster, epoch, lsn, _, _] => {
+                (cluster, epoch, lsn, "0", "")
+            }
             [OF_REGIONS, cluster, epoch, lsn, region, clock, _] => {
                 (cluster, epoch, lsn, region, clock)
             }
-            [VERSION | OF_REGIONS, ..] => return Err(TokenError::Damaged),
+            [VERSION | OF_REGIONS | OF_SHARD, ..] => return Err(TokenError::Damaged),
             _ => return Err(TokenError::UnknownVersion),
         };
         let parsed = || {
@@ -107,7 +123,8 @@ impl Token {
                 held.advance(Dot { stamp: Hlc(u64::from_str_radix(stamp, 16).ok()?), origin });
             }
             let region = RegionId(u32::from_str_radix(region, 16).ok()?);
-            Some(Token { cluster, position, region, clock: held })
+            let shard = ShardId(if parts[0] == OF_SHARD { parts[4].parse().ok()? } else { 0 });
+            Some(Token { cluster, position, shard, region, clock: held })
         };
         // Re-encoding detects a wrong checksum and any non-canonical spelling of the numbers.
         parsed().filter(|token| token.encode() == text).ok_or(TokenError::Damaged)
@@ -156,7 +173,7 @@ mod tests {
         assert_eq!(Token::decode(b"hello"), Err(TokenError::NotAToken));
         assert_eq!(Token::decode(b"\xff\xfe"), Err(TokenError::NotAToken));
         assert_eq!(Token::decode(b""), Err(TokenError::NotAToken));
-        assert_eq!(Token::decode(b"t3.1.2.3.4"), Err(TokenError::UnknownVersion));
+        assert_eq!(Token::decode(b"t4.1.2.3.4"), Err(TokenError::UnknownVersion));
         assert_eq!(Token::decode(&good.as_bytes()[..20]), Err(TokenError::Damaged));
         assert_eq!(Token::decode(good.to_uppercase().as_bytes()), Err(TokenError::NotAToken));
     }

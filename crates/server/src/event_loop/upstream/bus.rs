@@ -1,5 +1,5 @@
 //! Sends published messages to the other nodes: from a follower to its leader, and from a
-//! leaderless node or a region's leader to its peers. A leader's own followers get them over the
+//! leaderless node or the leader of a region or shard to its peers. A leader's own followers get them over the
 //! replication link.
 //!
 //! Only the first worker sends, on one stream per node, so a node's messages stay in order.
@@ -119,6 +119,7 @@ fn targets(node: &Node) -> (Purpose, Vec<NodeId>) {
         return (Purpose::MessagesFromFollower, leader.into_iter().collect());
     }
     let regions = node.regions.iter().filter(|_| node.publishes_to_peers());
-    let peers = regions.flat_map(|regions| regions.reachable_peers());
+    let peers =
+        regions.flat_map(|regions| regions.reachable_peers()).chain(node.other_shard_leaders());
     (Purpose::MessagesFromPeer, peers.map(|home| home.node).collect())
 }

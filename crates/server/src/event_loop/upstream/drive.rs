@@ -30,6 +30,8 @@ pub(in crate::event_loop) struct Upstreams {
     waiting: Vec<usize>,
     /// The last known leader, and when it was first seen, in Unix milliseconds.
     leads: (Option<NodeId>, u64),
+    /// The version of the routing table, and when it was first seen.
+    routes: (u64, u64),
     look_due_ms: u64,
 }
 
@@ -153,6 +155,12 @@ impl EventLoop {
             self.upstreams.leads = (leads, now_ms);
         }
         let led_ms = now_ms.saturating_sub(self.upstreams.leads.1);
+        let sharding = &self.worker.node.sharding;
+        if self.upstreams.routes.0 != sharding.version() {
+            self.upstreams.routes = (sharding.version(), now_ms);
+        }
+        let is_settled = now_ms.saturating_sub(self.upstreams.routes.1) >= FORMER_MS_MAX;
+        let table = sharding.table().filter(|_| is_settled);
         let mut waiting = std::mem::take(&mut self.upstreams.waiting);
         waiting.sort_unstable();
         waiting.dedup();
@@ -178,7 +186,11 @@ impl EventLoop {
                 && now_ms >= due_ms
                 && (lane.target != Target::Rerouted || lane.written == 0);
             let is_former = lane.target == Target::Leader && leads.is_some_and(|it| it != lane.to);
-            if is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX) {
+            let is_deposed = lane.target == Target::Replica
+                && table
+                    .as_ref()
+                    .is_some_and(|it| it.leaders.values().all(|it| it.node != lane.to));
+            if is_deposed || (is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX)) {
                 self.relay_to(key, Some(Loss::Gone("the leader changed".into())));
             } else if is_due || upstream.is_cancel_overdue(now_ms) {
                 self.relay_to(key, Some(Loss::Gone("it is not responding".into())));

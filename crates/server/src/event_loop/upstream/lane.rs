@@ -16,7 +16,7 @@ const COMPACT_BYTES: usize = 64 << 10;
 pub(super) enum Target {
     /// This follower's leader, whose log position advances the client's session.
     Leader,
-    /// A leaderless replica, which may be this node.
+    /// A leaderless replica or a shard's leader, which may be this node.
     Replica,
     /// A session on this node that finds other replicas for the commands of a failed lane.
     Rerouted,
@@ -31,6 +31,8 @@ pub(super) struct Context {
     pub(super) quorums: [Option<&'static str>; 2],
     /// Restricts keyspace scans, unless it is empty.
     pub(super) within: Shards,
+    /// SESSION ROUTING FORWARD, which lets a command name several slots and SCAN cross shards.
+    pub(super) spans_shards: bool,
 }
 
 pub(super) struct Lane {
@@ -53,8 +55,13 @@ pub(super) struct Lane {
 
 impl Lane {
     pub(super) fn new(to: NodeId, target: Target) -> Lane {
-        let context =
-            Context { db: 0, protocol: Protocol::Resp2, quorums: [None; 2], within: Shards::NONE };
+        let context = Context {
+            db: 0,
+            protocol: Protocol::Resp2,
+            quorums: [None; 2],
+            within: Shards::NONE,
+            spans_shards: false,
+        };
         Lane {
             to,
             target,

@@ -219,10 +219,14 @@ impl Upstream {
         mut gather: ScatterGather,
         forwarded: ForwardedRequest,
     ) {
-        while let Some(Part { home, within, command, .. }) = gather.next_part() {
-            let lane = self.lane_to(home.node, Target::Replica);
+        while let Some(Part { home, within, command, is_for_leader, .. }) = gather.next_part() {
+            let target = if is_for_leader { Target::Leader } else { Target::Replica };
+            let lane = self.lane_to(home.node, target);
             self.set_context(lane, session, within);
             self.put(lane, What::Part, |out| out.extend_from_slice(&command));
+            if is_for_leader {
+                self.put_words(lane, What::Token, &[b"SESSION", b"TOKEN"]);
+            }
         }
         let mut frame = Vec::new();
         put_command(&mut frame, args);
@@ -270,7 +274,9 @@ impl Upstream {
     fn set_context(&mut self, lane: usize, session: &Session, within: Shards) {
         let is_leader = self.lanes[lane].target == Target::Leader;
         let quorums = if is_leader { [None; 2] } else { session.quorum_overrides() };
-        let new = Context { db: session.db, protocol: session.protocol, quorums, within };
+        let spans_shards = session.is_forwarding_to_shards();
+        let new =
+            Context { db: session.db, protocol: session.protocol, quorums, within, spans_shards };
         let old = std::mem::replace(&mut self.lanes[lane].context, new);
         let mut send = |words: &[&[u8]]| self.put_words(lane, What::Own, words);
         if old.protocol != new.protocol {
@@ -281,6 +287,9 @@ impl Upstream {
         }
         if old.within != within {
             send(&[b"SESSION", b"SHARDS", within.bits().to_string().as_bytes()]);
+        }
+        if old.spans_shards != spans_shards {
+            send(&[b"SESSION", b"ROUTING", if spans_shards { b"FORWARD" } else { b"REDIRECT" }]);
         }
         if old.quorums != quorums {
             send(&[b"CONSISTENCY", b"DEFAULT"]);

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::Epoch;
-use trefoil_cluster::control::{
-    Action, Control, ControlStart, ControlView, Event, LocalReport, Recovery,
-};
+use trefoil_cluster::control::{Action, Control, ControlStart, ControlView, Event, LocalReport};
 use trefoil_cluster::state::{
     Addresses, DEFAULT_KEYSPACE, Directive, KeyspacePolicy, Member, Origin, next_generation,
 };
@@ -33,8 +31,7 @@ impl World {
         let now_ms = self.now / MS;
         let papers = &mut self.nodes[slot].disk.papers;
         papers.generation = next_generation(papers.generation, now_ms);
-        let belongs =
-            papers.start.belongs_to_others(own) || Recovery::is_recorded_in(&papers.start);
+        let belongs = papers.start.belongs_to_others(own) || Control::is_managed_in(&papers.start);
         let joins = papers.joins && !belongs;
         let managed = belongs || joins;
         if !managed {

@@ -1,0 +1,125 @@
+//! The Raft leader's watch over one shard: it revokes a silent leader, elects and grants.
+//!
+//! Invariants:
+//! * A leader is revoked if a majority of the voters has not heard it, if it resigned, or on an
+//!   operator's order; never on this node's view alone.
+//! * A grant is proposed once the previous lease has run out since this controller learned of the
+//!   revocation, or the old leader has proved that it no longer uses the lease.
+//! * One revocation or grant is under way at a time.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Epoch, NodeId, ShardId};
+
+use super::elect::Fence;
+use super::handover::Order;
+use super::{ControllerOptions, Decision, Lack, Purpose, Sight, Stage, Told};
+use crate::control::{Done, Event, RequestError, RequestId};
+use crate::message::{Heard, Report, Resign};
+use crate::raft::Index;
+use crate::state::{Command, Granted};
+
+/// The failover state of one shard.
+#[derive(Debug)]
+pub(super) struct ShardController {
+    pub(super) options: ControllerOptions,
+    pub(super) own: NodeId,
+    pub(super) shard: ShardId,
+    /// A lease's length plus the clock drift over it.
+    pub(super) wait_ms: u64,
+    /// The voters' latest observations of the shard's leader.
+    pub(super) heard: BTreeMap<NodeId, Told<Heard>>,
+    /// The latest report of each of the shard's nodes.
+    pub(super) reports: BTreeMap<NodeId, Told<Report>>,
+    /// The newest resignation.
+    resigned: Option<Resign>,
+    pub(super) fence: Option<Fence>,
+    pub(super) order: Option<Order>,
+    /// The revocation or grant that is under way.
+    pub(super) proposed: Option<Index>,
+    pub(super) stage: Stage,
+    /// Results of operators' requests, for the controller to send.
+    pub(super) answers: Vec<(RequestId, Result<Done, RequestError>)>,
+    /// When the next step is due.
+    pub(super) next_ms: Option<u64>,
+}
+
+impl ShardController {
+    pub(super) fn new(
+        options: ControllerOptions,
+        own: NodeId,
+        shard: ShardId,
+        wait_ms: u64,
+    ) -> Self {
+        ShardController {
+            options,
+            own,
+            shard,
+            wait_ms,
+            heard: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            resigned: None,
+            fence: None,
+            order: None,
+            proposed: None,
+            stage: Stage::Watching,
+            answers: Vec::new(),
+            next_ms: None,
+        }
+    }
+
+    /// Records that the leader has given its lease back.
+    pub(super) fn on_resign(&mut self, from: NodeId, resign: Resign, sight: &Sight<'_>) {
+        let Some(shard) = sight.state.shards.get(&self.shard) else { return };
+        let is_leaders = shard.leader == from
+            && shard.epoch == resign.epoch
+            && sight.state.members.get(&from).is_some_and(|it| it.generation <= resign.generation);
+        let order = |resign: &Resign| (resign.epoch, resign.generation);
+        if is_leaders && self.resigned.is_none_or(|known| order(&resign) > order(&known)) {
+            self.resigned = Some(resign);
+        }
+    }
+
+    /// Decides on the shard's leader.
+    pub(super) fn step(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
+        self.next_ms = None;
+        let Some(shard) = sight.state.shards.get(&self.shard) else { return };
+        self.close_order(shard);
+        let before = self.stage;
+        match shard.granted {
+            Granted::Yes => self.watch(sight, shard, out),
+            Granted::Revoked => self.elect(sight, shard, out),
+        }
+        if before != self.stage {
+            self.report_stage(sight, out);
+        }
+    }
+
+    fn report_stage(&self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
+        let shard = self.shard;
+        match self.stage {
+            Stage::Electing(lack) if lack != Lack::Settling => {
+                out.push(Decision::Event(Event::ElectionWaits { shard, lack }));
+            }
+            Stage::Damped { until_ms } => {
+                let hold_ms = until_ms.saturating_sub(sight.now_ms);
+                out.push(Decision::Event(Event::Damped { shard, hold_ms }));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn propose_failover(&mut self, command: Command, out: &mut Vec<Decision>) {
+        out.push(Decision::Propose { command, purpose: Purpose::Failover(self.shard) });
+    }
+
+    /// Schedules a step.
+    pub(super) fn wake(&mut self, at_ms: u64) {
+        self.next_ms = Some(self.next_ms.map_or(at_ms, |next_ms| next_ms.min(at_ms)));
+    }
+
+    /// The resignation of the leader of this epoch.
+    pub(super) fn resigned(&self, epoch: Epoch) -> Option<&Resign> {
+        self.resigned.as_ref().filter(|resign| resign.epoch == epoch)
+    }
+}

@@ -1,0 +1,44 @@
+//! Drives a rebalance: proposes its next step, and backs off after an aborted migration.
+
+use super::{Controller, Decision, Purpose, Sight};
+use crate::raft::Index;
+use crate::sharding::next_step;
+use crate::state::Command;
+
+const BACKOFF_MS: u64 = 100;
+const BACKOFF_DOUBLINGS_MAX: u32 = 7;
+
+#[derive(Debug, Default)]
+pub(super) struct Rebalancer {
+    /// The step that has been proposed and not applied yet.
+    pub(super) proposed: Option<Index>,
+    /// The state in which there was nothing to do.
+    idle_at: Option<Index>,
+    failures: u32,
+    retry_ms: u64,
+}
+
+impl Controller {
+    pub(super) fn rebalance(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
+        let rebalancer = &mut self.rebalancer;
+        let failures = sight.state.sharding.rebalance.as_ref().map_or(0, |it| it.failures);
+        if std::mem::replace(&mut rebalancer.failures, failures) != failures {
+            let doublings = failures.min(BACKOFF_DOUBLINGS_MAX);
+            let backoff_ms = if failures == 0 { 0 } else { BACKOFF_MS << doublings };
+            rebalancer.retry_ms = sight.now_ms.saturating_add(backoff_ms);
+        }
+        if rebalancer.proposed.is_some() || rebalancer.idle_at == Some(sight.committed) {
+            return;
+        }
+        let retry_ms = rebalancer.retry_ms;
+        if sight.now_ms < retry_ms {
+            return self.wake(retry_ms);
+        }
+        // A proposal is refused during a transfer of Raft leadership.
+        match next_step(sight.state).map(Command::Shards) {
+            Some(_) if !sight.may_reconfigure => {}
+            Some(command) => out.push(Decision::Propose { command, purpose: Purpose::Rebalance }),
+            None => rebalancer.idle_at = Some(sight.committed),
+        }
+    }
+}

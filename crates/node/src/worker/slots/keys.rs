@@ -1,0 +1,59 @@
+//! The slots that a command names, and the commands that cannot be confined to them.
+
+use trefoil_store::slot::slot_of;
+use trefoil_wire::Args;
+
+use crate::table::Entry;
+
+/// How many different slots a command names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Span {
+    None,
+    One(u16),
+    Several,
+}
+
+/// The slot of each key or shard channel. SUNSUBSCRIBE has none: it works on any node.
+pub(super) fn slots<'a>(entry: &Entry, args: Args<'a>) -> impl Iterator<Item = u16> + use<'a> {
+    let specs = if entry.spec.name == "sunsubscribe" { &[] } else { entry.spec.keys };
+    specs.iter().flat_map(move |keys| keys.indexes(args)).map(move |at| slot_of(args.get(at)))
+}
+
+pub(super) fn span(mut slots: impl Iterator<Item = u16>) -> Span {
+    match slots.next() {
+        None => Span::None,
+        Some(first) if slots.all(|slot| slot == first) => Span::One(first),
+        Some(_) => Span::Several,
+    }
+}
+
+/// The command's Redis Cluster tip on where to send it.
+pub(super) fn request_policy(entry: &Entry) -> Option<&'static str> {
+    entry.spec.tips.iter().find_map(|tip| tip.strip_prefix("request_policy:"))
+}
+
+/// The error for a command that would silently miss other shards' keys.
+pub(super) fn refusal(entry: &Entry, args: Args<'_>) -> Option<&'static str> {
+    match entry.spec.name {
+        "swapdb" => Some("ERR SWAPDB is not allowed in cluster mode"),
+        "sort" | "sort_ro" if has_foreign_pattern(args) => Some(
+            "ERR BY and GET patterns of SORT must have the key's {tag} before their * in cluster mode",
+        ),
+        _ => None,
+    }
+}
+
+fn has_foreign_pattern(args: Args<'_>) -> bool {
+    let is_foreign = |pattern: &[u8]| {
+        let Some(star) = pattern.iter().position(|&byte| byte == b'*') else { return false };
+        let prefix = &pattern[..star];
+        let tag = prefix.iter().position(|&byte| byte == b'{').map(|open| &prefix[open + 1..]);
+        let has_tag = tag.is_some_and(|tag| tag.iter().position(|&byte| byte == b'}') > Some(0));
+        !has_tag || slot_of(prefix) != slot_of(args.get(1))
+    };
+    (3..args.len()).any(|at| {
+        let option = args.get(at - 1);
+        (option.eq_ignore_ascii_case(b"by") || option.eq_ignore_ascii_case(b"get"))
+            && is_foreign(args.get(at))
+    })
+}

@@ -1,0 +1,94 @@
+//! Forwards commands that concern several shards: MGET and the like are split by key, and commands
+//! on the whole keyspace go to every shard. Neither is atomic across shards.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use trefoil_clock::{ShardId, Shards};
+use trefoil_cluster::sharding::Access;
+use trefoil_commands::Flags;
+use trefoil_store::slot::slot_of;
+use trefoil_wire::resp::ReplyBuf;
+
+use super::keys::{request_policy, slots};
+use super::{CROSS_SLOT, Routed};
+use crate::fan_out::Part;
+use crate::session::{Restrictions, Session};
+use crate::table::Run;
+use crate::worker::role::Kind;
+use crate::worker::{Flow, Ran, Worker};
+
+impl Worker {
+    /// Routes a command that can be split, and whose keys are in different slots.
+    pub(super) fn route_several(
+        &mut self,
+        session: &mut Session,
+        call: Routed<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        let Routed { table, entry, args, .. } = call;
+        if entry.key_indexes(args).next() != Some(1) {
+            // The arguments before the first key apply to all keys.
+            return Some(self.turn_down(session, entry, CROSS_SLOT, out));
+        }
+        if slots(entry, args).any(|slot| table.access(slot) == Access::Hold) {
+            return Some(self.hold(session, entry, out));
+        }
+        let shards: BTreeSet<ShardId> = slots(entry, args).map(|slot| table.owner(slot)).collect();
+        if shards.len() == 1 {
+            let unreadable = slots(entry, args).find(|slot| !self.slots.readable.has_slot(*slot));
+            return self.route_slot(session, call, unreadable?, out);
+        }
+        if session.is_peer() {
+            return Some(self.send_peer_away(session, out));
+        }
+        Some(self.scatter_to_shards(session, call, shards.into_iter().collect()))
+    }
+
+    /// Routes a command without keys.
+    pub(super) fn route_keyless(
+        &mut self,
+        session: &mut Session,
+        call: Routed<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        let Routed { table, entry, kind, forwards, .. } = call;
+        let is_about_data = matches!(entry.run, Run::Data(..)) || kind == Kind::Asks;
+        if forwards
+            && is_about_data
+            && !session.is_peer()
+            && request_policy(entry) == Some("all_shards")
+        {
+            let shards = table.data_shards();
+            if shards != [table.own] {
+                return Some(self.scatter_to_shards(session, call, shards));
+            }
+        }
+        // A flush or a script could change the frozen slots.
+        let may_write = kind == Kind::Write && !entry.spec.flags.has(Flags::CATALOG);
+        (may_write && table.is_holding()).then(|| self.hold(session, entry, out))
+    }
+
+    fn scatter_to_shards(
+        &mut self,
+        session: &mut Session,
+        call: Routed<'_>,
+        mut shards: Vec<ShardId>,
+    ) -> Ran {
+        let Routed { table, entry, args, .. } = call;
+        if session.restrictions.has(Restrictions::IN_FLIGHT) {
+            return Ran::independent(Flow::Retry);
+        }
+        self.note_remote_read(session);
+        shards.sort_by_key(|shard| *shard != table.own);
+        let keys: Vec<usize> = entry.key_indexes(args).collect();
+        let part = |shard: ShardId| {
+            let home = Arc::clone(&self.slots.homes[&shard]);
+            let is_own = |key: &[u8]| table.owner(slot_of(key)) == shard;
+            let is_for_leader = shard == table.own && self.writer.following_ms.is_some();
+            Part { is_for_leader, ..Part::of(args, &keys, (home, Shards::NONE), is_own) }
+        };
+        let parts = shards.into_iter().map(part).collect();
+        self.send_parts(session, entry, parts)
+    }
+}
