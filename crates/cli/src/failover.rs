@@ -3,17 +3,17 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use trefoil_wire::resp::client::Value;
 
-use crate::connection::AskError;
+use crate::connection::{AskError, Connection};
 use crate::members::{View, view};
 use crate::names::{find, short, shortened};
 use crate::paint::{Look, Tone, usual};
 use crate::record::Record;
 use crate::reply_json::{json, lines};
-use crate::target::Target;
+use crate::target::{Target, split_address};
 use crate::units::span;
 use crate::{Reader, print};
 
@@ -30,6 +30,10 @@ pub struct FailoverOptions {
     /// eligible node]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
+    /// In a sharded cluster: the shard whose leader changes. [default: the shard of --to, or of
+    /// the node at --port]
+    #[arg(long, value_name = "SHARD", conflicts_with = "to")]
+    shard: Option<u64>,
     /// Proceed even if the leader cannot hand over, the target is in another region, or
     /// acknowledged writes may be lost. Lost writes are archived when the old leader rejoins.
     #[arg(long)]
@@ -49,13 +53,14 @@ is lost. A failover that could lose writes is refused unless you pass --force.
 Examples:
   trefoil failover --plan              show which nodes are eligible, and why
   trefoil failover                     hand over to the best follower
+  trefoil failover --shard 2           hand over to the best follower of shard 2
   trefoil failover --to 6381           hand over to the node with this client port
   trefoil failover --to 3fa8 --force   promote this node even if it lacks recent writes";
 
 /// Does it, or tells what it would do.
 pub fn run(options: &FailoverOptions) -> Result<ExitCode> {
-    let target = &options.target;
-    let mut connection = target.connect()?;
+    let (target, mut connection) = connect_to_shard(options)?;
+    let target = &target;
     let explain = |error: AskError| target.explain(error);
     if options.plan {
         let reply = connection.ask_within(PATIENCE, &["FAILOVER", "PLAN"]).map_err(explain)?;
@@ -92,12 +97,40 @@ pub fn run(options: &FailoverOptions) -> Result<ExitCode> {
     }
 }
 
+/// FAILOVER concerns the shard of the node that receives it, so this may choose another node.
+fn connect_to_shard(options: &FailoverOptions) -> Result<(Target, Connection)> {
+    let (mut target, mut connection) = (options.target.clone(), options.target.connect()?);
+    if options.shard.is_none() && options.to.is_none() {
+        return Ok((target, connection));
+    }
+    let view = view(&mut connection, &target)?;
+    let shard = match &options.to {
+        Some(to) if view.slot_map().is_some() => view.shard_of(&find(to, &view.names())?),
+        _ => options.shard,
+    };
+    let Some(shard) = shard.filter(|shard| *shard != view.shard) else {
+        return Ok((target, connection));
+    };
+    let nodes = view.names().into_iter().filter(|(node, _)| view.shard_of(node) == Some(shard));
+    let mut error = anyhow!("the cluster has no node in shard {shard}; see `trefoil status`");
+    for (_, address) in nodes {
+        let Some((host, port)) = split_address(&address) else { continue };
+        (target.host, target.port) = (host.into(), port);
+        match target.connect() {
+            Ok(connection) => return Ok((target, connection)),
+            Err(failed) => error = failed.context(format!("no node of shard {shard} responds")),
+        }
+    }
+    Err(error)
+}
+
 fn done(reply: &Value, before: &View, took_ms: u64, look: Look) -> String {
     let record = Record::new(reply);
     let Some(node) = record.said("node") else { return "nothing to change\n".into() };
     let took_ms = record.number("took-ms").unwrap_or(took_ms);
     let epoch = record.number("epoch").unwrap_or(0);
-    let leads = format!("node {} leads in epoch {epoch}", short(&node));
+    let shard = before.slot_map().map_or(String::new(), |_| format!(" shard {}", before.shard));
+    let leads = format!("node {} leads{shard} in epoch {epoch}", short(&node));
     let before = match &before.leader {
         Some(leader) => format!(", after node {} in epoch {}", short(leader), before.epoch),
         None => String::new(),

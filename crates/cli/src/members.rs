@@ -15,6 +15,7 @@ use crate::paint::{Look, Tone, usual};
 use crate::print;
 use crate::record::{Record, rows};
 use crate::reply_json::{json, lines};
+use crate::slot_map::SlotMap;
 use crate::target::{Target, split_address};
 use crate::units::span;
 
@@ -87,26 +88,69 @@ pub struct RemoveOptions {
     recover: bool,
 }
 
-/// What a node knows of its cluster.
+/// What a node knows of its cluster. The leader, epoch and electable nodes are those of one shard.
 pub(super) struct View {
     reply: Value,
     pub(super) managed: bool,
+    pub(super) shard: u64,
     pub(super) leader: Option<String>,
     pub(super) epoch: u64,
     electable: Vec<String>,
 }
 
 impl View {
+    /// Describes the shard of the node that replied.
     pub(super) fn new(reply: Value) -> View {
+        let shard = Record::new(&reply).number("own-shard").unwrap_or(0);
+        View::of_shard(reply, shard)
+    }
+
+    fn of_shard(reply: Value, id: u64) -> View {
         let record = Record::new(&reply);
         let shards = record.records("shards");
-        let shard = shards.first();
+        let shard = shards.iter().find(|shard| shard.number("shard").unwrap_or(0) == id);
         let (managed, epoch) =
             (record.flag("managed"), shard.and_then(|shard| shard.number("epoch")));
         let leader =
             shard.filter(|shard| shard.flag("granted")).and_then(|shard| shard.said("leader"));
         let electable = shard.map(|shard| shard.texts("electable")).unwrap_or_default();
-        View { managed, epoch: epoch.unwrap_or(0), leader, electable, reply }
+        View { managed, shard: id, epoch: epoch.unwrap_or(0), leader, electable, reply }
+    }
+
+    pub(super) fn slot_map(&self) -> Option<SlotMap> {
+        SlotMap::of_view(Record::new(&self.reply))
+    }
+
+    fn member(&self, node: &str) -> Option<Record<'_>> {
+        Record::new(&self.reply).records("members").into_iter().find(|it| it.text("node") == node)
+    }
+
+    /// The shard of a data node.
+    pub(super) fn shard_of(&self, node: &str) -> Option<u64> {
+        self.member(node)?.number("shard")
+    }
+
+    /// Whether a node leads any shard.
+    fn is_leader(&self, node: &str) -> bool {
+        let shards = Record::new(&self.reply).records("shards");
+        shards.iter().any(|shard| shard.flag("granted") && shard.text("leader") == node)
+    }
+
+    /// The peer address of the node that replied.
+    pub(super) fn peer_address(&self) -> String {
+        let own = self.member(&Record::new(&self.reply).text("own"));
+        own.and_then(|own| own.said("peers")).unwrap_or("HOST:PEERPORT".into())
+    }
+
+    /// Whether the node that replied is in contact with the control plane's leader.
+    pub(super) fn has_majority(&self) -> bool {
+        let record = Record::new(&self.reply);
+        record.said("raft-leader").is_some() && record.number("lapsed-ms").is_none()
+    }
+
+    /// Whether the shard is being removed, or has been.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.slot_map().is_some_and(|map| map.shard(self.shard).is_none_or(|it| it.draining))
     }
 
     /// Names and addresses for clients.
@@ -177,7 +221,7 @@ fn listed(view: &View, members: &Value, look: Look) -> String {
             vote.push_str(", excluded from voting");
         }
         let place = [member.text("region"), member.text("zone")].join("/");
-        let leads = view.leader.as_ref() == Some(&node);
+        let leads = view.is_leader(&node);
         [
             (if leads { Tone::Strong } else { Tone::Usual }, node),
             usual(if leads { "leader".into() } else { member.text("kind") }),
@@ -189,7 +233,19 @@ fn listed(view: &View, members: &Value, look: Look) -> String {
             state(member),
         ]
     };
-    let all: Vec<_> = rows(members).into_iter().map(row).collect();
+    let mut members = rows(members);
+    if view.slot_map().is_some() {
+        members.sort_by_key(|it| (it.number("shard").unwrap_or(u64::MAX), it.text("address")));
+        let with_shard = |member: Record<'_>| {
+            let [node, kind, vote, clients, peers, place, starts, state] = row(member);
+            let shard = usual(member.said("shard").unwrap_or("-".into()));
+            [node, shard, kind, vote, clients, peers, place, starts, state]
+        };
+        let names =
+            ["node", "shard", "kind", "vote", "clients", "peers", "place", "starts", "state"];
+        return look.table(names, &Vec::from_iter(members.into_iter().map(with_shard)));
+    }
+    let all: Vec<_> = members.into_iter().map(row).collect();
     look.table(["node", "kind", "vote", "clients", "peers", "place", "starts", "state"], &all)
 }
 
@@ -231,7 +287,16 @@ fn change(options: &OneOptions, verb: &str, done: &str) -> Result<()> {
 /// A follower whose acknowledgements count has to count no more before it is removed.
 fn remove(options: &OneOptions) -> Result<()> {
     let (mut connection, view, node) = found(options)?;
-    if view.leader.as_ref() == Some(&node) {
+    let shard = view.shard_of(&node).unwrap_or(view.shard);
+    let view = View::of_shard(view.reply, shard);
+    if view.leader.as_ref() == Some(&node) && view.slot_map().is_some() {
+        bail!(
+            "node {} is the leader of shard {shard}: run `trefoil failover --shard {shard}`, stop \
+             the node, then remove it\nTo remove the whole shard, run `trefoil cluster \
+             remove-shard {shard}`.",
+            short(&node)
+        );
+    } else if view.leader.as_ref() == Some(&node) {
         bail!(
             "node {} is the leader: run `trefoil failover`, stop the node, then remove it",
             short(&node)

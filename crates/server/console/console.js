@@ -18,6 +18,7 @@ const PANELS = {
   overview: views.overview,
   alerts: views.alerts,
   topology,
+  shards: views.shards,
   nodes: views.nodes,
   links: views.links,
   guarantee: details.guarantee,

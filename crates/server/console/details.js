@@ -97,7 +97,7 @@ export function failovers(status) {
   if (isEmpty && status.mode === "leaderless") return null;
   if (isEmpty) return [heading("Failover history"), empty("No failover on record.")];
   const events = status.failovers.map((failover) => {
-    const region = status.mode === "single-leader" ? "" : `${failover.group} · `;
+    const region = status.mode === "single-leader" && !status.sharding ? "" : `${failover.group} · `;
     return html(
       "li",
       html("p", literal(failover.from), " → ", literal(failover.to), html("time.muted", failover["at-ms"] ? date(failover["at-ms"]) : "")),

@@ -19,6 +19,23 @@ export interface Status {
   hints: Hint[];
   placement: { n: number; moving: number; shards: Shard[] } | null;
   membership: { change: string | null } | null;
+  sharding: { shards: SlotOwner[]; rebalance: Rebalance } | null;
+}
+
+/** A shard of a single-leader cluster. */
+export interface SlotOwner {
+  shard: number;
+  slots: string;
+  "slot-count": number;
+  draining: boolean;
+}
+
+export interface Rebalance {
+  running: boolean;
+  "slots-moved": number;
+  "slots-left": number;
+  migration: string | null;
+  "waiting-for": string | null;
 }
 
 export interface Alert {
@@ -32,6 +49,7 @@ export interface Alert {
 export interface Member {
   name: string;
   group: string;
+  shard: number | null;
   region: string;
   zone: string;
   role: "leader" | "follower" | "witness" | "replica";
@@ -63,6 +81,7 @@ export interface Link {
 
 export interface Group {
   name: string;
+  shard: number | null;
   leader: string | null;
   epoch: number | null;
   failover: string;

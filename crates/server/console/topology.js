@@ -1,4 +1,4 @@
-// Draws the nodes and their links: a tree for one leader, a column per region, or a leaderless ring.
+// Draws the nodes and their links: a tree for one leader, a column per region or shard, or a leaderless ring.
 
 /** @import { Link, Member, Status } from "./status.js" */
 import { heading, html, svg } from "./dom.js";
@@ -46,10 +46,12 @@ function tree(nodes) {
  * @param {Status} status
  * @returns {Layout}
  */
-function columns({ groups, nodes }) {
+function columns({ groups: allGroups, nodes, sharding }) {
   const [columnStep, rowStep, indent] = [WIDTH + 66, HEIGHT + 14, 20];
   /** @type {Layout["centers"]} */
   const centers = new Map();
+  // A new shard has no nodes to draw yet.
+  const groups = allGroups.filter((group) => nodes.some((node) => node.group === group.name));
   const frames = groups.map((group, column) => {
     const members = nodes.filter((node) => node.group === group.name);
     members.sort((one, other) => Number(other.name === group.leader) - Number(one.name === group.leader));
@@ -78,7 +80,7 @@ function columns({ groups, nodes }) {
       label: { x: (from.x + to.x) / 2, y: top - height },
     };
   };
-  return { centers, frames, headroom: rise((groups.length - 1) * columnStep), route };
+  return { centers, frames, headroom: sharding ? 0 : rise((groups.length - 1) * columnStep), route };
 }
 
 /**
@@ -163,7 +165,7 @@ function viewBox({ centers, headroom, frames }) {
 export function topology(status) {
   if (status.nodes.length === 0) return [heading("Topology")];
   const layouts = {
-    "single-leader": () => tree(status.nodes),
+    "single-leader": () => (status.sharding ? columns(status) : tree(status.nodes)),
     "multi-leader": () => columns(status),
     leaderless: () => ring(status.nodes),
   };

@@ -1,6 +1,6 @@
-// The panels about the cluster's present state: overview, alerts, nodes and links.
+// The panels about the cluster's present state: overview, alerts, shards, nodes and links.
 
-/** @import { Health, Member, Status } from "./status.js" */
+/** @import { Health, Member, Rebalance, Status } from "./status.js" */
 /** @import { Child, Tone } from "./dom.js" */
 import { badge, command, heading, html, literal, table, withAttributes } from "./dom.js";
 import { UNKNOWN, bytes, count, duration, largest, linkTone, nodeTone, plural } from "./format.js";
@@ -113,10 +113,11 @@ export function nodes(status) {
   /** @param {Member} node */
   const place = (node) => [...new Set([status.mode === "leaderless" ? "" : node.region, node.zone])].filter(Boolean);
   const hasPlaces = status.nodes.some((node) => place(node).length > 0);
-  const columns = ["Node", "Address", ...(hasPlaces ? ["Location"] : []), "Role", "State"];
+  const columns = ["Node", "Address", ...(status.sharding ? ["Shard"] : []), ...(hasPlaces ? ["Location"] : []), "Role", "State"];
   const rows = status.nodes.map((node) => [
     consoleLink(node) ?? literal(node.name),
     node.address || UNKNOWN,
+    ...(status.sharding ? [String(node.shard ?? UNKNOWN)] : []),
     ...(hasPlaces ? [place(node).join(" / ") || UNKNOWN] : []),
     node.role === "leader" ? html("strong", node.role) : node.role,
     [html(`span.state.${nodeTone(node)}`, node.state), node.error && html("small", node.error)],
@@ -131,6 +132,41 @@ export function nodes(status) {
   return [
     heading("Nodes"),
     table([...columns, ">Lag", ">Records behind", ">Keys", ">Memory", ">Clients", ">Uptime", ">Version"], rows),
+  ];
+}
+
+/** @param {Rebalance} rebalance */
+function rebalanceProgress(rebalance) {
+  const [moved, left] = [rebalance["slots-moved"], rebalance["slots-left"]];
+  const waiting = rebalance["waiting-for"] && `; waiting because ${rebalance["waiting-for"]}`;
+  const activity = rebalance.migration ? `; moving ${rebalance.migration}` : (waiting ?? "");
+  const attributes = { value: moved, max: Math.max(moved + left, 1), "aria-label": "Slots moved" };
+  return html(
+    "p.spaced",
+    withAttributes(html("progress"), attributes),
+    html("span", `Rebalancing: ${plural(moved, "slot")} moved, ${count(left)} left${activity}`),
+  );
+}
+
+/** @param {Status} status */
+export function shards({ sharding, groups, nodes }) {
+  if (!sharding) return null;
+  const rows = sharding.shards.map((shard) => {
+    const group = groups.find((one) => one.shard === shard.shard);
+    const members = nodes.filter((node) => node.shard === shard.shard);
+    return [
+      [String(shard.shard), shard.draining && html("small", "draining")],
+      group?.leader ? literal(group.leader) : html("span.state.bad", "none"),
+      shard.slots.replaceAll(",", ", ") || UNKNOWN,
+      count(shard["slot-count"]),
+      `${members.filter((node) => node.healthy).length} / ${members.length}`,
+      count(members.find((node) => node.role === "leader")?.keys ?? null),
+    ];
+  });
+  return [
+    heading("Shards", plural(rows.length, "shard")),
+    sharding.rebalance.running && rebalanceProgress(sharding.rebalance),
+    table(["Shard", "Leader", "Ranges", ">Slots", ">Healthy nodes", ">Keys"], rows),
   ];
 }
 

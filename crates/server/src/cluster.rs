@@ -12,6 +12,7 @@ mod display;
 mod layout;
 mod readiness;
 mod recover;
+mod shards;
 mod stored;
 mod supervisor;
 
@@ -20,7 +21,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
-use trefoil_cli::MembersCommand;
+use trefoil_cli::{MembersCommand, ShardsCommand};
 
 use layout::Layout;
 use supervisor::Supervisor;
@@ -36,6 +37,10 @@ pub(crate) struct ClusterOptions {
     /// Number of nodes to start. The first is the initial leader. [default: 3, or one per region]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
+    /// Single-leader mode: split the keys over this many shards, each with its own leader. --nodes
+    /// must be a multiple of it, and defaults to three per shard.
+    #[arg(long, value_name = "N", conflicts_with_all = ["regions", "leaderless"], value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
+    shards: Option<u16>,
     /// Multi-leader mode: comma-separated region names. Nodes are assigned to the regions
     /// round-robin, and each region has its own leader.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
@@ -56,7 +61,7 @@ pub(crate) struct ClusterOptions {
     #[arg(long, value_name = "DIR", default_value = "trefoil-cluster")]
     data_dir: PathBuf,
     /// Followers that must acknowledge each write: async, semi-sync:K or sync. [default:
-    /// semi-sync:1 with three or more nodes, otherwise async]
+    /// semi-sync:1 with three or more nodes per leader, otherwise async]
     #[arg(long, value_name = "MODE", value_parser = read_acks)]
     acks: Option<String>,
     /// More parameters for each node, as for `trefoil server`.
@@ -68,6 +73,8 @@ pub(crate) struct ClusterOptions {
 enum ClusterCommand {
     #[command(flatten)]
     Members(MembersCommand),
+    #[command(flatten)]
+    Shards(ShardsCommand),
     /// Revive a cluster from one surviving node. This can lose acknowledged writes.
     ///
     /// Use it when a majority of the voters, or every electable node, is permanently lost. It works
@@ -83,6 +90,7 @@ It logs to DIR/node-i/output.log and writes its process ID to DIR/node-i/trefoil
 Examples:
   trefoil cluster                                  three nodes on 6379, 6380 and 6381
   trefoil cluster --acks sync -- --fsync always    synchronous replication, fsync on each write
+  trefoil cluster --nodes 9 --shards 3             three shards of three nodes each
   trefoil cluster --regions us,eu --round-trip 80  multi-leader: two regions 80 ms apart
   trefoil cluster --leaderless                     three replicas with quorum reads and writes
   redis-cli -p 6380 INFO replication               show the second node's replication state
@@ -96,6 +104,7 @@ the data. Delete DIR to start from scratch.";
 pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     match &options.command {
         Some(ClusterCommand::Members(command)) => return trefoil_cli::members(command),
+        Some(ClusterCommand::Shards(command)) => return trefoil_cli::shards(command),
         Some(ClusterCommand::Recover(options)) => return recover::run(options),
         None => {}
     }

@@ -38,7 +38,7 @@ pub(crate) enum Command {
     Witness(crate::witness::WitnessOptions),
     /// Start a memcached-compatible cache that writes nothing to disk.
     Memcached(crate::memcached::MemcachedOptions),
-    /// Start a local test cluster, or manage the members of a running cluster.
+    /// Start a local test cluster, or manage the members and shards of a running cluster.
     ///
     /// Without a subcommand, starts one server process per node on this machine.
     Cluster(crate::cluster::ClusterOptions),

@@ -12,6 +12,7 @@ mod process;
 mod regions;
 mod replication;
 mod server;
+mod sharding;
 
 use std::fmt;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ const CHAPTERS: &[(&str, &[Metric])] = &[
     ("Followers (reported by the leader)", links::OF_FOLLOWERS),
     ("Leader link (reported by followers)", links::OF_LEADER),
     ("Other regions", regions::METRICS),
+    ("Sharded single-leader clusters", sharding::METRICS),
 ];
 
 /// All metrics. While the node is loading its data, it is `None` and only process metrics exist.

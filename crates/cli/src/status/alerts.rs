@@ -40,6 +40,9 @@ pub(super) enum Kind {
     Backup,
     Membership,
     Versions,
+    ShardNodes,
+    Rebalance,
+    Migration,
 }
 
 /// Something that the operator should know.
@@ -97,6 +100,8 @@ fn command(kind: Kind, address: &str) -> String {
         Kind::NoLeader | Kind::ControlPlane | Kind::Membership | Kind::Versions => {
             trefoil("cluster members")
         }
+        Kind::ShardNodes => trefoil("cluster members"),
+        Kind::Rebalance | Kind::Migration => trefoil("cluster rebalance --dry-run"),
         Kind::Diverged => trefoil("diverged list"),
         Kind::WritesRefused | Kind::DegradedAcks | Kind::Lag | Kind::LinkDown => {
             redis_cli("REPLICATION LAG")

@@ -6,6 +6,7 @@ use super::alerts::{Alert, Found, Health, Kind};
 use super::group::{Group, Region};
 use super::group_alerts::about_group;
 use super::model::Status;
+use super::shard_alerts::about_shards;
 use crate::member_table::MemberTable;
 use crate::units::{bytes, span};
 
@@ -15,9 +16,13 @@ const IDS_LOW: u64 = 16;
 /// All alerts, the worst first.
 pub(super) fn alerts(status: &Status, groups: &[Group]) -> Vec<Alert> {
     let mut found = Found::default();
-    about_group(&status.local, &mut found);
-    for group in groups.iter().filter(|group| group.name != status.local.name) {
-        about_other_group(status, group, &mut found);
+    if let Some(map) = &status.sharding {
+        about_shards(status, map, groups, &mut found);
+    } else {
+        about_group(&status.local, &mut found);
+        for group in groups.iter().filter(|group| group.name != status.local.name) {
+            about_other_group(status, group, &mut found);
+        }
     }
     for group in groups {
         links_from(status, group, groups, &mut found);

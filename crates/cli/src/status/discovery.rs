@@ -10,6 +10,7 @@ use super::topology::{Node, Role};
 pub struct NodeFilter {
     role: Option<Role>,
     region: Option<String>,
+    shard: Option<u64>,
     max_lag_ms: Option<u64>,
     includes_unhealthy: bool,
 }
@@ -26,13 +27,14 @@ impl NodeFilter {
                 self.role = Some(role.ok_or("role must be leader, follower, witness or replica")?);
             }
             "region" => self.region = Some(value.into()),
+            "shard" => self.shard = Some(value.parse().map_err(|_| "shard must be a number")?),
             "max-lag-ms" => {
                 let lag_ms = value.parse().map_err(|_| "max-lag-ms must be a whole number")?;
                 self.max_lag_ms = Some(lag_ms);
             }
             "healthy" if matches!(value, "yes" | "any") => self.includes_unhealthy = value == "any",
             "healthy" => return Err("healthy must be yes or any"),
-            _ => return Err("unknown parameter; use role, region, max-lag-ms or healthy"),
+            _ => return Err("unknown parameter; use role, region, shard, max-lag-ms or healthy"),
         }
         Ok(())
     }
@@ -42,6 +44,7 @@ impl NodeFilter {
         (node.healthy || self.includes_unhealthy)
             && self.role.is_none_or(|role| role == node.role)
             && self.region.as_ref().is_none_or(|region| *region == node.region)
+            && self.shard.is_none_or(|shard| Some(shard) == node.shard)
             && self.max_lag_ms.is_none_or(|limit| node.lag_ms.is_some_and(|lag| lag <= limit))
     }
 }
@@ -57,7 +60,7 @@ impl Status {
     #[must_use]
     pub fn select_targets(&self, filter: &NodeFilter) -> Json {
         let target = |node: &Node| {
-            let labels = json!({
+            let mut labels = json!({
                 "__meta_trefoil_mode": self.mode,
                 "__meta_trefoil_name": node.name,
                 "__meta_trefoil_node": node.node,
@@ -67,6 +70,9 @@ impl Status {
                 "__meta_trefoil_zone": node.zone,
                 "__meta_trefoil_address": node.address,
             });
+            if let Some(shard) = node.shard {
+                labels["__meta_trefoil_shard"] = shard.to_string().into();
+            }
             Some(json!({ "targets": [node.http.as_ref()?], "labels": labels }))
         };
         self.nodes.iter().filter(|node| filter.selects(node)).filter_map(target).collect()

@@ -11,9 +11,13 @@ use crate::record::Record;
 #[derive(Clone, Default, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct Group {
-    /// The region or the leaderless node's name. It is empty in single-leader mode.
+    /// The name of the region, leaderless node or shard. It is empty for an unsharded
+    /// single-leader cluster.
     #[serde(skip)]
     pub(super) name: String,
+    /// The shard's number in a sharded single-leader cluster.
+    #[serde(skip)]
+    pub(super) shard: Option<u64>,
     /// Why no node gave a report. Then only some of the members are known.
     #[serde(skip)]
     pub(super) trouble: Option<String>,
@@ -44,6 +48,7 @@ pub(super) struct Group {
 #[derive(Debug, Serialize)]
 pub(super) struct GroupSummary {
     pub(super) name: String,
+    shard: Option<u64>,
     leader: Option<String>,
     epoch: Option<u64>,
     failover: String,
@@ -186,22 +191,29 @@ pub(super) struct Promise {
 impl Group {
     /// Combines the answers of one group's nodes. Reports must come before failures.
     pub(super) fn of(name: &str, answers: &[&Answer]) -> Group {
-        let Some(first) = answers.first().filter(|first| first.trouble.is_none()) else {
+        if answers.first().is_none_or(|first| first.trouble.is_some()) {
             let why = answers.iter().find_map(|answer| answer.trouble.clone());
             let trouble = why.or_else(|| Some("its client address is not known".into()));
             let members = absent(answers);
             return Group { name: name.into(), trouble, members, ..Group::default() };
-        };
-        let view = best_view(answers);
+        }
+        Group::with_view(name, answers, best_view(answers))
+    }
+
+    /// Like [`Group::of`], with a view that may come from another group's node.
+    pub(super) fn with_view(name: &str, answers: &[&Answer], view: Option<Record<'_>>) -> Group {
+        let first = answers.first().copied().filter(|first| first.trouble.is_none());
         let leader = leader(answers, view);
         let report = leader.as_ref().and_then(|leader| leader.answer);
         let members = members(answers, view, leader.as_ref());
-        let id = report.unwrap_or(first).node();
+        let id = report.or(first).and_then(Answer::node);
         let answering = members.iter().find(|member| Some(&member.node) == id.as_ref());
+        let address = answering.map(|it| &it.address).or(first.map(|it| &it.contact.address));
         Group {
             name: name.into(),
+            shard: None,
             trouble: None,
-            address: answering.map_or(&first.contact.address, |member| &member.address).clone(),
+            address: address.cloned().unwrap_or_default(),
             max_lag_ms: report.and_then(|it| it.report().number("max-lag-ms")).filter(|ms| *ms > 0),
             cluster: cluster(answers, view),
             managed: view.is_some_and(|view| view.flag("managed")),
@@ -231,6 +243,7 @@ impl Group {
         let failover = keyspace.and_then(|it| it.failover.clone()).filter(|_| self.managed);
         GroupSummary {
             name: self.title().into(),
+            shard: self.shard,
             leader,
             epoch: keyspace.map(|keyspace| keyspace.epoch),
             failover: failover.unwrap_or_else(|| "manual".into()),
@@ -262,7 +275,7 @@ pub(super) struct Leader<'a> {
 }
 
 /// The newest view; of two that are as new that of the raft leader, who knows more.
-fn best_view<'a>(answers: &[&'a Answer]) -> Option<Record<'a>> {
+pub(super) fn best_view<'a>(answers: &[&'a Answer]) -> Option<Record<'a>> {
     let views = answers.iter().filter_map(|answer| answer.view.as_ref().map(Record::new));
     let rank = |view: &Record<'_>| {
         let leads = view.said("raft-leader").is_some_and(|leader| leader == view.text("own"));

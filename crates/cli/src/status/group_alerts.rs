@@ -1,7 +1,7 @@
 //! The alerts within one group: its leadership, its writes and its members.
 
 use super::alerts::{Found, Health, Kind};
-use super::group::{Group, Keyspace, Member};
+use super::group::{ControlPlane, Group, Keyspace, Member};
 use crate::names::short;
 use crate::units::span;
 
@@ -127,11 +127,10 @@ fn writes(group: &Group, found: &mut Found) {
     }
 }
 
-fn control_plane(group: &Group, found: &mut Found) {
-    let control = &group.control;
+/// `members` are those of the whole control plane.
+pub(super) fn majority(control: &ControlPlane, members: &[&Member], found: &mut Found) {
     let voters = control.voters.len();
-    let answering =
-        group.members.iter().filter(|it| it.vote == "voter" && it.trouble.is_none()).count();
+    let answering = members.iter().filter(|it| it.vote == "voter" && it.trouble.is_none()).count();
     if control.leader.is_none() {
         let text = format!(
             "the control plane has no leader; {answering} of {voters} voters are reachable"
@@ -147,6 +146,14 @@ fn control_plane(group: &Group, found: &mut Found) {
             text,
             "cluster changes need a majority of the voters",
         );
+    }
+}
+
+fn control_plane(group: &Group, found: &mut Found) {
+    // Shards share one control plane, whose alerts are raised once for all of them.
+    let (control, is_shared) = (&group.control, group.shard.is_some());
+    if !is_shared {
+        majority(control, &Vec::from_iter(&group.members), found);
     }
     let mut electable = group.members.iter().filter(|it| it.electable).peekable();
     if control.leader.is_some()
@@ -166,7 +173,13 @@ fn control_plane(group: &Group, found: &mut Found) {
             "check the server logs for the cause of the failovers",
         );
     }
-    if voters == 2 {
+    if !is_shared {
+        two_voters(control, found);
+    }
+}
+
+pub(super) fn two_voters(control: &ControlPlane, found: &mut Found) {
+    if control.voters.len() == 2 {
         let text = "with two voters, losing either one prevents an election".to_owned();
         found.add(
             Kind::ControlPlane,

@@ -66,7 +66,11 @@ struct Conflict {
 pub(super) fn failovers(topology: &Topology<'_>, answers: &[&Answer]) -> Vec<Failover> {
     let (mut found, local) = (Vec::new(), local_group(answers));
     for group in topology.groups {
-        let nodes = || answers.iter().filter(|answer| answer.group(local) == group.name);
+        let is_own = |answer: &&&Answer| match group.shard {
+            Some(_) => answer.node().is_some_and(|id| group.members.iter().any(|it| it.node == id)),
+            None => answer.group(local) == group.name,
+        };
+        let nodes = || answers.iter().filter(is_own);
         let rank = |it: &&&Answer| (it.number("epoch"), it.node() == group.leader);
         let with_data = nodes().filter(|it| it.info("trefoil_role") != Some("witness"));
         let Some(source) = with_data.max_by_key(rank) else { continue };

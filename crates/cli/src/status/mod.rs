@@ -15,6 +15,8 @@ mod history;
 mod members;
 mod model;
 mod page;
+mod shard_alerts;
+mod sharded;
 mod shards;
 mod tables;
 #[cfg(test)]

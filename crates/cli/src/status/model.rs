@@ -1,7 +1,7 @@
 //! The status of a whole cluster, computed from its nodes' reports without any I/O.
 //!
-//! A cluster consists of groups: one in single-leader mode, one for each region in multi-leader
-//! mode, and one for each node in leaderless mode.
+//! A cluster consists of groups: one for each shard in single-leader mode, one for each region in
+//! multi-leader mode, and one for each node in leaderless mode.
 
 use serde::Serialize;
 
@@ -10,11 +10,13 @@ use super::answer::{Answer, local_group};
 use super::cluster_alerts::alerts;
 use super::group::{Group, GroupSummary};
 use super::history::{Conflicts, Failover, Receipt, conflicts, failovers, receipts};
+use super::sharded;
 use super::shards::{Hints, Placement, hints, placement};
 use super::topology::{Link, Node, Topology};
 use crate::member_table::MemberTable;
 use crate::names::short;
 use crate::record::Record;
+use crate::slot_map::SlotMap;
 
 /// The model behind `trefoil status`, `/api/status` and service discovery.
 #[derive(Debug, Serialize)]
@@ -39,6 +41,11 @@ pub struct Status {
     pub(super) placement: Option<Placement>,
     /// The member table, with live membership.
     pub(super) membership: Option<MemberTable>,
+    /// The shards of a sharded single-leader cluster, and its rebalance.
+    pub(super) sharding: Option<SlotMap>,
+    /// The group of each entry of `sharding.shards`.
+    #[serde(skip)]
+    pub(super) shard_groups: Vec<Group>,
     /// The group of the node that was asked first.
     #[serde(flatten)]
     pub(super) local: Group,
@@ -50,7 +57,7 @@ impl Status {
     pub fn of<'a>(answers: impl IntoIterator<Item = &'a Answer>, at_ms: u64) -> Status {
         let answers = distinct(answers);
         let local_name = local_group(&answers);
-        let local = Group::of(local_name, &in_group(&answers, local_name));
+        let mut local = Group::of(local_name, &in_group(&answers, local_name));
         // Only a region's leader knows the other regions, and a witness may not even know the mode.
         let informed =
             || in_group(&answers, local_name).into_iter().filter(|it| it.info("region").is_some());
@@ -70,7 +77,16 @@ impl Status {
         let mut groups: Vec<Group> = others.chain([local.clone()]).collect();
         groups.sort_by(|a, b| a.name.cmp(&b.name));
 
-        let mode = policy("mode");
+        let (sharding, shard_groups) = sharded::groups(&answers).unzip();
+        let shard_groups = shard_groups.unwrap_or_default();
+        if let Some(first) = shard_groups.first() {
+            let asked = answers.first().and_then(|answer| answer.node()).unwrap_or_default();
+            let own = shard_groups.iter().find(|it| it.members.iter().any(|it| it.node == asked));
+            local = own.unwrap_or(first).clone();
+            groups.clone_from(&shard_groups);
+        }
+
+        let mode = if sharding.is_some() { "single-leader".into() } else { policy("mode") };
         let topology =
             Topology::new(&groups, mode == "leaderless", membership.as_ref(), &described);
         let failovers = failovers(&topology, &answers);
@@ -90,6 +106,8 @@ impl Status {
             nodes: topology.nodes,
             mode,
             membership,
+            sharding,
+            shard_groups,
             local,
         };
         let quorums = ["n", "r", "w"].map(|name| format!("{name} {}", policy(name))).join(", ");
@@ -118,7 +136,12 @@ impl Status {
             ),
         };
         let reachable = self.nodes.iter().filter(|node| node.is_reachable()).count();
-        format!("{reachable} of {} nodes reachable; {detail}", self.nodes.len())
+        let shards = match self.shard_groups.len() {
+            0 => String::new(),
+            1 => "1 shard; ".into(),
+            count => format!("{count} shards; "),
+        };
+        format!("{reachable} of {} nodes reachable; {shards}{detail}", self.nodes.len())
     }
 }
 

@@ -12,6 +12,10 @@ use crate::units::{bytes, span, utc};
 pub(super) fn page(status: &Status, look: Look) -> String {
     let (mut text, local) = (headline(status, look), &status.local);
     alerts(status, look, &mut text);
+    if status.sharding.is_some() {
+        shard_sections(status, look, &mut text);
+        return text;
+    }
     let mut section = |title: &str, body: Option<String>| {
         if let Some(body) = body {
             heading(look, title, &mut text);
@@ -48,6 +52,31 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     section("BACKUPS", local.backup.as_ref().map(|backup| line(backup.summary())));
     section("CURRENT GUARANTEES", local.promise.as_ref().map(said));
     text
+}
+
+/// The sections of a sharded single-leader cluster.
+fn shard_sections(status: &Status, look: Look, text: &mut String) {
+    let mut section = |title: String, body: Option<String>| {
+        if let Some(body) = body.filter(|body| !body.is_empty()) {
+            heading(look, &title, text);
+            text.push_str(&body);
+        }
+    };
+    let number = |group: &Group| group.shard.unwrap_or(0);
+    section("SHARDS".into(), tables::shards(status, look));
+    for group in status.shard_groups.iter().filter(|group| !group.members.is_empty()) {
+        section(format!("MEMBERS OF SHARD {}", number(group)), Some(members(group, look)));
+    }
+    let local = &status.local;
+    section(format!("KEYSPACES IN SHARD {}", number(local)), Some(keyspaces(local, look)));
+    section("FAILOVERS".into(), tables::failovers(status, look));
+    let backup = |group: &Group| {
+        let line = format!("shard {}: {}", number(group), group.backup.as_ref()?.summary());
+        Some(look.paint(Tone::Usual, &line) + "\n")
+    };
+    section("BACKUPS".into(), Some(status.shard_groups.iter().filter_map(backup).collect()));
+    let title = format!("CURRENT GUARANTEES OF SHARD {}", number(local));
+    section(title, local.promise.as_ref().map(said));
 }
 
 fn heading(look: Look, title: &str, text: &mut String) {

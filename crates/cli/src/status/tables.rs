@@ -1,10 +1,13 @@
 //! The cluster-wide tables of `trefoil status`. A table without rows is `None`.
 
+use super::group::Group;
 use super::history::Failover;
 use super::model::Status;
 use super::shards::Hints;
 use super::topology::{Link, Node};
+use crate::names::short;
 use crate::paint::{Look, Tone, usual};
+use crate::slot_map::Shard;
 use crate::units::{bytes, span, utc};
 
 /// The JSON has more.
@@ -59,6 +62,33 @@ pub(super) fn links(status: &Status, look: Look) -> Option<String> {
     };
     let links = status.links.iter().filter(|link| link.kind == "peer" && is_local(&link.to));
     table(look, ["from", "to", "state", "lag", "unsent records"], &Vec::from_iter(links.map(row)))
+}
+
+/// The shards of a single-leader cluster.
+pub(super) fn shards(status: &Status, look: Look) -> Option<String> {
+    let row = |(shard, group): (&Shard, &Group)| {
+        let keyspace = group.keyspaces.first().filter(|_| !shard.nodes.is_empty());
+        let nodes = status.nodes.iter().filter(|node| node.shard == Some(shard.shard));
+        [
+            usual(format!("{}{}", shard.shard, if shard.draining { " (draining)" } else { "" })),
+            match &group.leader {
+                Some(leader) => (Tone::Strong, short(leader).into()),
+                None => (Tone::Bad, "none".into()),
+            },
+            optional(keyspace.map(|it| it.epoch), |epoch| epoch.to_string()),
+            usual(format!(
+                "{} of {}",
+                nodes.clone().filter(|it| it.healthy).count(),
+                nodes.count()
+            )),
+            optional(keyspace.and_then(|it| it.keys), |keys| keys.to_string()),
+            usual(shard.slot_count.to_string()),
+            usual(if shard.slots.is_empty() { "-" } else { &shard.slots }),
+        ]
+    };
+    let shards = status.sharding.as_ref()?.shards.iter().zip(&status.shard_groups);
+    let names = ["shard", "leader", "epoch", "healthy nodes", "keys", "slots", "ranges"];
+    table(look, names, &Vec::from_iter(shards.map(row)))
 }
 
 pub(super) fn hints(status: &Status, look: Look) -> Option<String> {

@@ -82,6 +82,8 @@ pub(super) struct Node {
     pub(super) name: String,
     pub(super) node: String,
     pub(super) group: String,
+    /// The shard of a data node in a sharded single-leader cluster.
+    pub(super) shard: Option<u64>,
     pub(super) region: String,
     pub(super) zone: String,
     pub(super) role: Role,
@@ -151,7 +153,8 @@ impl<'a> Topology<'a> {
                 node.group = group.title().into();
                 node.healthy = matches!(node.state, State::Ok | State::Streaming);
                 node.name = short(&node.node).into();
-                if !group.name.is_empty() {
+                node.shard = group.shard.filter(|_| node.role != Role::Witness);
+                if !group.name.is_empty() && group.shard.is_none() {
                     node.region.clone_from(&group.name);
                 }
                 if (is_leaderless && is_sole) || node.node.is_empty() {
@@ -244,7 +247,7 @@ impl<'a> Topology<'a> {
     /// The largest backlog that another group has for this one.
     fn unsent_to(&self, group: &Group) -> Option<u64> {
         let backlogs = self.groups.iter().filter_map(|other| other.peer(&group.name)?.untold);
-        backlogs.max().or((self.groups.len() == 1).then_some(0))
+        backlogs.max().or((self.groups.len() == 1 || group.shard.is_some()).then_some(0))
     }
 
     /// The name of the node with this id, which may have left the cluster.

@@ -35,6 +35,24 @@ pub(super) fn read(port: u16) -> Result<()> {
     call(port, &["EXISTS", "greeting"]).map(drop)
 }
 
+/// A node's shard. `None` until it has received the slot map.
+pub(super) fn shard(port: u16) -> Option<u32> {
+    let reply = call(port, &["INFO", "cluster"]).ok()?;
+    let text = String::from_utf8_lossy(reply.as_bytes()?);
+    text.lines().find_map(|line| line.strip_prefix("cluster_shard:")?.parse().ok())
+}
+
+/// Whether a node has a slot map in which no slot is left to move.
+pub(super) fn is_balanced(port: u16) -> bool {
+    let Ok(reply) = call(port, &["CLUSTER", "REBALANCE", "STATUS"]) else { return false };
+    let (fields, _) = reply.as_elements().unwrap_or_default().as_chunks::<2>();
+    let number = |name: &str| {
+        let [_, value] = fields.iter().find(|[key, _]| key.as_bytes() == Some(name.as_bytes()))?;
+        value.as_integer()
+    };
+    ["sharded", "running", "slots-left"].map(number) == [Some(1), Some(0), Some(0)]
+}
+
 /// Sends one command and returns the reply. An error reply is an error.
 fn call(port: u16, words: &[&str]) -> Result<Value> {
     let deadline = Instant::now() + PATIENCE;

@@ -12,7 +12,7 @@ use super::readiness::Readiness;
 
 /// The progress of a start.
 pub(super) struct Display {
-    shown: Vec<Option<Readiness>>,
+    shown: Vec<Option<(Option<u32>, Readiness)>>,
     /// On a terminal: a line per node.
     bars: Option<Vec<ProgressBar>>,
 }
@@ -35,12 +35,14 @@ impl Display {
     }
 
     /// Shows a node's state, if it is a new one.
-    pub(super) fn show(&mut self, node: u16, state: &Readiness) {
+    pub(super) fn show(&mut self, node: u16, shard: Option<u32>, state: &Readiness) {
         let shown = &mut self.shown[usize::from(node)];
-        if shown.as_ref() == Some(state) {
+        let current = Some((shard, state.clone()));
+        if *shown == current {
             return;
         }
-        *shown = Some(state.clone());
+        *shown = current;
+        let shard = shard.map_or(String::new(), |shard| format!("shard {shard}, "));
         match &self.bars {
             Some(bars) => {
                 let bar = &bars[usize::from(node)];
@@ -49,12 +51,12 @@ impl Display {
                         ProgressStyle::with_template("  {prefix}  {msg}")
                             .unwrap_or_else(|_| ProgressStyle::default_spinner()),
                     );
-                    bar.finish_with_message(paint(state));
+                    bar.finish_with_message(shard + &paint(state));
                 } else {
-                    bar.set_message(state.to_string());
+                    bar.set_message(format!("{shard}{state}"));
                 }
             }
-            None => print_line(&escape(&format!("node {node}: {state}"))),
+            None => print_line(&escape(&format!("node {node}: {shard}{state}"))),
         }
     }
 
@@ -74,16 +76,25 @@ fn paint(state: &Readiness) -> String {
     }
 }
 
-/// How to use a cluster that is up: `nodes` are those that run, with their process ids and states.
-pub(super) fn greeting(layout: &Layout, nodes: &[(u16, u32, Readiness)]) -> String {
+/// A node whose process is running.
+pub(super) struct Running {
+    pub(super) node: u16,
+    pub(super) pid: u32,
+    pub(super) shard: Option<u32>,
+    pub(super) state: Readiness,
+}
+
+/// How to use a cluster that is up.
+pub(super) fn greeting(layout: &Layout, nodes: &[Running]) -> String {
     let mut text =
-        format!("\nThe cluster is up: {} of {} nodes.\n\n", nodes.len(), layout.nodes().len());
-    for (node, pid, state) in nodes {
+        format!("\nThe cluster is up: {} of {} nodes.\n\n", nodes.len(), layout.members().count());
+    for Running { node, pid, shard, state } in nodes {
         let (port, dir) = (layout.client_port(*node), layout.node_dir(*node));
         let region =
             layout.region_name(*node).map(|name| format!("{}  ", escape(name))).unwrap_or_default();
+        let shard = shard.map_or(String::new(), |shard| format!("shard {shard}  "));
         text.push_str(&format!(
-            "  node {node}  {region}redis-cli -p {port:<5}  process {pid:<7}  {}  {state}\n",
+            "  node {node}  {region}{shard}redis-cli -p {port:<5}  process {pid:<7}  {}  {state}\n",
             escape(&dir.to_string_lossy())
         ));
     }
@@ -92,16 +103,24 @@ pub(super) fn greeting(layout: &Layout, nodes: &[(u16, u32, Readiness)]) -> Stri
     {
         text.push_str(&format!("\nmemcached clients can use ports {first} to {last}."));
     }
-    let writer = nodes.iter().find(|(_, _, state)| *state == Readiness::Writes);
+    let writer = nodes.iter().find(|it| it.state == Readiness::Writes);
     let (reader, promise) = if layout.is_leaderless() {
         (nodes.last(), "Reads and writes use a majority quorum".to_owned())
     } else {
-        let follower = nodes.iter().find(|(_, _, state)| *state == Readiness::CaughtUp);
+        let follower = nodes.iter().find(|it| it.state == Readiness::CaughtUp);
         (follower, format!("The acknowledgement policy is `{}`", layout.acks()))
     };
     text.push_str("\nEach node's output is in output.log in its directory.");
-    if let (Some((writer, ..)), Some((reader, ..))) = (writer, reader) {
-        let (write, read) = (layout.client_port(*writer), layout.client_port(*reader));
+    if let Some(writer) = writer.filter(|_| layout.is_sharded()) {
+        let port = layout.client_port(writer.node);
+        text.push_str(&format!(
+            " {promise}.\nThe keys are sharded, so clients need cluster mode. Try:\n\n  \
+             redis-cli -c -p {port} SET greeting hello\n  \
+             redis-cli -c -p {port} GET greeting\n  \
+             trefoil status --port {port}\n"
+        ));
+    } else if let (Some(writer), Some(reader)) = (writer, reader) {
+        let (write, read) = (layout.client_port(writer.node), layout.client_port(reader.node));
         text.push_str(&format!(
             " {promise}. Try:\n\n  \
              redis-cli -p {write} SET greeting hello\n  \

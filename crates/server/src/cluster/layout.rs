@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
+use super::shards::{Shards, default_nodes};
 use super::{ClusterOptions, cable, stored};
 
 /// HTTP ports start so far above those for clients.
@@ -31,6 +32,7 @@ pub(super) struct Layout {
     regions: Vec<String>,
     /// More than half of the nodes have a part in each command.
     leaderless: bool,
+    pub(super) shards: Shards,
     /// One way between two regions.
     delay: Duration,
     /// Where a region finds the peers of another one's node: its number, and the node's.
@@ -49,7 +51,11 @@ impl Layout {
         regions
             .extend(leaderless.into_iter().flat_map(|nodes| (0..nodes).map(|at| format!("n{at}"))));
         let count = u16::try_from(regions.len())?;
-        let nodes = options.nodes.unwrap_or(if regions.is_empty() { 3 } else { count });
+        let nodes = options.nodes.unwrap_or(if regions.is_empty() {
+            default_nodes(options)
+        } else {
+            count
+        });
         if options.leaderless && nodes < 2 {
             bail!("leaderless mode needs --nodes 2 or more");
         }
@@ -69,6 +75,7 @@ impl Layout {
             exists: (0..nodes).any(|node| stored::exists(&node_dir(&options.data_dir, node))),
             regions,
             leaderless: options.leaderless,
+            shards: Shards::new(options, nodes)?,
             delay: Duration::from_millis(options.round_trip.into()) / 2,
             cables: BTreeMap::new(),
             parameters: options.parameters.clone(),
@@ -116,10 +123,24 @@ impl Layout {
         0..self.nodes
     }
 
+    /// The nodes to start.
+    pub(super) fn members(&self) -> impl Iterator<Item = u16> + '_ {
+        self.nodes().filter(|node| !self.shards.is_removed(*node))
+    }
+
+    pub(super) fn is_sharded(&self) -> bool {
+        self.shards != Shards::Unsharded
+    }
+
     /// When a write is acknowledged: the parameter `acks`.
     pub(super) fn acks(&self) -> String {
-        let stored = || Some(stored::manifest(&self.node_dir(0))?.value("acks").to_owned());
-        let default = if self.nodes / self.regions_count() >= 3 { "semi-sync:1" } else { "async" };
+        let first = self.node_dir(self.members().next().unwrap_or(0));
+        let stored = || Some(stored::manifest(&first)?.value("acks").to_owned());
+        let group_size = match self.shards {
+            Shards::New { size, .. } => size,
+            _ => self.nodes / self.regions_count(),
+        };
+        let default = if group_size >= 3 { "semi-sync:1" } else { "async" };
         self.acks.clone().or_else(stored).unwrap_or_else(|| default.to_owned())
     }
 
@@ -157,7 +178,7 @@ impl Layout {
     /// Says which ports are taken, before anything is started.
     pub(super) fn check_ports(&self) -> Result<()> {
         let mut taken = Vec::new();
-        for node in self.nodes() {
+        for node in self.members() {
             let ports = [
                 ("clients", self.client_port(node)),
                 ("HTTP", self.http_port(node)),
@@ -225,10 +246,12 @@ impl Layout {
             command.args(["--r", "quorum", "--w", "quorum"]);
         }
         // The first node of each region leads it at first.
-        let first = self.region(node);
+        let first = self.members().find(|other| self.region(*other) == self.region(node));
+        let first = first.unwrap_or(node);
         if node != first && !self.node_dir(node).join("replication.role").exists() {
             command.args(["--join", &address(self.peer_port(first))]);
         }
+        command.args(self.shards.parameters(node));
         command.args(&self.parameters);
         command
     }
@@ -254,6 +277,7 @@ mod tests {
         let options = ClusterOptions {
             command,
             nodes,
+            shards: None,
             regions,
             leaderless,
             round_trip: 0,

@@ -13,6 +13,8 @@ pub(super) enum Readiness {
     Busy(String),
     /// It is ready itself, and too few others are to have their part in a command.
     Alone,
+    /// It is ready itself, and the slots of a new sharded cluster are not spread yet.
+    AwaitingSlots,
     /// It takes writes.
     Writes,
     /// It follows, but does not have all yet: what it says it is doing.
@@ -58,6 +60,7 @@ impl fmt::Display for Readiness {
             Readiness::Started => write!(f, "started"),
             Readiness::Busy(word) => write!(f, "running, not ready yet ({word})"),
             Readiness::Alone => write!(f, "ready, waiting for the others"),
+            Readiness::AwaitingSlots => write!(f, "ready, waiting for the slots to be spread"),
             Readiness::Writes => write!(f, "takes writes"),
             Readiness::CatchingUp(state) => match state.as_str() {
                 "connect" | "connecting" => write!(f, "ready, connecting to the leader"),

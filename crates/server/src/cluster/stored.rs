@@ -46,7 +46,7 @@ pub(super) fn complete(options: &mut ClusterOptions) {
 
 /// Checks every existing node's flags against its directory, so that no node starts if one cannot.
 pub(super) fn check(layout: &Layout) -> Result<()> {
-    for node in layout.nodes().filter(|&node| exists(&layout.node_dir(node))) {
+    for node in layout.members().filter(|&node| exists(&layout.node_dir(node))) {
         let command = layout.command(node);
         let words = command.get_args().skip(1).map(|word| word.to_string_lossy().into()).collect();
         if let Some(settings) = configuration::settings(&ServerOptions { config: None, words })? {

@@ -14,14 +14,18 @@ use trefoil_cli::terminal::{print_error, print_line};
 
 use super::ask::{self, Role};
 use super::child::{NodeProcess, describe};
-use super::display::{Display, greeting};
+use super::display::{Display, Running, greeting};
 use super::layout::Layout;
 use super::readiness::Readiness;
+use super::shards::Shards;
 
 /// Between two looks at the nodes.
 const PACE: Duration = Duration::from_millis(100);
 /// After so long the start goes on without those that have not caught up.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The end of each leader's log, by region and shard.
+type LeaderEnds = BTreeMap<(u16, Option<u32>), i64>;
 
 /// The nodes and the signals that end them.
 pub(super) struct Supervisor<'a> {
@@ -34,6 +38,8 @@ pub(super) struct Supervisor<'a> {
 struct Watched {
     number: u16,
     process: NodeProcess,
+    /// Its shard, once it has reported one.
+    shard: Option<u32>,
     /// Its end was told.
     reported: bool,
 }
@@ -42,7 +48,7 @@ impl Watched {
     fn start(layout: &Layout, number: u16) -> Result<Watched> {
         let process = NodeProcess::start(layout.command(number), &layout.output(number))
             .with_context(|| format!("node {number}"))?;
-        Ok(Watched { number, process, reported: false })
+        Ok(Watched { number, process, shard: None, reported: false })
     }
 }
 
@@ -52,10 +58,15 @@ impl<'a> Supervisor<'a> {
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
         let mut supervisor = Supervisor { layout, nodes: Vec::new(), signals, stop_asked: false };
         let mut display = Display::new(layout);
-        supervisor.nodes.push(Watched::start(layout, 0)?);
+        for number in layout.nodes().filter(|number| layout.shards.is_removed(*number)) {
+            display.show(number, None, &Readiness::Ended("removed from the cluster".into()));
+        }
+        let mut members = layout.members();
+        let first = members.next().context("all nodes were removed from the cluster")?;
+        supervisor.nodes.push(Watched::start(layout, first)?);
         let answers = |state: &Readiness| !matches!(state, Readiness::Started | Readiness::Busy(_));
         if supervisor.wait(&mut display, None, answers)? {
-            for number in layout.nodes().skip(1) {
+            for number in members {
                 supervisor.nodes.push(Watched::start(layout, number)?);
             }
             supervisor.wait(&mut display, Some(PATIENCE), Readiness::is_final)?;
@@ -78,7 +89,7 @@ impl<'a> Supervisor<'a> {
             let mut all = true;
             for node in 0..self.nodes.len() {
                 let state = self.look(node, &mut leader_ends);
-                display.show(self.nodes[node].number, &state);
+                display.show(self.nodes[node].number, self.nodes[node].shard, &state);
                 all &= will_do(&state);
             }
             if let [first] = &mut self.nodes[..]
@@ -97,9 +108,9 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// A node's state. The end of the log of each region's leader is remembered for those that follow him.
-    fn look(&mut self, node: usize, leader_ends: &mut BTreeMap<u16, i64>) -> Readiness {
-        let Watched { number, process, .. } = &mut self.nodes[node];
+    /// A node's state. The end of each leader's log is remembered for its followers.
+    fn look(&mut self, node: usize, leader_ends: &mut LeaderEnds) -> Readiness {
+        let Watched { number, process, shard, .. } = &mut self.nodes[node];
         if let Some(status) = process.ended() {
             return Readiness::Ended(describe(status));
         }
@@ -108,10 +119,19 @@ impl<'a> Supervisor<'a> {
         if self.layout.is_leaderless() {
             answer = answer.and_then(|role| ask::read(port).map(|()| role));
         }
-        if let Ok(Role::Leads { end }) = &answer {
-            leader_ends.entry(self.layout.region(*number)).or_insert(*end);
+        if self.layout.is_sharded() && answer.is_ok() {
+            *shard = ask::shard(port).or(*shard);
         }
-        Readiness::of(answer, leader_ends.get(&self.layout.region(*number)).copied())
+        let group = (self.layout.region(*number), *shard);
+        if let Ok(Role::Leads { end }) = &answer {
+            leader_ends.entry(group).or_insert(*end);
+        }
+        let state = Readiness::of(answer, leader_ends.get(&group).copied());
+        let is_new = matches!(self.layout.shards, Shards::New { .. });
+        if is_new && state.is_final() && !ask::is_balanced(port) {
+            return Readiness::AwaitingSlots;
+        }
+        state
     }
 
     /// Says how to use the cluster, then watches it until it is told to stop.
@@ -132,10 +152,15 @@ impl<'a> Supervisor<'a> {
     fn greeting(&mut self) -> String {
         let mut leader_ends = BTreeMap::new();
         let mut running = Vec::new();
+        // A shard's leader can come after its followers.
+        for node in (0..self.nodes.len()).filter(|_| self.layout.is_sharded()) {
+            self.look(node, &mut leader_ends);
+        }
         for node in 0..self.nodes.len() {
             let state = self.look(node, &mut leader_ends);
             if !matches!(state, Readiness::Ended(_)) {
-                running.push((self.nodes[node].number, self.nodes[node].process.pid(), state));
+                let Watched { number, process, shard, .. } = &self.nodes[node];
+                running.push(Running { node: *number, pid: process.pid(), shard: *shard, state });
             }
         }
         greeting(self.layout, &running)
