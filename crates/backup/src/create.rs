@@ -24,6 +24,8 @@ pub struct Backup<'l> {
     location: &'l Location,
     existing: Inventory,
     manifest: Manifest,
+    /// The parts that have been uploaded, including discarded ones. It numbers their files.
+    uploaded: usize,
 }
 
 impl<'l> Backup<'l> {
@@ -36,7 +38,7 @@ impl<'l> Backup<'l> {
         let time = format_time(started_ms)[..19].replace(['-', ':'], "");
         let id = format!("{time}Z-{:08x}", rand::random::<u32>());
         let manifest = Manifest { id, started_ms, scheduled: false, parts: Vec::new() };
-        Ok(Backup { location, existing: Inventory::read_backups(location)?, manifest })
+        Ok(Backup { location, existing: Inventory::read_backups(location)?, manifest, uploaded: 0 })
     }
 
     pub(crate) fn scheduled(mut self) -> Backup<'l> {
@@ -44,7 +46,7 @@ impl<'l> Backup<'l> {
         self
     }
 
-    /// Uploads one node's export. `next` fetches its pieces.
+    /// Uploads one node's export, and returns its last record. `next` fetches its pieces.
     ///
     /// # Errors
     /// The node or the location failed, or the location belongs to another cluster.
@@ -53,7 +55,7 @@ impl<'l> Backup<'l> {
         source: Source,
         next: &mut dyn FnMut() -> Result<Piece>,
         progress: Progress<'_>,
-    ) -> Result<()> {
+    ) -> Result<Point> {
         self.existing.check_owner(self.location, &source)?;
         let part = thread::scope(|scope| -> Result<Part> {
             let mut log = Uploader::new(self, scope, "log");
@@ -86,8 +88,24 @@ impl<'l> Backup<'l> {
                 }
             }
         })?;
+        let end = part.end;
         self.manifest.parts.push(part);
-        Ok(())
+        self.uploaded += 1;
+        Ok(end)
+    }
+
+    /// Deletes the part of a stream, if the backup has one.
+    ///
+    /// # Errors
+    /// The location cannot be written.
+    pub fn discard_part(&mut self, stream: &str) -> Result<()> {
+        let parts = &mut self.manifest.parts;
+        let Some(at) = parts.iter().position(|part| part.source.stream == stream) else {
+            return Ok(());
+        };
+        let part = parts.remove(at);
+        let mut chunks = part.snapshot.iter().chain(&part.log);
+        chunks.try_for_each(|chunk| self.location.delete(&self.manifest.path(&chunk.file)))
     }
 
     /// Writes the manifest, which makes the backup complete.
@@ -136,9 +154,9 @@ impl<'s, 'e> Uploader<'s, 'e> {
             return Ok(());
         }
         self.wait(UPLOADS - 1)?;
-        let Backup { location, manifest, .. } = self.backup;
+        let Backup { location, manifest, uploaded, .. } = self.backup;
         let number = self.done.len() + self.running.len();
-        let file = format!("{}-{}-{number:06}", manifest.parts.len(), self.kind);
+        let file = format!("{uploaded}-{}-{number:06}", self.kind);
         let content = std::mem::take(&mut self.buffer);
         let upload =
             move || Ok(Chunk { bytes: location.write(&manifest.path(&file), &content)?, file });

@@ -91,7 +91,9 @@ impl Inventory {
             self.bases().filter(|base| base.part.source.stream == source.stream).collect();
         bases.sort_by_key(|base| base.end());
         let segments = self.segments.get(&source.stream).map_or(&[][..], Vec::as_slice);
-        Timeline { source, bases, segments }
+        let is_shard = |other: &Source| other.sharded && !other.conflicts_with(source);
+        let is_sharded = self.bases().any(|base| is_shard(&base.part.source));
+        Timeline { source, is_sharded, bases, segments }
     }
 
     fn bases(&self) -> impl Iterator<Item = Base<'_>> {

@@ -1,8 +1,8 @@
 //! Base backups, continuous log archiving and point-in-time restore.
 //!
-//! A *stream* is the log of one replication group: a single-leader cluster, a region or a leaderless
-//! node. A [`Location`] holds base backups and log segments of one cluster's streams, as described
-//! in docs/formats/backup.md.
+//! A *stream* is the log of one replication group: a single-leader cluster or one of its shards, a
+//! region or a leaderless node. A [`Location`] holds base backups and log segments of one cluster's
+//! streams, as described in docs/formats/backup.md.
 //!
 //! Invariants: only committed records are stored; a base backup exists once its manifest does, which
 //! is written last and deleted first; records are identified by epoch and LSN, so the archives of
@@ -31,6 +31,7 @@ pub mod verify;
 pub use error::{Error, Result};
 pub use inventory::Inventory;
 pub use location::Location;
+pub use trefoil_cluster::state::SlotSet;
 
 /// Receives the bytes done and the bytes in total.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);

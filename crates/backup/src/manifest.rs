@@ -15,7 +15,7 @@ pub struct Manifest {
     pub started_ms: u64,
     /// A server took the backup, and may delete it when `backup-retention` has passed.
     pub scheduled: bool,
-    /// One part, or several if the keys are partitioned.
+    /// One part, or several if the cluster is sharded or its keys are partitioned.
     pub parts: Vec<Part>,
 }
 
@@ -37,7 +37,7 @@ pub struct Part {
 /// A stream and its place in the cluster.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Source {
-    /// The replication group's cluster id and member number.
+    /// The replication group's cluster id, and its member or shard number.
     pub stream: String,
     /// The name of the region or leaderless node; empty in single-leader mode.
     pub member: String,
@@ -45,6 +45,9 @@ pub struct Source {
     pub members: Vec<String>,
     /// A bitmap of the shards that the node served, if the keys are partitioned.
     pub shards: Option<u64>,
+    /// The stream is a shard of a single-leader cluster, so it may lack slots.
+    #[serde(default)]
+    pub sharded: bool,
 }
 
 /// A file of a base backup.
@@ -96,10 +99,29 @@ impl Source {
         self.shards.map_or(Shards::DATA, Shards::of_bits).among(Shards::DATA)
     }
 
-    /// The member's name, or the start of the stream's id.
+    /// The shard of a single-leader cluster that wrote the stream; 0 if the cluster is unsharded.
+    #[must_use]
+    pub fn shard(&self) -> Option<u32> {
+        self.stream.rsplit_once('-').filter(|_| !self.is_crdt())?.1.parse().ok()
+    }
+
+    /// The member's name, the shard's number, or the start of the stream's id.
     #[must_use]
     pub fn label(&self) -> String {
-        if self.is_crdt() { self.member.clone() } else { self.stream.chars().take(8).collect() }
+        self.label_if(self.sharded)
+    }
+
+    /// Like [`Source::label`], for a cluster that may have been sharded since.
+    pub(crate) fn label_if(&self, is_sharded: bool) -> String {
+        match self.shard().filter(|_| is_sharded) {
+            Some(shard) => format!("shard-{shard}"),
+            None if self.is_crdt() => self.member.clone(),
+            None => self.stream.chars().take(8).collect(),
+        }
+    }
+
+    fn cluster(&self) -> &str {
+        self.stream.rsplit_once('-').map_or(&self.stream, |(cluster, _)| cluster)
     }
 
     /// The member's number. A name is only reused after its previous holder has been removed.
@@ -108,7 +130,11 @@ impl Source {
     }
 
     /// Whether the two streams cannot belong to one cluster. Member lists only grow at their end.
-    pub(crate) fn conflicts_with(&self, other: &Source) -> bool {
+    #[must_use]
+    pub fn conflicts_with(&self, other: &Source) -> bool {
+        if !self.is_crdt() && !other.is_crdt() {
+            return self.cluster() != other.cluster();
+        }
         self.stream != other.stream
             && (self.number() == other.number()
                 || self.is_crdt() != other.is_crdt()

@@ -15,6 +15,7 @@ use crate::inventory::Inventory;
 use crate::layout::Segment;
 use crate::location::Location;
 use crate::point::Point;
+use crate::restore::is_holdings;
 use crate::timeline::Timeline;
 
 /// The writes to look for. Flushes and SWAPDB affect every key, so they always match.
@@ -50,6 +51,8 @@ pub struct Change {
     pub hlc: Hlc,
     /// The record's position, as `--before` takes it.
     pub position: String,
+    /// The shard that logged the change, if the cluster is sharded.
+    pub shard: Option<u32>,
     /// How often the record had changed the same key before.
     repetition: usize,
     /// A command that has the same effect.
@@ -106,6 +109,7 @@ impl Query {
             }
             let position = Position { lsn: record.lsn, ..segment.end() };
             let position = timeline.name(Point { position, hlc });
+            let shard = timeline.source.shard().filter(|_| timeline.is_sharded);
             let flushed = flushed_tables(&effects);
             let mut repetitions = BTreeMap::new();
             for effect in &effects {
@@ -116,7 +120,8 @@ impl Query {
                 };
                 let count = |key| *repetitions.entry(key).and_modify(|it| *it += 1).or_insert(0);
                 let repetition = effect.key().map_or(0, count);
-                found.insert(Change { hlc, position: position.clone(), repetition, command });
+                let position = position.clone();
+                found.insert(Change { hlc, position, shard, repetition, command });
                 if found.len() > self.limit {
                     found.pop_first();
                 }
@@ -140,6 +145,7 @@ impl Query {
                 Effect::Note(Note::Spans { shards }) if shards.is_empty() => break,
                 Effect::Note(Note::State { .. }) => break,
                 Effect::Note(note) if !matches!(note, Note::Catalog { .. }) => {}
+                effect if is_holdings(&effect) => {}
                 effect if self.filter.accepts(&effect) => matches.push(effect),
                 _ => {}
             }

@@ -28,6 +28,8 @@ impl Base<'_> {
 pub struct Timeline<'i> {
     /// The stream, as of its newest base backup.
     pub source: &'i Source,
+    /// The location has a backup from the time since the stream's cluster was sharded.
+    pub(crate) is_sharded: bool,
     pub(crate) bases: Vec<Base<'i>>,
     pub(crate) segments: &'i [Segment],
 }
@@ -51,6 +53,14 @@ pub(crate) struct Plan<'i> {
     pub(crate) until: Hlc,
     /// The timestamp of the stream's last record, if the archive does not extend past the target.
     pub(crate) ends_at: Option<Hlc>,
+}
+
+impl Plan<'_> {
+    /// An upper bound on the timestamp of the last record that the plan replays.
+    pub(crate) fn last_hlc(&self) -> Hlc {
+        let last = self.steps.last().map_or(self.base.part.end, |(segment, _)| segment.last);
+        last.hlc.min(self.until)
+    }
 }
 
 pub(crate) const END_OF_TIME: Hlc = Hlc(u64::MAX);
@@ -137,17 +147,28 @@ impl<'i> Timeline<'i> {
     }
 
     fn gap(&self, place: &str, before: Position) -> Error {
-        let mut text = format!("the log of {} is not archived at {place}", self.source.label());
+        let mut text = format!("the log of {} is not archived at {place}", self.label());
         if let Some(window) = self.windows().iter().rev().find(|it| it.to.position <= before) {
             text += &format!("; the nearest earlier point is --position {}", self.name(window.to));
         }
         Error::NoSuchPoint(text)
     }
 
+    /// The name of the stream in messages.
+    #[must_use]
+    pub fn label(&self) -> String {
+        self.source.label_if(self.is_sharded)
+    }
+
+    /// Whether any base backup is as old as a timestamp.
+    pub(crate) fn has_begun(&self, until: Hlc) -> bool {
+        self.bases.iter().any(|base| base.part.end.hlc <= until)
+    }
+
     /// Formats a point as [`Target::after`] reads it. Only timestamps compare across streams.
     #[must_use]
     pub fn name(&self, point: Point) -> String {
-        match self.source.is_crdt() {
+        match self.source.is_crdt() || self.is_sharded {
             true => format!("@{}", point.hlc.0),
             false => format_position(point.position),
         }

@@ -9,7 +9,6 @@ use trefoil_commands::{dumped, glob_match};
 pub use trefoil_replica::diverged::Verdict;
 use trefoil_replica::diverged::quoted_part;
 use trefoil_store::Keyspace;
-use trefoil_store::key::shard_of_slot;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::slot::SLOTS;
 use trefoil_store::txn::{Txn, Writer};
@@ -82,13 +81,13 @@ pub fn each_batch(
     patterns: &[Vec<u8>],
     mut visit: impl FnMut(u8, &[OldKey]) -> Result<()>,
 ) -> Result<Vec<Restored>> {
-    restore.load_each(&std::env::temp_dir(), &mut |keyspace, shards| {
+    restore.load_each(&std::env::temp_dir(), &mut |keyspace, slots| {
         let mut reader = Writer::new(0, 1);
         reader.now_ms = now_ms();
         reader.following_ms = Some(reader.now_ms);
         for db in (0..TABLES).filter(|db| only_db.is_none_or(|only| only == *db)) {
             let (mut batch, mut bytes) = (Vec::new(), 0);
-            for slot in (0..SLOTS).filter(|slot| shards.has(shard_of_slot(*slot))) {
+            for slot in (0..SLOTS).filter(|slot| slots.has_slot(*slot)) {
                 let mut names = BTreeSet::new();
                 visit_slot(keyspace, &reader, db, slot, |name| {
                     if patterns.iter().any(|it| it == b"*" || glob_match(it, name)) {

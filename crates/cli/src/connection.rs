@@ -147,6 +147,20 @@ impl Connection {
         self.checked_reply(deadline, ANSWER_BYTES_MAX)
     }
 
+    /// Makes a node of a sharded cluster serve the keys of all shards, instead of answering MOVED.
+    pub(super) fn forward_to_shards(&mut self, timeout: Duration) -> Result<(), AskError> {
+        let refusal = match self.ask_within(timeout, &["SESSION", "ROUTING", "FORWARD"]) {
+            Err(refusal @ AskError::Refused(_)) => refusal,
+            other => return other.map(drop),
+        };
+        // The server may not know the command, or the user may not run it. That matters only if
+        // the server redirects, where SCAN would silently cover a single shard.
+        let hello = self.ask_within(timeout, &["HELLO", "3"])?;
+        let hello = crate::record::Record::new(&hello);
+        let is_unknown = matches!(&refusal, AskError::Refused(text) if text.contains("unknown"));
+        if hello.text("mode") == "cluster" && !is_unknown { Err(refusal) } else { Ok(()) }
+    }
+
     /// Sends encoded commands without waiting for their replies.
     pub(super) fn send(&mut self, timeout: Duration, request: &[u8]) -> Result<(), AskError> {
         self.stream.socket().set_write_timeout(Some(timeout))?;

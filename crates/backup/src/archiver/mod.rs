@@ -16,6 +16,7 @@ use std::{io, thread};
 use trefoil_clock::Lsn;
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
+use trefoil_replica::sharding::stored_holdings;
 use trefoil_replica::{Replica, export};
 
 use crate::error::Result;
@@ -35,6 +36,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn configured_location(settings: &Settings) -> Result<Option<Location>> {
     let text = settings.backup.location.read().unwrap_or_else(PoisonError::into_inner);
     (!text.is_empty()).then(|| Location::open(&String::from_utf8_lossy(&text))).transpose()
+}
+
+/// Whether a replica's data may lack slots, because its cluster is sharded.
+fn is_sharded(replica: &Replica) -> bool {
+    replica.sharding.is_enabled() || stored_holdings(&replica.keyspace).is_some()
 }
 
 /// The handle of the archiver thread.
@@ -91,7 +97,8 @@ impl Context {
     fn source(&self) -> Source {
         let (member, members) = export::member_names(&self.replica);
         let shards = self.replica.keyspace.holdings().map(|it| it.serves.bits());
-        Source { stream: export::stream_id(&self.replica), member, members, shards }
+        let (stream, sharded) = (export::stream_id(&self.replica), is_sharded(&self.replica));
+        Source { stream, member, members, shards, sharded }
     }
 
     fn on_archived(&self, segment: &Segment) {

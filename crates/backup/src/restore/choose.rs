@@ -12,7 +12,7 @@ use trefoil_store::key::shard_of_slot;
 use trefoil_store::record::{Effect, Note};
 use trefoil_store::slot::slot_of;
 
-use super::{Restore, Restored, describe};
+use super::{Restore, Restored, Visit, describe, slots_of};
 use crate::error::{Error, Result};
 use crate::timeline::END_OF_TIME;
 
@@ -20,12 +20,11 @@ use crate::timeline::END_OF_TIME;
 const IN_TRANSIT_MS: u64 = 1_000;
 
 impl Restore<'_> {
-    /// Loads streams into memory, one at a time, until each shard has been visited once.
-    pub(crate) fn load_each(
-        &self,
-        scratch: &Path,
-        visit: &mut dyn FnMut(&Keyspace, Shards) -> Result<()>,
-    ) -> Result<Vec<Restored>> {
+    /// Loads streams into memory, one at a time, until each slot has been visited once.
+    pub(crate) fn load_each(&self, scratch: &Path, visit: Visit<'_>) -> Result<Vec<Restored>> {
+        if !self.candidates[0].0.source.is_crdt() {
+            return self.load_shards(scratch, visit);
+        }
         let known = self.known_writes()?;
         let (mut missing, mut restored, mut stale) = (Shards::DATA, Vec::new(), Vec::new());
         let mut untried: Vec<_> = self.candidates.iter().collect();
@@ -40,7 +39,7 @@ impl Restore<'_> {
             let current: Shards = served.iter().filter(|shard| lag(*shard) == 0).collect();
             stale.push((served.iter().map(lag).max(), served.without(current), timeline, plan));
             if !current.is_empty() {
-                visit(&keyspace, current)?;
+                visit(&keyspace, slots_of(current))?;
                 missing = missing.without(current);
                 restored.push(describe(timeline, plan, end, current));
             }
@@ -51,7 +50,7 @@ impl Restore<'_> {
             let shards = served.among(missing);
             if !shards.is_empty() {
                 let (keyspace, end) = self.load(timeline, plan, scratch)?;
-                visit(&keyspace, shards)?;
+                visit(&keyspace, slots_of(shards))?;
                 missing = missing.without(shards);
                 restored.push(Restored { is_stale: true, ..describe(timeline, plan, end, shards) });
             }

@@ -40,7 +40,7 @@ impl Restore<'_> {
             tallies: std::thread::available_parallelism().map_or(1, usize::from) + 1,
             log: WriterOptions::default(),
         };
-        let mut end = self.unpack(plan, &disk, options.identity)?;
+        let mut end = self.unpack(plan, &disk, options.identity)?.end;
         let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
         let mut keyspace = Keyspace::new(options.hasher, sequencer, options.tallies);
         if timeline.source.is_crdt() {

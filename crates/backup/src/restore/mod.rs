@@ -4,6 +4,7 @@ mod choose;
 mod load;
 mod member;
 mod seed;
+mod shards;
 mod unpack;
 
 use std::cmp::Reverse;
@@ -11,9 +12,11 @@ use std::fs;
 use std::path::Path;
 
 use trefoil_clock::{ClusterId, Hlc, Identity, NodeId, Shards};
+use trefoil_cluster::state::{GROUPS, SlotSet};
 use trefoil_log::FsDisk;
 use trefoil_replica::data_dir::save_identity;
 use trefoil_store::Keyspace;
+use trefoil_store::key::shard_of_stripe;
 
 use crate::Progress;
 use crate::error::{Error, Result};
@@ -23,6 +26,10 @@ use crate::location::Location;
 use crate::point::{Point, Target};
 use crate::timeline::{END_OF_TIME, Plan, Timeline};
 pub use member::Member;
+pub(crate) use shards::is_holdings;
+
+/// Receives a loaded stream, and the slots that are to be taken from it.
+type Visit<'v> = &'v mut dyn FnMut(&Keyspace, SlotSet) -> Result<()>;
 
 /// The state to restore, and the files that may be used for it.
 #[derive(Clone, Debug)]
@@ -33,6 +40,8 @@ pub struct Request {
     pub backup: Option<String>,
     /// Use only the streams with these member names or id prefixes; empty means all.
     pub sources: Vec<String>,
+    /// Restore only the slots of this shard of a single-leader cluster.
+    pub shard: Option<u32>,
 }
 
 /// The contribution of one stream to a restored state.
@@ -48,6 +57,8 @@ pub struct Restored {
     pub hlc: Hlc,
     /// The shards that came from this stream.
     pub shards: Shards,
+    /// The slots that came from this stream, if it is a shard of a single-leader cluster.
+    pub slots: Option<SlotSet>,
     /// The stream's archive ends before the requested time.
     pub ends_early: bool,
     /// The stream lacks writes that another member had accepted by then.
@@ -60,6 +71,8 @@ pub struct Restore<'i> {
     inventory: &'i Inventory,
     /// The streams that can be restored, the most complete one first.
     candidates: Vec<(Timeline<'i>, Plan<'i>)>,
+    /// The only shard to restore.
+    shard: Option<u32>,
     progress: Progress<'i>,
 }
 
@@ -79,6 +92,8 @@ impl<'i> Restore<'i> {
             None => format!("{location} has no complete base backup that matches"),
         });
         let mut candidates = Vec::new();
+        let until =
+            if let Some(Target::Time(until)) = request.target { until } else { END_OF_TIME };
         for timeline in select(inventory, request)? {
             let plan = match (request.target, &request.backup) {
                 (None, Some(_)) => timeline.walk_back(timeline.bases[0].end(), END_OF_TIME),
@@ -86,6 +101,10 @@ impl<'i> Restore<'i> {
             };
             match plan.and_then(|plan| check_head(location, &timeline, plan)) {
                 Ok(plan) => candidates.push((timeline, plan)),
+                // No other stream has this shard's slots, or only an outdated copy of them.
+                Err(reason) if timeline.is_sharded && timeline.has_begun(until) => {
+                    return Err(reason);
+                }
                 Err(reason) => error = reason,
             }
         }
@@ -93,7 +112,7 @@ impl<'i> Restore<'i> {
         if candidates.is_empty() {
             return Err(error);
         }
-        Ok(Restore { location, inventory, candidates, progress })
+        Ok(Restore { location, inventory, candidates, shard: request.shard, progress })
     }
 
     /// Writes a data directory with a new identity: that of a standalone node, or of `member`.
@@ -111,15 +130,21 @@ impl<'i> Restore<'i> {
         member: Option<&Member>,
     ) -> Result<Vec<Restored>> {
         let (timeline, plan) = &self.candidates[0];
-        let restored = if timeline.source.is_crdt() || member.is_some() {
-            let mut seed = seed::Seed::create(disk, identity, member)?;
-            let restored =
-                self.load_each(disk.dir(), &mut |data, shards| seed.add(data, shards))?;
-            seed.finish()?;
-            restored
-        } else {
-            vec![describe(timeline, plan, self.unpack(plan, disk, identity)?, Shards::DATA)]
-        };
+        let is_whole = self.candidates.len() == 1
+            && !timeline.source.is_crdt()
+            && !plan.base.part.source.sharded;
+        if is_whole && member.is_none() {
+            let kept: Vec<_> = files(disk.dir()).map(|file| file.file_name()).collect();
+            let unpacked = self.unpack(plan, disk, identity)?;
+            if !unpacked.has_holdings {
+                return Ok(vec![describe(timeline, plan, unpacked.end, Shards::DATA)]);
+            }
+            let mut unpacked = files(disk.dir()).filter(|file| !kept.contains(&file.file_name()));
+            unpacked.try_for_each(|file| fs::remove_file(file.path())).map_err(Error::rebuild)?;
+        }
+        let mut seed = seed::Seed::create(disk, identity, member)?;
+        let restored = self.load_each(disk.dir(), &mut |data, slots| seed.add(data, slots))?;
+        seed.finish()?;
         Ok(restored)
     }
 }
@@ -131,7 +156,7 @@ impl<'i> Restore<'i> {
 pub fn convert(keyspace: &Keyspace, dir: &Path, member: &Member) -> Result<()> {
     create_directory(dir, Some(member), |disk, identity| {
         let mut seed = seed::Seed::create(disk, identity, Some(member))?;
-        seed.add(keyspace, Shards::DATA)?;
+        seed.add(keyspace, SlotSet::ALL)?;
         seed.finish()
     })
 }
@@ -142,10 +167,7 @@ fn create_directory<T>(
     member: Option<&Member>,
     fill: impl FnOnce(&FsDisk, Identity) -> Result<T>,
 ) -> Result<T> {
-    // A freshly formatted volume has a lost+found folder.
-    let entries = || fs::read_dir(dir).into_iter().flatten().flatten();
-    let files = || entries().filter(|entry| entry.file_name() != "lost+found");
-    if files().next().is_some() {
+    if files(dir).next().is_some() {
         return Err(Error::NotEmpty(dir.into()));
     }
     let (disk, identity) = (FsDisk::open(dir).map_err(Error::rebuild)?, new_identity());
@@ -157,18 +179,35 @@ fn create_directory<T>(
         member.map_or(Ok(()), |member| member.write_table(&disk, identity.node))?;
         save_identity(&disk, identity).map(|()| filled).map_err(Error::rebuild)
     };
-    write().inspect_err(|_| files().for_each(|file| drop(fs::remove_file(file.path()))))
+    write().inspect_err(|_| files(dir).for_each(|file| drop(fs::remove_file(file.path()))))
+}
+
+/// The entries of a directory, except the lost+found folder of a freshly formatted volume.
+fn files(dir: &Path) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(dir).into_iter().flatten().flatten().filter(|it| it.file_name() != "lost+found")
+}
+
+/// The slots in some shards of a multi-leader or leaderless cluster.
+fn slots_of(shards: Shards) -> SlotSet {
+    (0..GROUPS).filter(|group| shards.has(shard_of_stripe(usize::from(*group)))).collect()
 }
 
 /// The timelines that a request allows.
 fn select<'i>(inventory: &'i Inventory, request: &Request) -> Result<Vec<Timeline<'i>>> {
     let mut timelines = inventory.timelines();
-    timelines.retain_mut(|Timeline { source, bases, .. }| {
-        bases.retain(|base| request.backup.as_ref().is_none_or(|id| *id == base.backup.id));
+    let is_chosen = |id: &String| request.backup.as_ref().is_none_or(|chosen| chosen == id);
+    let is_start = request.target.is_some() && inventory.backups.iter().any(|it| is_chosen(&it.id));
+    timelines.retain_mut(|Timeline { source, is_sharded, bases, .. }| {
+        // A backup to start from does not constrain the shards that it has no part of.
+        if !(is_start && *is_sharded) || bases.iter().any(|base| is_chosen(&base.backup.id)) {
+            bases.retain(|base| is_chosen(&base.backup.id));
+        }
         let is_named = |name: &String| {
             *name == source.member || (name.len() >= 8 && source.stream.starts_with(name))
         };
-        !bases.is_empty() && (request.sources.is_empty() || request.sources.iter().any(is_named))
+        !bases.is_empty()
+            && request.shard.is_none_or(|shard| source.shard() == Some(shard))
+            && (request.sources.is_empty() || request.sources.iter().any(is_named))
     });
     let sources = || timelines.iter().map(|timeline| timeline.source);
     if sources().any(|a| sources().any(|b| a.conflicts_with(b))) {
@@ -180,8 +219,10 @@ fn select<'i>(inventory: &'i Inventory, request: &Request) -> Result<Vec<Timelin
     }
     if timelines.len() > 1 && matches!(request.target, Some(Target::After(..) | Target::Before(..)))
     {
-        let text = "each member numbers its own log; use --time or a position that starts with @";
-        return Err(Error::NoSuchPoint(text.into()));
+        let kind = if timelines[0].is_sharded { "shard" } else { "member" };
+        return Err(Error::NoSuchPoint(format!(
+            "each {kind} numbers its own log; use --time or a position that starts with @"
+        )));
     }
     Ok(timelines)
 }
@@ -204,11 +245,12 @@ fn check_head<'i>(
 
 fn describe(timeline: &Timeline<'_>, plan: &Plan<'_>, end: Point, shards: Shards) -> Restored {
     Restored {
-        source: timeline.source.label(),
+        source: timeline.label(),
         backup: plan.base.backup.id.clone(),
         position: timeline.name(end),
         hlc: end.hlc,
         shards,
+        slots: None,
         is_stale: false,
         ends_early: plan.ends_at.is_some() && plan.until != END_OF_TIME,
     }

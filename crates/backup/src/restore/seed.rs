@@ -1,4 +1,4 @@
-//! Writes data from or for a CRDT mode as the first snapshot of a new cluster.
+//! Writes data from several streams, or from or for a CRDT mode, as the first snapshot of a new cluster.
 //!
 //! CRDT metadata names the old cluster's members, so it is dropped and each key keeps its visible
 //! value. For a [`Member`], all values count as one causally stable write of epoch 0, which no node
@@ -6,22 +6,20 @@
 
 use std::ops::ControlFlow;
 
-use trefoil_clock::{
-    Dot, Epoch, EpochEntry, Hlc, Identity, Lsn, Origin, RegionId, Shards, VersionVector,
-};
+use trefoil_clock::{Dot, Epoch, EpochEntry, Hlc, Identity, Lsn, Origin, RegionId, VersionVector};
+use trefoil_cluster::state::SlotSet;
 use trefoil_log::{FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
 use trefoil_replica::data_dir::PROGRESS_TABLE;
 use trefoil_replica::data_dir::SHARD;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::collection::Direction;
 use trefoil_store::crdt::clock_to_bytes;
-use trefoil_store::key::{STRIPES, shard_of_stripe};
 use trefoil_store::record::codec::{TABLES, decode_version, encode_version};
 use trefoil_store::record::{Effect, Note};
 use trefoil_store::txn::{Txn, Writer, change_catalog};
 use trefoil_store::{KeyHasher, Keyspace, Kind, Sequencer, walk};
 
-use super::Member;
+use super::{Member, slots_of};
 use crate::error::{Error, Result};
 
 /// The position of the snapshot in the new log, and the version of every key.
@@ -61,11 +59,12 @@ impl Seed {
         Ok(Seed { file, target, metadata: None, newest: Hlc(1), range: 0 })
     }
 
-    /// Adds the keys of some shards.
-    pub(super) fn add(&mut self, keyspace: &Keyspace, shards: Shards) -> Result<()> {
+    /// Adds the keys of some slots.
+    pub(super) fn add(&mut self, keyspace: &Keyspace, slots: SlotSet) -> Result<()> {
         self.newest = self.newest.max(keyspace.sequencer().last().hlc);
         self.metadata.get_or_insert_with(|| metadata(keyspace));
-        let shards = self.target.holdings().map_or(shards, |it| it.serves.among(shards));
+        let served = self.target.holdings().map_or(SlotSet::ALL, |it| slots_of(it.serves));
+        let slots = slots.without(SlotSet::ALL.without(served));
         let is_crdt = self.target.standing().is_some();
         let converted = if is_crdt {
             plain_keyspace().written_by_regions(seed_origin())
@@ -74,22 +73,22 @@ impl Seed {
         };
         self.copy(
             keyspace,
-            shards,
+            slots,
             (keyspace.standing().is_some() != is_crdt).then_some(&converted),
         )?;
         self.newest = self.newest.max(converted.sequencer().last().hlc);
-        self.copy(&converted, shards, None)
+        self.copy(&converted, slots, None)
     }
 
     /// Writes keys to the file. With `plain`, lists and streams are converted into that instead.
-    fn copy(&mut self, from: &Keyspace, shards: Shards, plain: Option<&Keyspace>) -> Result<()> {
+    fn copy(&mut self, from: &Keyspace, slots: SlotSet, plain: Option<&Keyspace>) -> Result<()> {
         let (mut entries, last) = (Vec::new(), from.sequencer().last_lsn());
         for table in (0..TABLES).filter(|table| from.has_table(*table)) {
-            for stripe in (0..STRIPES).filter(|stripe| shards.has(shard_of_stripe(*stripe))) {
+            for stripe in slots.groups() {
                 let mut next = Some(0);
                 self.range += 1;
                 while let Some(place) = next {
-                    let piece = walk::piece(from, table, stripe as u16, place, last, &mut entries);
+                    let piece = walk::piece(from, table, stripe, place, last, &mut entries);
                     for mut large in piece.large {
                         while large.encode_part(&mut entries) {
                             self.drain(from, table, &mut entries, plain)?;
@@ -115,6 +114,8 @@ impl Seed {
         let (mut input, mut payload, mut keys) =
             (&entries[..], Vec::with_capacity(entries.len()), 0);
         let differs = |kind| matches!(kind, Kind::List | Kind::Stream);
+        // SWAPDB may have renamed the table. In the new keyspace, each database has its own number.
+        let db = from.db_of(table);
         while !input.is_empty() {
             decode_version(&mut input).map_err(Error::rebuild)?;
             match (Effect::decode(&mut input).map_err(Error::rebuild)?, plain) {
@@ -123,9 +124,15 @@ impl Seed {
                 (Effect::PutCollection { key, content, deadline, .. }, Some(plain))
                     if differs(content.kind()) =>
                 {
-                    convert(from, plain, table, key, deadline);
+                    convert(from, plain, db, key, deadline);
                 }
-                (effect, _) => {
+                (mut effect, _) => {
+                    if let Effect::PutString { table, .. }
+                    | Effect::PutCollection { table, .. }
+                    | Effect::Extend { table, .. } = &mut effect
+                    {
+                        *table = db;
+                    }
                     keys += u32::from(!matches!(effect, Effect::Extend { .. }));
                     encode_version(SEED_LSN.0, &mut payload);
                     effect.encode(&mut payload);
@@ -133,7 +140,7 @@ impl Seed {
             }
         }
         entries.clear();
-        self.write(table, keys, &payload)
+        self.write(db, keys, &payload)
     }
 
     fn write(&mut self, table: u8, records: u32, payload: &[u8]) -> Result<()> {

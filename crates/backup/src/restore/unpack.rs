@@ -12,9 +12,10 @@ use trefoil_log::{
 use trefoil_replica::data_dir::{SHARD, stream};
 use trefoil_replica::redis_links::{POSITION, SOURCE};
 use trefoil_store::catalog::{Change, Namespace};
+use trefoil_store::record::Effect;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer, txn};
 
-use super::Restore;
+use super::{Restore, is_holdings};
 use crate::error::{Error, Result};
 use crate::layout;
 use crate::manifest::Chunk;
@@ -23,14 +24,22 @@ use crate::timeline::Plan;
 
 const DOWNLOAD: &str = "restore.part";
 
+/// A description of the files that a plan has produced.
+pub(super) struct Unpacked {
+    /// Their last record.
+    pub(super) end: Point,
+    /// The cluster was sharded after the base backup began, so they may lack slots.
+    pub(super) has_holdings: bool,
+}
+
 impl Restore<'_> {
-    /// Writes the files under a new identity, and returns the last record that they hold.
+    /// Writes the files under a new identity.
     pub(super) fn unpack(
         &self,
         plan: &Plan<'_>,
         disk: &FsDisk,
         identity: Identity,
-    ) -> Result<Point> {
+    ) -> Result<Unpacked> {
         let (backup, part) = (plan.base.backup, plan.base.part);
         let paths = |chunks: &[Chunk]| chunks.iter().map(|it| backup.path(&it.file)).collect();
         let segments = plan.steps.iter().map(|(segment, _)| segment.path(&part.source.stream));
@@ -80,7 +89,7 @@ impl Restore<'_> {
         }
         log.writer.clean_stop().map_err(Error::rebuild)?;
         forget_seeds(disk).map_err(Error::rebuild)?;
-        Ok(end)
+        Ok(Unpacked { end, has_holdings: log.has_holdings })
     }
 }
 
@@ -111,6 +120,8 @@ impl Download<'_> {
 struct NewLog {
     writer: Writer<FsDisk>,
     epoch: Epoch,
+    /// A record has set the holdings of a shard.
+    has_holdings: bool,
 }
 
 impl NewLog {
@@ -126,7 +137,7 @@ impl NewLog {
         let entry = EpochEntry { epoch, leader: identity.node, first_lsn: header.start_lsn.next() };
         let note = Note::EpochStart { shard: SHARD, entry, cause: EpochCause::Repair };
         writer.append_note(&note).map_err(Error::rebuild)?;
-        Ok(NewLog { writer, epoch })
+        Ok(NewLog { writer, epoch, has_holdings: false })
     }
 
     fn last(&self) -> Lsn {
@@ -159,6 +170,9 @@ impl NewLog {
         if run.header.base_lsn != self.last().next() || run.header.stream() != stream() {
             return Err(Error::rebuild(format!("record {} is missing", self.last().next())));
         }
+        self.has_holdings |= run.records().flatten().any(|record| {
+            Effect::decode(&mut { record.effects }).is_ok_and(|effect| is_holdings(&effect))
+        });
         let run = Run { header: RunHeader { epoch: self.epoch, ..run.header }, ..run };
         self.writer.append_runs(&[run]).map_err(Error::rebuild)?;
         Ok(())

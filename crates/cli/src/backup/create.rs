@@ -1,14 +1,16 @@
 //! `trefoil backup create`: chooses the nodes to read, and streams their data to the location.
 
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use trefoil_backup::create::{Backup, Piece};
 use trefoil_backup::manifest::Source;
-use trefoil_backup::{Error, Location};
+use trefoil_backup::{Error, Location, SlotSet};
 use trefoil_clock::{Epoch, Hlc, Lsn, Position, Shards};
 
+use super::create_sharded::copy_shards;
 use crate::connection::Connection;
 use crate::progress::{Progress, say};
 use crate::record::Record;
@@ -16,6 +18,7 @@ use crate::target::{Target, split_address};
 use crate::units::bytes;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Args, Debug)]
 pub struct CreateOptions {
@@ -30,22 +33,54 @@ pub struct CreateOptions {
 }
 
 /// A node's reply to REPLICATION BACKUP SOURCE.
-struct Node {
-    target: Target,
-    source: Source,
-    is_leader: bool,
+pub(super) struct Node {
+    pub(super) target: Target,
+    pub(super) source: Source,
+    pub(super) is_leader: bool,
     is_ready: bool,
     /// None: the node has no valid data.
-    committed: Option<u64>,
+    pub(super) committed: Option<u64>,
     last: u64,
-    /// The client addresses of nodes with other shards.
+    /// The client addresses of leaderless nodes with other shards.
     others: Vec<String>,
+    /// The slots for which the node's data is complete.
+    pub(super) holdings: SlotSet,
+    /// Changes with every record that sets the holdings.
+    holdings_version: Option<u64>,
+    /// The client addresses of all data nodes, if the cluster is sharded.
+    pub(super) nodes: Vec<String>,
 }
 
 pub(super) fn run(options: &CreateOptions) -> Result<()> {
     let location = Location::open(&options.to)?;
     let first = Node::query(options.target.clone())?;
     let mut backup = Backup::begin(&location)?;
+    if first.source.sharded {
+        copy_shards(options, &first, &mut backup)?;
+    } else if first.source.is_crdt() {
+        copy_members(options, first, &mut backup)?;
+    } else if copy_group(options, &first, &mut backup)? != Some(SlotSet::ALL) {
+        say("The cluster was sharded during the backup; starting again.");
+        backup.discard_part(&first.source.stream)?;
+        copy_shards(options, &Node::query(first.target)?, &mut backup)?;
+    }
+    let manifest = backup.finish()?;
+    say(&format!("Backup {} is complete: {} in {location}.", manifest.id, bytes(manifest.bytes())));
+    say(match &manifest.parts[..] {
+        [part] if !part.source.is_crdt() => "It holds the committed state at one point of the log.",
+        [part, ..] if part.source.sharded => {
+            "It covers all slots. Each shard is consistent at its own point of its log."
+        }
+        [_] => "It holds that member's state at one point, without writes still in transit to it.",
+        _ => {
+            "It covers all shards. Each shard is consistent, but the nodes were read at different times."
+        }
+    });
+    Ok(())
+}
+
+/// Copies as few regions or leaderless nodes as cover all keys.
+fn copy_members(options: &CreateOptions, first: Node, backup: &mut Backup<'_>) -> Result<()> {
     let others = first.others.iter().filter_map(|address| Node::at(&options.target, address));
     let mut groups: Vec<Node> = others.collect();
     groups.push(first);
@@ -55,23 +90,18 @@ pub(super) fn run(options: &CreateOptions) -> Result<()> {
         let Some(group) = groups.iter().max_by_key(gain).filter(|node| gain(node) > 0) else {
             bail!("{} shards have no reachable replica; check `trefoil status`", missing.len());
         };
-        copy_group(options, group, &mut backup)?;
+        copy_group(options, group, backup)?;
         missing = missing.without(group.source.served());
     }
-    let manifest = backup.finish()?;
-    say(&format!("Backup {} is complete: {} in {location}.", manifest.id, bytes(manifest.bytes())));
-    say(match &manifest.parts[..] {
-        [part] if !part.source.is_crdt() => "It holds the committed state at one point of the log.",
-        [_] => "It holds that member's state at one point, without writes still in transit to it.",
-        _ => {
-            "It covers all shards. Each shard is consistent, but the nodes were read at different times."
-        }
-    });
     Ok(())
 }
 
-/// Copies the data of one leader and its followers from the most suitable of them.
-fn copy_group(options: &CreateOptions, group: &Node, backup: &mut Backup<'_>) -> Result<()> {
+/// Finds a leader and its followers through one of them, and passes them to [`copy_replicas`].
+fn copy_group(
+    options: &CreateOptions,
+    group: &Node,
+    backup: &mut Backup<'_>,
+) -> Result<Option<SlotSet>> {
     if group.source.is_crdt() {
         // A read makes a leaderless node catch up with a read quorum.
         if group.target.connect()?.ask_within(TIMEOUT, &["DBSIZE"]).is_err() {
@@ -80,9 +110,19 @@ fn copy_group(options: &CreateOptions, group: &Node, backup: &mut Backup<'_>) ->
     }
     let addresses = crate::status::nodes(&group.target)?;
     let nodes = addresses.iter().filter_map(|address| Node::at(&group.target, address));
-    let is_usable =
-        |node: &Node| node.committed.is_some() && node.source.stream == group.source.stream;
-    let nodes: Vec<Node> = nodes.filter(is_usable).collect();
+    copy_replicas(options, &group.source, nodes.collect(), backup)
+}
+
+/// Copies a stream's data from the most suitable of its nodes.
+///
+/// Returns the slots for which the copy is complete, or `None` if they changed meanwhile.
+pub(super) fn copy_replicas(
+    options: &CreateOptions,
+    source: &Source,
+    mut nodes: Vec<Node>,
+    backup: &mut Backup<'_>,
+) -> Result<Option<SlotSet>> {
+    nodes.retain(|node| node.committed.is_some() && node.source.stream == source.stream);
     // A lagging follower waits for every write that was acknowledged before this point.
     let at_least =
         nodes.iter().filter(|node| node.is_leader).map(|node| node.last).max().unwrap_or(0);
@@ -90,9 +130,10 @@ fn copy_group(options: &CreateOptions, group: &Node, backup: &mut Backup<'_>) ->
         .iter()
         .max_by_key(|node| (node.is_ready, node.is_leader == options.leader, node.committed))
         .context("no reachable node has committed data; check `trefoil status`")?;
-    let role = match (node.is_leader, node.source.is_crdt()) {
+    let role = match (node.is_leader, node.source.is_crdt() || node.source.sharded) {
         (true, false) => "the leader".into(),
         (false, false) => "a follower".into(),
+        (true, true) if node.source.sharded => format!("the leader of {}", node.source.label()),
         (true, true) => node.source.label(),
         (false, true) => format!("a follower of {}", node.source.label()),
     };
@@ -103,12 +144,14 @@ fn copy_group(options: &CreateOptions, group: &Node, backup: &mut Backup<'_>) ->
     let progress = Progress::new("copying");
     let mut next =
         || next_piece(&node.target, &mut connection).map_err(|it| Error::Source(it.to_string()));
-    backup.add_part(node.source.clone(), &mut next, &|done, total| progress.set(done, total))?;
-    let after = Node::query(node.target.clone())?.source;
-    if after.stream != group.source.stream || after.shards != group.source.shards {
+    let end = backup
+        .add_part(node.source.clone(), &mut next, &|done, total| progress.set(done, total))?;
+    let after = Node::after(&node.target, end.position.lsn)?;
+    if after.source.stream != source.stream || after.source.shards != source.shards {
         bail!("shards moved during the backup; repeat it when the membership change is complete");
     }
-    Ok(())
+    let holdings = |node: &Node| (node.holdings, node.holdings_version);
+    Ok((holdings(&after) == holdings(node)).then_some(node.holdings))
 }
 
 fn next_piece(target: &Target, connection: &mut Connection) -> Result<Piece> {
@@ -137,17 +180,33 @@ fn decode_piece(record: Record<'_>) -> Option<Piece> {
 
 impl Node {
     /// Queries another node with the same credentials. None: it is unreachable.
-    fn at(credentials: &Target, address: &str) -> Option<Node> {
+    pub(super) fn at(credentials: &Target, address: &str) -> Option<Node> {
         let (host, port) = split_address(address)?;
         let mut target = credentials.clone();
         (target.host, target.port) = (host.into(), port);
         Node::query(target).ok()
     }
 
+    /// Queries a node once it has applied a record. A follower logs records before it applies them.
+    fn after(target: &Target, lsn: Lsn) -> Result<Node> {
+        let begun = Instant::now();
+        loop {
+            let node = Node::query(target.clone())?;
+            if node.last >= lsn.0 {
+                return Ok(node);
+            } else if begun.elapsed() >= TIMEOUT {
+                bail!("{} has not applied record {lsn}; check `trefoil status`", target.address());
+            }
+            thread::sleep(POLL);
+        }
+    }
+
     fn query(target: Target) -> Result<Node> {
         let reply = target.connect()?.ask_within(TIMEOUT, &["REPLICATION", "BACKUP", "SOURCE"]);
         let reply = reply.map_err(|error| target.explain(error))?;
         let record = Record::new(&reply);
+        let words: Vec<u64> =
+            record.texts("holdings").iter().filter_map(|word| word.parse().ok()).collect();
         Ok(Node {
             target,
             source: Source {
@@ -155,12 +214,17 @@ impl Node {
                 member: record.text("member"),
                 members: record.texts("members"),
                 shards: record.number("shards"),
+                sharded: record.flag("sharded"),
             },
             is_leader: record.flag("leader"),
             is_ready: record.flag("ready"),
             committed: record.number("committed"),
             last: record.number("last").unwrap_or(0),
             others: record.texts("others"),
+            // A server without sharding does not report its holdings.
+            holdings: words.try_into().map_or(SlotSet::ALL, SlotSet::of_bits),
+            holdings_version: record.number("holdings-version"),
+            nodes: record.texts("nodes"),
         })
     }
 }

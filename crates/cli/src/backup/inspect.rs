@@ -61,7 +61,7 @@ fn ranges(inventory: &Inventory) -> Vec<Value> {
     for timeline in inventory.timelines() {
         ranges.extend(timeline.windows().into_iter().map(|window| {
             json!({
-                "source": timeline.source.label(),
+                "source": timeline.label(),
                 "from": format_time(window.from.hlc.millis()),
                 "to": format_time(window.to.hlc.millis()),
                 "first-position": timeline.name(window.from),
@@ -155,7 +155,12 @@ pub(super) fn log(options: &LogOptions) -> Result<()> {
     if options.json {
         let rows = changes.iter().map(|change| {
             let time = format_time(change.hlc.millis());
-            json!({ "position": change.position, "time": time, "command": change.command })
+            let mut row =
+                json!({ "position": change.position, "time": time, "command": change.command });
+            if let Some(shard) = change.shard {
+                row["shard"] = shard.into();
+            }
+            row
         });
         print(&format!("{:#}\n", Value::from_iter(rows)))?;
         return Ok(());
@@ -169,8 +174,9 @@ pub(super) fn log(options: &LogOptions) -> Result<()> {
         crate::terminal::print_error("there may be earlier matches; raise --limit or use --until");
     }
     for change in changes {
+        let shard = change.shard.map(|shard| format!("shard-{shard}  ")).unwrap_or_default();
         say(&format!(
-            "{}  {}  {}",
+            "{}  {}  {shard}{}",
             change.position,
             format_time(change.hlc.millis()),
             change.command

@@ -1,6 +1,7 @@
 //! `trefoil backup`: take, inspect and restore backups.
 
 mod create;
+mod create_sharded;
 mod inspect;
 mod options;
 mod restore;

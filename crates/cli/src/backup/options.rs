@@ -42,11 +42,19 @@ pub(super) struct RestorePoint {
     /// Use only the archive of this region or leaderless node. May be repeated.
     #[arg(long, value_name = "NAME")]
     source: Vec<String>,
+    /// Use only the slots that this shard of a sharded cluster held.
+    #[arg(long, value_name = "N")]
+    shard: Option<u32>,
 }
 
 impl RestorePoint {
     pub(super) fn request(&self) -> Request {
         let target = self.time.map(Target::at_ms).or(self.before).or(self.position);
-        Request { target, backup: self.backup.clone(), sources: self.source.clone() }
+        Request {
+            target,
+            backup: self.backup.clone(),
+            sources: self.source.clone(),
+            shard: self.shard,
+        }
     }
 }

@@ -66,9 +66,13 @@ pub(super) fn run(options: &RestoreOptions) -> Result<()> {
 
 /// Says which state was rebuilt.
 pub(super) fn describe(restored: &[Restored]) {
-    for Restored { source, backup, position, hlc, shards, ends_early, is_stale } in restored {
-        let part =
-            if restored.len() > 1 { format!(" of {} shards", shards.len()) } else { String::new() };
+    for Restored { source, backup, position, hlc, shards, slots, ends_early, is_stale } in restored
+    {
+        let part = match slots {
+            Some(slots) => format!(" of slots {slots}"),
+            None if restored.len() > 1 => format!(" of {} shards", shards.len()),
+            None => String::new(),
+        };
         let time = format_time(hlc.millis());
         say(&format!("Restore point{part}: {position} ({time}), from {source}, backup {backup}."));
         if *is_stale {

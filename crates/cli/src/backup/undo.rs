@@ -14,6 +14,7 @@ use super::options::{Archive, RestorePoint};
 use crate::connection::Connection;
 use crate::progress::{Progress, say};
 use crate::target::Target;
+use crate::transfer::connect;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -50,7 +51,7 @@ struct Undo<'o> {
 
 pub(super) fn run(options: &UndoOptions) -> Result<()> {
     let (location, inventory) = options.archive.open()?;
-    options.target.connect()?;
+    connect(&options.target)?;
     let progress = Progress::new("loading");
     let on_progress = |done, total| progress.set(done, total);
     let restore = Restore::plan(&location, &inventory, &options.point.request(), &on_progress)?;
@@ -128,7 +129,7 @@ impl Undo<'_> {
         let target = &self.options.target;
         let connection = match &mut self.connection {
             Some(connection) => connection,
-            vacant => vacant.insert(target.connect()?),
+            vacant => vacant.insert(connect(target)?),
         };
         connection.pipeline(TIMEOUT, commands).map_err(|error| target.explain(error))
     }

@@ -13,7 +13,7 @@ use trefoil_migrate::files::{Entry, RdbWriter};
 use trefoil_migrate::quoted;
 use trefoil_wire::resp::client::{Value, encode_command};
 
-use super::{Progress, REPLY_TIMEOUT};
+use super::{Progress, REPLY_TIMEOUT, connect};
 use crate::connection::{AskError, Connection};
 use crate::target::Target;
 
@@ -49,7 +49,7 @@ pub fn run(options: &ExportOptions) -> Result<ExitCode> {
     };
     let mut exporter = Exporter {
         target,
-        connection: target.connect()?,
+        connection: connect(target)?,
         rdb: RdbWriter::new(file, flavor)?,
         exported: 0,
     };

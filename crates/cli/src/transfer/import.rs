@@ -11,7 +11,7 @@ use trefoil_migrate::files::{Dataset, Entry};
 use trefoil_migrate::{Resolved, Skips, quoted};
 use trefoil_wire::resp::client::encode_command;
 
-use super::{Progress, REPLY_TIMEOUT};
+use super::{Progress, REPLY_TIMEOUT, connect};
 use crate::connection::{AskError, Connection};
 use crate::target::Target;
 
@@ -40,14 +40,14 @@ pub struct ImportOptions {
 pub fn run(options: &ImportOptions) -> Result<ExitCode> {
     if !options.check {
         // Verifying takes long, so a wrong address or password is reported first.
-        options.target.connect()?;
+        connect(&options.target)?;
     }
     let data = verify(options).context("nothing was imported")?;
     let mut keys = data.keys;
     if !options.check {
         let mut importer = Importer {
             options,
-            connection: options.target.connect()?,
+            connection: connect(&options.target)?,
             progress: Progress::new("importing", data.keys),
             db: 0,
             request: Vec::new(),

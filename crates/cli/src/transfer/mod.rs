@@ -6,11 +6,22 @@ pub(crate) mod import;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::connection::Connection;
+use crate::target::Target;
 
 /// Covers a failover and the largest values.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Opens a connection that reaches the keys of all shards.
+pub(crate) fn connect(target: &Target) -> Result<Connection> {
+    let mut connection = target.connect()?;
+    connection.forward_to_shards(REPLY_TIMEOUT).map_err(|error| target.explain(error))?;
+    Ok(connection)
+}
 
 /// A bar on a terminal, and otherwise a line every few seconds.
 struct Progress {

@@ -3,13 +3,18 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
+use trefoil_cluster::sharding::Holdings;
+use trefoil_cluster::state::MemberKind;
 use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
 use trefoil_replica::export::{self, Piece};
+use trefoil_replica::sharding::stored_holdings;
+use trefoil_store::catalog::Namespace;
 
 use super::ABOUT;
 use crate::families::fields::Fields;
+use crate::topology::client_address;
 
 pub(super) const BACKUP: Command<NodeHandler> = Command::new(
     Spec {
@@ -54,7 +59,22 @@ fn source(replica: &Replica) -> Fields {
     fields.optional("committed", export::committed(replica).map(|lsn| lsn.0));
     fields.number("last", replica.keyspace.sequencer().last_lsn().0);
     fields.list("others", others.map(|other| format!("{}:{}", other.host, other.port)).collect());
+    describe_shard(replica, &mut fields);
     fields
+}
+
+/// Adds the slots for which this node's data is complete, and the addresses of all shards' nodes.
+fn describe_shard(replica: &Replica, fields: &mut Fields) {
+    // The version is read first, so that a later change cannot go unnoticed.
+    fields.number("holdings-version", replica.keyspace.catalog().version(Namespace::Slots));
+    let holdings = stored_holdings(&replica.keyspace);
+    let slots = holdings.unwrap_or(Holdings::initial(replica.sharding.shard())).slots;
+    fields.list("holdings", slots.bits().iter().map(u64::to_string).collect());
+    fields.flag("sharded", replica.sharding.is_enabled() || holdings.is_some());
+    let view = replica.control_plane.view().filter(|view| view.state.sharding.is_enabled());
+    let members = view.iter().flat_map(|view| view.state.members.values());
+    let data_nodes = members.filter(|member| member.kind == MemberKind::Data);
+    fields.list("nodes", data_nodes.map(client_address).collect());
 }
 
 fn piece(piece: Piece) -> Fields {
