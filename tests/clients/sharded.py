@@ -62,7 +62,7 @@ class Sharded:
         self.await_balance()
 
     def members(self, shard):
-        return [one for one in self.running() if one.info("cluster").get("cluster_shard") == shard]
+        return [one for one in self.running() if one.info("cluster").get("cluster_shard", 0) == shard]
 
     def leader(self, shard):
         def find():

@@ -27,9 +27,12 @@ OURS = (
     "session",
     "debug|",
     "sentinel",
+    "cluster|add-shard",
     "cluster|demote-voter",
     "cluster|members",
     "cluster|promote-voter",
+    "cluster|rebalance",
+    "cluster|remove-shard",
     "cluster|view",
     "cluster|voters",
 )

@@ -106,6 +106,12 @@ impl ScatterGather {
         !self.answers.is_empty()
     }
 
+    /// Whether the parts name keys, so that each of them can be routed again by itself.
+    #[must_use]
+    pub fn is_by_key(&self) -> bool {
+        self.keys.iter().all(|keys| !keys.is_empty())
+    }
+
     /// Records the reply to the oldest unanswered part.
     pub fn on_answer(&mut self, answer: Value) {
         self.answers.push((self.keys.pop_front().unwrap_or_default(), answer));

@@ -138,6 +138,16 @@ impl Context {
             && control_plane.lease.holds()
     }
 
+    /// Waits until this leader may write, for at most `timeout`.
+    pub(crate) fn await_writable(
+        &self,
+        migration: &Migration,
+        timeout: Duration,
+    ) -> io::Result<()> {
+        let limit = (timeout, "the source's writes are paused");
+        self.await_within(migration, limit, || self.may_write((self.wall_ms)()))
+    }
+
     /// Polls until `is_done`. Fails with `obstacle` after `timeout`, or when the migration ends.
     pub(crate) fn await_within(
         &self,

@@ -118,6 +118,7 @@ impl<'c> Export<'c> {
     fn enter(&self, phase: Phase) -> io::Result<Lsn> {
         let replica = &self.context.replica;
         let gate = if phase == Phase::Frozen { Gate::Alone } else { Gate::Write };
+        self.context.await_writable(self.migration, FROZEN_TIMEOUT)?;
         self.context.in_gate(gate, |writer, table| {
             check_running(table, self.migration)?;
             replica.sharding.enter(self.migration.id, phase);

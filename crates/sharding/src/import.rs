@@ -23,6 +23,7 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 const VIEW_POLL: Duration = Duration::from_millis(10);
 /// Shorter than the source's timeout, so that the operator sees this side's reason.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(20);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 const EVICTION_SAMPLES: usize = 5;
 
 /// Serves a link that node `from` has opened, until it ends.
@@ -139,12 +140,24 @@ impl<'c> Import<'c> {
                 Message::Seal => {
                     let lsn = self.log_holdings(Some(Phase::Sealed))?;
                     self.await_safe(lsn, false)?;
-                    return link.send(Message::Done);
+                    link.send(Message::Done)?;
+                    return self.await_outcome();
                 }
                 _ => return Err(io::Error::other("unexpected message")),
             }
             link.send(Message::Done)?;
         }
+    }
+
+    /// A source that fails now is not replaced under manual failover, so the wait is bounded.
+    fn await_outcome(&self) -> io::Result<()> {
+        let Import { context, migration, .. } = *self;
+        let limit = (OUTCOME_TIMEOUT, "the source has not committed the migration");
+        let is_over = || context.table_of(migration).is_err();
+        context.await_within(migration, limit, is_over).or_else(|error| match is_over() {
+            true => Ok(()),
+            false => Err(error),
+        })
     }
 
     fn apply(&mut self, writer: &mut Writer, table: &SlotTable, effects: &[u8]) -> io::Result<()> {

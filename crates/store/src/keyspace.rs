@@ -301,8 +301,12 @@ impl Keyspace {
         self.flushes.load(Relaxed)
     }
 
-    pub(crate) fn on_flush(&self) {
+    pub(crate) fn count_flush(&self) {
         self.flushes.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn on_flush(&self) {
+        self.count_flush();
         self.observer.on_all_changed();
     }
 

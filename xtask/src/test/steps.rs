@@ -44,8 +44,8 @@ const QUICK_CLIENT_TESTS: &[&str] = &[
 ];
 
 /// Client tests that race the server, and so run after the others on an idle machine.
-const SERIAL_CLIENT_TESTS: &str =
-    "before_a_long_command_is_done or a_transfer_goes_on_over_a_new_link";
+const SERIAL_CLIENT_TESTS: &str = "before_a_long_command_is_done or \
+    a_transfer_goes_on_over_a_new_link or growing_and_shrinking_while_leaders_are_killed";
 
 /// One step. They run in the order of declaration.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -38,7 +38,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "crates/admin",
         "clock cluster commands config log membership memcache node replica replication script store telemetry wire",
     ),
-    ("crates/backup", "clock commands config log membership replica store"),
+    ("crates/backup", "clock cluster commands config log membership replica store"),
     ("crates/migrate", "clock commands config log replica script store wire"),
     ("crates/sharding", "clock cluster config log replica store"),
     ("crates/cli", "backup clock commands migrate wire"),

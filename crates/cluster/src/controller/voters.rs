@@ -57,8 +57,10 @@ impl Controller {
     /// Promotes learners if there are too few voters.
     pub(super) fn more_voters(&self, sight: &Sight<'_>) -> Option<Config> {
         let voters = sight.config.voters.len();
-        let step = if voters.is_multiple_of(2) { 1 } else { 2 };
-        if voters + step > usize::from(sight.state.voters) {
+        // A retired node that is the only voter needs another one to hand over to.
+        let needs_heir = voters == 1 && sight.state.is_retired(self.own);
+        let step = if needs_heir || voters.is_multiple_of(2) { 1 } else { 2 };
+        if !needs_heir && voters + step > usize::from(sight.state.voters) {
             return None;
         }
         let mut candidates: Vec<NodeId> = self.candidates(sight).collect();

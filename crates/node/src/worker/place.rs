@@ -153,7 +153,7 @@ impl Worker {
             home: Some(Arc::clone(first)),
             heard: true,
             writes: entry.spec.flags.has(Flags::WRITE),
-            patient: false,
+            patient: entry.spec.flags.has(Flags::BLOCKING),
             queue: None,
             watched: false,
             selects: None,

@@ -45,7 +45,7 @@ pub(super) const READONLY: &str = "READONLY You can't write against a read only 
 /// The error for a session that has observed writes that a failover lost.
 pub const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
      session with SESSION RESUME, RESET or a new connection";
-const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
+pub(super) const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
      node; nothing was done";
 pub(super) const LAPSED: &str =
     "MASTERDOWN this node has lost contact with the majority of the cluster; nothing was done";

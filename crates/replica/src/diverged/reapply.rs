@@ -24,7 +24,7 @@ pub struct Reapplied {
     pub applied: u64,
     /// Changes that were not made, because the key has changed since.
     pub changed: u64,
-    /// Changes of kinds that are never reapplied.
+    /// Changes of kinds that are never reapplied, or of keys that belong to another shard now.
     pub ignored: u64,
     /// The record that must commit before the reply is sent.
     pub depends_on: Lsn,
@@ -95,7 +95,14 @@ impl Target<'_> {
     fn apply_record(&mut self, effects: &[Effect<'_>]) {
         self.report.records += 1;
         let keyspace = self.keyspace;
-        let keys = || effects.iter().filter_map(Effect::key);
+        let is_foreign = |effect: &&Effect<'_>| {
+            effect
+                .key()
+                .is_some_and(|(_, key)| self.writer.hides(keyspace.key(key).stripe() as u16))
+        };
+        let (foreign, effects): (Vec<&Effect<'_>>, Vec<_>) = effects.iter().partition(is_foreign);
+        self.report.ignored += foreign.len() as u64;
+        let keys = || effects.iter().filter_map(|effect| effect.key());
         let mut stripes: Vec<StripeId> = keys()
             .map(|(table, key)| StripeId::new(table, keyspace.key(key).stripe() as u16))
             .collect();

@@ -27,6 +27,11 @@ impl Txn<'_> {
         });
     }
 
+    /// Notes a change of all visible keys. Like a flush, it aborts an import, whose keys it misses.
+    pub fn count_as_flush(&self) {
+        self.keyspace.count_flush();
+    }
+
     /// Deletes keys one by one: of each something else was seen, and what is yet on its way here stays.
     fn delete_all(&mut self, table: Table) {
         let before = std::mem::replace(&mut self.table, table);

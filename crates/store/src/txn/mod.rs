@@ -148,7 +148,8 @@ impl Writer {
 
     /// Whether a stripe belongs to another shard.
     #[inline]
-    pub(crate) fn hides(&self, stripe: u16) -> bool {
+    #[must_use]
+    pub fn hides(&self, stripe: u16) -> bool {
         self.hidden
             .as_ref()
             .is_some_and(|bits| bits[usize::from(stripe / 64)] >> (stripe % 64) & 1 != 0)

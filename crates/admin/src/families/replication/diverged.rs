@@ -175,6 +175,9 @@ fn refusal(node: &Node) -> Option<&'static str> {
              leader first",
         );
     }
+    if node.sharding.table().is_some_and(|table| table.migration.is_some()) {
+        return Some("slots are moving; wait for the rebalance to end");
+    }
     if node.replication.is_blocked() {
         return Some("too few followers are connected");
     }

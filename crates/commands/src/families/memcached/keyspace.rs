@@ -36,6 +36,7 @@ fn expire_all(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         }
     });
     call.txn.check_room(names.iter().map(|name| name.len()))?;
+    call.txn.count_as_flush();
     for name in &names {
         call.txn.set_deadline(&call.txn.key(name), Some(deadline));
         call.txn.let_go();

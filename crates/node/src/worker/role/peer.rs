@@ -57,6 +57,22 @@ impl Worker {
         Ran::independent(Flow::Close)
     }
 
+    /// Like [`Worker::send_peer_away`], for a command on another shard's slot. If this node still
+    /// leads, the refusal waits for the earlier replies to commit, and vouches for them.
+    pub(in crate::worker) fn send_peer_to_owner(
+        &mut self,
+        session: &mut Session,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        if let Some(ran) = self.refuse_peer(session, out) {
+            return ran;
+        }
+        let last = self.node.keyspace.sequencer().last_lsn();
+        session.break_transaction();
+        self.reply_not_done(session, last, out);
+        Ran { depends_on: last, ..Ran::independent(Flow::Close) }
+    }
+
     /// Tells a forwarding node that its unanswered commands will not run. Returns whether the session belongs to such a
     /// node; if so, it must be closed.
     pub fn dismiss_peer(&self, session: &mut Session, out: &mut ReplyBuf) -> bool {
@@ -64,6 +80,11 @@ impl Worker {
         else {
             return false;
         };
+        self.reply_not_done(session, self.node.replication.final_commit(role_generation), out);
+        true
+    }
+
+    fn reply_not_done(&self, session: &mut Session, committed: Lsn, out: &mut ReplyBuf) {
         if let Some(waiter) = session.end_waiting(&self.node)
             && waiter.state() == State::Served
         {
@@ -71,7 +92,7 @@ impl Worker {
             Reply::new(out, session.protocol).error(STOPPED);
         }
         let replication = &self.node.replication;
-        let text = match replication.final_commit(role_generation) {
+        let text = match committed {
             Lsn::ZERO => format!("{NOT_DONE} this node is no longer the leader"),
             last => {
                 let position: Position = replication.epochs().position(last);
@@ -80,6 +101,5 @@ impl Worker {
             }
         };
         Reply::new(out, session.protocol).error(&text);
-        true
     }
 }

@@ -95,7 +95,7 @@ impl Worker {
             Access::Serve if self.slots.readable.has_slot(slot) => None,
             Access::Serve => self.read_on_leader(session, call, out),
             Access::Hold => Some(self.hold(session, call.entry, out)),
-            Access::Moved(_) if session.is_peer() => Some(self.send_peer_away(session, out)),
+            Access::Moved(_) if session.is_peer() => Some(self.send_peer_to_owner(session, out)),
             Access::Moved(shard) => Some(self.forward_to_shard(session, call, shard)),
         }
     }

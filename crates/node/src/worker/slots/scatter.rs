@@ -15,7 +15,7 @@ use super::{CROSS_SLOT, Routed};
 use crate::fan_out::Part;
 use crate::session::{Restrictions, Session};
 use crate::table::Run;
-use crate::worker::role::Kind;
+use crate::worker::role::{Kind, SCAN_BEHIND};
 use crate::worker::{Flow, Ran, Worker};
 
 impl Worker {
@@ -40,7 +40,7 @@ impl Worker {
             return self.route_slot(session, call, unreadable?, out);
         }
         if session.is_peer() {
-            return Some(self.send_peer_away(session, out));
+            return Some(self.send_peer_to_owner(session, out));
         }
         Some(self.scatter_to_shards(session, call, shards.into_iter().collect()))
     }
@@ -64,9 +64,18 @@ impl Worker {
                 return Some(self.scatter_to_shards(session, call, shards));
             }
         }
-        // A flush or a script could change the frozen slots.
+        if self.slots.readable != table.owned {
+            // Some of the shard's keys are hidden on this follower.
+            return match kind {
+                Kind::Scan => Some(self.turn_down(session, entry, SCAN_BEHIND, out)),
+                Kind::Read => self.read_on_leader(session, call, out),
+                _ => None,
+            };
+        }
+        // A flush or a script could change the frozen slots, and a listing could miss them.
         let may_write = kind == Kind::Write && !entry.spec.flags.has(Flags::CATALOG);
-        (may_write && table.is_holding()).then(|| self.hold(session, entry, out))
+        let is_listing = kind == Kind::Read && is_about_data;
+        ((may_write || is_listing) && table.is_holding()).then(|| self.hold(session, entry, out))
     }
 
     fn scatter_to_shards(

@@ -8,10 +8,13 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 use super::keys::{Span, slots, span};
 use super::{CROSS_SLOT, Routed};
 use crate::session::{Restrictions, Session, SlotWatch};
+use crate::worker::role::{Kind, is_about_connection};
 use crate::worker::{Flow, Ran, Worker};
 
 const CROSS_SHARD: &str =
     "CROSSSLOT WATCH and its transaction must use keys of one shard: give them a common {tag}";
+const NOT_FORWARDABLE: &str = "EXECABORT Transaction discarded because it runs in another shard, \
+     but has a command that acts on this node or connection";
 
 impl Worker {
     /// Records where a WATCH is about to run.
@@ -53,7 +56,7 @@ impl Worker {
         }
         let is_exec = call.entry.spec.name == "exec";
         let Some(queue) = session.queue().filter(|queue| is_exec && !queue.is_broken()) else {
-            if session.queue().is_some() || call.kind == crate::worker::role::Kind::Unwatch {
+            if session.queue().is_some() || call.kind == Kind::Unwatch {
                 session.abandon_leader();
             }
             return None;
@@ -61,6 +64,7 @@ impl Worker {
         let watch = session.slot_watch();
         let mut watched = watch.iter().flat_map(|it| it.groups.groups()).map(|it| it * GROUP_SLOTS);
         let may_write_anywhere = queue.needs_gate() && queue.flags().has(Flags::WRITE);
+        let has_local_commands = queue.calls().any(|it| is_about_connection(it.entry));
         let slot = match span(queue.calls().flat_map(|it| slots(it.entry, it.args))) {
             Span::None => watched.next(),
             Span::One(slot) => Some(slot),
@@ -81,6 +85,9 @@ impl Worker {
             }
             if watch.is_some_and(|watch| watch.at != self.runner(call.table, slot)) {
                 return Some(self.refuse_routed(session, call, CROSS_SHARD, out));
+            }
+            if has_local_commands && matches!(call.table.access(slot), Access::Moved(_)) {
+                return Some(self.refuse_routed(session, call, NOT_FORWARDABLE, out));
             }
         }
         self.route_slot(session, call, slot, out)

@@ -185,6 +185,26 @@ impl Upstream {
         }
         unknown
     }
+
+    /// Sends the oldest part of a split command again, through a session on this node, because
+    /// its keys have moved. Returns false if that part cannot be repeated by itself.
+    fn reroute_part(&mut self, at: usize, session: &mut Session) -> bool {
+        let part = self.expected.iter().position(|it| matches!(it.what, What::Part));
+        let Some(part) = part.filter(|&part| self.expected[part].lane == at) else { return false };
+        if self.lanes[at].target == Target::Rerouted
+            || !self.split.as_ref().is_some_and(|split| split.gather.is_by_key())
+        {
+            return false;
+        }
+        let command = self.reset_lane(at, session).bytes(&self.expected[part].range).to_vec();
+        self.lanes[at].target = Target::Rerouted;
+        let mut later = std::mem::take(&mut self.expected);
+        later.retain(|expected| expected.lane != at);
+        self.set_context(at, session, Shards::NONE);
+        self.put(at, What::Part, |out| out.extend_from_slice(&command));
+        self.expected.append(&mut later);
+        true
+    }
 }
 
 impl Connection {
@@ -221,6 +241,15 @@ impl Connection {
             && !self.closing
             && cancel.is_none()
             && self.session.put_off(node, upstream.lanes[at].to, now_ms);
+        let is_sharded = node.sharding.table().is_some();
+        if is_sharded {
+            // A rerouted write may reach this follower's leader without advancing the session.
+            self.session.probe_again();
+        }
+        let has_moved = is_sharded && tries_again && loss.is_refusal();
+        if has_moved && upstream.reroute_part(at, &mut self.session) {
+            return GivenUp::default();
+        }
         let is_interleaved =
             upstream.split.is_none() && upstream.expected.iter().any(|it| it.lane != at);
         if is_interleaved || upstream.is_draining {

@@ -228,6 +228,9 @@ impl Upstream {
                 self.put_words(lane, What::Token, &[b"SESSION", b"TOKEN"]);
             }
         }
+        if forwarded.patient {
+            self.expected.iter_mut().for_each(|expected| expected.since_ms = u64::MAX);
+        }
         let mut frame = Vec::new();
         put_command(&mut frame, args);
         self.split = Some(Box::new(Split { gather, forwarded, frame }));
