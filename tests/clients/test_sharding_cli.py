@@ -25,6 +25,10 @@ def run(port, *words, code=0):
     return done.stdout + done.stderr
 
 
+def cli_status(port):
+    return subprocess.run([binary(), "status", "--port", str(port)], capture_output=True, text=True, timeout=90).stdout
+
+
 @contextlib.contextmanager
 def background(output, *words):
     with output.open("w") as log:
@@ -72,6 +76,8 @@ def test_a_local_cluster_is_sharded_and_restarts_without_a_removed_shard(tmp_pat
         # The contacted node leaves with its shard.
         removal = run(base, "cluster", "remove-shard", 0)
         assert "Shard 0 was removed" in removal and f"127.0.0.1:{base}\n" in removal, removal
+        until(lambda: "not a member" in cli_status(base), "an alert on the removed node")
+        assert "was removed from the cluster" in run(base, "cluster", "rebalance", code=1)
     assert "add-shard" in refusal("--shards", "3")
     with launched() as greeting:
         assert "2 of 2 nodes" in greeting and "node 2  shard 2  " in greeting, greeting
@@ -152,8 +158,25 @@ def test_each_shard_is_a_group_with_its_own_leader(node):
 
     assert "leads shard 1" in run(founder.port, "failover", "--to", follower.port)
     eventually(founder, lambda status: row(status, follower)["role"] == "leader")
+    # The new leader takes a write that the old one never receives.
     leader.kill()
+    until(lambda: follower.ask("SET", "{a}", "diverged"), "a write")
     follower.kill()
     status = eventually(founder, lambda status: status["health"] == "down" and "no-leader" in kinds(status))
     assert all(alert["text"].startswith("shard 1: ") for alert in status["alerts"]), status["alerts"]
     assert get(founder, "/readyz")[0] == 200
+
+    leader.start()
+
+    def leads():
+        # The node may also be elected automatically.
+        with contextlib.suppress(redis.ResponseError):
+            leader.ask("FAILOVER", "NOW", "FORCE")
+        return leader.ask("SET", "{a}other", "kept")
+
+    until(leads, "a failover")
+    follower.start()
+    (archive,) = until(follower.diverged, "a diverged archive")
+    # The archive must go to the leader of shard 1, whichever node is asked.
+    run(founder.port, "diverged", "apply", archive["id"])
+    assert leader.ask("GET", "{a}") == b"diverged"

@@ -8,13 +8,13 @@ use clap::Args;
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
-use crate::members::{View, view};
 use crate::names::{find, short, shortened};
 use crate::paint::{Look, Tone, usual};
 use crate::record::Record;
 use crate::reply_json::{json, lines};
 use crate::target::{Target, split_address};
 use crate::units::span;
+use crate::view::{View, view};
 use crate::{Reader, print};
 
 /// A failover may wait for a lease, for reports and for the new leader's first record.

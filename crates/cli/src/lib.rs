@@ -29,6 +29,7 @@ pub mod terminal;
 mod testing;
 mod transfer;
 mod units;
+mod view;
 
 use std::io::{self, ErrorKind, Write as _};
 

@@ -9,13 +9,14 @@ use super::super::connection::{AskError, Connection};
 use super::super::record::{Record, text};
 use super::super::reply_json::{json, lines};
 use super::{OneOptions, nodes};
+use crate::view::view;
 
 /// An archive is read from disk and written through the log.
 pub(super) const PATIENCE: Duration = Duration::from_secs(600);
 
 pub(super) fn apply(options: &OneOptions) -> Result<String> {
     let holder = options.find()?;
-    let leader = leader(options)?;
+    let leader = leader(options, &holder.address)?;
     let mut there = options.connect(&leader)?;
     let is_copied = holder.address != leader;
     if is_copied {
@@ -38,17 +39,32 @@ pub(super) fn apply(options: &OneOptions) -> Result<String> {
     Ok(if options.ask.json { lines(&json(&applied)) } else { report(&applied, &options.id) })
 }
 
-/// Where the leader is, for clients.
-fn leader(options: &OneOptions) -> Result<String> {
+/// The client address of the leader of the holder's shard.
+fn leader(options: &OneOptions, holder: &str) -> Result<String> {
+    let shard = shard_of(&mut options.connect(holder)?, options)?;
     for address in nodes(options.target())? {
         let Ok(mut connection) = options.connect(&address) else { continue };
         let role = connection.ask(&["ROLE"]).ok();
         let first = role.as_ref().and_then(|role| role.as_elements()?.first().and_then(text));
-        if first.as_deref() == Some("master") {
+        if first.as_deref() == Some("master") && shard_of(&mut connection, options)? == shard {
             return Ok(address);
         }
     }
     bail!("cannot reach a leader to apply the archive; check `trefoil status`")
+}
+
+/// `None` in an unsharded cluster.
+fn shard_of(connection: &mut Connection, options: &OneOptions) -> Result<Option<String>> {
+    let info = match connection.ask(&["INFO", "cluster"]) {
+        // A user may be denied INFO. CLUSTER VIEW is then the only source.
+        Err(AskError::Refused(_)) => {
+            let view = view(connection, options.target()).ok();
+            return Ok(view.and_then(|view| view.slot_map().map(|_| view.shard.to_string())));
+        }
+        other => other.map_err(|error| options.target().explain(error))?,
+    };
+    let info = text(&info).unwrap_or_default();
+    Ok(info.lines().find_map(|line| line.strip_prefix("cluster_shard:")).map(str::to_owned))
 }
 
 /// Carries the archive over, piece by piece.

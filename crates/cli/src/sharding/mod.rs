@@ -12,13 +12,13 @@ use clap::{Args, Subcommand};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::Connection;
-use crate::members::{View, view};
 use crate::names::short;
 use crate::paint::{Look, usual};
 use crate::print;
 use crate::progress::{Progress, say};
 use crate::slot_map::{Move, Shard, SlotMap, node_count};
 use crate::target::Target;
+use crate::view::{View, view};
 use watch::Watch;
 
 /// A change of the slot map waits for a majority of the voters.
@@ -117,6 +117,12 @@ impl<'a> Cluster<'a> {
     fn connect(target: &'a Target) -> Result<Cluster<'a>> {
         let mut connection = target.connect()?;
         let view = view(&mut connection, target)?;
+        if view.is_removed() {
+            bail!(
+                "the node at {} was removed from the cluster; choose another with --host and --port",
+                target.address()
+            );
+        }
         Ok(Cluster { target, connection, view })
     }
 
@@ -139,7 +145,7 @@ impl<'a> Cluster<'a> {
         format!("trefoil cluster {words} --host {} --port {}", self.target.host, self.target.port)
     }
 
-    /// Shows the progress until `is_over`, and returns the last view.
+    /// Shows the progress until `is_over`, and returns the last slot map.
     fn follow(self, is_over: impl Fn(&View, &SlotMap) -> bool) -> Result<SlotMap> {
         say("Ctrl-C stops this display; the cluster carries on.");
         let mut watch = Watch::new(self.target, self.connection, &self.view)?;

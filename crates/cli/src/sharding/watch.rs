@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use crate::connection::{AskError, Connection, Door};
-use crate::members::View;
 use crate::target::{Target, split_address};
+use crate::view::View;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to go on without a current view from any member.

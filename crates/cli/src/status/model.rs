@@ -46,6 +46,9 @@ pub struct Status {
     /// The group of each entry of `sharding.shards`.
     #[serde(skip)]
     pub(super) shard_groups: Vec<Group>,
+    /// Whether the node that was asked first belongs to none of these shards any more.
+    #[serde(skip)]
+    pub(super) is_removed: bool,
     /// The group of the node that was asked first.
     #[serde(flatten)]
     pub(super) local: Group,
@@ -79,9 +82,11 @@ impl Status {
 
         let (sharding, shard_groups) = sharded::groups(&answers).unzip();
         let shard_groups = shard_groups.unwrap_or_default();
+        let mut is_removed = false;
         if let Some(first) = shard_groups.first() {
             let asked = answers.first().and_then(|answer| answer.node()).unwrap_or_default();
             let own = shard_groups.iter().find(|it| it.members.iter().any(|it| it.node == asked));
+            is_removed = own.is_none();
             local = own.unwrap_or(first).clone();
             groups.clone_from(&shard_groups);
         }
@@ -108,6 +113,7 @@ impl Status {
             membership,
             sharding,
             shard_groups,
+            is_removed,
             local,
         };
         let quorums = ["n", "r", "w"].map(|name| format!("{name} {}", policy(name))).join(", ");

@@ -10,6 +10,12 @@ pub(super) fn about_shards(status: &Status, map: &SlotMap, groups: &[Group], fou
     let members: Vec<&Member> = groups.iter().flat_map(|group| &group.members).collect();
     majority(&status.local.control, &members, found.at(&status.asked));
     two_voters(&status.local.control, found);
+    if status.is_removed {
+        let text = format!("the node at {} is not a member of this cluster", status.asked);
+        let advice =
+            "if it was removed with its shard, stop it and ask another node for the status";
+        found.add(Kind::Membership, Health::Degraded, text, advice);
+    }
     let seed = members.iter().find(|it| it.trouble.is_none() && !it.peers.is_empty());
     let seed = seed.map_or("HOST:PEERPORT", |member| &member.peers);
     for (shard, group) in map.shards.iter().zip(groups) {
