@@ -34,7 +34,9 @@ impl Reporting {
 
 impl Control {
     fn may_report(&self) -> bool {
-        self.state.is_managed() && self.raft.leader().is_some()
+        // The last other member may have left in the middle of an election.
+        let is_revoked = self.own_shard().is_some_and(|it| it.granted == Granted::Revoked);
+        (self.state.is_managed() || is_revoked) && self.raft.leader().is_some()
     }
 
     pub(super) fn reporting_ms(&self) -> Option<u64> {

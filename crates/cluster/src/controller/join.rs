@@ -22,9 +22,10 @@ impl Controller {
         }
         let known = sight.state.members.get(&from);
         let sharding = &sight.state.sharding;
-        let is_open = |shard: &ShardId| match sharding.shards.get(shard) {
-            Some(record) => !record.is_draining,
-            None => *shard == FIRST_SHARD && !sharding.is_enabled(),
+        // A draining shard may need a follower in order to finish.
+        let is_open = |shard: &ShardId| match sharding.is_enabled() {
+            true => sharding.shards.contains_key(shard),
+            false => *shard == FIRST_SHARD,
         };
         let refused = match known {
             None if admission == Admission::Known => Some(JoinRefused::Removed),

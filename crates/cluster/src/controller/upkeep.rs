@@ -7,7 +7,7 @@ use trefoil_clock::NodeId;
 use super::voters::{is_witness, without};
 use super::{Controller, Decision, Purpose, ShardController, Sight, Stage};
 use crate::control::RequestId;
-use crate::raft::{Config, ProgressRow};
+use crate::raft::{Config, Index, ProgressRow};
 use crate::state::{Command, Granted};
 
 /// A removed member keeps receiving the log for this long, so that it learns of its removal.
@@ -26,6 +26,8 @@ pub(super) struct Upkeep {
     pub(super) leaving: BTreeMap<NodeId, RequestId>,
     /// Members whose removal was proposed, and until when they stay learners.
     pub(super) left: BTreeMap<NodeId, u64>,
+    /// The commit index at which Raft's configuration matched the members.
+    fitted: Option<Index>,
 }
 
 impl Upkeep {
@@ -39,6 +41,7 @@ impl Upkeep {
             held_ms,
             leaving,
             left: BTreeMap::new(),
+            fitted: None,
         }
     }
 
@@ -50,11 +53,13 @@ impl Upkeep {
 impl Controller {
     pub(super) fn keep_up(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
         self.let_go(sight, out);
-        if sight.may_reconfigure
-            && let Some(config) = self.fit_members(sight)
-        {
-            out.push(Decision::Reconfigure { config, asker: None });
-            return;
+        let is_steady = self.upkeep.leaving.is_empty() && self.upkeep.left.is_empty();
+        if sight.may_reconfigure && !(is_steady && self.upkeep.fitted == Some(sight.committed)) {
+            if let Some(config) = self.fit_members(sight) {
+                out.push(Decision::Reconfigure { config, asker: None });
+                return;
+            }
+            self.upkeep.fitted = is_steady.then_some(sight.committed);
         }
         if !sight.state.is_managed() {
             return;

@@ -74,12 +74,15 @@ impl Controller {
     pub(super) fn replace_voter(&self, sight: &Sight<'_>) -> Option<Config> {
         let placement = |node| sight.state.members.get(&node).map(|it| (it.kind, &it.place));
         sight.config.voters.iter().find_map(|&voter| {
+            let is_retired = voter != self.own && sight.state.is_retired(voter);
+            let silent_ms = self.silent_ms(sight, voter);
+            if !is_retired && silent_ms < self.options.alive_ms.min(self.options.dead_ms) {
+                return None;
+            }
             let differs = |node| placement(node) != placement(voter);
             let heir = self.candidates(sight).min_by_key(|&node| (differs(node), node))?;
             let wait_ms = if differs(heir) { self.options.dead_ms } else { self.options.alive_ms };
-            let is_retired = voter != self.own && sight.state.is_retired(voter);
-            (is_retired || self.silent_ms(sight, voter) >= wait_ms)
-                .then(|| with(without(sight.config, voter), heir))
+            (is_retired || silent_ms >= wait_ms).then(|| with(without(sight.config, voter), heir))
         })
     }
 
