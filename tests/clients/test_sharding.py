@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import redis
-from clusters import Node, until
+from clusters import Node, pairs, until
 from conftest import binary
 from memcached_client import ANY_PORT, Text, port_of
 from redis.crc import key_slot
@@ -63,6 +63,13 @@ def redis_program(name):
 
 def next_message(subscriber, kind):
     return until(lambda: (found := subscriber.get_message(timeout=0.1)) and found["type"] == kind and found)["data"]
+
+
+def test_the_voters_are_spread_over_the_shards(cluster):
+    def shards_with_a_vote():
+        return {row["shard"] for row in map(pairs, cluster.ask("CLUSTER", "MEMBERS")) if row["vote"] == "voter"}
+
+    until(lambda: shards_with_a_vote() == {0, 1, 2}, "a voter in each shard")
 
 
 def test_redis_py_cluster(cluster):

@@ -87,7 +87,7 @@ impl Controller {
         if let Some(to) = self.must_transfer(sight) {
             out.push(Decision::Transfer(to));
         } else if sight.may_reconfigure
-            && let Some(config) = self.fewer_voters(sight)
+            && let Some(config) = self.fewer_voters(sight).or_else(|| self.spread_voters(sight))
         {
             out.push(Decision::Reconfigure { config, asker: None });
         }

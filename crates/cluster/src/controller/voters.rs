@@ -86,6 +86,29 @@ impl Controller {
         })
     }
 
+    /// Moves a vote to a shard that has at least two fewer, so that the loss of one shard does not
+    /// stop the others. The voters never end up in fewer zones.
+    pub(super) fn spread_voters(&self, sight: &Sight<'_>) -> Option<Config> {
+        let Sight { state, config, .. } = *sight;
+        let is_data = |node: &NodeId| !is_witness(sight, *node) && !state.is_retired(*node);
+        let zone = |node| state.members.get(&node).map(|member| &member.place.zone);
+        let votes = |node| {
+            let voters = config.voters.iter().copied().filter(is_data);
+            voters.filter(|&voter| state.shard_of(voter) == state.shard_of(node)).count()
+        };
+        let mut crowded = config.voters.iter().copied().filter(is_data);
+        crowded.find_map(|voter| {
+            let limit = votes(voter).checked_sub(2).filter(|_| voter != self.own)?;
+            let is_in_new_zone = |node| config.voters.iter().all(|&it| zone(it) != zone(node));
+            let heirs = self.candidates(sight).filter(is_data).filter(|&node| {
+                votes(node) <= limit && (zone(node) == zone(voter) || is_in_new_zone(node))
+            });
+            let leads = |node| state.shards.values().any(|shard| shard.leader == node);
+            let heir = heirs.min_by_key(|&node| (votes(node), leads(node), node))?;
+            Some(with(without(config, voter), heir))
+        })
+    }
+
     /// Demotes a voter that is barred or surplus.
     pub(super) fn fewer_voters(&self, sight: &Sight<'_>) -> Option<Config> {
         let is_spare = |node: &NodeId| *node != self.own && self.can_do_without(sight, *node);

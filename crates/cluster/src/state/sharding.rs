@@ -124,7 +124,7 @@ pub enum ShardRefusal {
     #[error("a cluster has at most {SHARDS_MAX} shards")]
     TooMany,
     /// A shard of this size could never acknowledge a write.
-    #[error("a shard of {0} nodes is too small for the cluster's acks policy")]
+    #[error("a shard size of {0} is too small for the cluster's acks policy")]
     TooSmall(u8),
     /// No other shard could take the slots.
     #[error("shard {0} cannot be removed, because no other shard would remain")]

@@ -39,9 +39,7 @@ fn add_shard(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     };
     let is_linked_by_hand = !node.control_plane.is_managed()
         && (!node.replication.is_leading() || !node.replication.members().is_empty());
-    if node.regions.is_some() {
-        return Err(CommandError::Other("ERR only a single-leader cluster can have shards"));
-    } else if node.follows_redis() || is_linked_by_hand {
+    if node.regions.is_none() && (node.follows_redis() || is_linked_by_hand) {
         return Err(CommandError::Other(
             "ERR a node that uses REPLICAOF cannot have shards; form the cluster with --join",
         ));
@@ -117,6 +115,9 @@ fn reply_when_done(call: &mut NodeCall<'_>, command: ShardCommand) -> Result<Flo
 
 /// Proposes a change. Returns true once it is committed and this node has applied a newer slot map.
 fn change(call: &mut NodeCall<'_>, command: ShardCommand) -> Result<bool, CommandError> {
+    if call.worker.node.regions.is_some() {
+        return Err(CommandError::Other("ERR only a single-leader cluster can have shards"));
+    }
     call.worker.expect_change();
     let version = Lsn(asked::view(call)?.state.sharding.version);
     let waiting = call.session.waiting.as_ref().map(|it| (it.asked, it.target, it.until_ms));
