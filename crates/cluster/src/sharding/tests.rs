@@ -1,3 +1,5 @@
+//! Tests of the slot map, the rebalance plan, shard assignment and the routing table.
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
