@@ -172,9 +172,14 @@ def test_memory_is_released_on_the_survivors_of_an_outage(replicas):
 def test_a_replica_that_hangs_is_named(replicas):
     first, _, hung = nodes = replicas(repl_timeout=600)
     wait_until_stable(*nodes)
-    with hung.frozen():
+
+    def is_named_alone():
         error = send(first, [f"SET key:{{}} {VALUE * 10}"], range(2_000 * LIMIT_MB))
-    assert re.match(r"OOM .* lagging replicas: n2\.", error or "")
+        return re.match(r"OOM .* lagging replicas: n2\.", error or "")
+
+    with hung.frozen():
+        # The other replica is named too, until it has caught up.
+        until(is_named_alone, "an error that names the hung replica")
     wait_until_stable(*nodes)
 
 
