@@ -229,6 +229,8 @@ fn data_that_was_replaced_must_not_show_less_to_those_who_saw_more() {
 fn a_token_tells_what_was_shown_before_the_data_was_hidden() {
     let mut node = follower();
     let mut client = node.client();
+    // At the default level, the first token would wait for a probe of the leader.
+    node.run(&mut client, "CONSISTENCY eventual");
     let token = node.run(&mut client, "SESSION TOKEN");
     node.node.hide();
     node.check(&mut client, &[("SESSION TOKEN", &token)]);
