@@ -282,4 +282,5 @@ def test_a_restarted_cluster_keeps_its_shards(sharded):
     for one in cluster.nodes:
         one.restart()
     until(lambda: forwarding(cluster.nodes[1]).exists(*KEYS) == len(KEYS), "all keys")
+    assert not any(one.says("lost keys") for one in cluster.nodes)
     assert [one.info("cluster")["cluster_shard"] for one in cluster.nodes] == [0, 1]

@@ -26,6 +26,7 @@ use trefoil_replica::manifest::ManifestFile;
 use trefoil_replica::policy;
 use trefoil_replica::recovery::{Loaded, Report, StartOptions, load_into};
 use trefoil_replica::regions::{Home, handlers_of};
+use trefoil_replica::replication::Role;
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
@@ -189,6 +190,8 @@ fn run(
     let post = Arc::clone(&wiring.mailboxes);
     let identity = (options.identity, loaded.report.epochs.clone());
     let node = Arc::new(Node::new(keyspace, Arc::clone(&log), identity, threads, settings, post));
+    // The peer thread sets the real role. A thread that starts before it must not act as the leader.
+    node.replication.set_role(Role::Loading);
     crate::logging::identify(&node);
     node.manifest.get_or_init(|| manifest);
     trefoil_node::node::load_users(&node).map_err(Error::msg)?;
