@@ -133,7 +133,8 @@ def test_a_paused_source_keeps_serving_reads(sharded):
     cluster.add_shard()
     client.client_pause(600_000, all=False)
     cluster.ask("CLUSTER", "REBALANCE", "START")
-    until(lambda: client.get("foo") == b"bar" and "paused" in cluster.status()["last-error"], "an aborted migration")
+    until(lambda: client.get("foo") == b"bar" and cluster.status()["failures"] >= 2, "two aborted migrations")
+    assert "paused" in cluster.status()["last-error"]
     client.client_unpause()
     cluster.await_balance()
     assert client.get("foo") == b"bar"

@@ -138,6 +138,10 @@ impl Context {
             && control_plane.lease.holds()
     }
 
+    pub(crate) fn is_writable(&self) -> bool {
+        self.may_write((self.wall_ms)())
+    }
+
     /// Waits until this leader may write, for at most `timeout`.
     pub(crate) fn await_writable(
         &self,
@@ -145,7 +149,7 @@ impl Context {
         timeout: Duration,
     ) -> io::Result<()> {
         let limit = (timeout, "the source's writes are paused");
-        self.await_within(migration, limit, || self.may_write((self.wall_ms)()))
+        self.await_within(migration, limit, || self.is_writable())
     }
 
     /// Polls until `is_done`. Fails with `obstacle` after `timeout`, or when the migration ends.

@@ -34,10 +34,15 @@ const THROTTLE_SLICE: Duration = Duration::from_millis(50);
 
 /// Runs a migration until its outcome is applied, or this node no longer leads.
 pub(crate) fn run(context: &Context, migration: &Migration) {
-    let result = Export::begin(context, migration)
-        .and_then(|mut export| ExportStep::ALL.into_iter().try_for_each(|step| export.step(step)));
-    if let Err(error) = result {
+    let abort = |error: io::Error| {
         context.conclude(migration, &ShardCommand::Abort(migration.id, error.to_string()));
+    };
+    // The link stays open until the abort is applied, or the target would report its closing instead.
+    match Export::begin(context, migration) {
+        Ok(mut export) => {
+            ExportStep::ALL.into_iter().try_for_each(|it| export.step(it)).unwrap_or_else(abort);
+        }
+        Err(error) => abort(error),
     }
 }
 

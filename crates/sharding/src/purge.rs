@@ -27,12 +27,13 @@ pub(crate) struct Purge {
 }
 
 impl Purge {
-    /// Does a slice of work under the table of this version. Returns whether there is more.
+    /// Does a slice of work under the table of this version. Returns whether to continue at once.
     pub(crate) fn step(&mut self, context: &Context, version: u64) -> io::Result<bool> {
         if std::mem::replace(&mut self.version, version) != version {
             self.left = None;
         }
-        if self.left == Some(SlotSet::NONE) {
+        // Waiting for the gate would keep this thread from starting a migration.
+        if self.left == Some(SlotSet::NONE) || !context.is_writable() {
             return Ok(false);
         }
         let foreign = context.table()?.foreign();
