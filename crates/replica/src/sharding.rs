@@ -70,9 +70,9 @@ impl Sharding {
         self.replace(|previous| SlotTable::new(state, shard, previous))
     }
 
-    /// Enters a later phase of a migration. Returns false if that migration is over.
-    pub fn enter(&self, migration: u64, phase: Phase) -> bool {
-        self.replace(|table| table?.enter(migration, phase).or_else(|| table.cloned()))
+    /// Enters a later phase of a migration. Does nothing if that migration is over.
+    pub fn enter(&self, migration: u64, phase: Phase) {
+        self.replace(|table| table?.enter(migration, phase).or_else(|| table.cloned()));
     }
 
     /// Replaces the table, and returns whether it has changed.

@@ -179,9 +179,9 @@ impl<'c> Import<'c> {
     fn log_holdings(&mut self, phase: Option<Phase>) -> io::Result<Lsn> {
         self.write(|import, writer, _| {
             let replica = &import.context.replica;
-            phase
-                .into_iter()
-                .for_each(|phase| _ = replica.sharding.enter(import.migration.id, phase));
+            if let Some(phase) = phase {
+                replica.sharding.enter(import.migration.id, phase);
+            }
             let change =
                 holdings_change(Some(import.context.table_of(import.migration)?.holdings()));
             Ok(change_catalog(&replica.keyspace, writer, Namespace::Slots, &[change]).depends_on)

@@ -11,8 +11,6 @@ use trefoil_store::record::codec::{TABLES, Table};
 
 /// How long either side waits for the other, unless a step has its own limit.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-/// Above the largest effect, which is that of a string of `proto-max-bulk-len`.
-const PAYLOAD_BYTES_MAX: u32 = u32::MAX - 1;
 
 /// A socket, or TLS over one.
 pub trait Stream: Read + Write + Send {}
@@ -49,9 +47,8 @@ impl<'a> Message<'a> {
             Message::Seal => (6, Vec::new(), &[]),
             Message::Done => (7, Vec::new(), &[]),
         };
-        let len =
-            u32::try_from(head.len() + body.len()).ok().filter(|len| *len <= PAYLOAD_BYTES_MAX);
-        let len = len.ok_or_else(|| io::Error::other("a value is too long to be moved"))?;
+        let len = u32::try_from(head.len() + body.len())
+            .map_err(|_| io::Error::other("a value is too long to be moved"))?;
         out.write_all(&[&[kind][..], &len.to_le_bytes(), &head].concat())?;
         out.write_all(body)?;
         out.flush()

@@ -241,7 +241,7 @@ impl Connection {
             && !self.closing
             && cancel.is_none()
             && self.session.put_off(node, upstream.lanes[at].to, now_ms);
-        let is_sharded = node.sharding.table().is_some();
+        let is_sharded = node.sharding.is_enabled();
         if is_sharded {
             // A rerouted write may reach this follower's leader without advancing the session.
             self.session.probe_again();
