@@ -72,7 +72,7 @@ pub struct Agent {
     /// The table at the Raft commit index. None until the first snapshot arrives.
     applied: Option<Table>,
     detector: Detector,
-    /// The table version in each node's latest message.
+    /// The table version in each node's latest message. A recovery clears it to get current ones.
     versions: BTreeMap<NodeId, Version>,
     /// The latest step of a round that this node has completed.
     done: Option<u64>,

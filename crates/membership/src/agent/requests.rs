@@ -28,6 +28,9 @@ pub(super) struct Pending {
 impl Agent {
     /// Starts a request. Its answer appears in the output under `id`.
     pub fn request(&mut self, now_ms: u64, id: u64, request: Request) {
+        if matches!(request, Request::Recover(_)) {
+            self.versions.clear();
+        }
         self.pending.push(Pending {
             id,
             request,
@@ -93,10 +96,10 @@ impl Agent {
     fn try_recover(&mut self, lost: &[Target]) -> Result<(), Refusal> {
         self.table().member_of(self.node).ok_or(Refusal::Removed)?;
         let table = self.table().recovered(self.node, lost)?;
-        lost.iter().try_for_each(|target| self.check_stopped(*target))?;
-        if self.raft.leader().is_some() {
-            return Err(Refusal::HasMajority);
-        }
+        let is_frozen = || self.raft.leader().map_or(Ok(()), |_| Err(Refusal::HasMajority));
+        let stopped = lost.iter().try_for_each(|target| self.check_stopped(*target));
+        // A survivor's version counts only if it was reported after the group had stopped.
+        stopped.and_then(|()| is_frozen()).inspect_err(|_| self.versions.clear())?;
         // A survivor with a newer table may already have acted on it.
         let is_missing = |node: &NodeId| {
             *node != self.node

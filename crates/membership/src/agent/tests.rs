@@ -153,7 +153,8 @@ impl World {
 #[test]
 fn a_cluster_grows_shrinks_and_recovers() {
     let seeds = std::env::var("MEMBERSHIP_SEEDS").map_or(3, |it| it.parse().expect("a number"));
-    for seed in 0..seeds {
+    // In seed 160, gossip notices one cut-off node well before the other.
+    for seed in (0..seeds).chain([160]) {
         let mut world = World::new(seed, 5);
         world.settle(&[0, 1, 2, 3, 4]);
         world.has_faults = false;
