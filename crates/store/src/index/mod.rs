@@ -25,6 +25,8 @@ pub(crate) use bucket::TAG_BITS;
 use directory::{Directory, Retired};
 use segment::{Position, Segment, home_of};
 
+use crate::prefetch::prefetch;
+
 /// The most leading bits of a place that a segment may be told apart by.
 const DEPTH_MAX: u32 = 40;
 
@@ -365,6 +367,8 @@ impl BucketHint {
 
 /// Places all entries of `from` anew, each in the segment that `to` names for its place.
 fn move_all(from: Segment, place_of: &impl Fn(NonNull<u8>) -> u64, to: impl Fn(u64) -> Segment) {
+    // `place_of` reads each entry's key. Prefetching lets those cache misses overlap.
+    from.for_each(|_, entry| prefetch(entry.as_ptr()));
     from.for_each(|tag, entry| {
         let place = place_of(entry);
         let placed = to(place).place(place, tag, entry, u32::MAX);
