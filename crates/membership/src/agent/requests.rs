@@ -93,13 +93,23 @@ impl Agent {
         running.map_or(Ok(()), |node| Err(Refusal::Running(node)))
     }
 
+    /// Fails unless the lost nodes are down and the Raft group has no leader.
+    fn check_frozen(&self, lost: &[Target]) -> Result<(), Refusal> {
+        lost.iter().try_for_each(|target| self.check_stopped(*target))?;
+        if self.raft.leader().is_some() {
+            return Err(Refusal::HasMajority);
+        }
+        Ok(())
+    }
+
     fn try_recover(&mut self, lost: &[Target]) -> Result<(), Refusal> {
         self.table().member_of(self.node).ok_or(Refusal::Removed)?;
         let table = self.table().recovered(self.node, lost)?;
-        let is_frozen = || self.raft.leader().map_or(Ok(()), |_| Err(Refusal::HasMajority));
-        let stopped = lost.iter().try_for_each(|target| self.check_stopped(*target));
-        // A survivor's version counts only if it was reported after the group had stopped.
-        stopped.and_then(|()| is_frozen()).inspect_err(|_| self.versions.clear())?;
+        if let Err(refusal) = self.check_frozen(lost) {
+            // A survivor's version counts only if it was reported after the group had stopped.
+            self.versions.clear();
+            return Err(refusal);
+        }
         // A survivor with a newer table may already have acted on it.
         let is_missing = |node: &NodeId| {
             *node != self.node
