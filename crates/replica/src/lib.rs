@@ -39,4 +39,10 @@ pub mod sync;
 pub mod wal;
 pub mod wal_tasks;
 
+use std::io;
+use std::thread::{Builder, JoinHandle};
+
 pub use replica::{Held, Replica, WriteQuorum, good_followers};
+
+/// Starts a long-lived thread. The process supplies it, because it knows its allocator.
+pub type Spawn = fn(Builder, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>;

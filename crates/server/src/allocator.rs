@@ -27,7 +27,7 @@ unsafe extern "C" {
     safe fn mi_option_set(option: c_int, value: c_long);
 }
 
-/// Starts a thread with an empty heap.
+/// Starts a thread with an empty heap. Use it for every long-lived thread that starts after recovery.
 ///
 /// A new thread would otherwise adopt a segment of up to 32 MB that the recovery threads filled.
 /// If it is mostly idle, as the acceptor is, memory freed there is never reused or released.

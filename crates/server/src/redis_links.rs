@@ -18,6 +18,7 @@ use trefoil_node::session::Session;
 use trefoil_replica::recovery::Loaded;
 use trefoil_store::Keyspace;
 
+use crate::allocator::spawn_with_empty_heap;
 use crate::event_loop::Transport;
 
 static PRIMARY: OnceLock<Primary> = OnceLock::new();
@@ -60,7 +61,7 @@ pub(crate) fn start(node: &Node, disk: FsDisk, client_port: u16) -> io::Result<A
     };
     let context = Arc::new(Context::new(Arc::clone(&node.replica), disk, client_port, start_tls));
     PRIMARY.get_or_init(|| Primary::new(Arc::clone(&context)));
-    inbound::start(&context)?;
+    inbound::start(&context, spawn_with_empty_heap)?;
     Ok(context)
 }
 
@@ -103,10 +104,8 @@ pub(crate) fn serve(
         handshake: *handshake,
         is_authorized: Box::new(move || login.refresh(&node)),
     };
-    std::thread::Builder::new()
-        .name("redis-replica".into())
-        .spawn(move || primary.serve(client))
-        .map(drop)
+    let thread = std::thread::Builder::new().name("redis-replica".into());
+    spawn_with_empty_heap(thread, move || primary.serve(client)).map(drop)
 }
 
 /// A transport whose socket is in blocking mode.

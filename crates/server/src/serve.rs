@@ -31,6 +31,7 @@ use trefoil_replica::wal::LogQueue;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
+use crate::allocator::spawn_with_empty_heap;
 use crate::clock::uptime_ms;
 use crate::control::ControlPlace;
 use crate::event_loop::Mailboxes;
@@ -218,7 +219,7 @@ fn run(
     let parts = Parts { loaded, place, options, disk, client_port, connector, control };
     let threads = Threads::start(&node, wiring, parts)?;
     let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
-    let archiver = Archiver::start(&node.replica)?;
+    let archiver = Archiver::start(&node.replica, spawn_with_empty_heap)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let accepting = open(&node, doors.clients, &doors.http, &mailboxes)?;
     wait_for_stop(&node, signals)?;

@@ -11,6 +11,7 @@ use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
 use trefoil_sharding::{Context, Link};
 
+use crate::allocator::spawn_with_empty_heap;
 use crate::clock::wall_ms;
 use crate::event_loop::Transport;
 use crate::threads::{or_exit, spawn};
@@ -46,7 +47,9 @@ pub(crate) fn start(node: &Arc<Node>, disk: FsDisk, connector: &Connector) -> Re
         }
     });
     let running = Arc::clone(&context);
-    spawn("sharding".into(), move || or_exit(trefoil_sharding::run(&running)))?;
+    spawn("sharding".into(), move || {
+        or_exit(trefoil_sharding::run(&running, spawn_with_empty_heap))
+    })?;
     Ok(context)
 }
 

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
+use trefoil_replica::Spawn;
+
 pub use context::{Context, Dial};
 pub use import::serve;
 pub use link::{Link, Stream};
@@ -28,7 +30,7 @@ const UNSHARDED_POLL: Duration = Duration::from_secs(3_600);
 ///
 /// # Errors
 /// A thread cannot be started.
-pub fn run(context: &Arc<Context>) -> io::Result<()> {
+pub fn run(context: &Arc<Context>, spawn: Spawn) -> io::Result<()> {
     let sharding = &context.replica.sharding;
     loop {
         let seen = sharding.version();
@@ -38,7 +40,10 @@ pub fn run(context: &Arc<Context>) -> io::Result<()> {
         sharding.wait(seen, UNSHARDED_POLL);
     }
     let shared = Arc::clone(context);
-    thread::Builder::new().name("shard-catalog".into()).spawn(move || catalog::run(&shared))?;
+    spawn(
+        thread::Builder::new().name("shard-catalog".into()),
+        Box::new(move || catalog::run(&shared)),
+    )?;
     let mut purge = purge::Purge::default();
     while !context.is_stopped() {
         let seen = sharding.version();

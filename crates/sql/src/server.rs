@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -23,11 +24,15 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts serving on a listening socket.
+    /// Starts serving on a listening socket, on a thread that `spawn` starts.
     ///
     /// # Errors
     /// The thread or its runtime cannot be created.
-    pub fn start(listener: std::net::TcpListener, backend: Arc<dyn Backend>) -> io::Result<Server> {
+    pub fn start(
+        listener: std::net::TcpListener,
+        backend: Arc<dyn Backend>,
+        spawn: impl FnOnce(Builder, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>,
+    ) -> io::Result<Server> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .enable_time()
@@ -40,8 +45,8 @@ impl Server {
         let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
         runtime.spawn(accept(listener, backend));
         let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("sql".into()).stack_size(STACK_BYTES);
-        thread.spawn(move || runtime.block_on(stopped))?;
+        let thread = Builder::new().name("sql".into()).stack_size(STACK_BYTES);
+        spawn(thread, Box::new(move || _ = runtime.block_on(stopped)))?;
         Ok(Server { _stop: stop })
     }
 }

@@ -17,7 +17,7 @@ use trefoil_clock::Lsn;
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_replica::sharding::stored_holdings;
-use trefoil_replica::{Replica, export};
+use trefoil_replica::{Replica, Spawn, export};
 
 use crate::error::Result;
 use crate::layout::{self, Segment};
@@ -54,7 +54,7 @@ impl Archiver {
     ///
     /// # Errors
     /// The location is invalid, or the thread cannot be started.
-    pub fn start(replica: &Arc<Replica>) -> io::Result<Option<Archiver>> {
+    pub fn start(replica: &Arc<Replica>, spawn: Spawn) -> io::Result<Option<Archiver>> {
         let Some(location) = configured_location(&replica.settings).map_err(io::Error::other)?
         else {
             return Ok(None);
@@ -66,10 +66,11 @@ impl Archiver {
         hold.set_archived(Lsn::ZERO);
         replica.backup.update_archive(|status| status.complete_ms = Some(now_ms()));
         let context = Arc::new(Context { replica: Arc::clone(replica), disk, location });
-        thread::Builder::new().name("archiver".into()).spawn(move || {
+        let run = move || {
             Worker { context, leading: None, last_round: None }.run(&stopping);
             drop::<Sender<()>>(done);
-        })?;
+        };
+        spawn(thread::Builder::new().name("archiver".into()), Box::new(run))?;
         Ok(Some(Archiver { stop, stopped }))
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use trefoil_replica::Spawn;
 use trefoil_replica::redis_links::{LinkPhase, Position, Source, SourceStatus};
 
 use crate::context::Context;
@@ -26,11 +27,11 @@ const POLL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts the threads. They stay idle until REPLICAOF names a Redis server.
-pub fn start(context: &Arc<Context>) -> io::Result<()> {
+pub fn start(context: &Arc<Context>, spawn: Spawn) -> io::Result<()> {
     context.replica.redis.enable_probes();
     for (name, body) in [("redis-link", run as fn(&Context)), ("redis-monitor", monitor::run)] {
         let context = Arc::clone(context);
-        thread::Builder::new().name(name.into()).spawn(move || body(&context))?;
+        spawn(thread::Builder::new().name(name.into()), Box::new(move || body(&context)))?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_node::node::Node;
 use trefoil_wire::resp::client::{Value, decode};
 
+use crate::allocator::spawn_with_empty_heap;
 use crate::clock::wall_ms;
 use crate::transport::{Connector, LinkKind, PeerStream, status as link};
 use fetcher::Fetcher;
@@ -50,7 +51,7 @@ impl Collector {
                 }
             };
             let thread = thread::Builder::new().name("status".into());
-            thread.spawn(answer).context("cannot start the status thread")?;
+            spawn_with_empty_heap(thread, answer).context("cannot start the status thread")?;
             connector.on_accept(LinkKind::Status, move |stream| drop(queue.try_send(stream)));
         }
         let fetcher = Fetcher::new(connector.clone());
