@@ -26,12 +26,20 @@ def test_who_asks_later_is_answered_before_a_long_command_is_done(start_server):
     server = start_server(threads=1, fsync="always")
     busy, other = Connection(server.port), Connection(server.port)
     fill(busy, "set", "{big}", MANY)
-    for words in LONG:
+
+    def is_overtaken(words):
+        if words[0] == "COPY":
+            busy.first_line("DEL", words[2])
         busy.socket.sendall(encoded(*words))
         for command in (["SISMEMBER", "{big}", "element:00000007"], ["SADD", "elsewhere", "x"]):
             other.first_line(*command)
-            assert not select.select([busy.socket], [], [], 0)[0], f"{words} was done before {command}"
+        is_running = not select.select([busy.socket], [], [], 0)[0]
         busy.first_line("PING")
+        return is_running
+
+    for words in LONG:
+        # A slow fsync can outlast the command. A command that blocks the worker is never overtaken.
+        assert any(is_overtaken(words) for _ in range(5)), f"{words} holds up other clients"
     client = server.client()
     assert client.scard("united") == client.scard("{big}2") == MANY
     server.kill()
