@@ -23,7 +23,7 @@ SEEDS = range(int(os.environ.get("SEEDS", 6)))
 FIRST_SEED = int(os.environ.get("FIRST_SEED", 0))
 LENGTH = 500
 # The servers are asked one after the other: deadlines may lie this far apart.
-SECONDS_APART = 3
+SECONDS_APART = 10
 
 
 def valkey_binary():

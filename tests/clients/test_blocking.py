@@ -153,11 +153,12 @@ def test_channels_tell_what_is_taken_out(client, waiting):
     client.config_set("notify-keyspace-events", "KA")
     listener = client.pubsub()
     listener.subscribe("__keyspace@0__:q")
+    assert listener.get_message(timeout=DEADLINE_SECONDS)["data"] == 1
     one = waiting("BLPOP", "q", 0)
     client.rpush("q", "x")
     assert one.answer() == [b"q", b"x"]
-    told = [listener.get_message(timeout=DEADLINE_SECONDS)["data"] for _ in range(4)]
-    assert told == [1, b"rpush", b"lpop", b"del"]
+    told = [listener.get_message(timeout=DEADLINE_SECONDS)["data"] for _ in range(3)]
+    assert told == [b"rpush", b"lpop", b"del"]
     listener.close()
     client.config_set("notify-keyspace-events", "")
 

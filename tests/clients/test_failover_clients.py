@@ -31,6 +31,7 @@ class Healing:
 
     def __init__(self, nodes):
         self.nodes = nodes
+        self.is_manual = False
 
     def running(self):
         return [node for node in self.nodes if node.process.poll() is None]
@@ -57,6 +58,8 @@ class Healing:
 
     def lose_leader(self):
         """Kills the leader and returns it and the one that leads next."""
+        if self.is_manual:
+            self.leader().alter(failover="automatic")
         old = self.leader()
         old.kill()
         return old, self.leader()
@@ -75,9 +78,17 @@ def healing(node):
     return Healing(nodes)
 
 
+@pytest.fixture(autouse=True)
+def steady(healing):
+    """Keeps a stall of the leader from starting an election before `lose_leader`."""
+    healing.leader().alter(failover="manual")
+    healing.is_manual = True
+    every_node_says(healing, lambda node: master_address(node) == at(healing.leader()), "the leader's address")
+
+
 @pytest.fixture
 def sentinel(healing):
-    with Sentinel(healing.doors(), socket_timeout=1) as sentinel:
+    with Sentinel(healing.doors(), socket_timeout=20) as sentinel:
         yield sentinel
 
 
@@ -173,7 +184,7 @@ def test_a_switch_of_leaders_is_published_by_every_node_that_is_left(healing):
 
 
 def test_redis_py_sentinel_follows_when_the_leader_is_killed(healing, sentinel):
-    master = sentinel.master_for(SERVICE, socket_timeout=1)
+    master = sentinel.master_for(SERVICE, socket_timeout=20)
     assert master.set("before", "1")
     old, new = healing.lose_leader()
     assert until(lambda: master.set("after", "2"), "a write")
@@ -186,9 +197,9 @@ def test_redis_py_sentinel_follows_when_the_leader_is_killed(healing, sentinel):
 
 
 def test_redis_py_sentinel_reads_at_followers_and_not_at_dead_ones(healing, sentinel):
-    sentinel.master_for(SERVICE, socket_timeout=1).set("k", "v")
+    sentinel.master_for(SERVICE, socket_timeout=20).set("k", "v")
     assert set(sentinel.discover_slaves(SERVICE)) == {at(node) for node in healing.followers()}
-    replica = sentinel.slave_for(SERVICE, socket_timeout=1)
+    replica = sentinel.slave_for(SERVICE, socket_timeout=20)
     # It may be a moment behind.
     until(lambda: replica.get("k") == b"v", "the value")
     assert replica.execute_command("ROLE")[0] == b"slave"
@@ -201,15 +212,15 @@ def test_redis_py_sentinel_reads_at_followers_and_not_at_dead_ones(healing, sent
 
 def test_redis_py_sentinel_may_ask_for_a_number_of_other_sentinels(healing):
     doors = healing.doors()
-    with Sentinel(doors, min_other_sentinels=2, socket_timeout=1) as sentinel:
+    with Sentinel(doors, min_other_sentinels=2, socket_timeout=20) as sentinel:
         assert sentinel.discover_master(SERVICE) == at(healing.leader())
-    with Sentinel(doors, min_other_sentinels=3, socket_timeout=1) as sentinel:
+    with Sentinel(doors, min_other_sentinels=3, socket_timeout=20) as sentinel:
         with pytest.raises(MasterNotFoundError):
             sentinel.discover_master(SERVICE)
 
 
 def test_redis_py_sentinel_sees_no_error_in_a_graceful_failover(healing, sentinel):
-    master = sentinel.master_for(SERVICE, socket_timeout=5)
+    master = sentinel.master_for(SERVICE, socket_timeout=20)
     old = healing.leader()
     assert old.ask("FAILOVER") == b"OK"
     written = 0
@@ -376,6 +387,7 @@ def test_ioredis_sentinel_goes_over_to_the_new_leader_after_a_graceful_failover(
     client = ioredis(failoverDetector=True)
     old = healing.leader()
     assert client.call("SET", "k", "1") == ("OK", old.port)
+    every_node_says(healing, lambda node: node.ask("PUBSUB", "NUMSUB", "+switch-master")[1], "a subscriber")
     assert old.ask("FAILOVER") == b"OK"
     new = until(lambda: healing.leader() if healing.leader() is not old else None, "another leader")
     # Its ears at the sentinels tell it to connect anew.

@@ -359,6 +359,7 @@ def test_without_the_leader_reads_are_as_fresh_as_asked_for_or_refused(pair):
     leader, follower = pair()
     known = follower.client(single_connection_client=True)
     known.set("k", 1)
+    assert leader.client().wait(1, 20_000) == 1
     assert known.get("k") == b"1"
     watching = follower.client(single_connection_client=True).pipeline()
     watching.watch("k")
@@ -388,6 +389,7 @@ def test_a_bound_holds_though_the_leader_is_gone(pair):
     leader, follower = pair()
     with RawConnection(follower.port) as connection:
         connection.ask([[b"SET", b"k", b"v"], [b"CONSISTENCY", b"bounded", b"50"]])
+        assert leader.client().wait(1, 20_000) == 1
         # Not older than that, but not the newest.
         until(lambda: connection.ask([[b"GET", b"k"]]) == [b"$1\r\nv\r\n"])
         leader.kill()
@@ -397,9 +399,10 @@ def test_a_bound_holds_though_the_leader_is_gone(pair):
 
 
 def test_an_answer_that_does_not_come_is_unknown(pair):
-    leader, follower = pair(forward_timeout=300)
+    leader, follower = pair()
     with RawConnection(follower.port) as known, RawConnection(follower.port) as new:
         assert known.ask([[b"SET", b"k", b"1"]]) == [b"+OK\r\n"]
+        follower.client().config_set("forward-timeout", 300)
         stop(leader)
         try:
             answers = known.ask([[b"SET", b"k", b"2"], [b"GET", b"k"], [b"SET", b"k", b"3"]])
@@ -408,6 +411,7 @@ def test_an_answer_that_does_not_come_is_unknown(pair):
             assert new.ask([[b"SET", b"k", b"4"]])[0].startswith(b"-MASTERDOWN")
         finally:
             leader.process.send_signal(signal.SIGCONT)
+        follower.client().config_set("forward-timeout", 10_000)
         until(lambda: known.ask([[b"SET", b"k", b"5"]]) == [b"+OK\r\n"])
         assert known.ask([[b"GET", b"k"]]) == [b"$1\r\n5\r\n"]
 
@@ -419,6 +423,7 @@ def test_a_follower_follows_its_leader_to_another_one(start_server):
     client = third.client(single_connection_client=True)
     client.set("k", 1)
     assert second.client().get("k") == b"1"
+    assert first.client().wait(2, 20_000) == 2
     second.client().execute_command("REPLICAOF", "NO", "ONE")
     until(lambda: second.client().info("replication")["role"] == "master")
     follow(third, second)

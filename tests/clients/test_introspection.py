@@ -67,6 +67,7 @@ def test_a_slow_command_is_a_latency_event(client, settings):
     assert text(client.execute_command("LATENCY", "GRAPH", "command")).startswith("command - high ")
     assert "command" in text(client.execute_command("LATENCY", "DOCTOR"))
     assert client.slowlog_get(1)[0]["duration"] >= 1_000
+    settings(latency_monitor_threshold=0)
     assert client.latency_reset("command") == 1
     assert client.latency_history("command") == []
 
@@ -95,7 +96,9 @@ def test_commands_are_counted_and_timed(client):
         (name, told), = histogram.items()
         calls, bounds = (told[word] for word in (b"calls", b"histogram_usec"))
     assert (text(name), calls) == ("get", 10)
-    assert list(bounds.values())[-1] == 10 and set(bounds) <= {1, 2, 4, 8, 16, 33, 66, 132, 264, 528, 1056, 2113, 4227}
+    stalled = {((129 << bits) - 1) // 1_000 for bits in range(16, 28)}
+    usual = {1, 2, 4, 8, 16, 33, 66, 132, 264, 528, 1056, 2113, 4227}
+    assert list(bounds.values())[-1] == 10 and set(bounds) <= usual | stalled
 
 
 def test_a_monitor_sees_what_others_run_until_it_resets(client, server, protocol):

@@ -107,8 +107,11 @@ def events(port):
         for line in COMMANDS.replace("\n  ", "").strip().split("\n"):
             client.ask([b"FLUSHALL".split()] + [command.encode().split() for command in line.split(";")])
         time.sleep(0.01)
-        client.ask([[b"GET", b"gone"], [b"SET", b"the end", b""]])
-        messages = told(listener, b"the end\r\n")
+        client.ask([[b"GET", b"gone"]])
+        # Another thread may have expired the key, and its message could arrive after the next command's.
+        messages = told(listener, b":expired\r\n$4\r\ngone\r\n")
+        client.ask([[b"SET", b"the end", b""]])
+        messages += told(listener, b"the end\r\n")
         client.ask([[b"CONFIG", b"SET", b"notify-keyspace-events", b""]])
     return [message.decode().split("\r\n")[6::2] for message in messages]
 

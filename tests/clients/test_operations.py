@@ -154,6 +154,7 @@ def test_leadership_goes_to_whom_a_person_names(joined):
 
     until(lambda: plan().startswith("If the leader failed now: node "), "a plan")
     assert f"{HOST}:{second.port}" in plan()
+    first.alter(failover="manual")
     told = good("failover", "--to", second.port, at=third)
     assert "leads in epoch" in told and "after node" in told
     until(lambda: second.ask("ROLE")[0] == b"master")
@@ -223,7 +224,7 @@ def test_two_nodes_and_a_witness_survive_the_loss_of_the_leader(node, witness):
     assert kinds[f"{HOST}:{third.port}"] == "witness"
     with first.one() as client:
         client.set("kept", "yes")
-    page = good("status", at=second)
+    page = until(lambda: (ran := trefoil("status", at=second)).code == HEALTHY and ran.out, "health")
     first.kill()
     until(lambda: second.ask("ROLE")[0] == b"master", "another leader")
     with second.one() as client:

@@ -124,12 +124,13 @@ def test_a_transfer_cut_off_by_kill_9_is_done_after_a_restart(node):
 def test_a_transfer_goes_on_over_a_new_link(node):
     leader, _, slow = slow_cluster(node, 16 << 20)
     fill_until_the_log_is_gone(leader, 96)
+    slow.rate = 4 << 20
     late = node(join=f"127.0.0.1:{slow.port}", max_retained_log="1mb")
     until(lambda: late.info().get("master_sync_read_bytes", 0) > 8 << 20, "a transfer")
     slow.cut()
     slow.rate = 0
     assert same_contents(leader, late) == 96
-    assert re.search(r"starting at byte [1-9]", late.log_tail()), late.log_tail()
+    assert re.search(r"starting at byte [1-9]", late.log.read_text()), late.log_tail()
     slow.close()
 
 
@@ -254,6 +255,8 @@ def test_a_transaction_is_seen_whole_or_not_at_all(cluster):
         else:
             with client.pipeline(transaction=True) as pipe:
                 pipe.set("left", number).set("right", number).execute()
+        if number % 100 == 0:
+            until(lambda: b"%d" % number in seen, "a reader that keeps up")
     until(lambda: follows(follower, leader))
     over.set()
     watcher.join()
@@ -271,11 +274,12 @@ def test_a_key_expires_on_a_follower_by_the_leaders_clock(cluster):
     until(lambda: there.get("short") is None, "the end of a key")
     until(lambda: there.dbsize() == 1, "the leader's delete")
     assert there.get("long") == b"1"
-    client.set("stopped", 1, px=400)
+    client.set("stopped", 1, px=4_000)
+    expired = time.monotonic() + 4.4
     until(lambda: there.get("stopped") == b"1")
     with leader.frozen():
         # Its deadline is long over by the wall clock, but the leader has not said so.
-        time.sleep(0.8)
+        time.sleep(max(expired - time.monotonic(), 0))
         assert there.get("stopped") == b"1"
         assert there.exists("stopped") == 1
     until(lambda: there.get("stopped") is None, "the end of a key")
@@ -343,8 +347,7 @@ def test_a_follower_with_a_full_disk_does_not_harm_the_leader(cluster, node):
     assert client.get("big:599") == value.encode()
     assert slowest < 5
     assert same_contents(leader, good) == 600
-    behind = [row for row in leader.lag() if row["lag-records"] > 0]
-    assert len(behind) == 1
+    until(lambda: sum(row["lag-records"] > 0 for row in leader.lag()) == 1, "one lagging follower")
 
 
 def test_role_and_info_have_the_shapes_that_clients_parse(cluster):
@@ -354,7 +357,7 @@ def test_role_and_info_have_the_shapes_that_clients_parse(cluster):
     end = leader.end()
     until(lambda: leader.one().role() == [b"master", end, [[b"127.0.0.1", str(follower.port).encode(), str(end).encode()]]])
     assert follower.one().role() == [b"slave", b"127.0.0.1", leader.port, b"connected", end]
-    info = leader.info()
+    info = until(lambda: (found := leader.info())["slave0"]["lag"] == 0 and found, "a recent acknowledgement")
     assert info["connected_slaves"] == 1
     assert info["slave0"] == {
         "ip": "127.0.0.1", "port": follower.port, "state": "online", "offset": end, "lag": 0, "type": "replica"
@@ -364,7 +367,7 @@ def test_role_and_info_have_the_shapes_that_clients_parse(cluster):
     assert there["master_replid"] == info["master_replid"]
     assert (there["role"], there["master_host"], there["master_port"]) == ("slave", "127.0.0.1", leader.port)
     assert (there["master_link_status"], there["slave_repl_offset"], there["slave_read_only"]) == ("up", end, 1)
-    assert there["master_last_io_seconds_ago"] in (0, 1)
+    until(lambda: follower.info()["master_last_io_seconds_ago"] in (0, 1), "a recent heartbeat")
     leader.kill()
     until(lambda: follower.info()["master_link_status"] == "down")
     assert follower.info()["master_link_down_since_seconds"] >= 0

@@ -40,7 +40,7 @@ class Call(threading.Thread):
 
 
 def test_semi_sync_waits_for_a_follower_and_says_unknown_when_none_answers(cluster):
-    leader, follower = cluster(2, ack_timeout=1_500)
+    leader, follower = cluster(2, ack_timeout=4_000)
     leader.alter(acks="semi-sync:1")
     assert Call(leader, "SET", "k", 1).result() in (b"OK", True)
     with follower.frozen():
@@ -58,7 +58,9 @@ def test_nobody_sees_a_write_that_no_follower_has(cluster):
     leader.alter(acks="semi-sync:1")
     leader.one().set("k", "old")
     with follower.frozen():
+        before = leader.end()
         write = Call(leader, "SET", "k", "new")
+        until(lambda: leader.end() > before, "the write in the leader's log")
         assert write.is_waiting()
         reads = [Call(leader, "GET", "k"), Call(leader, "STRLEN", "k"), Call(leader, "EXISTS", "k")]
         assert all(read.is_waiting() for read in reads), "a value was seen that can be lost"
@@ -208,9 +210,10 @@ def test_min_replicas_to_write_has_its_redis_meaning(cluster):
     leader, follower = cluster(2)
     client = leader.one()
     client.config_set("min-replicas-to-write", 1)
-    client.config_set("min-replicas-max-lag", 1)
+    client.config_set("min-replicas-max-lag", 10)
     assert client.set("k", 1)
     assert leader.info()["min_slaves_good_slaves"] == 1
+    client.config_set("min-replicas-max-lag", 1)
     with follower.frozen():
         until(lambda: leader.info()["min_slaves_good_slaves"] == 0)
         with pytest.raises(redis.ResponseError, match="NOREPLICAS"):

@@ -160,7 +160,7 @@ def test_a_follower_that_is_gone_is_forgotten(nodes):
     leader.config_set("acks", "sync")
     follower_server.kill()
     eventually(lambda: promise(leader)["writes"].startswith("refused"))
-    assert rows(leader, "MEMBERS")[0]["state"] == "detached"
+    eventually(lambda: rows(leader, "MEMBERS")[0]["state"] == "detached")
     assert leader.execute_command("REPLICATION", "FORGET", member["node"]) in (b"OK", True)
     assert rows(leader, "MEMBERS") == []
     leader.config_set("acks", "async")
@@ -206,6 +206,7 @@ def test_lag_beyond_the_limit_is_told_on_a_channel(nodes):
     (member,) = eventually(lambda: rows(leader, "MEMBERS"))
     with leader.pubsub(ignore_subscribe_messages=True) as listener:
         listener.subscribe("__trefoil__:lag")
+        eventually(lambda: leader.pubsub_numsub("__trefoil__:lag")[0][1] == 1)
         leader.config_set("max-lag-records", 10)
         follower_server.kill()
         eventually(lambda: rows(leader, "LAG")[0]["state"] == "detached")
@@ -215,4 +216,4 @@ def test_lag_beyond_the_limit_is_told_on_a_channel(nodes):
         words = text(message["data"]).split()
         assert words[:3] == ["raised", f"follower={member['node']}", "kind=records"]
     assert leader.info("stats")["lag_alerts"] == 1
-    assert rows(leader, "LAG")[0]["lagging"] in (True, 1)
+    eventually(lambda: rows(leader, "LAG")[0]["lagging"] in (True, 1))

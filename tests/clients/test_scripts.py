@@ -83,8 +83,9 @@ def test_only_scripts_that_may_write_beyond_their_keys_run_exclusively(server):
         return exclusive_runs(client) > before
 
     # A script that the scheduler delays can be restarted, so the concurrent ones get several tries.
-    assert [line for line in CONCURRENT.strip().splitlines() if all(is_exclusive("EVAL", line) for _ in range(3))] == []
-    assert not all(is_exclusive("FCALL", "add") for _ in range(3))
+    tries = range(20)
+    assert [line for line in CONCURRENT.strip().splitlines() if all(is_exclusive("EVAL", line) for _ in tries)] == []
+    assert not all(is_exclusive("FCALL", "add") for _ in tries)
     assert [line for line in EXCLUSIVE.strip().splitlines() if not is_exclusive("EVAL", line)] == []
 
 

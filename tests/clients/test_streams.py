@@ -138,7 +138,7 @@ def test_snapshots_the_log_and_followers_hold_the_same_streams(node):  # noqa: F
     assert client.xpending("copy", "g")["pending"] == 5000
     expected = payloads(leader)
     caught_up(leader, follower)
-    assert payloads(follower) == expected
+    assert until(lambda: payloads(follower)) == expected
     leader.kill()
     leader.restart()
     assert until(lambda: payloads(leader)) == expected
@@ -146,15 +146,19 @@ def test_snapshots_the_log_and_followers_hold_the_same_streams(node):  # noqa: F
 
 @pytest.mark.trefoil
 def test_a_group_and_a_blocked_reader_survive_a_failover(nodes):  # noqa: F811
-    leader, follower, other = nodes
+    # A stall must not start an election before the leader is killed.
+    leader_of(nodes).alter(failover="manual")
+    leader = leader_of(nodes)
+    follower, other = (member for member in nodes if member is not leader)
     client = client_of(leader)
     client.xgroup_create("s", "g", mkstream=True)
     for entry in ("1-0", "2-0", "3-0"):
         client.xadd("s", {"f": "v"}, entry)
     client.xreadgroup("g", "ann", {"s": ">"}, count=2)
     client.xack("s", "g", "1-0")
-    caught_up(*nodes)
+    caught_up(leader, follower, other)
     with blocked(follower, "XREAD BLOCK 0 STREAMS s 3", leader) as reader:
+        leader.alter(failover="automatic")
         leader.kill()
         client = client_of(leader_of([follower, other]))
         client.xadd("s", {"f": "v"}, "4-0")

@@ -34,6 +34,18 @@ def without_times(command, reply):
     return reply
 
 
+def without_short_idle_time(command):
+    """A removed word can make an id the minimum idle time, so that the reply depends on the server's speed."""
+    is_claim = command[0] in (b"XCLAIM", b"XAUTOCLAIM") and len(command) > 4
+    if is_claim and command[4].isdigit() and int(command[4]) < 100_000:
+        return [*command[:4], b"0", *command[5:]]
+    return command
+
+
+def random_commands(seed, length):
+    return [without_short_idle_time(command) for command in sequence(seed, length)]
+
+
 def assert_same_replies(ports, commands, protocol=2):
     with RawConnection(ports[0], protocol) as ours, RawConnection(ports[1], protocol) as theirs:
         for at, (command, *replies) in enumerate(zip(commands, ours.ask(commands), theirs.ask(commands), strict=True)):
@@ -43,7 +55,7 @@ def assert_same_replies(ports, commands, protocol=2):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_commands_get_the_same_replies(ports, seed):
-    assert_same_replies(ports, sequence(FIRST_SEED + seed, 3000), protocol=2 + seed % 2)
+    assert_same_replies(ports, random_commands(FIRST_SEED + seed, 3000), protocol=2 + seed % 2)
 
 
 def test_extreme_ids_and_timeouts_get_the_same_replies(ports):
@@ -76,7 +88,7 @@ def test_keyspace_notifications_are_the_same(ports):
     def events(port):
         with RawConnection(port) as client, RawConnection(port) as listener:
             listener.ask(words("PSUBSCRIBE *"))
-            client.ask(words("CONFIG SET notify-keyspace-events Et") + sequence(FIRST_SEED, 2000))
+            client.ask(words("CONFIG SET notify-keyspace-events Et") + random_commands(FIRST_SEED, 2000))
             client.ask([[b"CONFIG", b"SET", b"notify-keyspace-events", b""], *words("PUBLISH end end")])
             return list(iter(lambda: listener.reply().split(b"\r\n")[6::2], [b"end", b"end"]))
 
