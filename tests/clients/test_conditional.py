@@ -269,7 +269,13 @@ def test_celery_runs_each_task_once(replicas, launch):
         worker = ["worker", "--pool=solo", "--without-mingle", "--without-gossip", "-n", f"w{at}"]
         launch(server, sys.executable, "-m", "celery", "-A", "celery_once", *worker)
     clients = world.clients()
-    until(lambda: sum(it.info("clients")["blocked_clients"] for it in clients) >= 3, "three workers", 120)
+
+    def has_worker(server):
+        # The primary also lists the commands that other nodes forward to it.
+        rows = server.one().client_list()
+        return any(row["cmd"] == "brpop" and row["laddr"].endswith(f":{server.port}") for row in rows)
+
+    until(lambda: all(map(has_worker, world.nodes)), "three workers", 120)
     assert launch(world.nodes[1], sys.executable, "celery_once.py", 60).wait(120) == 0
     until(lambda: clients[2].hlen("runs") == 60 and not clients[2].exists("celery", "unacked"), "all tasks", 120)
     assert clients[2].hvals("runs") == ["1"] * 60

@@ -14,6 +14,9 @@ pytestmark = pytest.mark.trefoil
 @pytest.fixture(scope="module", params=["follower", "region-follower", "sharded"])
 def world(request, tmp_path_factory):
     with deploy(request.param, tmp_path_factory.mktemp("world")) as deployment:
+        if request.param == "follower":
+            # A stall must not make `entry` the leader.
+            deployment.origin.alter(failover="manual")
         yield deployment
 
 
@@ -111,6 +114,7 @@ def test_a_client_that_disconnects_while_writes_are_paused_pops_nothing(world, q
 
 def test_wait_can_be_unblocked_and_abandoned_through_a_follower(tmp_path):
     with deploy("follower", tmp_path) as world, RawConnection(world.entry.port) as client:
+        world.origin.alter(failover="manual")
         client_id = int(call(client, "CLIENT ID")[1:])
         block(world, client, "WAIT 9 0")
         assert world.entry.ask("CLIENT", "UNBLOCK", client_id) == 1
@@ -121,11 +125,16 @@ def test_wait_can_be_unblocked_and_abandoned_through_a_follower(tmp_path):
 
 
 def test_an_abandoned_command_is_not_retried_on_the_next_leader(tmp_path):
-    with deploy("follower", tmp_path, acks="semi-sync:1") as world:
+    # With these timeouts, only the disconnect can end the command.
+    with deploy("follower", tmp_path, acks="semi-sync:1", leader_wait=600_000, forward_timeout=600_000) as world:
         until(lambda: world.origin.ask("RPUSH", "q", "job"))
-        world.origin.kill()
-        with RawConnection(world.entry.port) as worker:
-            send(worker, "BLPOP q 0", "PING")
+        # A leader that is elected within 250 ms of the disconnect still gets the command, so delay the election.
+        with world.nodes[1].frozen():
+            world.origin.kill()
+            with RawConnection(world.entry.port) as worker:
+                worker_id = int(call(worker, "CLIENT ID")[1:])
+                send(worker, "BLPOP q 0", "PING")
+            until(lambda: not world.entry.one().client_list(client_id=[str(worker_id)]), "a closed connection")
         until(lambda: world.entry.ask("SET", "k", "v"), "a new leader")
         assert world.entry.ask("LLEN", "q") == 1
 

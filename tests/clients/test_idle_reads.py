@@ -104,6 +104,8 @@ def test_a_queue_application_runs_on_a_new_cluster_through_a_restart(arguments, 
         first_half = pool.submit(work, 20)
         producer.rpush("jobs", *range(40))
         assert first_half.result() == list(range(20))
+        if "--regions" in arguments:
+            until(lambda: producer.get("done") == b"20", "replication to the producer's region")
     with local_cluster(tmp_path, arguments.split(), [port]):
         assert (producer.get("done"), consumer.llen("jobs")) == (b"20", 20)
         producer.rpush("jobs", 40)

@@ -4,6 +4,14 @@ import threading
 
 import pytest
 import redis
+from clusters import until
+
+
+@pytest.fixture
+def client(client):
+    """Waits until the shared server has noticed that the subscribers of earlier tests are gone."""
+    until(lambda: not client.pubsub_channels() and not client.pubsub_numpat(), "a server without subscribers")
+    return client
 
 
 def messages(subscriber, count):

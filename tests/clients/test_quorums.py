@@ -30,11 +30,17 @@ class Replicas:
         regions = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(names, ports))
         place = lambda at: {"region": names[at], "regions": regions, "peer": f"127.0.0.1:{ports[at]}"}
         self.start = start
+        self.registers = []
         self.nodes = [start(**place(at), **options) for at in range(count)]
         until(lambda: all(row["state"] == "streaming" for node in self.nodes for row in node.lag()), "links")
 
     def clients(self, **arguments):
         return [node.one(decode_responses=True, **arguments) for node in self.nodes]
+
+    def await_requests(self):
+        """Waits for the requests that `plague` has in flight, so that none of them also meets the next fault."""
+        before = {register: register.done for register in self.registers}
+        until(lambda: all(register.done > done for register, done in before.items()), "the end of open requests")
 
 
 @pytest.fixture
@@ -71,6 +77,7 @@ def test_a_connection_says_how_many_take_part(replicas):
         with pytest.raises(redis.ResponseError, match="Transaction discarded because of: NOQUORUM"):
             client.execute_command("EXEC")
         # Who needs fewer is not held up by who needed all.
+        client.config_set("ack-timeout", 5_000)
         client.execute_command("CONSISTENCY", "QUORUM")
         assert (told()["r"], told()["w"]) == (2, 2)
         assert [client.set("k", at) and client.get("k") for at in range(20)] == [str(at) for at in range(20)]
@@ -184,6 +191,7 @@ def test_a_replica_is_added_and_one_removed_while_all_others_go_on(replicas):
         node.start()
         rows = lambda: [row for node in world.nodes for row in node.lag() if row["region"] != but]
         until(lambda: all(row["state"] == "streaming" for row in rows()), "links")
+        world.await_requests()
 
     def change():
         old = world.nodes[0].options["regions"]
@@ -269,12 +277,15 @@ def plague(world, seconds, strike, tries, first=None, seeks=False):
         clients += [Register(world, f"key-{key}", shared, is_on, tries) for _ in range(3)]
     for client in clients:
         client.start()
+    world.registers = clients
     try:
         strike()
         while time.monotonic() < deadline:
+            world.await_requests()
             strike()
     finally:
         is_on[0] = False
+        world.registers = []
     for client in clients:
         client.join()
         assert client.done, "a client that did nothing"

@@ -14,7 +14,7 @@ import time
 
 import pytest
 import redis
-from clusters import SlowLink, node, until  # noqa: F401
+from clusters import SlowLink, caught_up, node, until  # noqa: F401
 from conftest import free_port
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -52,6 +52,8 @@ class Regions:
             cable.target = self.ports[speaker]
             self.cables[listener, speaker] = cable
         self.nodes = [start(**self.options(at), **options) for at in range(count)]
+        links = lambda: [row for node in self.nodes for row in node.lag() if row["region"] in NAMES[:count]]
+        until(lambda: all(row["state"] == "streaming" for row in links()), "links")
 
     def options(self, at):
         port = lambda other: self.ports[at] if other == at else self.cables[at, other].port
@@ -246,7 +248,8 @@ def test_a_value_that_gives_way_is_shown_with_the_one_that_stays(regions):
     world.agree()
     for client in (us, eu):
         # It is noted right after the value is shown.
-        log = until(lambda: client.execute_command("CONFLICT", "LOG"), "the conflicts")
+        until(lambda: len(client.execute_command("CONFLICT", "LOG")) >= 2, "the conflicts")
+        log = client.execute_command("CONFLICT", "LOG")
         found = {(one["key"], one["name"]): one for one in log}
         assert found.keys() == {("k", ""), ("h", "f")}
         for one in found.values():
@@ -267,6 +270,8 @@ def test_a_handler_decides_between_values_in_all_regions(regions):
         for client, value in zip(clients, values):
             client.set(key, value)
             client.hset("h", key, value)
+            # Equal states can hide a losing write that is still in flight. The marker arrives after it.
+            client.set(f"marker:{key}:{value}", 1)
             time.sleep(0.005)
         world.mend()
         return world.agree()
@@ -317,7 +322,8 @@ def test_regions_are_compared_while_all_write(regions):
         for row in rows.values():
             assert row[b"state"] in (b"same", b"busy") and row[b"busy-stripes"] < 50 < row[b"same-stripes"], row
     world.agree()
-    assert {row[b"state"] for row in verify()} == {b"same"}
+    states = until(lambda: b"busy" not in (found := {row[b"state"] for row in verify()}) and found, "idle stripes")
+    assert states == {b"same"}
 
 
 def test_changes_and_conflicts_are_told_where_they_arrive(regions):
@@ -363,10 +369,11 @@ def test_nothing_waits_for_a_region_that_is_gone(regions):
 
 
 def test_a_user_who_moves_finds_what_he_wrote(regions, node):  # noqa: F811
-    world = regions()
+    world = regions(region_wait=30_000)
     port = free_port()
-    options = {**world.options(1), "peer": f"127.0.0.1:{port}"}
+    options = {**world.options(1), "peer": f"127.0.0.1:{port}", "region_wait": 30_000}
     follower = node(replicaof=f"127.0.0.1 {world.nodes[1].port}", **options)
+    caught_up(world.nodes[1], follower)
     us, eu, near = [one.one() for one in (*world.nodes[:2], follower)]
     for at in range(200):
         us.set("k", at)
@@ -379,6 +386,7 @@ def test_a_user_who_moves_finds_what_he_wrote(regions, node):  # noqa: F811
         assert us.execute_command("SESSION", "RESUME", near.execute_command("SESSION", "TOKEN")) == b"OK"
         assert int(us.get("back")) == at
     world.sever(0)
+    eu.config_set("region-wait", 2_000)
     us.set("k", "late")
     token = us.execute_command("SESSION", "TOKEN")
     with pytest.raises(redis.exceptions.TryAgainError):
@@ -411,7 +419,7 @@ def write(node, seed, counted, stop):
     while not stop.is_set():
         try:
             # A retry by itself would count twice what was done before the answer was lost.
-            client = client or node.one(socket_timeout=5, retry=Retry(NoBackoff(), 0))
+            client = client or node.one(retry=Retry(NoBackoff(), 0))
             name, field = f"k{dice.randrange(6)}", f"f{dice.randrange(4)}"
             command = dice.choice(["count"] * 4 + COMMANDS)
             match command:
@@ -484,6 +492,7 @@ def test_regions_that_are_cut_and_killed_end_with_the_same(regions, seed):
                 case "save":
                     world.nodes[at].one().bgsave()
             time.sleep(0.4)
+        until(lambda: sum(count["known"] for count in counts) > 100, "enough increments")
     world.mend()
     world.agree()
     # What was to expire has, everywhere.
@@ -575,6 +584,7 @@ def test_a_region_is_added_while_the_others_write_and_one_comes_back_without_its
         here.one().set("moved", here.port)
         token = here.one().execute_command("SESSION", "TOKEN")
         client = there.one()
+        client.config_set("region-wait", 30_000)
         assert client.execute_command("SESSION", "RESUME", token) == b"OK"
         assert int(client.get("moved")) == here.port
     # One loses its disk, and takes another one's data; it does not number its records as before.

@@ -16,6 +16,13 @@ COUNT = "redis.call('rpush', KEYS[1] .. ':log', math.random(1e9)) return redis.c
 READ = "return redis.call('get', KEYS[1])"
 
 
+@pytest.fixture
+def pinned(nodes):
+    """A leader and two followers that keep their roles when a process stalls."""
+    nodes[0].alter(failover="manual")
+    return nodes
+
+
 def test_scripts_and_functions_work_through_a_follower_and_across_failover(nodes):
     leader, *followers = nodes
     clients = [follower.one() for follower in followers]
@@ -35,19 +42,19 @@ def test_scripts_and_functions_work_through_a_follower_and_across_failover(nodes
     assert [each.fcall("add", 1, "n", 1) for each in clients] == [13, 14]
 
 
-def test_a_scripts_own_error_does_not_disturb_forwarding(nodes):
+def test_a_scripts_own_error_does_not_disturb_forwarding(pinned):
     script = "redis.call('incr', KEYS[1]) return redis.error_reply(ARGV[1])"
     long_error = "INVALID " + "x" * 200_000
-    with RawConnection(nodes[1].port) as connection:
+    with RawConnection(pinned[1].port) as connection:
         reply = ask(connection, "EVAL", script, 1, "n", "NOTDONE job is pending")
-        assert nodes[0].one().get("n") == b"1"
+        assert pinned[0].one().get("n") == b"1"
         assert reply == b"-ERR NOTDONE job is pending\r\n"
         assert ask(connection, "EVAL", script, 1, "n", long_error) == f"-{long_error}\r\n".encode()
         assert ask(connection, "INCR", "n") == b":3\r\n"
 
 
-def test_flush_kill_and_publish_through_a_follower(nodes):
-    leader, follower, _ = nodes
+def test_flush_kill_and_publish_through_a_follower(pinned):
+    leader, follower, _ = pinned
     client = follower.one()
     sha = client.script_load("return redis.call('publish', 'c', 'hello')")
     with RawConnection(follower.port) as subscriber:
@@ -73,8 +80,8 @@ def test_flush_kill_and_publish_through_a_follower(nodes):
         client.eval(COUNT, 1, "n")
 
 
-def test_a_forwarded_script_runs_with_the_permissions_of_its_client(nodes):
-    follower = nodes[1]
+def test_a_forwarded_script_runs_with_the_permissions_of_its_client(pinned):
+    follower = pinned[1]
     follower.ask("ACL", "SETUSER", "app", "on", ">secret", "~app:*", "+evalsha", "+incr")
     sha = follower.one().script_load("return {redis.acl_check_cmd('incr', 'x'), redis.call(ARGV[1], ARGV[2])}")
     client = follower.one(username="app", password="secret")
@@ -89,6 +96,7 @@ def test_a_leader_with_an_unkillable_script_can_be_shut_down(nodes):
     leader.one().config_set("busy-reply-threshold", 10)
     with RawConnection(leader.port) as runner, RawConnection(leader.port) as other:
         ask(runner, "SET", "k", "before")
+        assert ask(runner, "WAIT", 2, 0) == b":2\r\n"
         send(runner, "EVAL", "redis.call('set', 'k', 'during') while true do end", 0)
         until(lambda: ask(other, "PING").startswith(b"-BUSY"))
         send(other, "SHUTDOWN", "NOSAVE")
@@ -106,9 +114,10 @@ def test_the_effects_of_concurrent_scripts_merge_across_regions(regions):
         assert (client.eval(COUNT, 1, "n"), client.fcall("add", 1, "n", 10)) == (1, 11)
         client.function_load(f"#!lua name=l{number}\nredis.register_function('same', function() return {number} end)")
     world.mend()
+    # Each library was loaded after its region's writes, so it arrives after them.
+    until(lambda: all(len(client.function_list()) == 3 for client in clients))
     merged = world.agree()
     assert merged[b"n"][0] == b"22" and len(merged[b"n:log"][0]) == 2
-    until(lambda: all(len(client.function_list()) == 3 for client in clients))
     assert [client.fcall("same", 0) for client in clients] == [0, 0, 0]
 
 

@@ -91,6 +91,8 @@ def test_the_same_explicit_id_in_two_regions_is_reported_as_a_conflict(world):
     eu.xadd("s", {"from": "eu"}, "1-1")
     world.mend()
     world.agree()
+    # If the entry from `us` wins, the regions agree before `us` has the other one.
+    until(lambda: len(us.execute_command("CONFLICT", "SIBLINGS", "s")) >= 2, "both entries")
     siblings = map(pairs, us.execute_command("CONFLICT", "SIBLINGS", "s"))
     assert {(row["name"], row["value"]) for row in siblings} == {("1-1", "from us"), ("1-1", "from eu")}
     assert us.xdel("s", "1-1") == 1
