@@ -27,6 +27,7 @@ from backups import (
 from clusters import fill, until
 from conftest import binary, command_line, free_port
 from manual_examples import Terminal, parse
+from redis_servers import pin_leader
 from topologies import FIXTURES, Deployment, cli, status
 
 pytestmark = pytest.mark.trefoil
@@ -61,7 +62,10 @@ def now():
 @pytest.mark.parametrize("topology", ["cluster", "regions", "partitioned"])
 def test_a_flushall_is_undone_and_the_backup_seeds_a_new_cluster(tmp_path, store, deploy, topology):
     old = deploy("old", topology)
-    archived(*old.start(**archiving(store), threads=1))
+    old.start(**archiving(store), threads=1)
+    if topology == "cluster":
+        old.nodes = pin_leader(old.nodes)
+    archived(*old.nodes)
     first, last = old.nodes[0], old.nodes[-1]
     fill_everything(old)
     created = backup("create", "-p", first.port, "--to", tmp_path / "manual")
@@ -95,7 +99,8 @@ def test_a_flushall_is_undone_and_the_backup_seeds_a_new_cluster(tmp_path, store
     for at, folder in enumerate(new.folders[:1] if topology == "cluster" else new.folders):
         flags = [f"--{name}={value}" for name, value in new.flags(at).items() if name in ("region", "regions", "n")]
         backup("restore", *point, "--data-dir", folder / "data", *flags)
-    first, *_, last = new.start(threads=1)
+    nodes = new.start(threads=1)
+    first, *_, last = pin_leader(nodes) if topology == "cluster" else nodes
     assert_everything(last)
     if topology != "cluster":
         assert HANDLER in str(last.ask("CONFLICT", "HANDLER", "GET", "default"))

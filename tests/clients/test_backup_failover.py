@@ -69,8 +69,8 @@ def test_random_points_under_load_and_two_failovers_equal_the_model(tmp_path):
     store, deployment = tmp_path / "backups", Deployment(tmp_path, "cluster")
     with contextlib.ExitStack() as stack:
         stack.callback(deployment.kill)
-        nodes = deployment.start(**archiving(store), acks="semi-sync:1")
-        nodes[0].ask("DEL", "ready")
+        nodes = deployment.start(**archiving(store), acks="semi-sync:1", failover_per_minute_max=0)
+        until(lambda: nodes[0].ask("DEL", "ready") == 0, "an empty cluster")
         archived(*nodes)
         load = Load(nodes)
         stack.callback(load.stopping.set)
@@ -88,7 +88,7 @@ def test_random_points_under_load_and_two_failovers_equal_the_model(tmp_path):
             leader.restart()
         load.stopping.set()
         load.join()
-        archived(*[member for member in nodes if member.info()["role"] == "master"])
+        archived(*until(lambda: [member for member in nodes if member.info()["role"] == "master"], "a leader"))
 
     backup("verify", "--from", store)
     assert len(listing(store)["ranges"]) == 1, "the archive has no gap"

@@ -106,7 +106,7 @@ def test_a_client_that_reads_late_and_half_closes_gets_every_response(port):
 
 def test_a_delayed_flush_takes_everything_that_is_stored_before_it(port):
     text = Text(port)
-    assert text("ms old 1|1|flush_all 2|ms new 1 T100|1|mg old|mg new") == "HD|OK|HD|HD|HD"
+    assert text("ms old 1|1|flush_all 4|ms new 1 T100|1|mg old|mg new") == "HD|OK|HD|HD|HD"
     until(lambda: text("get old new") == "END", "the flush")
     assert text("ms later 1|1|mg later t") == "HD|HD t-1"
     assert text("flush_all 500|flush_all|ms k 1|1|mg k t") == "OK|OK|HD|HD t-1"

@@ -7,6 +7,7 @@ import itertools
 import pytest
 from clusters import cluster, node, until  # noqa: F401
 from memcached_client import ANY_PORT, Text, port_of
+from redis_servers import kill_pinned_leader, pin_leader
 from test_regions import regions  # noqa: F401
 from topologies import Deployment
 
@@ -35,7 +36,7 @@ def agreed(clients, requests):
 
 
 def test_every_acknowledged_item_survives_the_leader(deploy):
-    nodes = deploy("cluster", acks="semi-sync:1")
+    nodes = pin_leader(deploy("cluster", acks="semi-sync:1"))
     leader, follower, other = connect(nodes)
     assert follower("ms k 3 F1|old|mg k f v") == "HD|VA 3 f1|old"
     stale, acknowledged = follower.cas("k"), {}
@@ -53,8 +54,9 @@ def test_every_acknowledged_item_survives_the_leader(deploy):
         try:
             until(lambda: len(acknowledged) > 200, "some writes")
         finally:
-            nodes[0].kill()
+            kill_pinned_leader(nodes[0])
     until(lambda: other("ms probe 1|x") == "HD", "a new leader")
+    pin_leader(nodes[1:])
     assert [other(f"mg item:{at} c f") for at in acknowledged] == [f"{it} f{at}" for at, it in acknowledged.items()]
     assert other(f"cas k 0 0 1 {stale}|x|cas k 0 0 1 {current}|x") == "EXISTS|STORED"
 
@@ -74,7 +76,7 @@ def test_one_client_in_the_cluster_gets_the_recache_token(cluster):  # noqa: F81
     assert follower("mg k N30|mg k N30") == "HD W|HD Z"
     assert follower("ms k 1|x|md k I") == "HD|HD"
     assert [client("mg k v") for client in (follower, leader, follower)] == ["VA 1 X W|x", *["VA 1 Z X|x"] * 2]
-    assert follower("flush_all 1|ms late 1|x") == "OK|HD"
+    assert follower("flush_all 4|ms late 1|x") == "OK|HD"
     until(lambda: leader("get k late") == "END", "the flush")
 
 

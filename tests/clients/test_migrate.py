@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from clusters import cluster, node, same_contents, until
+from clusters import caught_up, cluster, node, same_contents, until
 from raw_resp import RawConnection
 from side_by_side import both, words
 from test_against_valkey import valkey
@@ -124,6 +124,7 @@ def test_a_write_during_the_transfer_is_served_and_kept(node, write, options, st
 def test_a_demoted_leader_keeps_the_key(cluster, node):
     (leader, follower), target = cluster(2), node()
     leader.ask("SET", "k", "v")
+    caught_up(leader, follower)
     with stalled_migration(leader, target) as reply:
         follower.lead()
         leader.follow(follower)

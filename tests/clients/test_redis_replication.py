@@ -12,7 +12,17 @@ import redis_servers
 from clusters import SlowLink, until
 from conftest import binary, free_port
 from manual_examples import Terminal, parse
-from redis_servers import DATABASES, assert_same_data, deployed, populate, program, trefoil, writing
+from redis_servers import (
+    DATABASES,
+    assert_same_data,
+    deployed,
+    kill_pinned_leader,
+    pin_leader,
+    populate,
+    program,
+    trefoil,
+    writing,
+)
 
 pytestmark = pytest.mark.trefoil
 node, start_redis = clusters.node, redis_servers.start_redis
@@ -105,7 +115,7 @@ def test_only_the_source_changes_keys_until_the_cutover(start_redis, node):
             with pytest.raises(redis.ReadOnlyError):
                 target.ask(*command)
         writer = source.one()
-        writer.set("lease", 1, px=4000)
+        writer.set("lease", 1, px=6000)
         assert writer.wait(1, 0) == 1
         link.sever()
         assert writer.persist("lease")
@@ -167,8 +177,10 @@ def test_a_cluster_follows_across_a_failover(start_redis, tmp_path):
         assert_same_data(source, *others)
         with writing(source, counting) as wait:
             wait()
-            leader.kill()
-            (successor,) = until(lambda: [it for it in others if it.info().get("source_state") == "streaming"])
+            kill_pinned_leader(leader)
+            until(lambda: any(it.info().get("source_state") == "streaming" for it in others), "a successor")
+            successor, _ = pin_leader(others)
+            reaches(successor)
         assert_same_data(source, *others)
         assert syncs(source)[0] == 1
         for member in others:

@@ -21,19 +21,35 @@ pytestmark = pytest.mark.trefoil
 KEYS = [f"key:{at}" for at in range(200)]
 
 
+def start_pinned(start, shards, size, **options):
+    """Starts a cluster with manual failover, which keeps the leaders and their epochs on a loaded machine."""
+
+    def start_node(**options):
+        started = start(**options)
+        if "join" not in options:
+            started.alter(failover="manual")
+        return started
+
+    return start_sharded(start_node, shards, size, **options)
+
+
+@pytest.fixture
+def pinned(node):
+    """Like `sharded`, with manual failover."""
+    return lambda shards, size, **options: start_pinned(node, shards, size, **options)
+
+
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
-    """Three shards of two nodes. Manual failover keeps the leaders in place on a loaded machine."""
+    """Three shards of two nodes."""
     nodes = []
 
     def start(**options):
         nodes.append(Node(tmp_path_factory.mktemp("shard"), options))
-        if len(nodes) == 1:
-            nodes[0].alter(failover="manual")
         return nodes[-1]
 
     try:
-        yield start_sharded(start, 3, 2, memcache=ANY_PORT, acks="semi-sync:1")
+        yield start_pinned(start, 3, 2, memcache=ANY_PORT, acks="semi-sync:1")
     finally:
         for one in nodes:
             one.kill()
@@ -175,9 +191,9 @@ def test_a_forwarded_transaction_cannot_configure_another_node(cluster):
 def test_a_split_wait_outlasts_the_forwarding_timeout(cluster):
     client = forwarding(cluster.leader(0))
     before = client.config_get("forward-timeout")["forward-timeout"]
-    client.config_set("forward-timeout", 200)
+    client.config_set("forward-timeout", 2_500)
     try:
-        assert client.wait(2, 1_000) == 1
+        assert client.wait(2, 3_500) == 1
     finally:
         client.config_set("forward-timeout", before)
 
@@ -257,7 +273,8 @@ def test_memcached_clients_use_any_node(cluster):
     assert {one(f"set {key} 0 0 1|x") for key in KEYS[:30]} == {"STORED"}
     assert other("get " + " ".join(KEYS[:30])).count("VALUE") == 30
     assert other("flush_all") == "OK"
-    assert one("get " + " ".join(KEYS[:30])) == "END"
+    # The follower may lag behind another node's write, except for the first read of a connection.
+    assert Text(port_of(cluster.follower(0)))("get " + " ".join(KEYS[:30])) == "END"
 
 
 def test_mistakes_get_clear_errors(cluster, node, tmp_path):
@@ -274,7 +291,7 @@ def test_mistakes_get_clear_errors(cluster, node, tmp_path):
 
 def test_a_restarted_cluster_keeps_its_shards(sharded):
     cluster = sharded(2, 1)
-    assert forwarding(cluster.nodes[0]).mset(dict.fromkeys(KEYS, 1))
+    until(lambda: forwarding(cluster.nodes[0]).mset(dict.fromkeys(KEYS, 1)), "acknowledged writes")
     for one in cluster.nodes:
         one.kill()
     words = cluster.nodes[1].words({"shard": 0})

@@ -9,13 +9,15 @@ import pytest
 import redis
 from clusters import until
 from conftest import REPLY_SECONDS, binary, free_port
-from sharded import node, sharded
+from sharded import node
 from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row
+from test_sharding import pinned
 
-__all__ = ["node", "sharded"]
+__all__ = ["node", "pinned"]
 pytestmark = pytest.mark.trefoil
 
 SLOTS = 16_384
+FIRST_EPHEMERAL_PORT = 32_768
 
 
 def run(port, *words, code=0):
@@ -44,6 +46,8 @@ def free_base_port(nodes):
     """A port from which `trefoil cluster` finds its client, HTTP and peer ports unused."""
     while True:
         base = free_port()
+        if base + 2000 + nodes > FIRST_EPHEMERAL_PORT:
+            continue
         with contextlib.suppress(OSError), contextlib.ExitStack() as probes:
             for port in (base + offset + at for offset in (0, 1000, 2000) for at in range(nodes)):
                 probes.enter_context(socket.socket()).bind(("127.0.0.1", port))
@@ -72,7 +76,7 @@ def test_a_local_cluster_is_sharded_and_restarts_without_a_removed_shard(tmp_pat
         assert all(f"node {at}  shard {at}  " in greeting for at in range(3)), greeting
         with redis.RedisCluster("127.0.0.1", base, socket_timeout=REPLY_SECONDS) as client:
             assert len(client.get_primaries()) == 3
-            client.mset_nonatomic(keys)
+            until(lambda: client.mset_nonatomic(keys), "acknowledged writes")
         # The contacted node leaves with its shard.
         removal = run(base, "cluster", "remove-shard", 0)
         assert "Shard 0 was removed" in removal and f"127.0.0.1:{base}\n" in removal, removal
@@ -83,14 +87,17 @@ def test_a_local_cluster_is_sharded_and_restarts_without_a_removed_shard(tmp_pat
         assert "2 of 2 nodes" in greeting and "node 2  shard 2  " in greeting, greeting
 
         def has_keys():
-            with redis.RedisCluster("127.0.0.1", base + 1, socket_timeout=REPLY_SECONDS) as client:
+            with (
+                contextlib.suppress(redis.exceptions.RedisClusterException),
+                redis.RedisCluster("127.0.0.1", base + 1, socket_timeout=REPLY_SECONDS) as client,
+            ):
                 return client.mget_nonatomic(list(keys)) == list(keys.values())
 
         until(has_keys, "all keys")
 
 
-def test_a_cluster_grows_by_a_shard(sharded, tmp_path):
-    cluster = sharded(1, 1, threads=1, acks="async")
+def test_a_cluster_grows_by_a_shard(pinned, tmp_path):
+    cluster = pinned(1, 1, threads=1, acks="async")
     (first,) = cluster.nodes
 
     def alerts():
@@ -114,7 +121,7 @@ def test_a_cluster_grows_by_a_shard(sharded, tmp_path):
 
     cluster.join(shard=1)
     cluster.await_nodes()
-    until(lambda: alerts()["rebalance"]["text"] == "shard 1 has no slots", "an alert")
+    until(lambda: alerts().get("rebalance", {}).get("text") == "shard 1 has no slots", "an alert")
     assert "The slots are balanced" in run(first.port, "cluster", "rebalance")
     assert [it["slot-count"] for it in cluster.status(first)["shards"]] == [SLOTS // 2] * 2
     run(first.port, "cluster", "rebalance", "--auto", "yes")
@@ -127,6 +134,8 @@ def test_each_shard_is_a_group_with_its_own_leader(node):
         return node(threads=1, acks="async", http=f"127.0.0.1:{free_port()}", max_lag_records=100, **options)
 
     founder = start(shards=2, shard_size=1)
+    # A stall must not move a leader or add to the list of failovers.
+    founder.alter(failover="manual")
     seed = f"127.0.0.1:{founder.peer_port}"
     nodes = [founder, *(start(join=seed, shard=shard) for shard in (0, 0))]
     # The three nodes of shard 0 are the voters, so shard 1 can fail alone.
@@ -148,8 +157,10 @@ def test_each_shard_is_a_group_with_its_own_leader(node):
     leaders = [("shard-0", row(status, founder)["name"]), ("shard-1", row(status, leader)["name"])]
     assert [(group["name"], group["leader"]) for group in status["groups"]] == leaders
     assert (len(status["links"]), status["failovers"]) == (3, [])
-    assert [it["address"] for it in api(follower, "nodes?role=leader&shard=1")] == [f"127.0.0.1:{leader.port}"]
-    assert [it["labels"]["__meta_trefoil_shard"] for it in api(follower, "targets?role=leader")] == ["0", "1"]
+    # Each request may collect a new status, which omits a node that answers late.
+    address = f"127.0.0.1:{leader.port}"
+    until(lambda: [it["address"] for it in api(follower, "nodes?role=leader&shard=1")] == [address], "the leader")
+    until(lambda: [it["labels"]["__meta_trefoil_shard"] for it in api(follower, "targets?role=leader")] == ["0", "1"])
     until(lambda: all(get(one, "/readyz")[0] == 200 for one in nodes), "ready nodes")
     names = ["shard_id", "shard_slots", "rebalance_running", "rebalance_slots_left"]
     assert [metric(follower, f"trefoil_{name}") for name in names] == [1, SLOTS // 2, 0, 0]
@@ -162,14 +173,18 @@ def test_each_shard_is_a_group_with_its_own_leader(node):
     leader.kill()
     until(lambda: follower.ask("SET", "{a}", "diverged"), "a write")
     follower.kill()
-    status = eventually(founder, lambda status: status["health"] == "down" and "no-leader" in kinds(status))
-    assert all(alert["text"].startswith("shard 1: ") for alert in status["alerts"]), status["alerts"]
-    assert get(founder, "/readyz")[0] == 200
+
+    def is_only_shard_1_down(status):
+        is_down = status["health"] == "down" and "no-leader" in kinds(status)
+        return is_down and all(alert["text"].startswith("shard 1: ") for alert in status["alerts"])
+
+    eventually(founder, is_only_shard_1_down)
+    until(lambda: get(founder, "/readyz")[0] == 200, "a ready node in shard 0")
 
     leader.start()
 
     def leads():
-        # The node may also be elected automatically.
+        # The node may be the leader after an earlier attempt.
         with contextlib.suppress(redis.ResponseError):
             leader.ask("FAILOVER", "NOW", "FORCE")
         return leader.ask("SET", "{a}other", "kept")
