@@ -16,6 +16,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from conftest import WORKER
+
 TIMEOUT_SECONDS = 60
 ADDRESS = r"\b\d+\.\d+\.\d+\.\d+\b"
 # `trefoil cluster` derives its HTTP and peer ports from the client ports.
@@ -48,7 +50,10 @@ def parse(page: Path) -> list[Example]:
 
 def free_base_port(offsets: list[int]) -> int:
     """Returns a port such that all offsets from it are free. The range is below that of the other tests."""
-    for base in random.sample(range(2000, 4000, 10), k=200):
+    # The ports stay unbound for a while, so parallel workers must not share any. Offsets add whole thousands.
+    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
+    bases = [base for base in range(2000, 4000, 10) if base % 1000 // 10 % workers == WORKER]
+    for base in random.sample(bases, k=len(bases)):
         with contextlib.suppress(OSError):
             for offset in offsets:
                 for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
@@ -138,6 +143,9 @@ class Terminal:
         assert result.returncode == (1 if result.stdout.startswith("DEGRADED") else 0), report
         assert "(error)" not in result.stdout, report
         assert example.matches(result.stdout), report
+        if "trefoil status" in command:
+            # The headline is the same during the last steps of a failover, when the next command could be refused.
+            assert not re.search("is in progress|not-ready", result.stdout), report
 
     def start_job(self, machine: str, command: str, folder: Path) -> None:
         assert machine not in self.jobs, f"the previous example is still running before: {command}"

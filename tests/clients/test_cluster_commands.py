@@ -51,10 +51,13 @@ def test_a_plan_tells_who_would_lead_and_a_failover_makes_it_so(healing):
 
 
 def test_a_follower_is_made_leader_by_redis_words(healing):
+    healing.leader().alter(failover="manual")
+    until(lambda: candidates_heard(healing.leader()), "a plan with two candidates")
     old, new = healing.leader(), healing.followers()[0]
     assert old.ask("FAILOVER", "TO", HOST, new.port) == b"OK"
     until(lambda: healing.leader() is new, "the node that was named")
     assert until(lambda: old.info()["master_link_status"] == "up", "the old leader's link")
+    until(lambda: candidates_heard(old), "an old leader that may be elected")
     assert old.ask("CLUSTER", "FAILOVER") == b"OK"
     until(lambda: healing.leader() is old, "the old leader")
     assert "send CLUSTER FAILOVER to a replica" in refused(old, "CLUSTER", "FAILOVER")
@@ -81,6 +84,7 @@ def test_policies_are_agreed_upon_and_in_force_everywhere(healing):
     every_node_says(healing, has_them, "the policy")
     assert "semi-sync:k" in refused(door, "KEYSPACE", "ALTER", "default", "acks", "most")
     door.alter(failover="automatic")
+    until(lambda: candidates_heard(door), "a plan with two candidates")
     _, new = healing.lose_leader()
     assert has_them(new) is False and pairs(new.ask("KEYSPACE", "SHOW"))["acks"] == "sync"
 

@@ -7,6 +7,7 @@ import shutil
 import pytest
 from clusters import caught_up, until
 from deployments import Deployment, wait_ready
+from peer_network import formed
 from playwright.sync_api import expect, sync_playwright
 from raw_resp import RawConnection, encode
 
@@ -90,7 +91,9 @@ def pause_and_resume(page, writer, paused):
 def test_single_leader_shows_lag_and_failover(page, world, tmp_path):
     world.options |= {"max_lag_ms": 1000, "backup_to": tmp_path / "backups"}
     world.start("follower")
-    leader = until(lambda: next((node for node in world.nodes if node.info()["role"] == "master"), None))
+    # A stall must not move the leader before the test kills it.
+    world.origin.alter(failover="manual")
+    leader = formed(world.nodes)
     paused, watched = (node for node in world.nodes if node is not leader)
     visit(page, watched)
     expect(page.locator("#topology .link.good")).to_have_count(2)
@@ -98,10 +101,11 @@ def test_single_leader_shows_lag_and_failover(page, world, tmp_path):
     expect(page.locator("#backups .state")).to_have_text("ok")
     pause_and_resume(page, leader, paused)
 
-    leader = until(lambda: next((node for node in world.nodes if node.info()["role"] == "master"), None))
+    leader = formed(world.nodes)
     watched = next(node for node in world.nodes if node is not leader)
     visit(page, watched)
     old = name_of(page, leader)
+    leader.alter(failover="automatic")
     leader.kill()
     expect(page.locator("#failovers li").first).to_contain_text(f"{old} → ")
     new = page.locator("#failovers li .literal").nth(1).inner_text()

@@ -112,7 +112,7 @@ def test_a_node_cannot_join_with_another_topology(node):
         until(lambda wrong=wrong: wrong.says("differ from the cluster's"), "a refusal")
     right = node(join=peers[0], **us)
     until(lambda: right.ask("SET", "k", "v"), "a member")
-    assert region.info()["connected_slaves"] == 1
+    assert until(lambda: region.info()["connected_slaves"], "a follower") == 1
 
 
 def test_a_local_cluster_reopens_as_stored_and_refuses_another_mode(tmp_path):
@@ -128,6 +128,8 @@ def test_a_local_cluster_reopens_as_stored_and_refuses_another_mode(tmp_path):
                 process.terminate()
 
     with running("--leaderless", "--nodes", "4", "--", "--n", "3", "--r", "2", "--w", "2"):
+        # A write quorum does not show that every node has set up its directory.
+        until(lambda: all(redis.Redis(port=port + at).ping() for at in range(4)), "four nodes")
         until(lambda: redis.Redis(port=port).mset(keys), "a cluster")
     before = fingerprint(tmp_path)
     for flags in (["--regions", "us,eu"], ["--leaderless", "--nodes", "3"], ["--", "--n", "2"]):

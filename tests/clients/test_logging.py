@@ -71,8 +71,8 @@ def test_json_lines_keep_names_intact(node, tmp_path):
 
 def test_control_characters_are_escaped_in_logs_and_cli_output(node, tmp_path):
     server = node(region=HOSTILE, dir=tmp_path / HOSTILE)
-    until(lambda: "forged" in trefoil("status", "--port", server.port).stdout, "the region in the status")
-    for output in (server.log.read_text(), trefoil("status", "--port", server.port).stdout):
+    page = until(lambda: "forged" in (it := trefoil("status", "--port", server.port).stdout) and it, "the region")
+    for output in (server.log.read_text(), page):
         assert ESCAPED in output
         assert not {"\x1b", "\x9b"} & set(output)
     for words in (["server", f"--{HOSTILE}", "1"], ["log", "verify", "--data-dir", HOSTILE], [HOSTILE]):

@@ -7,6 +7,7 @@ import redis
 from clusters import until
 from conftest import command_line, free_port
 from live_members import Load, fleet, refusal, settle, table, trefoil  # noqa: F401
+from peer_network import formed
 from topologies import fingerprint, unpack
 
 pytestmark = pytest.mark.trefoil
@@ -35,7 +36,7 @@ def test_a_leaderless_cluster_grows_from_three_to_six_and_shrinks_to_four_under_
     assert [error for error in load.errors if "removed" not in error] == []
     until(lambda: stored_keys(nodes) == 3 * len(load.acknowledged), "three replicas of each key")
     headline = "HEALTHY  4 of 4 nodes reachable; leaderless, n 3, r quorum, w quorum"
-    assert trefoil("status", "-p", c.port).startswith(headline)
+    until(lambda: trefoil("status", "-p", c.port, code=None).startswith(headline), "a healthy cluster")
     assert "was removed from the cluster" in refusal(a.data)
 
 
@@ -45,7 +46,9 @@ def test_n_changes_by_command_and_a_restart_needs_no_flags(fleet):
         nodes = settle([a, *fleet.start_together({"via": a, "r": 1}, {"via": a, "zone": "west"})])
         load.nodes = nodes
         trefoil("keyspace", "alter", "default", "n=3", "-p", nodes[1].port)
-        assert [row["shards"] for row in table(a)["nodes"]] == [32] * 3
+        # The command waits only for the table of the node that it asked.
+        assert [row["shards"] for row in table(nodes[1])["nodes"]] == [32] * 3
+        until(lambda: [row["shards"] for row in table(a)["nodes"]] == [32] * 3, "the same table on another node")
     assert load.errors == []
     for node in nodes:
         assert node.terminate() == 0
@@ -94,14 +97,17 @@ def test_a_third_region_joins_live_and_another_leaves(fleet):
         trefoil("cluster", "remove", "us", "-p", eu.port)
     us.kill()
     load.assert_kept([eu, *ap])
-    leader, follower = sorted(ap, key=lambda node: node.info()["role"])
     third = fleet.start(via=eu, region="ap")
     settle([eu, *ap, third])
-    until(lambda: trefoil("cluster", "members", "-p", leader.port).count("voter") == 3, "three voters")
+    until(lambda: trefoil("cluster", "members", "-p", third.port, code=None).count("voter") == 3, "three voters")
+    # With three voters, a stall could otherwise move the leader.
+    third.alter(failover="manual")
+    leader = formed([*ap, third])
+    follower, other = (node for node in [*ap, third] if node is not leader)
     follower.kill()
     until(lambda: leader.info()["connected_slaves"] == 1, "a lost follower")
     until(lambda: "was removed" in trefoil("cluster", "remove", follower.port, "-p", leader.port, code=None), "removal")
-    load.assert_kept(settle([eu, leader, third]))
+    load.assert_kept(settle([eu, leader, other]))
 
 
 def test_the_survivor_of_two_regions_recovers_and_fences_the_other(fleet):

@@ -3,6 +3,7 @@
 import pytest
 from clusters import until
 from deployments import call, deploy, http_get, wait_ready
+from peer_network import formed
 from raw_resp import RawConnection
 
 pytestmark = pytest.mark.trefoil
@@ -22,6 +23,13 @@ def write(node, key="k"):
         return call(client, f"SET {key} v")
 
 
+def pin_leader(world):
+    """Makes `origin` the leader and `entry` a follower, and keeps a stall from causing a failover."""
+    world.origin.alter(failover="manual")
+    leader = formed(world.nodes)
+    world.nodes.sort(key=lambda node: node is not leader)
+
+
 @pytest.mark.parametrize("survivor", [0, 2], ids=["leader", "follower"])
 def test_a_node_without_a_majority_is_not_ready(survivor, tmp_path):
     with deploy("follower", tmp_path, leader_wait=200, forward_timeout=1000) as world:
@@ -36,6 +44,7 @@ def test_a_node_without_a_majority_is_not_ready(survivor, tmp_path):
 
 def test_no_node_is_ready_while_the_leader_refuses_writes(tmp_path):
     with deploy("follower", tmp_path, leader_wait=200) as world:
+        pin_leader(world)
         world.origin.ask("CONFIG", "SET", "min-replicas-to-write", 3)
         for node in world.nodes:
             wait_not_ready(node, "too few followers")
@@ -43,6 +52,8 @@ def test_no_node_is_ready_while_the_leader_refuses_writes(tmp_path):
         world.entry.ask("CONFIG", "SET", "follower-writes", "readonly")
         wait_ready(world.entry)
         world.origin.ask("CONFIG", "SET", "min-replicas-to-write", 0)
+        # The short wait is only for the writes that must fail.
+        world.nodes[1].ask("CONFIG", "SET", "leader-wait", 5000)
         wait_ready(*world.nodes)
         assert write(world.nodes[1]) == b"+OK\r\n"
 
@@ -50,6 +61,8 @@ def test_no_node_is_ready_while_the_leader_refuses_writes(tmp_path):
 @pytest.mark.parametrize("mode", ["follower", "sharded"])
 def test_a_node_that_replicates_but_cannot_forward_is_not_ready(mode, tmp_path):
     with deploy(mode, tmp_path, leader_wait=200) as world:
+        if mode == "follower":
+            pin_leader(world)
         key = world.remote("k")
         admins = [node.one() for node in world.nodes[:-1]]
         for admin in admins:
@@ -58,6 +71,8 @@ def test_a_node_that_replicates_but_cannot_forward_is_not_ready(mode, tmp_path):
         assert write(world.entry, key).startswith(b"-")
         for admin in admins:
             admin.config_set("requirepass", "")
+        # The short wait is only for the write that must fail.
+        world.entry.ask("CONFIG", "SET", "leader-wait", 5000)
         wait_ready(world.entry)
         assert write(world.entry, key) == b"+OK\r\n"
 
@@ -72,6 +87,7 @@ def test_a_sharded_cluster_is_not_ready_while_some_keys_lack_a_quorum(tmp_path):
 
 def test_a_follower_with_the_wrong_masterauth_is_not_ready(tmp_path):
     with deploy("follower", tmp_path, requirepass="secret", masterauth="secret") as world:
+        pin_leader(world)
         world.entry.ask("CONFIG", "SET", "masterauth", "wrong")
         wait_not_ready(world.entry, "WRONGPASS")
 

@@ -118,8 +118,8 @@ def test_a_lagging_follower_is_recovered_after_the_only_electable_node_is_lost(t
         until(lambda: leader.ask("SET", "key", "lost"), "a write")
         leader.kill()
         follower.start()
-        until(lambda: "all electable nodes are unreachable" in status(follower), "the alert")
-        assert "trefoil cluster recover" in status(follower)
+        page = until(lambda: "all electable nodes are unreachable" in (it := status(follower)) and it, "the alert")
+        assert "trefoil cluster recover" in page
         follower.kill()
 
         assert "Any number of acknowledged writes" in recover(follower, "--force").stdout

@@ -1,10 +1,15 @@
-"""The cluster-wide status and service discovery in each mode, with real processes."""
+"""The cluster-wide status and service discovery in each mode, with real processes.
+
+A status combines reports of different ages, and a slow node briefly counts as unreachable. Each wait therefore
+names every fact that has to change, because one of them does not imply the others.
+"""
 
 import json
 
 import pytest
 from clusters import caught_up, until
 from conftest import free_port
+from deployments import wait_ready
 from live_members import settle
 from peer_network import formed
 from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row, world  # noqa: F401
@@ -21,27 +26,51 @@ def codes(node, *paths):
     return [get(node, path)[0] for path in paths]
 
 
+def all_reported(status):
+    """A linked region or replica can count as healthy although its report is missing."""
+    return all(node["version"] for node in status["nodes"])
+
+
+def fully_healthy(node, count):
+    def is_complete(status):
+        is_healthy = status["health"] == "healthy" and [it["healthy"] for it in status["nodes"]] == [True] * count
+        return is_healthy and all_reported(status)
+
+    return eventually(node, is_complete)
+
+
+def is_unreachable(status, node):
+    return row(status, node)["state"] == "unreachable"
+
+
+def shows_pause(status, node):
+    return "lag" in kinds(status) and is_unreachable(status, node) and (row(status, node)["lag-ms"] or 0) > 1000
+
+
 def test_single_leader_shows_lag_and_a_failover(world):  # noqa: F811
     world.options |= {"max_lag_ms": 1000, "acks": "semi-sync:1"}
     world.start("follower")
+    # A stall must not move the leader before the test kills it.
+    world.origin.alter(failover="manual")
     leader = formed(world.nodes)
     paused, other = (node for node in world.nodes if node is not leader)
     status = healthy(other, 3)
     assert_cli_agrees(paused, status)
     assert status["groups"][0]["leader"] == row(status, leader)["name"]
     assert status["groups"][0]["guarantee"]["writes"] == "accepted"
-    assert ports(api(other, "nodes?role=follower&max-lag-ms=60000")) == {paused.port, other.port}
-    (target,) = api(other, "targets?role=leader")
+    until(lambda: ports(api(other, "nodes?role=follower&max-lag-ms=60000")) == {paused.port, other.port}, "followers")
+    (target,) = until(lambda: api(other, "targets?role=leader"), "a healthy leader")
     assert (target["targets"], target["labels"]["__meta_trefoil_role"]) == ([leader.options["http"]], "leader")
-    assert codes(leader, "/primary", "/replica") == [200, 503]
+    until(lambda: codes(leader, "/primary", "/replica") == [200, 503], "a ready leader")
     until(lambda: codes(other, "/primary", "/replica", "/replica?max-lag-ms=0") == [503, 200, 200])
-    assert [metric(node, "trefoil_replication_has_leader") for node in world.nodes] == [1] * 3
+    until(lambda: [metric(node, "trefoil_replication_has_leader") for node in world.nodes] == [1] * 3, "a leader")
     assert metric(leader, "trefoil_replication_lag_objective_seconds") == 1
 
     with paused.frozen():
         until(lambda: leader.ask("SET", "key", "value"))
-        status = eventually(other, lambda it: {"lag", "node-down"} <= kinds(it) and row(it, paused)["lag-ms"] > 1000)
-        assert row(status, paused)["state"] == "unreachable" and row(status, paused)["lag-records"] > 0
+        eventually(
+            other, lambda it: shows_pause(it, paused) and "node-down" in kinds(it) and row(it, paused)["lag-records"]
+        )
         assert paused.port not in ports(api(other, "nodes"))
         assert len(api(other, "targets?healthy=any")) == 3
     healthy(other, 3)
@@ -49,10 +78,16 @@ def test_single_leader_shows_lag_and_a_failover(world):  # noqa: F811
     leader = formed(world.nodes)
     survivor, last = (node for node in world.nodes if node is not leader)
     before = row(healthy(survivor, 3), leader)["name"]
+    leader.alter(failover="automatic")
     leader.kill()
-    status = eventually(survivor, lambda it: it["failovers"] and it["failovers"][0]["from"] == before)
-    assert status["failovers"][0]["at-ms"] and status["groups"][0]["leader"] == status["failovers"][0]["to"]
-    assert "FAILOVERS" in cli(survivor, "status")
+
+    def shows_failover(status):
+        failovers, current = status["failovers"], status["groups"][0]["leader"]
+        is_listed = any(it["from"] == before and it["at-ms"] for it in failovers)
+        return is_listed and current != before and current == failovers[0]["to"]
+
+    eventually(survivor, shows_failover)
+    until(lambda: "FAILOVERS" in cli(survivor, "status"), "the failover in the CLI")
     last.kill()
     eventually(survivor, lambda it: it["health"] == "down")
     until(lambda: metric(survivor, "trefoil_replication_has_leader") == 0)
@@ -73,7 +108,12 @@ def test_a_manual_failover_has_a_receipt(world):  # noqa: F811
     new.lead()
     old.ask("SET", "<lost>", "value")
     old.follow(new)
-    status = eventually(old, lambda it: it["receipts"] and it["failovers"] and "diverged" in kinds(it))
+
+    def shows_receipt(status):
+        has_both_nodes = len(status["nodes"]) == 2 and all_reported(status)
+        return has_both_nodes and status["receipts"] and status["failovers"] and "diverged" in kinds(status)
+
+    status = eventually(old, shows_receipt)
     (failover,), (receipt,) = status["failovers"], status["receipts"]
     assert (failover["from"], failover["to"]) == (row(status, old)["name"], row(status, new)["name"])
     assert (receipt["failover-epoch"], receipt["keys-named"]) == (failover["epoch"], ['"<lost>"'])
@@ -85,17 +125,16 @@ def test_static_regions_show_followers_conflicts_and_links(world):  # noqa: F811
     world.options |= {"max_lag_ms": 1000}
     world.start("region-follower")
     first, second, follower = world.nodes
-    status = healthy(second, 3)
+    status = fully_healthy(second, 3)
     assert status["summary"] == "3 of 3 nodes reachable; multi-leader, regions n0, n1"
     assert sorted(link["kind"] for link in status["links"] if link["up"]) == ["follower", "peer", "peer"]
     assert len(status["members"]) == 1, "the released fields describe the asked node's region"
     assert_cli_agrees(follower, status)
-    assert ports(api(second, "nodes?region=n0")) == {first.port, follower.port}
-    assert ports(api(follower, "nodes?role=leader")) == {first.port, second.port}
+    until(lambda: ports(api(second, "nodes?region=n0")) == {first.port, follower.port}, "the nodes of a region")
+    until(lambda: ports(api(follower, "nodes?role=leader")) == {first.port, second.port}, "both leaders")
 
     with second.frozen():
-        status = eventually(first, lambda it: "lag" in kinds(it) and row(it, second)["state"] == "unreachable")
-        assert status["health"] == "degraded" and row(status, second)["lag-ms"] > 1000
+        eventually(first, lambda it: shows_pause(it, second) and it["health"] == "degraded")
         assert metric(first, 'trefoil_region_lag_seconds{region="n1"}') > 1
     second.kill()
     eventually(first, lambda it: "link-down" in kinds(it))
@@ -103,14 +142,17 @@ def test_static_regions_show_followers_conflicts_and_links(world):  # noqa: F811
     with first.frozen(), follower.frozen():
         second.restart()
         until(lambda: second.ask("SET", "key", "second"))
-    conflicts = eventually(follower, lambda it: it["conflicts"]["total"])["conflicts"]
+    conflicts = eventually(follower, lambda it: it["conflicts"]["total"] and it["conflicts"]["recent"])["conflicts"]
     assert [(it["key"], it["kept-region"], it["lost-region"]) for it in conflicts["recent"]] == [("key", "n1", "n0")]
 
 
 def test_static_leaderless_shows_placement_and_hints(world):  # noqa: F811
     world.add_peers(3, n=2, r=2, w=2, sloppy="yes")
     first, second, lost = world.nodes
-    status = eventually(first, lambda it: it["health"] == "healthy" and it["placement"]["moving"] == 0)
+    wait_ready(*world.nodes)
+    status = eventually(
+        first, lambda it: it["health"] == "healthy" and all_reported(it) and it["placement"]["moving"] == 0
+    )
     assert status["summary"] == "3 of 3 nodes reachable; leaderless, n 2, r 2, w 2"
     assert [(it["name"], it["role"]) for it in status["nodes"]] == [(f"n{at}", "replica") for at in range(3)]
     assert [len(shard["serving"]) for shard in status["placement"]["shards"]] == [2] * 32
@@ -122,10 +164,15 @@ def test_static_leaderless_shows_placement_and_hints(world):  # noqa: F811
     lost.kill()
     for key in range(20):
         until(lambda key=key: first.ask("SET", key, "value"), "a sloppy write")
-    status = eventually(second, lambda it: {"hints", "link-down", "node-down"} <= kinds(it))
-    assert status["summary"].startswith("2 of 3 nodes") and row(status, lost)["state"] == "unreachable"
+
+    def shows_loss(status):
+        has_alerts = {"hints", "link-down", "node-down"} <= kinds(status)
+        hinted = {name for hints in status["hints"] for name in hints["for"]}
+        is_counted = status["summary"].startswith("2 of 3 nodes")
+        return has_alerts and hinted == {"n2"} and is_counted and is_unreachable(status, lost)
+
+    eventually(second, shows_loss)
     assert len(api(first, "targets?healthy=any")) == 3
-    assert {name for hints in status["hints"] for name in hints["for"]} == {"n2"}
     assert sum(metric(node, "trefoil_hints_records") for node in (first, second)) > 0
     lost.restart()
     eventually(first, lambda it: it["health"] == "healthy" and not it["hints"])
@@ -136,16 +183,19 @@ def test_static_leaderless_shows_placement_and_hints(world):  # noqa: F811
 def test_live_membership_follows_joins(world, mode, names):  # noqa: F811
     unsharded = {"n": "all"} if mode == "leaderless" else {}
     first = world.add(mode=mode, region=names[0], peer=f"127.0.0.1:{free_port()}", **unsharded)
+    wait_ready(first)
     eventually(first, lambda it: it["mode"] == mode and [node["healthy"] for node in it["nodes"]] == [True])
     for name in names[1:]:
         world.add(region=name, join=first.options["peer"])
         settle(world.nodes)
-    status = healthy(first, 3)
+    status = fully_healthy(first, 3)
     assert [it["region"] for it in status["nodes"]] == list(names)
     assert_cli_agrees(world.entry, status)
     world.entry.kill()
-    status = eventually(first, lambda it: it["summary"].startswith("2 of 3") and "node-down" in kinds(it))
-    assert row(status, world.entry)["state"] == "unreachable"
+    eventually(
+        first,
+        lambda it: it["summary"].startswith("2 of 3") and "node-down" in kinds(it) and is_unreachable(it, world.entry),
+    )
 
 
 def test_a_region_that_refuses_the_password_is_only_a_note(world):  # noqa: F811
@@ -155,7 +205,7 @@ def test_a_region_that_refuses_the_password_is_only_a_note(world):  # noqa: F811
     world.add(region="us", regions=regions, peer=peers["us"], requirepass="other")
 
     def is_noted():
-        status = json.loads(cli(eu, "status", "--json"))
-        return status["health"] == "healthy" and "can't be queried" in str(status["alerts"])
+        status = json.loads(cli(eu, "status", "--json") or "null")
+        return status and status["health"] == "healthy" and "can't be queried" in str(status["alerts"])
 
     until(is_noted, "a note")

@@ -3,6 +3,7 @@
 import pytest
 from clusters import until
 from conftest import free_port
+from deployments import wait_ready
 from peer_network import Authority
 from status_api import api, get, healthy, world  # noqa: F401
 
@@ -11,6 +12,7 @@ pytestmark = pytest.mark.trefoil
 
 def test_browsers_get_the_console_and_scrapers_choose_a_format(world):  # noqa: F811
     node = world.add(persistence="no")
+    wait_ready(node)
     assert get(node, "/")[2].startswith("Trefoil\n\n/metrics")
     _, headers, page = get(node, "/", Accept="text/html,*/*")
     assert page.lower().startswith("<!doctype html") and "default-src 'none'" in headers["Content-Security-Policy"]
@@ -28,6 +30,7 @@ def test_browsers_get_the_console_and_scrapers_choose_a_format(world):  # noqa: 
 
 def test_protected_mode_refuses_other_host_names(world):  # noqa: F811
     node = world.add()
+    wait_ready(node)
     # Any password matches a user that has none, so credentials must not lift the restriction.
     for login in (None, "default:anything"):
         code, _, body = get(node, "/api/status", login, Host="db.example")
@@ -39,6 +42,7 @@ def test_protected_mode_refuses_other_host_names(world):  # noqa: F811
 
 def test_logins_follow_acl_rules_and_failures_are_limited(world):  # noqa: F811
     node = world.add(requirepass="se:cret")
+    wait_ready(node)
     node.ask("ACL", "SETUSER", "viewer", "on", ">pw", "+replication|status")
     node.ask("ACL", "SETUSER", "scraper", "on", ">pw", "+role")
     expected = {None: 401, ":se:cret": 200, "viewer:pw": 200, "scraper:pw": 403, "viewer:wrong": 401}
@@ -55,6 +59,7 @@ def test_logins_follow_acl_rules_and_failures_are_limited(world):  # noqa: F811
 def test_a_renamed_command_closes_its_routes(world, tmp_path):  # noqa: F811
     (tmp_path / "rename.conf").write_text("rename-command ROLE hidden")
     node = world.add(include=tmp_path / "rename.conf")
+    wait_ready(node)
     assert [get(node, f"/api/{path}")[0] for path in ("status", "nodes")] == [200, 401]
 
 
@@ -70,4 +75,5 @@ def test_the_status_crosses_peer_tls_without_a_default_user(world, tmp_path):  #
     until(lambda: get(second, "/api/status")[0] == 401, "the replicated rule")
     status = healthy(second, 3, "viewer:pw")
     assert all(node["version"] for node in status["nodes"])
-    assert [node["role"] for node in api(first, "nodes?role=witness", "viewer:pw")] == ["witness"]
+    witnesses = until(lambda: api(first, "nodes?role=witness", "viewer:pw"), "a healthy witness")
+    assert [node["role"] for node in witnesses] == ["witness"]
