@@ -120,9 +120,12 @@ impl Controller {
                     let (node, epoch) = (shard.leader, shard.epoch);
                     return Next::Answer(Ok(Done::Leads { node, epoch }));
                 }
-                self.shard(asker, sight)
-                    .order_failover(sight, id, (to, force), within_ms)
-                    .map_or(Next::Wait, Next::Answer)
+                match self.shard(asker, sight).order_failover(sight, id, (to, force), within_ms) {
+                    Some(Err(RequestError::NotFit(_))) if self.awaits_reports(sight, shard) => {
+                        Next::Forget
+                    }
+                    answer => answer.map_or(Next::Wait, Next::Answer),
+                }
             }
             Request::AbortFailover => {
                 self.shard(asker, sight).abort_failover(sight, id).map_or(Next::Wait, Next::Answer)
@@ -165,6 +168,13 @@ impl Controller {
                 })
             }
         }
+    }
+
+    /// Whether this Raft leader is too new to have a report from every electable node that is up.
+    fn awaits_reports(&self, sight: &Sight<'_>, shard: Option<&Shard>) -> bool {
+        let is_new = sight.now_ms.saturating_sub(self.since_ms) <= self.options.candidate_ms;
+        let mut electable = shard.iter().flat_map(|shard| &shard.electable);
+        is_new && electable.any(|node| !self.reported.contains_key(node))
     }
 
     fn add_voter(&self, sight: &Sight<'_>, node: NodeId) -> Next {

@@ -77,6 +77,27 @@ fn a_leader_that_is_asked_hands_over_at_once() {
     assert_eq!(transcript(world, 200), expected);
 }
 
+#[test]
+fn a_new_raft_leader_waits_for_reports_before_it_refuses_a_failover() {
+    for seed in 0..20 {
+        let mut world = World::quiet(seed, Temper::quiet(), Acks::SemiSync(1));
+        for node in world.nodes() {
+            world.start(node).expect("nothing is broken");
+        }
+        play(&mut world, 10_000);
+        world.transcript = Some(Vec::new());
+        world.machines.get_mut(&NodeId(2)).expect("it exists").crash(0);
+        let request = Request::Failover { to: None, force: Force::No, within_ms: None };
+        let asked = world.with(LEADER, |control, clock_ms, out| {
+            control.request(clock_ms, request, out);
+        });
+        asked.expect("nothing is broken");
+        let lines = transcript(world, 3_000);
+        let expected = "1: is answered: node 3 leads in epoch 2";
+        assert!(lines.iter().any(|line| line == expected), "seed {seed}: {lines:#?}");
+    }
+}
+
 /// Node 2 asks for something.
 fn ask(world: &mut World, request: Request) {
     let asked = world.with(NodeId(2), |control, clock_ms, out| {
