@@ -314,8 +314,9 @@ fn open(
         }
     }
     let (acceptor, stop) = Acceptor::new(doors, Arc::clone(node), Arc::clone(mailboxes))?;
-    let acceptor = spawn("acceptor".into(), move || or_exit(acceptor.run()))?;
+    // First, so that HTTP no longer reports loading once a client has had a reply.
     http.on_serving(node);
+    let acceptor = spawn("acceptor".into(), move || or_exit(acceptor.run()))?;
     if let Some(address) = http.address() {
         ready.push_str(&format!(" http://{address}"));
     }
