@@ -234,12 +234,14 @@ class SlowLink:
                 here, _ = self.listener.accept()
                 try:
                     there = None if self.is_severed else socket.create_connection(("127.0.0.1", self.target))
-                except ConnectionRefusedError:
+                except OSError:
                     there = None
                 if there is None:
                     here.close()
                     continue
                 self.ends += [here, there]
+                if self.is_severed:
+                    self.cut()
                 for source, sink, slow in ((here, there, False), (there, here, True)):
                     threading.Thread(target=self.pump, args=(source, sink, slow), daemon=True).start()
 
@@ -254,8 +256,9 @@ class SlowLink:
 
     def cut(self):
         """Ends the connections that are there."""
-        hang_up(*self.ends)
-        self.ends.clear()
+        with contextlib.suppress(IndexError):
+            for _ in range(len(self.ends)):
+                hang_up(self.ends.pop(0))
 
     def sever(self):
         """Nothing comes through until it is mended."""

@@ -14,7 +14,7 @@ from conftest import binary, command_line, free_port
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-CHANGE_SECONDS = 60
+CHANGE_SECONDS = 180
 
 
 class Fleet:

@@ -73,7 +73,11 @@ def assert_cli_agrees(node, status):
         nodes = [[one[key] for key in ("name", "group", "role", "state", "address", "http")] for one in it["nodes"]]
         return sorted(it), it["mode"], it["health"], nodes, [(link["from"], link["to"]) for link in it["links"]]
 
-    until(lambda: outline(json.loads(cli(node, "status", "--json"))) == outline(status), "the same status")
+    def agrees():
+        text = cli(node, "status", "--json")
+        return text and outline(json.loads(text)) == outline(status)
+
+    until(agrees, "the same status")
 
 
 def metric(node, name):

@@ -75,6 +75,7 @@ def healing(node):
     # Members come to vote one after another; with one voter less nobody could agree on another leader.
     for member in nodes:
         until(lambda: member.info("cluster")["cluster_voters"] == len(nodes), f"voters\n{member.log_tail()}\n")
+    until(lambda: all(pairs(row)["electable"] for row in first.ask("CLUSTER", "MEMBERS")), "electable followers")
     return Healing(nodes)
 
 
