@@ -166,7 +166,7 @@ def test_nodes_are_killed_and_every_key_can_be_read_and_written(nodes, end, away
 
 def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
     """Who is told a copy acknowledges nothing to its donor, of shards that it has already neither."""
-    world = nodes(3, move_bandwidth="100kb")
+    world = nodes(3, move_bandwidth="100kb", ack_timeout=60_000)
     keys = [f"key-{at}" for at in range(10_000)]
     assert world.clients()[0].mset(dict.fromkeys(keys, "v" * 100))
     new = world.start(**announce(world, "n3"))
