@@ -13,30 +13,12 @@ from conftest import binary
 from memcached_client import ANY_PORT, Text, port_of
 from redis.crc import key_slot
 from redis_servers import LIBRARY, REDIS_8
-from sharded import error_of, forwarding, node, sharded, start_sharded
+from sharded import error_of, forwarding, node, sharded, start_pinned
 from test_applications import NODE_MODULES
 
 __all__ = ["node", "sharded"]
 pytestmark = pytest.mark.trefoil
 KEYS = [f"key:{at}" for at in range(200)]
-
-
-def start_pinned(start, shards, size, **options):
-    """Starts a cluster with manual failover, which keeps the leaders and their epochs on a loaded machine."""
-
-    def start_node(**options):
-        started = start(**options)
-        if "join" not in options:
-            started.alter(failover="manual")
-        return started
-
-    return start_sharded(start_node, shards, size, **options)
-
-
-@pytest.fixture
-def pinned(node):
-    """Like `sharded`, with manual failover."""
-    return lambda shards, size, **options: start_pinned(node, shards, size, **options)
 
 
 @pytest.fixture(scope="module")

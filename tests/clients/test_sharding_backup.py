@@ -9,8 +9,7 @@ from backups import LIBRARY, archived, archiving, backup, listing, refusal, rest
 from clusters import until
 from conftest import binary
 from redis.crc import key_slot
-from sharded import forwarding, node
-from test_sharding import pinned
+from sharded import forwarding, node, pinned
 
 __all__ = ["node", "pinned"]
 

@@ -9,9 +9,8 @@ import pytest
 import redis
 from clusters import until
 from conftest import REPLY_SECONDS, binary, free_port
-from sharded import node
+from sharded import node, pinned
 from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row
-from test_sharding import pinned
 
 __all__ = ["node", "pinned"]
 pytestmark = pytest.mark.trefoil

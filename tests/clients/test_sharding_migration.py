@@ -13,8 +13,7 @@ from big_values import Connection, fill
 from clusters import fill as fill_strings
 from clusters import pairs, until
 from redis_servers import data_of, populate, random_writes
-from sharded import error_of, forwarding, node, sharded
-from test_sharding import pinned
+from sharded import error_of, forwarding, node, pinned, sharded
 
 __all__ = ["node", "pinned", "sharded"]
 pytestmark = pytest.mark.trefoil
