@@ -13,6 +13,7 @@ import contextlib
 import os
 import pathlib
 import random
+import shutil
 import socket
 import subprocess
 import time
@@ -139,6 +140,17 @@ def start_server(tmp_path):
     yield start
     for server in servers:
         server.kill()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def module_folders(request, tmp_path_factory):
+    """Removes the folders of a module's shared servers if it passed. Each server reserves 128 MB for its log."""
+    base, failed = tmp_path_factory.getbasetemp(), request.session.testsfailed
+    before = set(base.iterdir())
+    yield
+    if request.session.testsfailed == failed:
+        for folder in set(base.iterdir()) - before:
+            shutil.rmtree(folder, ignore_errors=True)
 
 
 @pytest.fixture(scope="module")
