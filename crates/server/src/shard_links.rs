@@ -48,7 +48,7 @@ pub(crate) fn start(node: &Arc<Node>, disk: FsDisk, connector: &Connector) -> Re
     });
     let running = Arc::clone(&context);
     spawn("sharding".into(), move || {
-        or_exit(trefoil_sharding::run(&running, spawn_with_empty_heap))
+        or_exit(trefoil_sharding::run(&running, spawn_with_empty_heap));
     })?;
     Ok(context)
 }
