@@ -49,11 +49,12 @@ def eventually(node, condition, login=None):
         raise AssertionError(json.dumps(seen[0], indent=1)) from error
 
 
-def healthy(node, count, login=None):
-    def is_healthy(status):
-        return status["health"] == "healthy" and [it["healthy"] for it in status["nodes"]] == [True] * count
+def is_healthy(status, count):
+    return status["health"] == "healthy" and [it["healthy"] for it in status["nodes"]] == [True] * count
 
-    return eventually(node, is_healthy, login)
+
+def healthy(node, count, login=None):
+    return eventually(node, lambda status: is_healthy(status, count), login)
 
 
 def row(status, node):

@@ -12,7 +12,7 @@ from conftest import free_port
 from deployments import wait_ready
 from live_members import settle
 from peer_network import formed
-from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row, world  # noqa: F401
+from status_api import api, assert_cli_agrees, eventually, get, healthy, is_healthy, kinds, metric, row, world  # noqa: F401
 from topologies import cli
 
 pytestmark = pytest.mark.trefoil
@@ -32,11 +32,7 @@ def all_reported(status):
 
 
 def fully_healthy(node, count):
-    def is_complete(status):
-        is_healthy = status["health"] == "healthy" and [it["healthy"] for it in status["nodes"]] == [True] * count
-        return is_healthy and all_reported(status)
-
-    return eventually(node, is_complete)
+    return eventually(node, lambda status: is_healthy(status, count) and all_reported(status))
 
 
 def is_unreachable(status, node):

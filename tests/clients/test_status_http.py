@@ -3,7 +3,6 @@
 import pytest
 from clusters import until
 from conftest import free_port
-from deployments import wait_ready
 from peer_network import Authority
 from status_api import api, get, healthy, world  # noqa: F401
 
@@ -12,7 +11,6 @@ pytestmark = pytest.mark.trefoil
 
 def test_browsers_get_the_console_and_scrapers_choose_a_format(world):  # noqa: F811
     node = world.add(persistence="no")
-    wait_ready(node)
     assert get(node, "/")[2].startswith("Trefoil\n\n/metrics")
     _, headers, page = get(node, "/", Accept="text/html,*/*")
     assert page.lower().startswith("<!doctype html") and "default-src 'none'" in headers["Content-Security-Policy"]
@@ -30,7 +28,6 @@ def test_browsers_get_the_console_and_scrapers_choose_a_format(world):  # noqa: 
 
 def test_protected_mode_refuses_other_host_names(world):  # noqa: F811
     node = world.add()
-    wait_ready(node)
     # Any password matches a user that has none, so credentials must not lift the restriction.
     for login in (None, "default:anything"):
         code, _, body = get(node, "/api/status", login, Host="db.example")
@@ -42,7 +39,6 @@ def test_protected_mode_refuses_other_host_names(world):  # noqa: F811
 
 def test_logins_follow_acl_rules_and_failures_are_limited(world):  # noqa: F811
     node = world.add(requirepass="se:cret")
-    wait_ready(node)
     node.ask("ACL", "SETUSER", "viewer", "on", ">pw", "+replication|status")
     node.ask("ACL", "SETUSER", "scraper", "on", ">pw", "+role")
     expected = {None: 401, ":se:cret": 200, "viewer:pw": 200, "scraper:pw": 403, "viewer:wrong": 401}
@@ -59,7 +55,6 @@ def test_logins_follow_acl_rules_and_failures_are_limited(world):  # noqa: F811
 def test_a_renamed_command_closes_its_routes(world, tmp_path):  # noqa: F811
     (tmp_path / "rename.conf").write_text("rename-command ROLE hidden")
     node = world.add(include=tmp_path / "rename.conf")
-    wait_ready(node)
     assert [get(node, f"/api/{path}")[0] for path in ("status", "nodes")] == [200, 401]
 
 

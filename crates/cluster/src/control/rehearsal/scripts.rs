@@ -14,7 +14,11 @@ const LEADER: NodeId = NodeId(1);
 
 /// Three nodes that found each other, with the founder leading.
 fn three() -> World {
-    let mut world = World::quiet(7, Temper::quiet(), Acks::SemiSync(1));
+    three_with_seed(7)
+}
+
+fn three_with_seed(seed: u64) -> World {
+    let mut world = World::quiet(seed, Temper::quiet(), Acks::SemiSync(1));
     for node in world.nodes() {
         world.start(node).expect("nothing is broken");
     }
@@ -80,12 +84,7 @@ fn a_leader_that_is_asked_hands_over_at_once() {
 #[test]
 fn a_new_raft_leader_waits_for_reports_before_it_refuses_a_failover() {
     for seed in 0..20 {
-        let mut world = World::quiet(seed, Temper::quiet(), Acks::SemiSync(1));
-        for node in world.nodes() {
-            world.start(node).expect("nothing is broken");
-        }
-        play(&mut world, 10_000);
-        world.transcript = Some(Vec::new());
+        let mut world = three_with_seed(seed);
         world.machines.get_mut(&NodeId(2)).expect("it exists").crash(0);
         let request = Request::Failover { to: None, force: Force::No, within_ms: None };
         let asked = world.with(LEADER, |control, clock_ms, out| {
