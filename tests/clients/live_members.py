@@ -86,8 +86,8 @@ def settle(nodes):
 class Load:
     """Writes to the nodes in turn. With `reads_back`, the next node must see each acknowledged write."""
 
-    def __init__(self, nodes, reads_back):
-        self.nodes, self.reads_back = list(nodes), reads_back
+    def __init__(self, nodes, reads_back, prefix="load"):
+        self.nodes, self.reads_back, self.prefix = list(nodes), reads_back, prefix
         self.acknowledged, self.errors, self.stale = [], [], []
         self.stop = threading.Event()
         self.thread = threading.Thread(target=self.run)
@@ -105,7 +105,7 @@ class Load:
         for number in itertools.count():
             if self.stop.wait(0.01):
                 return
-            nodes, key = self.nodes, f"load:{number}"
+            nodes, key = self.nodes, f"{self.prefix}:{number}"
             for node in set(nodes) - set(clients):
                 clients[node] = node.client(socket_timeout=30, retry=Retry(NoBackoff(), 0))
             writer, reader = (clients[nodes[(number + step) % len(nodes)]] for step in (0, 1))
