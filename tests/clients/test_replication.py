@@ -331,21 +331,18 @@ def test_nodes_without_the_secret_are_turned_away(node):
 
 
 def test_a_follower_with_a_full_disk_does_not_harm_the_leader(cluster, node):
-    leader, good = cluster(2)
+    # With these timeouts, a write that waited for the full follower would outlast its client.
+    leader, good = cluster(2, repl_timeout=600, ack_timeout=600_000)
     # A file system of its own, in a mount namespace that ends with the process.
     mount = 'mount -t tmpfs -o size=24m tmpfs data && exec "$@"'
     small = node(prefix=["unshare", "-rm", "sh", "-c", mount, "sh"], replicaof=f"127.0.0.1 {leader.port}")
     caught_up(leader, good, small)
     client = leader.one()
     value = "v" * 100_000
-    slowest = 0
     for at in range(600):
-        begun = time.monotonic()
-        client.set(f"big:{at}", value)
-        slowest = max(slowest, time.monotonic() - begun)
+        assert client.set(f"big:{at}", value)
     until(lambda: follows(good, leader))
     assert client.get("big:599") == value.encode()
-    assert slowest < 5
     assert same_contents(leader, good) == 600
     until(lambda: sum(row["lag-records"] > 0 for row in leader.lag()) == 1, "one lagging follower")
 
