@@ -105,7 +105,7 @@ class Others:
         return taken
 
 
-def fill(connection, kind, key, elements):
+def fill(connection, kind, key, elements, padding=b""):
     """Makes a collection of so many elements."""
     adds = {"list": "RPUSH", "set": "SADD", "hash": "HSET", "zset": "ZADD"}
     connection.socket.sendall(encoded("DEL", key))
@@ -113,7 +113,7 @@ def fill(connection, kind, key, elements):
     for start in range(0, elements, CHUNK):
         words = [adds[kind], key]
         for number in range(start, min(start + CHUNK, elements)):
-            name = b"element:%08d" % number
+            name = b"element:%08d%s" % (number, padding)
             words += {"hash": [name, b"value"], "zset": [b"%d" % number, name]}.get(kind, [name])
         connection.socket.sendall(encoded(*words))
         connection.socket.recv(64)

@@ -5,11 +5,10 @@ through a kill -9, a snapshot taken under writes, and a follower.
 """
 
 import random
-import time
 
 import pytest
 import redis
-from clusters import caught_up, cluster, node
+from clusters import caught_up, cluster, node, until
 
 __all__ = ["cluster", "node"]
 MANY = 20_000
@@ -122,16 +121,9 @@ def test_collections_survive_a_kill(start_server):
         # The second start is from a snapshot that was taken while they changed, and the log behind it.
         client.bgsave()
         change(client, 5_000, seed=10 + round_)
-        until_saved(client)
+        until(lambda: not client.info("persistence")["rdb_bgsave_in_progress"], "the end of the snapshot")
         change(client, 1_000, seed=20 + round_)
         before = everything(client)
-
-
-def until_saved(client):
-    deadline = time.monotonic() + 30
-    while client.info("persistence")["rdb_bgsave_in_progress"]:
-        assert time.monotonic() < deadline, "the snapshot does not end"
-        time.sleep(0.01)
 
 
 @pytest.mark.trefoil
@@ -151,14 +143,18 @@ def test_a_follower_has_the_same_collections(node):
 
 
 @pytest.mark.trefoil
-def test_a_large_collection_is_deleted_without_a_stall(start_server):
-    client = start_server().client()
-    for start in range(0, 1_000_000, 50_000):
-        client.rpush("large", *range(start, start + 50_000))
-    began = time.monotonic()
-    assert client.delete("large") == 1
-    assert time.monotonic() - began < 0.05
-    assert client.exists("large") == 0
+def test_a_large_collection_is_freed_after_the_command_that_deletes_it(start_server):
+    client = start_server(threads=1).client()
+    counts = lambda info: (info["lazyfree_pending_objects"], info["lazyfreed_objects"])
+    for key in ("large", "other"):
+        client.rpush(key, *["x" * 100] * MANY)
+    until(lambda: counts(client.info("memory"))[0] == 0, "an empty lazy-free queue")
+    client.config_resetstat()
+    # The only worker frees collections between commands, so it can't do that within the transaction.
+    deleted, exists, memory = client.pipeline().delete("large").exists("large").info("memory").execute()
+    assert (deleted, exists, counts(memory)) == (1, 0, (1, 0))
+    assert client.set("large", "a string")
     with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
-        client.set("large", "a string")
         client.lpush("large", 1)
+    assert client.delete("other") == 1
+    until(lambda: counts(client.info("memory")) == (0, 2), "two collections that were freed in the background")

@@ -161,7 +161,7 @@ def test_a_follower_that_died_is_down_in_the_list_of_replicas(healing):
 
     def is_told(node):
         flags = {int(row["port"]): row["flags"].split(",") for row in rows(node, "REPLICAS", SERVICE)}
-        return "s_down" in flags.get(dead.port, ["s_down"])
+        return "s_down" in flags.get(dead.port, [])
 
     every_node_says(healing, is_told, "a follower that is down")
 
