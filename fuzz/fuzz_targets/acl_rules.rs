@@ -1,8 +1,8 @@
 //! ACL rules: the parser never panics, and the stored text of a user parses to the same user.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_node::acl::{NewChannels, User};
 
 fuzz_target!(|data: &[u8]| {

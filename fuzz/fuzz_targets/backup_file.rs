@@ -1,12 +1,12 @@
 //! The files of a backup location, their names, and the restore points that operators type.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
 use trefoil_backup::envelope::{open, seal};
 use trefoil_backup::layout::Segment;
 use trefoil_backup::manifest::Manifest;
 use trefoil_backup::point::{Target, parse_time};
+use trefoil_fuzz::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     let _ = open("name", data);

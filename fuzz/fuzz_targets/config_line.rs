@@ -1,9 +1,9 @@
 //! Configuration files: the parser never panics, and never returns more bytes than it was given.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
 use trefoil_config::syntax::{lines, parse_line};
+use trefoil_fuzz::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     for text in lines(data) {

@@ -1,10 +1,10 @@
 //! A batch's records; then the same bytes as a whole control log, as the tail of a good one, and as changes to a
 //! good one. What is opened once must open again and hold the same.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
 use trefoil_clock::NodeId;
+use trefoil_fuzz::fuzz_target;
 use trefoil_log::control::{
     CONTROL_LOG, ControlLog, ControlLogError, ControlLogOptions, ControlRecord, Recovered,
     decode_records, encode_records,

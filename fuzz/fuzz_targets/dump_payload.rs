@@ -1,10 +1,10 @@
 //! Any bytes as a payload of DUMP with a footer that fits: reading never panics, and what is read is written and
 //! read again as the same.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
 use trefoil_commands::rdb;
+use trefoil_fuzz::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
     let payload = rdb::seal(bytes.to_vec(), rdb::REDIS_7);

@@ -2,10 +2,10 @@
 //!
 //! The input is wrapped in a well-formed listpack, so that the fuzzer reaches entries and groups without guessing lengths.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
 use trefoil_commands::rdb;
+use trefoil_fuzz::fuzz_target;
 
 /// The stream formats of Redis 5.0, 7.0 and 7.2.
 const FORMS: [u8; 3] = [15, 19, 21];

@@ -1,8 +1,8 @@
 //! Any bytes as a HyperLogLog: decoding never panics, both encodings round-trip, and exactly one form is canonical.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_store::hyperloglog::{Encoding, Registers, Sketch};
 
 const HEADER_LEN: usize = 16;

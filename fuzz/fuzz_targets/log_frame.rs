@@ -1,10 +1,10 @@
 //! A frame and everything in it; then the same bytes as a whole segment, which is verified, repaired and
 //! recovered: what is left after a repair must be readable without complaint.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
 use trefoil_clock::NodeId;
+use trefoil_fuzz::fuzz_target;
 use trefoil_log::{
     ClusterId, Disk, FRAME_HEADER_BYTES, FaultDisk, FrameBody, FrameHeader, Identity, Positions,
     SegmentHeader, SegmentNo, recover, repair, verify, write_all_at,

@@ -1,8 +1,8 @@
 //! Membership messages and the `members` file: decoding never panics, and what decodes round-trips.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_membership::{Message, Stored};
 
 fuzz_target!(|bytes: &[u8]| {

@@ -1,17 +1,27 @@
 //! memcached's text, meta and binary requests. Each input goes to all three parsers, and must give
 //! valid RESP and the same responses however it is split.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
 use std::sync::Arc;
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_memcache::{Gateway, Login, Service};
 use trefoil_wire::resp::{Limits, Parsed, Parser};
 
 const OPENINGS: [&[u8]; 12] = [
-    b"", b"set k ", b"cas k 0 ", b"gats ", b"incr ", b"stats ", b"mg ", b"ms k ", b"md ", b"ma ",
-    b"me ", b"\x80",
+    b"",
+    b"set k ",
+    b"cas k 0 ",
+    b"gats ",
+    b"incr ",
+    b"stats ",
+    b"mg ",
+    b"ms k ",
+    b"md ",
+    b"ma ",
+    b"me ",
+    b"\x80",
 ];
 const REPLIES: [&[u8]; 4] = [
     b"*7\r\n$2\r\n12\r\n:3\r\n:4\r\n:2\r\n:-1\r\n:0\r\n:10\r\n",

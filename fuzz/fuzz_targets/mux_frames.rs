@@ -1,8 +1,8 @@
 //! Any bytes as the frames of a forwarding link, in pieces of any size.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_wire::mux::{Event, Mux, WINDOW_BYTES};
 
 fuzz_target!(|data: &[u8]| {

@@ -1,10 +1,10 @@
 //! Any bytes as what another node sends: the greeting, then frames. Decoding never panics, the order of
 //! reads does not matter, and what decodes encodes to the same bytes again.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
 use trefoil_clock::{ClusterId, NodeId};
+use trefoil_fuzz::fuzz_target;
 use trefoil_wire::peer::{FrameReader, Greeting, Hello, PEER_VERSIONS, SecretState, encode};
 
 fn greet(bytes: &[u8]) {

@@ -1,9 +1,9 @@
 //! Any bytes as the effects of a record: decoding never panics, and what decodes encodes again to
 //! something that decodes to the same.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_store::record::Effect;
 
 fuzz_target!(|bytes: &[u8]| {

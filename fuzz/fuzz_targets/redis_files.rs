@@ -1,8 +1,8 @@
 //! No RDB, AOF or AOF manifest makes its reader panic, hang or report an offset outside the input.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_migrate::files::{parse_manifest, read};
 
 fuzz_target!(|bytes: &[u8]| {

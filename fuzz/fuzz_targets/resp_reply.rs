@@ -1,8 +1,8 @@
 //! Replies as the client's end reads them: decoding and measuring must agree.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_wire::resp::client::{decode, reply_len};
 
 fuzz_target!(|data: &[u8]| {

@@ -1,9 +1,9 @@
 //! Requests: the first byte says where the stream is cut; whole, cut and byte by byte, it must give
 //! the same commands and the same error.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_wire::resp::{Limits, Parsed, Parser, ProtocolError};
 use trefoil_wire::{Args, Span};
 

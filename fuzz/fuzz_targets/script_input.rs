@@ -1,14 +1,14 @@
 //! Any bytes as Lua source, as input to cjson, cmsgpack and struct, and as a FUNCTION DUMP payload.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
 #[path = "../../crates/script/tests/fixture/mod.rs"]
 mod fixture;
 
 use std::cell::RefCell;
 
-use libfuzzer_sys::fuzz_target;
 use trefoil_commands::rdb;
+use trefoil_fuzz::fuzz_target;
 use trefoil_script::Engine;
 
 thread_local! {

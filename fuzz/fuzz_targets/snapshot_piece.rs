@@ -1,8 +1,8 @@
 //! A snapshot's piece, and the same bytes as a whole snapshot file.
 
-#![no_main]
+#![cfg_attr(fuzzing, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use trefoil_fuzz::fuzz_target;
 use trefoil_log::{Disk, FaultDisk, SnapshotReader, decode_piece, write_all_at};
 
 fuzz_target!(|data: &[u8]| {

@@ -8,9 +8,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
-use crate::workspace;
+use crate::{tools, workspace};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -46,15 +46,26 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if !options.no_deb {
-        workspace::output_of(&mut workspace::cargo(&["deb", "--version"]))
-            .context("cargo-deb is needed: run `cargo install cargo-deb`, or pass --no-deb")?;
-    }
     let binary = match &options.binary {
         Some(path) => std::path::absolute(path)?,
         None => build()?,
     };
-    let version = workspace::output_of(Command::new(&binary).arg("--version"))?;
+    package(&binary, if options.no_deb { Formats::Tarball } else { Formats::TarballAndDebian })?
+        .iter()
+        .for_each(|file| println!("{}", file.display()));
+    Ok(())
+}
+
+/// The packages to build.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Formats {
+    Tarball,
+    TarballAndDebian,
+}
+
+/// Packages an executable and returns the files, in the order of the formats.
+pub(crate) fn package(binary: &Path, formats: Formats) -> Result<Vec<PathBuf>> {
+    let version = workspace::output_of(Command::new(binary).arg("--version"))?;
     ensure!(
         version == format!("trefoil {VERSION}"),
         "{} reports {version:?}, but this checkout is trefoil {VERSION}",
@@ -62,14 +73,16 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     );
     let dist = workspace::root().join("target/dist");
     let stage = dist.join("stage");
-    fill_stage(&binary, &stage)?;
-    println!("{}", tarball(&dist)?.display());
-    if !options.no_deb {
-        let mut deb = workspace::cargo(&["deb", "-p", "trefoil", "--no-build", "--no-strip"]);
+    fill_stage(binary, &stage)?;
+    let mut files = vec![tarball(&dist)?];
+    if formats == Formats::TarballAndDebian {
+        let mut deb = tools::cargo_subcommand("deb")?;
+        deb.args(["-p", "trefoil", "--no-build", "--no-strip"]);
         // Capturing the output hides cargo-deb's warnings that it did not build the staged files.
-        println!("{}", workspace::output_of(deb.arg("--output").arg(&dist))?);
+        files.push(workspace::output_of(deb.arg("--output").arg(&dist))?.into());
     }
-    Ok(fs::remove_dir_all(stage)?)
+    fs::remove_dir_all(stage)?;
+    Ok(files)
 }
 
 fn build() -> Result<PathBuf> {

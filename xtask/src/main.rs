@@ -1,48 +1,34 @@
 //! `cargo xtask`: everything that contributors and CI run, on a machine with nothing but Rust.
 //!
-//! This file only reads the command line; each command lives in the module of its name.
-//! Of our crates only the judges of histories and the cores of the cluster are linked here, with the little
-//! that those stand on: the checks run while the store, the log and the server do not build.
+//! This file only reads the command line. The program depends on no product crate, so it builds
+//! quickly and runs even when they do not compile. Experiments on real nodes are in `trefoil-lab`.
 
 #![forbid(unsafe_code)]
 
-mod bench;
-mod chaos;
 mod dist;
-mod drill;
-mod failover;
-mod gossip;
-mod hosts;
-mod peers;
-mod ports;
-mod quorums;
+mod lab;
+mod release_check;
 mod sim;
-mod terminal;
 mod test;
 mod tidy;
-mod workspace;
+mod tools;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
+use xtask::{peers, terminal, workspace};
 
+/// Tests, checks, benchmarks and packaging for Trefoil
 #[derive(Parser)]
-#[command(
-    name = "cargo xtask",
-    about = "Trefoil's chores: test, peers, tidy, deny, bench, chaos, failover, drill"
-)]
-struct Cli {
-    #[command(subcommand)]
-    chore: Chore,
-}
-
-#[derive(Subcommand)]
-enum Chore {
+#[command(bin_name = "cargo xtask")]
+enum Task {
     /// Run all checks and tests, as CI does
     Test(test::Options),
+    /// Run the slow checks: rolling upgrades, installation, licenses and fault injection
+    ReleaseCheck(release_check::Options),
     /// Run the simulations and property tests with many more seeds
     Soak,
-    /// Check lengths, crate arrows, words and dead files
+    /// Check lengths, crate layering, features, words and dead files
     Tidy,
     /// Set up the servers and clients that tests and benchmarks compare with (target/peers)
     Peers(peers::Options),
@@ -53,36 +39,34 @@ enum Chore {
     /// Build the release tarball and the Debian package in target/dist
     Dist(dist::Options),
     /// Compare with Valkey and kevy on this machine and rewrite docs/BENCHMARKS.md
-    Bench(bench::Options),
+    Bench(lab::Arguments),
     /// Compare writes and reads that need a majority with etcd and Valkey
-    Quorums(quorums::Options),
+    Quorums(lab::Arguments),
     /// Measure gossip propagation in simulated clusters and rewrite docs/gossip.md
-    Gossip(gossip::Options),
+    Gossip(lab::Arguments),
     /// Inject faults into a real cluster and check the clients' histories
-    Chaos(chaos::Options),
+    Chaos(lab::Arguments),
     /// Fail the leader repeatedly and measure how long writes are unavailable
-    Failover(failover::Options),
+    Failover(lab::Arguments),
     /// Partition two regions under load, heal the partition and account for every write
-    Drill(drill::Options),
+    Drill(lab::Arguments),
 }
 
 fn main() -> ExitCode {
-    let result = match Cli::parse().chore {
-        Chore::Test(options) => test::run(&options),
-        Chore::Soak => test::soak(),
-        Chore::Tidy => tidy::run(),
-        Chore::Peers(options) => peers::run(&options),
-        Chore::Sim(options) => sim::run(&options),
-        Chore::Deny => test::deny(),
-        Chore::Dist(options) => dist::run(&options),
-        Chore::Bench(options) => bench::run(&options),
-        Chore::Quorums(options) => quorums::run(&options),
-        Chore::Gossip(options) => gossip::run(&options),
-        Chore::Chaos(options) => chaos::run(&options),
-        Chore::Failover(options) => failover::run(&options),
-        Chore::Drill(options) => drill::run(&options),
-    };
-    let Err(error) = result else { return ExitCode::SUCCESS };
-    eprintln!("error: {error:#}");
-    ExitCode::FAILURE
+    terminal::exit_code(match Task::parse() {
+        Task::Test(options) => test::run(&options),
+        Task::ReleaseCheck(options) => release_check::run(&options),
+        Task::Soak => test::soak(),
+        Task::Tidy => tidy::run(),
+        Task::Peers(options) => peers::run(&options),
+        Task::Sim(options) => sim::run(&options),
+        Task::Deny => tools::deny(),
+        Task::Dist(options) => dist::run(&options),
+        Task::Bench(_)
+        | Task::Quorums(_)
+        | Task::Gossip(_)
+        | Task::Chaos(_)
+        | Task::Failover(_)
+        | Task::Drill(_) => lab::take_over(),
+    })
 }

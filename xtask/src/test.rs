@@ -1,22 +1,23 @@
-//! `cargo xtask test` runs all checks in a fixed order, the quick ones first; `cargo xtask soak` runs
-//! the seeded tests with many more seeds.
+//! `cargo xtask test` runs all checks and tests; `cargo xtask soak` runs the seeded tests with many
+//! more seeds.
 //!
-//! The first step that fails ends the run. Skipped steps are reported, and a test step that ran no
-//! test has failed.
+//! Steps that were left out are reported, and a test step that ran no test has failed.
 
 mod prerequisites;
+mod schedule;
 mod steps;
 mod tally;
 
-use std::time::{Duration, Instant};
+use std::time::{Instant, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use clap::ValueEnum as _;
 
 use crate::terminal::{heading, table, warn};
-use crate::workspace;
+use schedule::Outcome;
 use steps::Step;
-use tally::Tally;
+pub(crate) use steps::pytest;
+pub(crate) use tally::run_pytest;
 
 /// Options of `cargo xtask test`.
 #[derive(clap::Args)]
@@ -35,38 +36,37 @@ pub(crate) struct Options {
     against: steps::Against,
 }
 
-/// Runs the steps.
+/// Runs the chosen steps. A single step runs in this process and prints its output as it comes.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let chosen = |step: &Step| {
+    if let [step] = options.only[..] {
+        heading(&format!("{step}: {}", step.summary()));
+        if let Some(tally) = step.run(options)? {
+            println!("{step}: {tally}");
+        }
+        return Ok(());
+    }
+    let is_chosen = |step: &Step| {
         let by_default = options.only.is_empty() && (step.is_quick() || !options.quick);
         !options.skip.contains(step) && (by_default || options.only.contains(step))
     };
-    let (steps, left_out): (Vec<Step>, Vec<Step>) =
-        Step::value_variants().iter().copied().partition(chosen);
-    warn_about(&left_out);
-    let mut timings = Vec::new();
-    let mut tallies = Vec::new();
-    for step in steps {
-        heading(&format!("{step}: {}", step.summary()));
-        let start = Instant::now();
-        let result = step.run(options);
-        timings.push((step, start.elapsed()));
-        match result {
-            Ok(tally) => tallies.extend(tally.map(|tally| (step, tally))),
-            Err(error) => {
-                print_timings(&timings);
-                return Err(error).with_context(|| {
-                    format!("step `{step}` failed; rerun it with `cargo xtask test --only {step}`")
-                });
-            }
-        }
-    }
-    print_timings(&timings);
-    warn_about(&left_out);
+    let (chosen, left_out): (Vec<Step>, Vec<Step>) =
+        Step::value_variants().iter().copied().partition(is_chosen);
+    let start = Instant::now();
+    let outcomes = schedule::run(&chosen, options, start)?;
+    print_timings(&outcomes, start);
+    warn_about("as asked", left_out);
     if options.quick {
         warn("--quick also left out the simulations, integration tests and most client tests");
     }
-    print_closing_lines(&tallies);
+    let has_run = |step: &Step| outcomes.iter().any(|outcome| outcome.step == *step);
+    warn_about("after a failure", chosen.into_iter().filter(|step| !has_run(step)));
+    for Outcome { step, tally, .. } in &outcomes {
+        tally.iter().for_each(|tally| println!("{step}: {tally}"));
+    }
+    let failed = names(outcomes.iter().filter(|it| !it.passed).map(|it| it.step));
+    if !failed.is_empty() {
+        bail!("failed: {failed}; see target/test-logs, or run `cargo xtask test --only {failed}`");
+    }
     Ok(())
 }
 
@@ -84,43 +84,34 @@ const SOAK_SIZES: [(&str, &str); 8] = [
 
 /// `cargo xtask soak`. A size that is set in the environment takes precedence.
 pub(crate) fn soak() -> Result<()> {
-    let sizes = || SOAK_SIZES.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
-    let tests = steps::run_rust_tests(steps::cargo_test().envs(sizes()))?;
-    let shuttle = steps::shuttle(&sizes().collect::<Vec<_>>())?;
-    print_closing_lines(&[(Step::Test, tests), (Step::Shuttle, shuttle)]);
+    let seed = SystemTime::UNIX_EPOCH.elapsed()?.as_secs().to_string();
+    println!("To repeat a failed property test, set PROPTEST_RNG_SEED={seed}");
+    let sizes = SOAK_SIZES.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
+    let env: Vec<_> = sizes.chain([("PROPTEST_RNG_SEED", seed.as_str())]).collect();
+    let mut tests = steps::cargo_test();
+    let tests = tally::run_cargo_test(tests.arg("--workspace").envs(env.iter().copied()))?;
+    let shuttle = steps::shuttle(&env)?;
+    println!("test: {tests}\nshuttle: {shuttle}");
     Ok(())
 }
 
-/// `cargo xtask deny`.
-pub(crate) fn deny() -> Result<()> {
-    let installed = workspace::output_of(&mut workspace::cargo(&["deny", "--version"]));
-    if installed.is_err() {
-        bail!("cargo-deny is not installed (some minutes): `cargo install cargo-deny --locked`");
-    }
-    workspace::run(&mut workspace::cargo(&["deny", "--locked", "check", "bans", "licenses"]))
+fn names(steps: impl IntoIterator<Item = Step>) -> String {
+    steps.into_iter().map(|step| step.to_string()).collect::<Vec<_>>().join(",")
 }
 
-fn warn_about(left_out: &[Step]) {
-    if !left_out.is_empty() {
-        let names: Vec<String> = left_out.iter().map(Step::to_string).collect();
-        warn(&format!("NOT RUN, as asked: {}", names.join(", ")));
+fn warn_about(reason: &str, left_out: impl IntoIterator<Item = Step>) {
+    let names = names(left_out);
+    if !names.is_empty() {
+        warn(&format!("NOT RUN, {reason}: {names}"));
     }
 }
 
-fn print_timings(timings: &[(Step, Duration)]) {
-    let mut table = table(["step", "seconds"]);
-    let mut total = Duration::ZERO;
-    for (step, took) in timings {
-        table.add_row([step.to_string(), format!("{:.1}", took.as_secs_f64())]);
-        total += *took;
+fn print_timings(outcomes: &[Outcome], start: Instant) {
+    let mut table = table(["step", "started at", "seconds", "result"]);
+    for Outcome { step, started, took, passed, .. } in outcomes {
+        let [started, took] = [started, took].map(|time| time.as_secs().to_string());
+        table.add_row([&step.to_string(), &started, &took, if *passed { "ok" } else { "FAILED" }]);
     }
-    table.add_row(["all".to_owned(), format!("{:.1}", total.as_secs_f64())]);
+    table.add_row(["all", "", &start.elapsed().as_secs().to_string(), ""]);
     println!("\n{table}");
-}
-
-/// Repeats what the runners said last, so that it stands at the end of a long log.
-fn print_closing_lines(tallies: &[(Step, Tally)]) {
-    for (step, tally) in tallies {
-        println!("{step}: {tally}");
-    }
 }

@@ -1,8 +1,6 @@
 //! The steps of `cargo xtask test`.
 //!
-//! Unit, client and chaos tests share one build of the workspace, in the dev profile. Every cargo
-//! call passes `--workspace` where it can: selecting fewer packages changes the features of their
-//! dependencies, and so rebuilds them.
+//! Unit, client and chaos tests share one build of the workspace, in the dev profile.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,10 +12,14 @@ use clap::ValueEnum;
 use super::tally::{self, Tally};
 use super::{Options, prerequisites};
 use crate::workspace::{self, cargo};
-use crate::{chaos, peers, tidy};
+use crate::{lab, peers, tidy};
 
-/// With more workers, two cores starve the servers until their leases expire.
-const CLIENT_WORKERS: &str = "3";
+/// The client tests mostly wait for timers, so several run on each core.
+const CLIENT_WORKERS: &str = "6";
+
+/// Packages whose tests use real timers, sockets or processes.
+const REALTIME_PACKAGES: [&str; 6] =
+    ["trefoil", "trefoil-backup", "trefoil-bench", "trefoil-cli", "trefoil-lab", "trefoil-sql"];
 
 /// The web console's source files.
 const CONSOLE: &str = "crates/server/console";
@@ -43,12 +45,8 @@ const QUICK_CLIENT_TESTS: &[&str] = &[
     "manual_links",
 ];
 
-/// Client tests that race the server, and so run after the others on an idle machine.
-const SERIAL_CLIENT_TESTS: &str = "before_a_long_command_is_done or \
-    a_transfer_goes_on_over_a_new_link or growing_and_shrinking_while_leaders_are_killed";
-
-/// One step. They run in the order of declaration.
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+/// One step. `schedule` decides when it runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(super) enum Step {
     /// Check prerequisites; install third-party clients, servers and linters
     Peers,
@@ -62,14 +60,18 @@ pub(super) enum Step {
     Clippy,
     /// cargo doc, warnings denied
     Docs,
-    /// Build the server and the Rust tests
+    /// Build the server, the Rust tests and the fuzz targets
     Build,
-    /// Rust unit tests, integration tests and simulations
+    /// Rust tests that only compute: unit tests, property tests and simulations
     Test,
+    /// Rust tests that use real timers, sockets or processes
+    Realtime,
     /// Concurrency protocols under many thread interleavings
     Shuttle,
     /// Real clients against real server processes
     Clients,
+    /// The client tests that need an idle machine
+    Serial,
     /// A real cluster under faults, with its history checked
     Chaos,
 }
@@ -97,7 +99,7 @@ impl Step {
 
     /// Whether `--quick` runs this step.
     pub(super) fn is_quick(self) -> bool {
-        !matches!(self, Step::Docs | Step::Shuttle | Step::Chaos)
+        !matches!(self, Step::Docs | Step::Shuttle | Step::Serial | Step::Chaos)
     }
 
     /// Runs the step. Steps that run tests return their counts.
@@ -119,15 +121,27 @@ impl Step {
                 docs.args(["--document-private-items", "--quiet"]);
                 workspace::run(docs.env("RUSTDOCFLAGS", "-D warnings"))?;
             }
-            Step::Build => workspace::run(cargo_test().arg("--no-run"))?,
-            Step::Test => return rust_tests(options).map(Some),
-            Step::Shuttle => return shuttle(&[]).map(Some),
-            Step::Clients => return clients(options).map(Some),
-            Step::Chaos => {
-                for by_hand in [false, true] {
-                    chaos::run(&chaos::Options::brief(server()?, by_hand))?;
-                }
+            Step::Build => {
+                workspace::run(&mut cargo(&["build", "--locked", "--workspace", "--all-targets"]))?;
             }
+            Step::Test => {
+                let others = REALTIME_PACKAGES.map(|name| format!("--exclude={name}"));
+                return rust_tests(cargo_test().arg("--workspace").args(others), options).map(Some);
+            }
+            Step::Realtime => {
+                let packages = REALTIME_PACKAGES.map(|name| format!("--package={name}"));
+                return rust_tests(cargo_test().args(packages), options).map(Some);
+            }
+            Step::Shuttle => return shuttle(&[]).map(Some),
+            Step::Clients => {
+                let parallel = ["-m", "not serial", "-n", CLIENT_WORKERS, "--dist", "loadfile"];
+                return clients(options, &parallel).map(Some);
+            }
+            Step::Serial if options.against == Against::Valkey => {
+                println!("NOT RUN: these tests are only for Trefoil");
+            }
+            Step::Serial => return clients(options, &["-m", "serial"]).map(Some),
+            Step::Chaos => chaos()?,
         }
         Ok(None)
     }
@@ -154,22 +168,33 @@ fn lint() -> Result<()> {
     workspace::run(tsc.current_dir(workspace::root().join(CONSOLE)))
 }
 
-pub(super) fn cargo_test() -> Command {
-    cargo(&["test", "--locked", "--workspace", "--no-fail-fast"])
+fn chaos() -> Result<()> {
+    for failover in [None, Some("--by-hand")] {
+        let mut chaos = lab::command();
+        chaos.args(["chaos", "--seed=1", "--minutes=0.4", "--binary"]).arg(server()?);
+        workspace::run(chaos.args(failover))?;
+    }
+    Ok(())
 }
 
-fn rust_tests(options: &Options) -> Result<Tally> {
-    let mut command = cargo_test();
+pub(super) fn cargo_test() -> Command {
+    cargo(&["test", "--locked", "--no-fail-fast"])
+}
+
+fn rust_tests(command: &mut Command, options: &Options) -> Result<Tally> {
     if options.quick {
         command.args(["--lib", "--bins", "--"]);
         command.args(SLOW_UNIT_TESTS.iter().flat_map(|name| ["--skip", name]));
+    } else {
+        // The workspace has no documentation tests, and looking for them takes a minute.
+        command.arg("--tests");
     }
-    run_rust_tests(&mut command)
+    tally::run_cargo_test(command)
 }
 
 /// Runs the interleaving tests with these environment variables.
 pub(super) fn shuttle(env: &[(&str, &str)]) -> Result<Tally> {
-    let run = |package| run_rust_tests(shuttle_tests(package)?.envs(env.iter().copied()));
+    let run = |package| tally::run_cargo_test(shuttle_tests(package)?.envs(env.iter().copied()));
     Ok(run("trefoil-replica")?.and(&run("trefoil-node")?))
 }
 
@@ -187,27 +212,20 @@ fn shuttle_tests(package: &str) -> Result<Command> {
     Ok(command)
 }
 
-pub(super) fn run_rust_tests(command: &mut Command) -> Result<Tally> {
-    run_tests(command, Tally::of_cargo_test)
-}
-
-fn clients(options: &Options) -> Result<Tally> {
-    let others = format!("not ({SERIAL_CLIENT_TESTS})");
-    let parallel = pytest(options, &["-n", CLIENT_WORKERS, "--dist", "loadfile", "-k", &others])?;
-    if options.quick || options.against == Against::Valkey {
-        return Ok(parallel);
-    }
-    Ok(parallel.and(&pytest(options, &["-k", SERIAL_CLIENT_TESTS])?))
-}
-
-fn pytest(options: &Options, selection: &[&str]) -> Result<Tally> {
+/// The command that runs pytest in the repository's root.
+pub(crate) fn pytest() -> Result<Command> {
     let mut command = Command::new(peers::python()?);
     command
         .args(["-m", "pytest", "-p", "no:cacheprovider", "--tb=short", "-ra", "--durations=10"])
-        .args(selection)
         .current_dir(workspace::root())
         .env("PYTHONUNBUFFERED", "1")
-        .env("PYTHONDONTWRITEBYTECODE", "1");
+        .env("PYTHONPYCACHEPREFIX", workspace::root().join("target/pycache"));
+    Ok(command)
+}
+
+fn clients(options: &Options, selection: &[&str]) -> Result<Tally> {
+    let mut command = pytest()?;
+    command.args(selection);
     if options.quick {
         command.args(QUICK_CLIENT_TESTS.iter().map(|name| format!("tests/clients/test_{name}.py")));
     } else {
@@ -220,18 +238,5 @@ fn pytest(options: &Options, selection: &[&str]) -> Result<Tally> {
             ("valkey", peers::valkey_server()?)
         }
     };
-    run_tests(command.env("SERVER_UNDER_TEST", server).env("SERVER_KIND", kind), Tally::of_pytest)
-}
-
-/// Runs a test runner. It is an error if the runner fails or runs no test.
-fn run_tests(command: &mut Command, count: fn(&str) -> Tally) -> Result<Tally> {
-    let (succeeded, output) = tally::run_and_read(command)?;
-    let (shown, tally) = (workspace::show(command), count(&output));
-    if !succeeded {
-        bail!("`{shown}` failed: {tally}");
-    }
-    if tally.is_empty() {
-        bail!("`{shown}` ran no test");
-    }
-    Ok(tally)
+    tally::run_pytest(command.env("SERVER_UNDER_TEST", server).env("SERVER_KIND", kind))
 }

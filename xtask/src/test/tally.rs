@@ -4,13 +4,13 @@ use std::fmt;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 
 use crate::workspace::show;
 
 /// What a runner counted.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     passed: u64,
     failed: u64,
     skipped: u64,
@@ -24,15 +24,21 @@ impl fmt::Display for Tally {
 
 impl Tally {
     /// Sums the `test result:` lines: cargo prints one for each test program.
-    pub(super) fn of_cargo_test(output: &str) -> Tally {
+    fn of_cargo_test(output: &str) -> Tally {
         let results = output.lines().filter(|line| line.starts_with("test result:"));
         results.fold(Tally::default(), |sum, line| sum.plus(line, ';'))
     }
 
     /// Reads pytest's last line.
-    pub(super) fn of_pytest(output: &str) -> Tally {
+    fn of_pytest(output: &str) -> Tally {
         let last = output.lines().rev().find(|line| line.starts_with('='));
         Tally::default().plus(last.unwrap_or_default().trim_matches(['=', ' ']), ',')
+    }
+
+    /// Reads the closing line that a run of one step prints.
+    pub(super) fn of_step(output: &str, step: &str) -> Option<Tally> {
+        let counts = output.lines().last()?.strip_prefix(step)?.strip_prefix(':')?;
+        Some(Tally::default().plus(counts, ','))
     }
 
     /// The sum of two runs.
@@ -45,7 +51,7 @@ impl Tally {
     }
 
     /// Whether no test ran.
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.passed + self.failed == 0
     }
 
@@ -67,8 +73,31 @@ impl Tally {
     }
 }
 
+/// Runs `cargo test` or a test executable.
+pub(super) fn run_cargo_test(command: &mut Command) -> Result<Tally> {
+    run_tests(command, Tally::of_cargo_test)
+}
+
+/// Runs pytest.
+pub(crate) fn run_pytest(command: &mut Command) -> Result<Tally> {
+    run_tests(command, Tally::of_pytest)
+}
+
+/// Runs a test runner. It is an error if the runner fails or runs no test.
+fn run_tests(command: &mut Command, count: fn(&str) -> Tally) -> Result<Tally> {
+    let (succeeded, output) = run_and_read(command)?;
+    let (shown, tally) = (show(command), count(&output));
+    if !succeeded {
+        bail!("`{shown}` failed: {tally}");
+    }
+    if tally.is_empty() {
+        bail!("`{shown}` ran no test");
+    }
+    Ok(tally)
+}
+
 /// Runs a command, copies its output to ours as it comes, and returns success and all of it.
-pub(super) fn run_and_read(command: &mut Command) -> Result<(bool, String)> {
+fn run_and_read(command: &mut Command) -> Result<(bool, String)> {
     let shown = show(command);
     let mut child = command
         .stdout(Stdio::piped())
@@ -110,6 +139,13 @@ mod tests {
             ==== 1 failed, 12 passed, 2 skipped in 1.25s ====\n";
         let tally = Tally::of_pytest(output);
         assert_eq!(tally.to_string(), "12 passed, 1 failed, 2 skipped");
+    }
+
+    #[test]
+    fn a_step_reports_its_counts_in_its_last_line() {
+        let tally = Tally { passed: 5, failed: 0, skipped: 1 };
+        assert_eq!(Tally::of_step(&format!("ok\nclients: {tally}\n"), "clients"), Some(tally));
+        assert_eq!(Tally::of_step("Finished\n", "build"), None);
     }
 
     #[test]

@@ -46,7 +46,9 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/bench", ""),
     ("crates/server", "*"),
     ("crates/sim", "*"),
-    ("xtask", "check cluster"),
+    ("crates/lab", "check cluster"),
+    ("crates/workspace-hack", ""),
+    ("xtask", ""),
 ];
 
 /// Crates that are functions of their inputs.
@@ -69,8 +71,8 @@ const EFFECTS: [&str; 4] = ["tokio", "mio", "SystemTime", "Instant"];
 
 /// A crate's Cargo.toml.
 pub(super) struct Manifest {
-    folder: String,
-    text: String,
+    pub(super) folder: String,
+    pub(super) text: String,
 }
 
 /// Reads the manifests of all crates.
@@ -111,6 +113,7 @@ fn check_manifest(manifest: &Manifest) -> Vec<Violation> {
     for name in dependencies(&table) {
         let line = line_of(&manifest.text, &name);
         if let Some(ours) = name.strip_prefix("trefoil-")
+            && ours != "workspace-hack"
             && !allowed.split(' ').any(|name| name == ours || name == "*")
         {
             let message = format!("{folder} must not depend on {name}: arrows point down only");

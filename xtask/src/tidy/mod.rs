@@ -6,6 +6,7 @@
 
 mod arrows;
 mod dead_files;
+mod features;
 mod layers;
 mod lengths;
 mod mask;
@@ -44,7 +45,9 @@ impl fmt::Display for Violation {
 pub(crate) fn run() -> Result<()> {
     let root = workspace::root();
     let sources = source::load(&root)?;
-    let mut violations = arrows::check(&arrows::load(&root)?);
+    let manifests = arrows::load(&root)?;
+    let mut violations = arrows::check(&manifests);
+    violations.extend(features::check(&manifests)?);
     violations.extend(check(&sources));
     violations.sort();
 

@@ -40,6 +40,10 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
             report(at + 1, format!("`{name}` must not be committed"));
         }
     }
+    let fences = source.prose.iter().enumerate().filter_map(|(at, line)| Some((at, fence(line)?)));
+    for (at, _) in fences.step_by(2).filter(|(_, language)| *language != "text") {
+        report(at + 1, "CI runs no documentation tests: mark this `text`, or write a test".to_owned());
+    }
     if FOREIGN_BYTES.iter().any(|prefix| source.path.starts_with(prefix)) {
         for (line, _) in source.code_outside_tests().filter(|(_, text)| text.contains(".unwrap()"))
         {
@@ -51,6 +55,12 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
 
 fn empty_name(path: &str) -> Option<&str> {
     path.split('/').map(|part| part.trim_end_matches(".rs")).find(|name| EMPTY_NAMES.contains(name))
+}
+
+/// The language after a code fence in a documentation comment.
+fn fence(line: &str) -> Option<&str> {
+    let line = line.trim_start();
+    line.strip_prefix("//! ```").or_else(|| line.strip_prefix("/// ```"))
 }
 
 fn calls(line: &str, name: &str) -> bool {
@@ -92,6 +102,12 @@ mod tests {
         assert!(caught("// TODO later", "unfinished"));
         assert!(caught("fn a() {} // XXX", "unfinished"));
         assert!(!caught("let a = \"TODO\";", "unfinished"));
+    }
+
+    #[test]
+    fn a_documentation_test_is_caught_and_a_text_block_is_not() {
+        assert!(caught("/// ```\n/// f();\n/// ```", "documentation tests"));
+        assert_eq!(messages("crates/wire/src/a.rs", "//! ```text\n//! a\n//! ```\n").len(), 0);
     }
 
     #[test]

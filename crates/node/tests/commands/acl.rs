@@ -1,19 +1,17 @@
 //! Properties of the rule language, and checks that need access to the inside of a node.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
-use trefoil_admin::test_node;
 use trefoil_node::acl::{CATEGORIES, InvalidRule, NewChannels, User, categories};
 use trefoil_node::table::TABLE;
 use trefoil_replica::replication::Role;
+
+use crate::test_node;
 
 const RULES: &str = "on off nopass resetpass reset >a <a >b ~* ~a %R~* %W~* %R~a ~a) ~( ~ & &* &a \
     resetkeys resetchannels +@all -@all +@read -@slow +get -get +config -config|set +config|get \
     +select|0 +select|1 -select -@connection ( ) (+get (~a)) () clearselectors";
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
     #[test]
     fn a_described_user_parses_to_the_same_user(
         calls in prop::collection::vec(
@@ -21,7 +19,7 @@ proptest! {
             1..12,
         ),
     ) {
-        trefoil_admin::install_commands();
+        crate::install_commands();
         let mut user = User::new(NewChannels::All);
         for rules in calls {
             let rules: Vec<&[u8]> = rules.into_iter().map(str::as_bytes).collect();

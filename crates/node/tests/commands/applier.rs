@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use trefoil_admin::test_node;
 use trefoil_clock::{Epoch, Hlc, Lsn};
 use trefoil_log::RunError;
 use trefoil_node::mail::Mail;
@@ -16,6 +15,8 @@ use trefoil_replica::exclusive::Wake;
 use trefoil_replica::replication::Role;
 use trefoil_replica::wal::{Received, ReceivedRun};
 use trefoil_store::record::{DecodeError, Effect, LogBatch, Stamp};
+
+use crate::test_node;
 
 /// A leader's records, made by the commands of a node of its own.
 struct Leader {

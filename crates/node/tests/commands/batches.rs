@@ -1,6 +1,5 @@
 //! What a worker does in a turn that holds more than one command, and next to other workers.
 
-use trefoil_admin::test_node;
 use trefoil_clock::Lsn;
 use trefoil_node::table::TABLE;
 use trefoil_node::testing::{START_MS, TestClient};
@@ -8,6 +7,8 @@ use trefoil_node::worker::{Flow, Ran, Worker};
 use trefoil_replica::exclusive::Wake;
 use trefoil_wire::resp::ReplyBuf;
 use trefoil_wire::{Args, Span};
+
+use crate::test_node;
 
 /// Runs a command within a turn that has begun.
 fn run(worker: &mut Worker, client: &mut TestClient, words: &[&[u8]]) -> Ran {
@@ -97,7 +98,7 @@ fn replies_behind_a_change_to_fsync_always_wait_for_the_log() {
 
 #[test]
 fn every_command_is_found_by_its_name_in_any_case() {
-    trefoil_admin::install_commands();
+    crate::install_commands();
     for entry in TABLE.entries() {
         let upper = entry.spec.name.to_ascii_uppercase();
         for name in [entry.spec.name, &upper] {

@@ -1,10 +1,11 @@
 //! Waiting for data, from the first command to the answer.
 
-use trefoil_admin::test_node;
 use trefoil_node::mail::Mail;
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_node::worker::Flow;
 use trefoil_replica::replication::Role;
+
+use crate::test_node;
 
 /// Has a client wait.
 fn wait(node: &mut TestNode, client: &mut TestClient, line: &str) {

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_admin::test_node;
 use trefoil_config::POLICIES;
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_replica::wal::LogHealth;
+
+use crate::test_node;
 
 const OOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 

@@ -1,7 +1,8 @@
 //! Active expiry.
 
-use trefoil_admin::test_node;
 use trefoil_node::testing::{START_MS, TestNode};
+
+use crate::test_node;
 
 const KEYS: usize = 100_000;
 

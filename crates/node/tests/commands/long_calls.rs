@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use trefoil_admin::test_node;
 use trefoil_node::mail::Mail;
 use trefoil_node::testing::{START_MS, TestClient, TestNode};
 use trefoil_node::worker::Flow;
+
+use crate::test_node;
 
 /// Enough to be handed over to the thread.
 const ELEMENTS: usize = 30_000;

@@ -6,8 +6,21 @@ mod batches;
 mod blocking;
 mod eviction;
 mod expiry;
+mod feature_level;
 mod long_calls;
 mod output_limits;
 mod pubsub;
 mod roles;
 mod transactions;
+
+use trefoil_node::testing::TestNode;
+
+/// All tests share one command table, so they must all install the same commands.
+fn install_commands() {
+    trefoil_admin::install_commands_with(feature_level::COMMANDS);
+}
+
+fn test_node(workers: usize) -> TestNode {
+    install_commands();
+    TestNode::with_workers(workers)
+}

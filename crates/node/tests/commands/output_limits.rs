@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_admin::test_node;
 use trefoil_node::worker::Flow;
+
+use crate::test_node;
 
 const REFUSED: &str = "-ERR the reply exceeds client-output-buffer-limit";
 

@@ -1,9 +1,10 @@
 //! Channels through the harness.
 
-use trefoil_admin::test_node;
 use trefoil_node::mail::Mail;
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_wire::resp::ReplyBuf;
+
+use crate::test_node;
 
 /// Delivers what was posted; what each of the clients got, blanks for line ends.
 fn deliver(node: &TestNode, clients: &[&TestClient]) -> Vec<String> {

@@ -1,6 +1,5 @@
 //! What a node does with commands while it does not lead, command by command.
 
-use trefoil_admin::test_node;
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Lsn, NodeId, Position};
 use trefoil_node::testing::{START_MS, TestClient, TestNode};
 use trefoil_node::worker::Flow;
@@ -8,6 +7,8 @@ use trefoil_replica::Replica;
 use trefoil_replica::replication::{LeaderLink, LinkState, Role};
 use trefoil_replica::sessions::ProbeState;
 use trefoil_replication::single_leader::Token;
+
+use crate::test_node;
 
 const LEADER: NodeId = NodeId(7);
 

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use trefoil_admin::test_node;
 use trefoil_clock::NodeId;
 use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{ClusterId, Disk, DiskFile, FaultDisk, Identity, WriterOptions};
@@ -20,6 +19,8 @@ use trefoil_store::KeyHasher;
 use trefoil_store::txn::{Txn, Writer};
 use trefoil_wire::resp::ReplyBuf;
 use trefoil_wire::{Args, Span};
+
+use crate::test_node;
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.";
 

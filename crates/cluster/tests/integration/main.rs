@@ -1,0 +1,4 @@
+//! Simulations of gossip and of a sharded cluster.
+
+mod gossip;
+mod sharding;

@@ -1,0 +1,46 @@
+//! Experiments on real Trefoil processes: fault injection, failover measurements and benchmarks.
+//!
+//! `cargo xtask` builds this program and passes these subcommands to it.
+
+#![forbid(unsafe_code)]
+
+mod bench;
+mod chaos;
+mod drill;
+mod failover;
+mod gossip;
+mod hosts;
+mod ports;
+mod quorums;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Experiment {
+    /// Compare with Valkey and kevy on this machine and rewrite docs/BENCHMARKS.md
+    Bench(bench::Options),
+    /// Compare writes and reads that need a majority with etcd and Valkey
+    Quorums(quorums::Options),
+    /// Measure gossip propagation in simulated clusters and rewrite docs/gossip.md
+    Gossip(gossip::Options),
+    /// Inject faults into a real cluster and check the clients' histories
+    Chaos(chaos::Options),
+    /// Fail the leader repeatedly and measure how long writes are unavailable
+    Failover(failover::Options),
+    /// Partition two regions under load, heal the partition and account for every write
+    Drill(drill::Options),
+}
+
+fn main() -> ExitCode {
+    xtask::terminal::exit_code(match Experiment::parse() {
+        Experiment::Bench(options) => bench::run(&options),
+        Experiment::Quorums(options) => quorums::run(&options),
+        Experiment::Gossip(options) => gossip::run(&options),
+        Experiment::Chaos(options) => chaos::run(&options),
+        Experiment::Failover(options) => failover::run(&options),
+        Experiment::Drill(options) => drill::run(&options),
+    })
+}

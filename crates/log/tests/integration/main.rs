@@ -1,0 +1,17 @@
+//! Tests of the log, snapshot and control log files through the crate's public interface.
+
+mod control_crash;
+mod control_decoding;
+mod control_faults;
+mod control_fixture;
+mod control_golden;
+mod fixture;
+mod fs_disk;
+mod golden;
+mod log_crash;
+mod log_decoding;
+mod log_faults;
+mod reseed;
+mod snapshot;
+mod tail_reader;
+mod truncation;

@@ -1,0 +1,67 @@
+//! A command that declares a feature level is refused on every path until the cluster reaches it.
+
+use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_cluster::feature_level::{Levels, Report};
+use trefoil_commands::{Command, Spec};
+use trefoil_node::testing::{TestClient, TestNode};
+use trefoil_node::worker::{Flow, NodeHandler};
+use trefoil_replica::replication::testing::row;
+
+use crate::test_node;
+
+pub(crate) const COMMANDS: &[Command<NodeHandler>] = &[Command::new(
+    Spec { name: "test.new", arity: 1, level: FeatureLevel::SUPPORTED, ..Spec::BASE },
+    |call| {
+        call.reply().simple("RAN");
+        Ok(Flow::Continue)
+    },
+)];
+
+const SCRIPT: &str = "EVAL \"return redis.call('test.new')\" 0";
+
+/// A leader with one follower that runs release 0.2.0 and one that is disconnected.
+fn mixed_cluster() -> (TestNode, TestClient, String) {
+    let mut test = test_node(1);
+    let (node, old, absent) = (&test.node, NodeId(7), NodeId(8));
+    node.feature_level.set(Levels::default());
+    node.replication.set_members(vec![old, absent]);
+    node.replication.set_followers(vec![row(7)]);
+    node.update_feature_level(0).expect("there is no disk");
+    let report = Report::of_base_release(old, String::new(), false, std::iter::empty());
+    node.feature_level.on_report(0, None, report);
+    let error = format!(
+        "-ERR 'test.new' needs feature level {}, but the cluster is at level 2: node {old} \
+         (127.0.0.1:7007) runs release 0.2.0; node {absent} has not reported its release. \
+         Upgrade, start or remove these nodes",
+        FeatureLevel::SUPPORTED
+    );
+    let client = test.client();
+    (test, client, error)
+}
+
+#[test]
+fn the_error_names_the_old_and_the_absent_nodes() {
+    let (mut test, mut client, error) = mixed_cluster();
+    test.check(&mut client, &[("TEST.NEW", &error), ("SET k v", "+OK")]);
+    let reply = test.run(&mut client, SCRIPT);
+    assert!(reply.starts_with(&error), "{reply}");
+}
+
+#[test]
+fn a_transaction_with_the_command_runs_none_of_its_commands() {
+    let (mut test, mut client, error) = mixed_cluster();
+    test.check(&mut client, &[("MULTI", "+OK"), ("SET k v", "+QUEUED"), ("TEST.NEW", &error)]);
+    assert!(test.run(&mut client, "EXEC").starts_with("-EXECABORT"));
+    test.check(&mut client, &[("EXISTS k", ":0")]);
+}
+
+#[test]
+fn the_command_runs_once_the_old_nodes_are_removed() {
+    let (mut test, mut client, _) = mixed_cluster();
+    test.node.replication.set_members(Vec::new());
+    test.node.replication.set_followers(Vec::new());
+    test.node.update_feature_level(1).expect("there is no disk");
+    let transaction = [("MULTI", "+OK"), ("TEST.NEW", "+QUEUED"), ("EXEC", "*1 +RAN")];
+    test.check(&mut client, &[("TEST.NEW", "+RAN"), (SCRIPT, "+RAN")]);
+    test.check(&mut client, &transaction);
+}

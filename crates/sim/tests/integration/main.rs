@@ -1,0 +1,6 @@
+//! Seed sweeps of each simulation, and planted defects that its checkers must find.
+
+mod cluster;
+mod durability;
+mod regions;
+mod sweep;

@@ -1,0 +1,60 @@
+//! Several regions over many seeds, and that the checkers can fail.
+
+use std::thread;
+
+use trefoil_sim::regions::{Defect, Met, run, run_races};
+
+use crate::sweep;
+
+#[test]
+fn regions_end_with_the_same_and_nothing_is_lost() {
+    let mut met = Met::default();
+    for seed in 0..sweep::seeds(150) {
+        match run(seed, Defect::None) {
+            Ok(one) => met.add(&one),
+            Err(failure) => panic!("{failure}"),
+        }
+    }
+    let Met { records, states, crashes, cuts, stuck, snapshots, .. } = met;
+    let Met { reads, leased, came, lost, parted, .. } = met;
+    let often = [records / 100, reads / 10, leased, states, crashes, cuts, 10 * stuck, snapshots];
+    let rarest = often.into_iter().chain([came, lost, parted]).min();
+    assert!(rarest > Some(5), "the runs hardly meet what they are for: {met:?}");
+}
+
+#[test]
+fn raced_locks_and_pops_are_linearizable() {
+    let mut met = Met::default();
+    for seed in 0..sweep::seeds(24) {
+        met.add(&run_races(seed, Defect::None).unwrap_or_else(|failure| panic!("{failure}")));
+    }
+    assert!(met.raced > 500 && met.crashes > 10 && met.parted > 10, "too few races: {met:?}");
+}
+
+/// Where the search for a rare defect starts. This only saves time: when the workload changes, copy
+/// the new seeds from the test's output.
+fn first_seed(defect: Defect) -> u64 {
+    match defect {
+        Defect::AnswersUnasked => 391,
+        Defect::LeasesUnpromised => 25,
+        Defect::MergedUnowed | Defect::OriginReused => 21,
+        Defect::UnfencedPrimary => 22,
+        _ => 0,
+    }
+}
+
+#[test]
+fn every_defect_is_found() {
+    let find = |defect| {
+        let found = (first_seed(defect)..).take(600).find(|&seed| run(seed, defect).is_err());
+        found.inspect(|seed| println!("{defect:?} is found by seed {seed}"))
+    };
+    thread::scope(|scope| {
+        // Some take many runs.
+        let searches = Defect::ALL.map(|defect| (defect, scope.spawn(move || find(defect))));
+        for (defect, search) in searches {
+            let found = search.join().expect("it does not panic");
+            assert!(found.is_some(), "{defect:?} is not found");
+        }
+    });
+}

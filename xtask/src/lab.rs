@@ -1,0 +1,30 @@
+//! Passes a subcommand and its arguments to `trefoil-lab`.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::workspace;
+
+/// Arguments that only `trefoil-lab` interprets, including `--help`.
+#[derive(clap::Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Arguments {
+    #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+    _words: Vec<OsString>,
+}
+
+/// The command that builds and runs `trefoil-lab`.
+pub(crate) fn command() -> Command {
+    workspace::cargo(&["run", "--quiet", "--locked", "-p", "trefoil-lab", "--"])
+}
+
+/// Replaces this process with `trefoil-lab` on the same command line, so that it receives Ctrl-C
+/// and sets the exit code.
+pub(crate) fn take_over() -> Result<()> {
+    let mut command = command();
+    command.args(std::env::args_os().skip(1)).current_dir(std::env::current_dir()?);
+    Err(command.exec()).context("cannot start cargo")
+}

@@ -1,0 +1,129 @@
+//! Runs the steps of `cargo xtask test` side by side.
+//!
+//! Each step is a child process, `xtask test --only STEP`. Its output goes to target/test-logs and
+//! is printed when it ends, so that the output of two steps never mixes.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{self, Command};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+
+use super::Options;
+use super::steps::{Against, Step};
+use super::tally::Tally;
+use crate::workspace;
+
+/// Steps that run one after another, up to the first that fails.
+type Lane = &'static [Step];
+
+/// The lanes of a stage run at the same time. A stage starts when the previous one has passed.
+///
+/// Tests on real processes mostly wait for timers, so computation fills the cores meanwhile. The
+/// build does not: its disk writes would delay the nodes' fsyncs.
+const STAGES: &[&[Lane]] = &[
+    &[&[Step::Peers, Step::Lint], &[Step::Tidy, Step::Fmt, Step::Clippy, Step::Build]],
+    &[&[Step::Clients, Step::Realtime, Step::Chaos], &[Step::Test], &[Step::Shuttle, Step::Docs]],
+    &[&[Step::Serial]],
+];
+
+/// Steps that use no real timers, and so run at the lowest priority.
+const BACKGROUND: [Step; 3] = [Step::Test, Step::Shuttle, Step::Docs];
+
+/// The result of one step.
+pub(super) struct Outcome {
+    pub(super) step: Step,
+    /// Time since the start of the whole run.
+    pub(super) started: Duration,
+    pub(super) took: Duration,
+    pub(super) passed: bool,
+    /// The counts of a test step that passed.
+    pub(super) tally: Option<Tally>,
+}
+
+/// Runs the chosen steps and returns the outcomes of those that were started.
+pub(super) fn run(chosen: &[Step], options: &Options, start: Instant) -> Result<Vec<Outcome>> {
+    let logs = workspace::root().join("target/test-logs");
+    fs::create_dir_all(&logs)?;
+    run_stages(chosen, |step| run_step(step, options, &logs, start))
+}
+
+fn run_stages(
+    chosen: &[Step],
+    run_step: impl Fn(Step) -> Result<Outcome> + Sync,
+) -> Result<Vec<Outcome>> {
+    let run_lane = |lane: Lane| -> Result<Vec<Outcome>> {
+        let mut outcomes: Vec<Outcome> = Vec::new();
+        for step in lane.iter().filter(|step| chosen.contains(step)) {
+            if outcomes.iter().all(|outcome| outcome.passed) {
+                outcomes.push(run_step(*step)?);
+            }
+        }
+        Ok(outcomes)
+    };
+    let mut outcomes = Vec::new();
+    for stage in STAGES {
+        let lanes: Result<Vec<_>> = thread::scope(|scope| {
+            let lanes: Vec<_> = stage.iter().map(|lane| scope.spawn(|| run_lane(lane))).collect();
+            lanes.into_iter().map(|lane| lane.join().expect("a lane does not panic")).collect()
+        });
+        outcomes.extend(lanes?.into_iter().flatten());
+        if outcomes.iter().any(|outcome| !outcome.passed) {
+            break;
+        }
+    }
+    Ok(outcomes)
+}
+
+fn run_step(step: Step, options: &Options, logs: &Path, start: Instant) -> Result<Outcome> {
+    let (name, started) = (step.to_string(), start.elapsed());
+    let path = logs.join(format!("{name}.log"));
+    let log = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
+    println!("started {name}; its output goes to target/test-logs/{name}.log");
+    let mut command = Command::new("nice");
+    command.args(["-n", if BACKGROUND.contains(&step) { "19" } else { "0" }]);
+    // The build replaces target/debug/xtask, but this link still leads to the running program.
+    command.arg(format!("/proc/{}/exe", process::id())).args(["test", "--only", &name]);
+    command.args(options.quick.then_some("--quick"));
+    command.args((options.against == Against::Valkey).then_some("--against=valkey"));
+    command.stdout(log.try_clone()?).stderr(log);
+    let passed = command.status().context("cannot start `nice`")?.success();
+    let took = start.elapsed() - started;
+    let output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
+    println!("{output}{name} {} after {took:.0?}", if passed { "passed" } else { "FAILED" });
+    Ok(Outcome { step, started, took, passed, tally: Tally::of_step(&output, &name) })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ValueEnum;
+
+    use super::*;
+
+    fn steps_run(chosen: &[Step], failing: Option<Step>) -> Vec<Step> {
+        let (started, took) = (Duration::ZERO, Duration::ZERO);
+        let run =
+            |step| Ok(Outcome { step, started, took, passed: Some(step) != failing, tally: None });
+        run_stages(chosen, run).unwrap().iter().map(|outcome| outcome.step).collect()
+    }
+
+    #[test]
+    fn every_step_runs_exactly_once() {
+        let mut run = steps_run(Step::value_variants(), None);
+        run.sort_by_key(|step| *step as usize);
+        assert_eq!(run, Step::value_variants());
+    }
+
+    #[test]
+    fn only_the_chosen_steps_run() {
+        assert_eq!(steps_run(&[Step::Chaos, Step::Build], None), [Step::Build, Step::Chaos]);
+    }
+
+    #[test]
+    fn a_failure_stops_its_lane_and_later_stages() {
+        let run = steps_run(Step::value_variants(), Some(Step::Fmt));
+        assert_eq!(run, [Step::Peers, Step::Lint, Step::Tidy, Step::Fmt]);
+    }
+}
