@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Limits, Parsed, Parser};
 
@@ -109,8 +108,6 @@ fn binary_requests() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(31), ..ProptestConfig::default() })]
-
     #[test]
     fn valid_and_damaged_requests_translate_alike_however_they_are_split(
         mut input in prop_oneof![text_requests(), binary_requests()],

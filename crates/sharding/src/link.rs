@@ -145,11 +145,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig {
-            cases: 4_096,
-            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-            ..ProptestConfig::default()
-        })]
+        #![proptest_config(ProptestConfig::with_cases(4_096))]
 
         #[test]
         fn a_damaged_frame_is_refused_or_is_the_encoding_of_what_it_decodes_to(

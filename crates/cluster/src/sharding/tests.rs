@@ -124,11 +124,7 @@ fn the_nodes_of_a_shard_are_in_different_zones() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 32,
-        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
     fn a_rebalance_evens_the_shards_out_and_moves_no_more_than_planned(

@@ -145,13 +145,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
-
         #[test]
         fn it_behaves_like_a_btree_map(
             steps in prop::collection::vec((0u8..10, 0usize..40, 0usize..200), 0..200),

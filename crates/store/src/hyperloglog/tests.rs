@@ -1,7 +1,6 @@
 //! Both encodings against plain arrays of registers.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -50,8 +49,6 @@ fn logged_updates_are_range_checked() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
     #[test]
     fn updates_in_place_equal_a_fresh_encoding(updates in prop::collection::vec(update(), 0..200)) {
         let mut model = Registers::default();

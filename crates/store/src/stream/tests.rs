@@ -1,7 +1,6 @@
 //! The packed structures against plain models.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use trefoil_clock::{Epoch, Origin, RegionId};
 
 use super::*;
@@ -26,7 +25,7 @@ fn assert_same(map: &IdMap, model: &Model, probe: StreamId) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(24) })]
+    #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
     fn an_id_map_behaves_like_a_btree_and_clones_keep_their_contents(

@@ -1,7 +1,6 @@
 //! Packing is invisible, and the memory count stays exact.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use trefoil_clock::{Dot, Hlc, Origin};
 
 use super::*;
@@ -62,10 +61,7 @@ fn apply(dots: &mut DotMap, step: &Step, now: u64, stable: &VersionVector) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        rng_seed: RngSeed::Fixed(1),
-        ..ProptestConfig::with_cases(2_000)
-    })]
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
     fn stored_metadata_matches_a_plain_copy(steps in prop::collection::vec(step(), 0..40)) {

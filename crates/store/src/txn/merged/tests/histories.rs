@@ -1,7 +1,6 @@
 //! Random histories of writes, deliveries, failovers, restarts and state transfers must converge.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -161,8 +160,6 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
     #[test]
     fn memcached_attributes_converge(steps in steps(item_command())) {
         check_convergence(&steps)?;

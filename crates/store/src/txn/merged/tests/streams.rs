@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::histories::{Step, check_convergence, command, steps, take_step};
 use super::*;
@@ -130,7 +129,7 @@ fn a_rewind_wins_over_a_concurrent_read() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(400) })]
+    #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
     fn streams_converge_whether_or_not_metadata_is_dropped(steps in steps(any_command())) {
