@@ -274,10 +274,35 @@ fn plausible(bytes: &[u8], from_seq: FrameSeq) -> Option<(usize, FrameHeader)> {
     const KIND_AT: usize = 8;
     /// No log gets that far ahead of itself.
     const SEQ_AHEAD_MAX: u64 = 1 << 40;
+    /// Most of a preallocated segment is zeros, which are skipped a block at a time.
+    static ZEROS: [u8; 4096] = [0; 4096];
     let last_start = bytes.len().checked_sub(FRAME_HEADER_BYTES)?;
-    (0..=last_start).filter(|&start| bytes[start + KIND_AT] != 0).find_map(|start| {
+    let kinds = &bytes[KIND_AT..=KIND_AT + last_start];
+    let blocks = kinds.chunks(ZEROS.len()).zip((0..).step_by(ZEROS.len()));
+    let written = blocks.filter(|(block, _)| **block != ZEROS[..block.len()]);
+    let starts = written.flat_map(|(block, first): (_, usize)| first..first + block.len());
+    starts.filter(|&start| kinds[start] != 0).find_map(|start| {
         let header = FrameHeader::decode(&bytes[start..])?;
         let ahead = header.seq.0.checked_sub(from_seq.0)?;
         (ahead < SEQ_AHEAD_MAX).then_some((start, header))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_is_found_anywhere_among_zeros() {
+        const LEN: usize = 3 * 4096;
+        let mut header = [0; FRAME_HEADER_BYTES];
+        // The kind, and the low byte of the frame number.
+        header[8..10].fill(1);
+        for start in (0..40).chain(4060..4130).chain([LEN - FRAME_HEADER_BYTES]) {
+            let mut bytes = vec![0; LEN];
+            bytes[start..start + FRAME_HEADER_BYTES].copy_from_slice(&header);
+            assert_eq!(plausible(&bytes, FrameSeq(0)).map(|(found, _)| found), Some(start));
+        }
+        assert!(plausible(&[0; LEN], FrameSeq(0)).is_none());
+    }
 }
