@@ -110,7 +110,8 @@ fn print_timings(outcomes: &[Outcome], start: Instant) {
     let mut table = table(["step", "started at", "seconds", "result"]);
     for Outcome { step, started, took, passed, .. } in outcomes {
         let [started, took] = [started, took].map(|time| time.as_secs().to_string());
-        table.add_row([&step.to_string(), &started, &took, if *passed { "ok" } else { "FAILED" }]);
+        let result = if *passed { "ok" } else { "FAILED" };
+        table.add_row([step.to_string(), started, took, result.to_owned()]);
     }
     table.add_row(["all", "", &start.elapsed().as_secs().to_string(), ""]);
     println!("\n{table}");
