@@ -5,6 +5,7 @@ started again, so that others find it; `freeze` and `thaw` are SIGSTOP and SIGCO
 """
 
 import contextlib
+import math
 import pathlib
 import signal
 import socket
@@ -14,15 +15,18 @@ import time
 
 import pytest
 import redis
-from conftest import ATTEMPTS, REPLY_SECONDS, Server, command_line, free_port
+from conftest import ATTEMPTS, REPLY_SECONDS, Server, command_line, free_port, pause_between_polls
+from redis.maint_notifications import MaintNotificationsConfig
 
 DEADLINE_SECONDS = 60
 DATABASES = 16
+# Leaves three optional commands out of redis-py's handshake, for short-lived connections.
+BRIEF = {"driver_info": None, "maint_notifications_config": MaintNotificationsConfig(enabled=False)}
 
 
 def until(condition, what="it", seconds=DEADLINE_SECONDS):
     """What `condition` returns as soon as that is true."""
-    deadline = time.monotonic() + seconds
+    begun = time.monotonic()
     while True:
         try:
             found = condition()
@@ -30,8 +34,9 @@ def until(condition, what="it", seconds=DEADLINE_SECONDS):
             found = None
         if found:
             return found
-        assert time.monotonic() < deadline, f"{what} does not come to be"
-        time.sleep(0.01)
+        waited = time.monotonic() - begun
+        assert waited < seconds, f"{what} does not come to be"
+        pause_between_polls(waited)
 
 
 class Node(Server):
@@ -76,11 +81,11 @@ class Node(Server):
         return self.one(redis_connect_func=connect, **arguments)
 
     def ask(self, *words):
-        with contextlib.closing(self.one()) as client:
+        with contextlib.closing(self.one(**BRIEF)) as client:
             return client.execute_command(*words)
 
     def info(self, section="replication"):
-        with contextlib.closing(self.one()) as client:
+        with contextlib.closing(self.one(**BRIEF)) as client:
             return client.info(section)
 
     def trouble(self):
@@ -167,7 +172,7 @@ def contents(node):
     """All keys of all databases, with values and deadlines, as this node has them."""
     found = {}
     for db in range(DATABASES):
-        with contextlib.closing(node.local(db=db)) as client:
+        with contextlib.closing(node.local(db=db, **BRIEF)) as client:
             keys = list(client.scan_iter(count=10_000))
             with client.pipeline(transaction=False) as pipe:
                 for key in keys:
@@ -203,6 +208,7 @@ class SlowLink:
     def __init__(self, bytes_per_second):
         self.target, self.rate, self.passed, self.open = None, bytes_per_second, 0, True
         self.is_severed = False
+        self.stall = None
         self.ends = []
         self.port = free_port()
         self.listener = socket.create_server(("127.0.0.1", self.port))
@@ -246,13 +252,28 @@ class SlowLink:
                     threading.Thread(target=self.pump, args=(source, sink, slow), daemon=True).start()
 
     def pump(self, source, sink, slow):
+        allowance, resumed = self.stall if slow and self.stall else (math.inf, None)
         with contextlib.suppress(OSError):
             while data := source.recv(16 << 10):
                 sink.sendall(data)
+                allowance -= len(data)
+                if allowance < 0:
+                    resumed.wait()
                 if slow and self.rate:
                     self.passed += len(data)
                     time.sleep(len(data) / self.rate)
         hang_up(source, sink)
+
+    @contextlib.contextmanager
+    def stalling(self, allowance):
+        """A connection opened in this block brings back `allowance` bytes, and no more until the block ends."""
+        resumed = threading.Event()
+        self.stall = (allowance, resumed)
+        try:
+            yield
+        finally:
+            self.stall = None
+            resumed.set()
 
     def cut(self):
         """Ends the connections that are there."""

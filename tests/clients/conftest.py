@@ -9,7 +9,8 @@ Fixtures:
 * `client` is an empty `server` seen through redis-py, once in RESP2 and once in RESP3.
 """
 
-import contextlib
+import collections
+import functools
 import os
 import pathlib
 import random
@@ -20,6 +21,7 @@ import time
 
 import pytest
 import redis
+from ports import free_port
 
 KIND = os.environ.get("SERVER_KIND", "trefoil")
 READY_SECONDS = 60
@@ -27,10 +29,8 @@ READY_SECONDS = 60
 REPLY_SECONDS = 60
 ATTEMPTS = 5
 
-# The kernel takes none of these for connections, of which tests make thousands.
-WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-SHARE = 22_000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
-PORTS = iter(random.sample(range(10_000 + WORKER * SHARE, 10_000 + (WORKER + 1) * SHARE), k=SHARE))
+# Every new redis-py client parses the package's metadata to find its version, which takes half of a connect.
+redis.utils.get_lib_version = functools.cache(redis.utils.get_lib_version)
 
 # Trefoil's options, as Valkey spells them.
 VALKEY_NAMES = {"fsync": "appendfsync", "threads": "io-threads", "password": "requirepass"}
@@ -54,13 +54,9 @@ def command_line(port, folder, options):
     return words
 
 
-def free_port():
-    """A port that nobody uses, and that was not given before."""
-    for port in PORTS:
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            return port
-    pytest.fail("there is no free port")
+def pause_between_polls(waited):
+    """Polls slow down from 10 ms to 100 ms as a wait goes on, so that a long wait costs little CPU."""
+    time.sleep(min(0.01 + waited / 8, 0.1))
 
 
 class Server:
@@ -86,8 +82,8 @@ class Server:
         pytest.fail(f"the server does not start: {' '.join(words)}\n{self.log_tail()}")
 
     def becomes_ready(self):
-        deadline = time.monotonic() + READY_SECONDS
-        while time.monotonic() < deadline:
+        begun = time.monotonic()
+        while (waited := time.monotonic() - begun) < READY_SECONDS:
             if self.process.poll() is not None:
                 return False
             try:
@@ -98,7 +94,7 @@ class Server:
                         return True
             except OSError:
                 pass
-            time.sleep(0.01)
+            pause_between_polls(waited)
         self.kill()
         return False
 
@@ -153,6 +149,12 @@ def module_folders(request, tmp_path_factory):
             shutil.rmtree(folder, ignore_errors=True)
 
 
+@pytest.fixture(autouse=True)
+def seeded(request):
+    """Seeds the `random` module with the test's name, so that every run makes the same draws."""
+    random.seed(request.node.name)
+
+
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
     running = Server(tmp_path_factory.mktemp("server"), {})
@@ -177,9 +179,16 @@ def client(server, protocol):
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "trefoil: of Trefoil's own, Valkey has no equal")
+    config.addinivalue_line("markers", "serial: needs an idle machine, so it runs alone after the other tests")
+    # Makes xdist hand out files in the order of collection, not by their number of tests.
+    config.option.loadscopereorder = False
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
+    # Slow files go first, so that workers finish together. The slow tests are those with servers of their own.
+    slow_tests = collections.Counter(item.path for item in items if "tmp_path" in item.fixturenames)
+    items.sort(key=lambda item: (-slow_tests[item.path], item.path))
     for item in items:
         if KIND != "trefoil" and item.get_closest_marker("trefoil"):
             item.add_marker(pytest.mark.skip(reason="of Trefoil's own"))

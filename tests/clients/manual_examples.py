@@ -9,19 +9,16 @@ import os
 import random
 import re
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from conftest import WORKER
+from ports import CLUSTER_PORT_OFFSETS, free_base_port
 
 TIMEOUT_SECONDS = 60
 ADDRESS = r"\b\d+\.\d+\.\d+\.\d+\b"
-# `trefoil cluster` derives its HTTP and peer ports from the client ports.
-CLUSTER_PORT_OFFSETS = [kind + node for kind in (0, 1000, 2000) for node in range(5)]
 
 
 @dataclass
@@ -48,26 +45,11 @@ def parse(page: Path) -> list[Example]:
     return examples
 
 
-def free_base_port(offsets: list[int]) -> int:
-    """Returns a port such that all offsets from it are free. The range is below that of the other tests."""
-    # The ports stay unbound for a while, so parallel workers must not share any. Offsets add whole thousands.
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
-    bases = [base for base in range(2000, 4000, 10) if base % 1000 // 10 % workers == WORKER]
-    for base in random.sample(bases, k=len(bases)):
-        with contextlib.suppress(OSError):
-            for offset in offsets:
-                for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-                    with socket.socket(type=kind) as probe:
-                        probe.bind(("127.0.0.1", base + offset))
-            return base
-    raise RuntimeError("no free range of ports")
-
-
 class Network:
     """Maps the manual's addresses and ports, including implicit defaults, to ones that the test owns."""
 
     def __init__(self) -> None:
-        self.subnet = f"127.{random.randrange(1, 255)}"
+        self.subnet = f"127.{random.SystemRandom().randrange(1, 255)}"
         base = free_base_port([5, 6, 7])
         self.ports = {6379: base + 5, 7379: base + 6, 8379: base + 7}
 

@@ -8,8 +8,8 @@ import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import binary, free_port
-from manual_examples import free_base_port
-from topologies import CLUSTER_PORT_OFFSETS, SIZES, Deployment, fingerprint, flags_of, unpack
+from ports import CLUSTER_PORT_OFFSETS, free_base_port
+from topologies import SIZES, Deployment, fingerprint, flags_of, unpack
 
 pytestmark = pytest.mark.trefoil
 

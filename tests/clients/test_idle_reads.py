@@ -7,8 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from clusters import until
-from conftest import ATTEMPTS, binary, free_port
+from conftest import binary
 from deployments import MODES, call, deploy, send, wait_ready
+from ports import CLUSTER_PORT_OFFSETS, free_base_port
 from raw_resp import RawConnection
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
@@ -68,22 +69,18 @@ def test_reads_work_after_the_failover_of_an_empty_cluster(acks, tmp_path):
 
 
 @contextlib.contextmanager
-def local_cluster(folder, arguments, ports):
-    """Runs `trefoil cluster` on the first base port that is free, and yields that port."""
+def local_cluster(folder, arguments, port):
     log = folder / "cluster.log"
-    for port in ports:
-        with log.open("wb") as output:
-            words = [binary(), "cluster", "--data-dir", folder / "data", "--base-port", str(port), *arguments]
-            process = subprocess.Popen(words, stdout=output, stderr=output)
-        try:
-            until(lambda p=process: p.poll() is not None or "cluster is up" in log.read_text(), "the cluster", 60)
-            if process.poll() is None:
-                yield port
-                return
-        finally:
-            process.terminate()
-            process.wait(60)
-    pytest.fail(log.read_text())
+    with log.open("wb") as output:
+        words = [binary(), "cluster", "--data-dir", folder / "data", "--base-port", str(port), *arguments]
+        process = subprocess.Popen(words, stdout=output, stderr=output)
+    try:
+        until(lambda: process.poll() is not None or "cluster is up" in log.read_text(), "the cluster", 60)
+        assert process.poll() is None, log.read_text()
+        yield
+    finally:
+        process.terminate()
+        process.wait(60)
 
 
 @pytest.mark.parametrize(
@@ -95,9 +92,8 @@ def test_a_queue_application_runs_on_a_new_cluster_through_a_restart(arguments, 
         consumer.incrby("done", len(jobs))
         return jobs
 
-    # Below the range that other tests take their ports from, with room for the peer ports.
-    ports = [2_000 + free_port() % 100 * 10 for _ in range(ATTEMPTS)]
-    with local_cluster(tmp_path, arguments.split(), ports) as port, ThreadPoolExecutor() as pool:
+    port = free_base_port(CLUSTER_PORT_OFFSETS)
+    with local_cluster(tmp_path, arguments.split(), port), ThreadPoolExecutor() as pool:
         retry = Retry(ConstantBackoff(0.1), 3)
         producer, consumer = (redis.Redis(port=port + at, retry=retry, socket_timeout=40) for at in (0, 2))
         assert (producer.get("done"), consumer.get("done")) == (None, None)
@@ -106,7 +102,7 @@ def test_a_queue_application_runs_on_a_new_cluster_through_a_restart(arguments, 
         assert first_half.result() == list(range(20))
         if "--regions" in arguments:
             until(lambda: producer.get("done") == b"20", "replication to the producer's region")
-    with local_cluster(tmp_path, arguments.split(), [port]):
+    with local_cluster(tmp_path, arguments.split(), port):
         assert (producer.get("done"), consumer.llen("jobs")) == (b"20", 20)
         producer.rpush("jobs", 40)
         assert work(21) == list(range(20, 41))

@@ -12,8 +12,7 @@ import pytest
 import redis
 from clusters import node, until  # noqa: F401
 from conftest import binary, free_port
-from manual_examples import free_base_port
-from topologies import CLUSTER_PORT_OFFSETS
+from ports import CLUSTER_PORT_OFFSETS, free_base_port
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.trefoil

@@ -10,7 +10,7 @@ import time
 
 import pytest
 import redis
-from clusters import node, pairs, until  # noqa: F401
+from clusters import BRIEF, node, pairs, until  # noqa: F401
 from conftest import free_port
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -235,7 +235,7 @@ class Register(threading.Thread):
         errors = []
         for node in nodes:  # noqa: F811
             try:
-                with contextlib.closing(node.one(socket_timeout=3, retry=Retry(NoBackoff(), 0))) as client:
+                with contextlib.closing(node.one(socket_timeout=3, retry=Retry(NoBackoff(), 0), **BRIEF)) as client:
                     answer = run(client)
                 self.slowest = max(self.slowest, time.monotonic() - begun)
                 return answer

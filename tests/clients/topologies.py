@@ -16,8 +16,6 @@ from conftest import command_line, free_port
 
 FIXTURES = pathlib.Path(__file__).parents[1] / "fixtures"
 SIZES = {"alone": 1, "cluster": 3, "regions": 2, "leaderless": 3, "partitioned": 5}
-# The client, HTTP and peer ports of a `trefoil cluster` of up to five nodes, relative to --base-port.
-CLUSTER_PORT_OFFSETS = [kind + at for kind in (0, 1000, 2000) for at in range(5)]
 KEYS = 100
 YEAR_2100_MS = 4_102_444_800_000
 
