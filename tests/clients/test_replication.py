@@ -110,9 +110,10 @@ def test_a_transfer_cut_off_by_kill_9_is_done_after_a_restart(node):
     leader, first, slow = slow_cluster(node, 4 << 20)
     fill(leader, 30_000, size=100)
     fill_until_the_log_is_gone(leader, 60)
-    late = node(join=f"127.0.0.1:{slow.port}", max_retained_log="1mb")
-    until(lambda: late.info().get("master_sync_read_bytes", 0) > 1 << 20, "a transfer")
-    late.kill()
+    with slow.stalling(4 << 20):
+        late = node(join=f"127.0.0.1:{slow.port}", max_retained_log="1mb")
+        until(lambda: late.info().get("master_sync_read_bytes", 0) > 1 << 20, "a transfer")
+        late.kill()
     assert late.files("incoming")
     slow.rate = 0
     late.restart()
@@ -122,13 +123,14 @@ def test_a_transfer_cut_off_by_kill_9_is_done_after_a_restart(node):
 
 
 def test_a_transfer_goes_on_over_a_new_link(node):
-    leader, _, slow = slow_cluster(node, 16 << 20)
+    leader, first, slow = slow_cluster(node, 0)
     fill_until_the_log_is_gone(leader, 96)
-    slow.rate = 4 << 20
-    late = node(join=f"127.0.0.1:{slow.port}", max_retained_log="1mb")
-    until(lambda: late.info().get("master_sync_read_bytes", 0) > 8 << 20, "a transfer")
-    slow.cut()
-    slow.rate = 0
+    # Followers share one snapshot. If the first were still loading an old one, the leader could replace it.
+    caught_up(leader, first)
+    with slow.stalling(10 << 20):
+        late = node(join=f"127.0.0.1:{slow.port}", max_retained_log="1mb")
+        until(lambda: late.info().get("master_sync_read_bytes", 0) > 8 << 20, "a transfer")
+        slow.cut()
     assert same_contents(leader, late) == 96
     assert re.search(r"starting at byte [1-9]", late.log.read_text()), late.log_tail()
     slow.close()
