@@ -54,7 +54,12 @@ def test_random_rules_allow_the_same_calls(ports, protocol, seed):
     for _ in range(100):
         line = "ACL SETUSER u " + " ".join(rng.choices(RULES, k=rng.randrange(5)))
         print(line)
-        same(clients, line, "ACL GETUSER u", *(f"ACL DRYRUN u {call}" for call in rng.sample(CALLS, 10)))
+        lines = [line, "ACL GETUSER u", *(f"ACL DRYRUN u {call}" for call in rng.sample(CALLS, 10))]
+        for client in clients:
+            client.send(*lines)
+        for line in lines:
+            ours, theirs = (common_fields(client.read()) for client in clients)
+            assert ours == theirs, line
     ours, theirs = (re.sub(r" alldbs| \S+-payload", "", redis.Redis(port=port).acl_list()[1]) for port in ports)
     assert ours == theirs
 

@@ -14,7 +14,7 @@ import time
 
 import pytest
 import redis
-from clusters import SlowLink, caught_up, node, until  # noqa: F401
+from clusters import BRIEF, SlowLink, caught_up, node, until  # noqa: F401
 from conftest import free_port
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -36,9 +36,17 @@ READERS = {
 
 def state(node):  # noqa: F811
     """All keys with their values and deadlines, as this node has them."""
-    client = node.local()
-    read = lambda key: READERS.get(client.type(key), lambda *_: None)(client, key)
-    return {key: (read(key), client.execute_command("PEXPIRETIME", key)) for key in client.scan_iter()}
+    with contextlib.closing(node.local(**BRIEF)) as client, client.pipeline(transaction=False) as pipe:
+        keys = list(client.scan_iter(count=1_000))
+        for key in keys:
+            pipe.type(key).pexpiretime(key)
+        replies = pipe.execute()
+        kinds, deadlines = dict(zip(keys, replies[::2])), dict(zip(keys, replies[1::2]))
+        readable = [key for key in kinds if kinds[key] in READERS]
+        for key in readable:
+            READERS[kinds[key]](pipe, key)
+        values = dict(zip(readable, pipe.execute()))
+    return {key: (values.get(key), deadlines[key]) for key in keys}
 
 
 class Regions:
@@ -503,14 +511,15 @@ def test_regions_that_are_cut_and_killed_end_with_the_same(regions, seed):
     assert known <= int(world.nodes[0].one().get("counter")) <= known + unknown
 
 
-def outgrow(node, value=bytes(100_000)):  # noqa: F811
-    """Writes until the log is longer than is kept for who is away, and has it cut."""
+def outgrow(node, segment, value=bytes(100_000)):  # noqa: F811
+    """Writes until `segment` is further back than the 1 MB retained for an absent region, and has it deleted."""
     client = node.one()
-    for at in range(1_500):
+    while node.files("wal-")[-1] == segment:
+        client.set("padding", value)
+    for at in range(30):
         client.set("padding", value)
     client.delete("padding")
-    client.bgsave()
-    until(lambda: client.info("persistence")["rdb_bgsave_in_progress"] == 0, "the snapshot")
+    until(lambda: client.save() and segment not in node.files("wal-"), "a trimmed log")
 
 
 @pytest.mark.parametrize("seed", range(1, 1 + int(os.environ.get("SEEDS", 1))))
@@ -526,8 +535,8 @@ def test_a_region_that_was_away_for_too_long_merges_what_both_wrote(regions, see
     with writing(world.nodes, seed) as counts:
         us.one().delete("gone", "old0")
         eu.one().delete("old1")
-        for region in world.nodes:
-            outgrow(region)
+        for region, segment in [(region, region.files("wal-")[-1]) for region in world.nodes]:
+            outgrow(region, segment)
         world.mend()
         time.sleep(1)
     # What was to expire has, everywhere.
