@@ -86,8 +86,8 @@ def settle(nodes):
 class Load:
     """Writes to the nodes in turn. With `reads_back`, the next node must see each acknowledged write."""
 
-    def __init__(self, nodes, reads_back, prefix="load"):
-        self.nodes, self.reads_back, self.prefix = list(nodes), reads_back, prefix
+    def __init__(self, nodes, reads_back, prefix="load", pause=0.01):
+        self.nodes, self.reads_back, self.prefix, self.pause = list(nodes), reads_back, prefix, pause
         self.acknowledged, self.errors, self.stale = [], [], []
         self.stop = threading.Event()
         self.thread = threading.Thread(target=self.run)
@@ -103,7 +103,7 @@ class Load:
     def run(self):
         clients = {}
         for number in itertools.count():
-            if self.stop.wait(0.01):
+            if self.stop.wait(self.pause):
                 return
             nodes, key = self.nodes, f"{self.prefix}:{number}"
             for node in set(nodes) - set(clients):
