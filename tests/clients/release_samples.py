@@ -23,11 +23,11 @@ ITEM_FLAGS = [0, 7, 2**32 - 1]
 
 def retry(action):
     """Returns the result of `action` once it succeeds. At the deadline, raises its last error."""
-    deadline = time.monotonic() + DEADLINE_SECONDS
-    while time.monotonic() < deadline:
+    begun = time.monotonic()
+    while (waited := time.monotonic() - begun) < DEADLINE_SECONDS:
         with contextlib.suppress(AssertionError, OSError, redis.RedisError, pymemcache.MemcacheError):
             return action()
-        time.sleep(0.05)
+        time.sleep(min(0.1 + waited / 4, 1))
     return action()
 
 

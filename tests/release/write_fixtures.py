@@ -32,6 +32,7 @@ def sharded(fleet):
     cluster.nodes = [first, *(start(fleet, via=first) for _ in range(3))]
     cluster.await_balance()
     cluster.await_nodes()
+    first.alter(acks="semi-sync:1")
 
 
 def leaderless(fleet):
