@@ -1,0 +1,95 @@
+"""A cluster of each kind is upgraded from the previous release, one node at a time and under writes.
+
+`cargo xtask release-check` sets PREVIOUS_RELEASE and SERVER_UNDER_TEST to the two binaries.
+"""
+
+import contextlib
+import os
+from pathlib import Path
+
+import pytest
+import starting_points
+from live_members import fleet, table  # noqa: F401
+from upgrades import LeaderlessUpgrade, ReplicaofUpgrade, Upgrade, WitnessUpgrade, binary_of, using
+
+KINDS = {
+    "single-leader": (starting_points.single_leader, Upgrade),
+    "witness": (starting_points.witness, WitnessUpgrade),
+    "sharded": (starting_points.sharded, Upgrade),
+    "replicaof": (starting_points.replicaof, ReplicaofUpgrade),
+    "multi-leader-static": (starting_points.multi_leader_static, Upgrade),
+    "multi-leader-live": (starting_points.multi_leader_live, Upgrade),
+    "leaderless-static": (starting_points.leaderless_static, LeaderlessUpgrade),
+    "leaderless-live": (starting_points.leaderless_live, LeaderlessUpgrade),
+}
+
+
+def binary_in(variable):
+    return str(Path(os.environ[variable]).resolve(strict=True))
+
+
+@pytest.fixture
+def old():
+    return binary_in("PREVIOUS_RELEASE")
+
+
+@pytest.fixture
+def new():
+    return binary_in("SERVER_UNDER_TEST")
+
+
+@pytest.fixture(params=KINDS)
+def upgrade(request, fleet, old):  # noqa: F811
+    start, procedure = KINDS[request.param]
+    with using(old):
+        group = start(fleet)
+    with contextlib.closing(procedure(fleet.nodes, group)) as running:
+        running.begin()
+        yield running
+
+
+def test_a_rolling_upgrade_loses_no_acknowledged_write(upgrade, old, new):
+    # The canary is upgraded first, rolled back, and upgraded last. The others must forget that it once was new.
+    other, canary = upgrade.group[:2]
+    upgrade.make_leader(other)
+    upgrade.write_sample(other)
+    try_one_node_and_roll_back(upgrade, canary, other, old, new)
+    upgrade_all_but_one(upgrade, canary, other, new)
+    upgrade.restart(canary, new)
+    upgrade.write_sample(canary)
+    upgrade.close()
+    upgrade.assert_nothing_lost()
+
+
+def try_one_node_and_roll_back(upgrade, canary, other, old, new):
+    upgrade.restart(canary, new)
+    upgrade.write_sample(canary)
+    upgrade.make_leader(canary)
+    upgrade.write_sample(other)
+    # Only old nodes can take over from this new leader.
+    upgrade.kill_as_leader(canary)
+    upgrade.start(canary, new)
+    # The old release has to open a snapshot and log records that the new one wrote.
+    assert canary.ask("SAVE")
+    upgrade.write_sample(canary)
+    upgrade.restart(canary, old)
+    upgrade.assert_nothing_lost()
+
+
+def upgrade_all_but_one(upgrade, last, other, new):
+    for node in upgrade.nodes:
+        if node is not last:
+            upgrade.restart(node, new)
+    upgrade.make_leader(other)
+    upgrade.make_leader(last)
+    upgrade.write_sample(other)
+    # Only new nodes can take over from this old leader.
+    upgrade.kill_as_leader(last)
+    upgrade.start(last, binary_of(last))
+    # New nodes lead the Raft groups now. With three voters, the next election needs the old node too.
+    if other.info("cluster").get("cluster_voters", 0) >= 3:
+        upgrade.crash_raft_leader(lambda node: node.info("cluster")["cluster_control_leader"])
+    if "mode" in upgrade.nodes[0].options:
+        upgrade.crash_raft_leader(lambda node: table(node)["raft-leader"])
+    upgrade.write_sample(last)
+    upgrade.assert_nothing_lost()
