@@ -150,7 +150,7 @@ def test_metadata_that_must_stay_refuses_writes_until_the_replica_returns(replic
     assert [metadata(server) for server in nodes] == [0] * 3
 
 
-def test_memory_is_released_on_the_survivors_of_an_outage(replicas):
+def test_memory_is_released_after_an_outage(replicas):
     first, second, absent = nodes = replicas(maxmemory=0)
     wait_until_stable(*nodes)
     stop(absent, first)
@@ -162,9 +162,9 @@ def test_memory_is_released_on_the_survivors_of_an_outage(replicas):
     absent.restart()
     wait_until_stable(*nodes)
     data_mb = first.info("memory")["used_memory_dataset"] // MB
-    # Unreleased metadata would add about 70 MB. The returning node is a known limit: see docs/memory.md.
+    # Unreleased metadata would add about 70 MB. Unreleased catch-up buffers would add 20 to 30 MB.
     try:
-        until(lambda: all(status_mb(one, "RssAnon") < data_mb + 30 for one in (first, second)), "released memory")
+        until(lambda: all(status_mb(one, "RssAnon") < data_mb + 25 for one in nodes), "released memory")
     finally:
         print(f"heap for {data_mb} MB of data: {[status_mb(server, 'RssAnon') for server in nodes]} MB")
 

@@ -2,7 +2,8 @@
 //!
 //! mimalloc keeps a heap for each thread and tidies it only when that thread allocates. A thread
 //! that built up CRDT metadata and then went idle would keep the pages, so each such thread
-//! watches the metadata and collects its own heap once it has been dropped.
+//! watches the metadata and collects its own heap once it has been dropped. Threads that only pass
+//! records through buffers collect theirs when a burst has ended.
 
 use std::ffi::{c_int, c_long};
 use std::io;
@@ -16,6 +17,11 @@ use trefoil_store::Keyspace;
 const PEAK_BYTES_MIN: u64 = 4 << 20;
 /// By then, other threads have freed the buffers that this one filled during a catch-up.
 const REPEAT_AFTER: Duration = Duration::from_secs(3);
+/// Fewer page faults than this, 4 MB in pages of 4 KB, are not worth a collection.
+const BURST_FAULTS_MIN: u64 = 1_024;
+/// A burst has ended when an interval passes with fewer page faults than this.
+const QUIET_FAULTS_MAX: u64 = 64;
+const BURST_INTERVAL: Duration = Duration::from_secs(1);
 /// `mi_option_max_segment_reclaim`: the percentage of ownerless segments that a thread tries to adopt.
 const MAX_SEGMENT_RECLAIM: c_int = 21;
 
@@ -91,9 +97,68 @@ impl MetadataWatch {
     }
 }
 
+/// Releases the buffers that a thread has freed during a burst of work, such as a catch-up.
+///
+/// Page faults measure how much memory the thread has touched, whatever it was used for.
+#[derive(Default)]
+pub(crate) struct BurstWatch {
+    /// The thread's page faults at the last collection and at the last check.
+    collected_faults: u64,
+    checked_faults: u64,
+    check_at: Option<Instant>,
+}
+
+impl BurstWatch {
+    /// Call it before the thread sleeps. Shortens `timeout` so that a check follows the last work.
+    pub(crate) fn before_sleep(&mut self, timeout: Option<Duration>) -> Option<Duration> {
+        let now = Instant::now();
+        if *self.check_at.get_or_insert(now + BURST_INTERVAL) <= now {
+            if self.is_due(page_faults()) {
+                collect();
+            }
+            self.check_at = self.is_in_burst().then(|| now + BURST_INTERVAL);
+        }
+        timeout.into_iter().chain(self.check_at.map(|at| at - now)).min()
+    }
+
+    fn is_due(&mut self, faults: u64) -> bool {
+        let recent = faults - std::mem::replace(&mut self.checked_faults, faults);
+        let is_due = self.is_in_burst() && recent < QUIET_FAULTS_MAX;
+        if is_due {
+            self.collected_faults = faults;
+        }
+        is_due
+    }
+
+    fn is_in_burst(&self) -> bool {
+        self.checked_faults - self.collected_faults >= BURST_FAULTS_MIN
+    }
+}
+
+/// The minor page faults of the calling thread so far.
+fn page_faults() -> u64 {
+    // SAFETY: `rusage` consists of integers, and the call only writes to it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
+        usage
+    };
+    usage.ru_minflt as u64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_collection_follows_a_burst() {
+        let due = |faults: &[u64]| {
+            let mut watch = BurstWatch::default();
+            (0..faults.len()).filter(|at| watch.is_due(faults[*at])).collect::<Vec<_>>()
+        };
+        assert_eq!(due(&[10, 3_000, 6_000, 6_010, 6_010, 8_000, 8_000]), [3, 6]);
+        assert!(due(&[10, 900, 900, 900]).is_empty());
+    }
 
     #[test]
     fn a_collection_follows_a_large_drop() {

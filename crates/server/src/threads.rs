@@ -21,7 +21,7 @@ use trefoil_replica::recovery::{Loaded, Report, StartOptions};
 use trefoil_replica::wal::{LogDriver, LogFailure, Progress, Syncer, Turn};
 use trefoil_replica::wal_tasks::carry_out;
 
-use crate::allocator::{MetadataWatch, spawn_with_empty_heap};
+use crate::allocator::{BurstWatch, MetadataWatch, spawn_with_empty_heap};
 use crate::background::make_room_for_others;
 use crate::baton::{Baton, SharedDriver};
 use crate::control::{ControlMailbox, ControlPlace, ControlThread};
@@ -259,8 +259,9 @@ struct LogKeeper {
 
 impl LogKeeper {
     fn run(mut self) {
+        let mut heap = BurstWatch::default();
         while let Continue(patience) = self.turn() {
-            self.node.log.wait(patience);
+            self.node.log.wait(heap.before_sleep(patience));
             // Before a turn, which may wait for the disk.
             self.baton.carry(|| ());
         }
