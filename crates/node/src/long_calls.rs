@@ -139,7 +139,10 @@ impl LongCalls {
     /// The thread's loop: runs submitted commands until the node stops.
     pub fn run(&self, post: &dyn Post) {
         while let Some((call, promised)) = self.wait() {
-            *lock(&promised.finished) = Some(call.run());
+            let finished = call.run();
+            // Before the client can get its reply: its next long command must not find the thread busy.
+            lock(&self.state).is_idle = true;
+            *lock(&promised.finished) = Some(finished);
             post.post(promised.address.worker, Mail::Resume(promised.address));
         }
     }
