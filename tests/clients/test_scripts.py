@@ -27,10 +27,6 @@ def send(connection, *words):
     connection.socket.sendall(encode([str(word).encode() for word in words]))
 
 
-def exclusive_runs(client):
-    return client.info("stats")["exclusive_script_runs"]
-
-
 CONCURRENT = """
 redis.call('set', KEYS[1], ARGV[1]) redis.call('pexpire', KEYS[1], tonumber(ARGV[1]))
 local a, n, b = KEYS[1], ARGV[1], KEYS[2] redis.call('mset', a, n, b, n)
@@ -72,20 +68,24 @@ while redis.call('del', KEYS[1]) > 0 do end
 """
 
 
-def test_only_scripts_that_may_write_beyond_their_keys_run_exclusively(server):
-    client = server.client()
-    client.function_load(LIBRARY, replace=True)
+def test_only_scripts_that_may_write_beyond_their_keys_run_exclusively(start_server):
+    # With one worker, a script never finds an undeclared key locked.
+    client = start_server(threads=1).client()
+    client.function_load(LIBRARY)
+
+    def planned_runs():
+        """Leaves out the restarts of scripts that a busy machine has delayed."""
+        stats = client.info("stats")
+        return stats["exclusive_script_runs"] - stats["slow_script_restarts"]
 
     def is_exclusive(command, code):
         client.flushall()
-        before = exclusive_runs(client)
+        before = planned_runs()
         client.execute_command(command, code, 2, "a", "b", 1000)
-        return exclusive_runs(client) > before
+        return planned_runs() > before
 
-    # A script that the scheduler delays can be restarted, so the concurrent ones get several tries.
-    tries = range(20)
-    assert [line for line in CONCURRENT.strip().splitlines() if all(is_exclusive("EVAL", line) for _ in tries)] == []
-    assert not all(is_exclusive("FCALL", "add") for _ in tries)
+    assert [line for line in CONCURRENT.strip().splitlines() if is_exclusive("EVAL", line)] == []
+    assert not is_exclusive("FCALL", "add")
     assert [line for line in EXCLUSIVE.strip().splitlines() if not is_exclusive("EVAL", line)] == []
 
 
@@ -134,9 +134,10 @@ def test_scripts_wake_blocked_clients_when_they_end(client, server, key):
 def test_a_restarted_script_publishes_once(client, server):
     with RawConnection(server.port) as subscriber:
         ask(subscriber, "SUBSCRIBE", "c")
-        before = exclusive_runs(client)
+        before = client.info("stats")
         client.eval("redis.call('publish', 'c', 'first') while os.clock() < 0.1 do end", 0)
-        assert exclusive_runs(client) == before + 1
+        after = client.info("stats")
+        assert [after[name] - before[name] for name in ("exclusive_script_runs", "slow_script_restarts")] == [1, 1]
         client.publish("c", "second")
         assert b"first" in subscriber.reply() and b"second" in subscriber.reply()
 

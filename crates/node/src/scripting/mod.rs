@@ -24,6 +24,8 @@ pub struct Scripting {
     pub slow: SlowScripts,
     /// Runs that needed the exclusive gate.
     pub exclusive_runs: CachePadded<AtomicU64>,
+    /// Runs that were restarted behind the gate because they held their stripes for too long.
+    pub slow_restarts: AtomicU64,
     /// The size of each worker's Lua heap.
     heap_bytes: Box<[CachePadded<AtomicU64>]>,
 }
@@ -34,6 +36,7 @@ impl Scripting {
             cache: ScriptCache::default(),
             slow: SlowScripts::default(),
             exclusive_runs: CachePadded::default(),
+            slow_restarts: AtomicU64::new(0),
             heap_bytes: (0..workers).map(|_| CachePadded::default()).collect(),
         }
     }

@@ -209,7 +209,10 @@ impl<'h, 't> ScriptHost<'h, 't> {
         self.next_check = elapsed + CHECK_INTERVAL;
         if self.phase == Phase::Fast {
             // Other workers may be blocked on its stripes, and could not even serve SCRIPT KILL.
-            self.try_restart()?;
+            if let Err(abort) = self.try_restart() {
+                self.worker.node.scripting.slow_restarts.fetch_add(1, Relaxed);
+                return Err(abort);
+            }
             self.phase = Phase::Slow;
             let script = SlowScript {
                 flavor: self.flavor(),
