@@ -9,6 +9,7 @@ import pytest
 import redis
 from clusters import until
 from conftest import REPLY_SECONDS, binary, free_port
+from server_threads import suspended
 from sharded import node, pinned
 from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row
 
@@ -128,6 +129,27 @@ def test_a_cluster_grows_by_a_shard(pinned, tmp_path):
     assert "Shard 2 was removed" in run(first.port, "cluster", "remove-shard", 2)
 
 
+def address(node):
+    return f"127.0.0.1:{node.port}"
+
+
+def assert_a_late_leader_is_discovered(asked, leader, follower):
+    """The leader of shard 1 serves but sends no status report. Only a node that has stopped leaves the list."""
+
+    def listed():
+        return {it["address"]: it["error"] for it in api(asked, "nodes?shard=1")}
+
+    healthy(asked, 5)
+    with suspended(leader, "status"):
+        # The error shows that the report is overdue in the very answer that lists both nodes.
+        expected = {address(leader): "timed out", address(follower): None}
+        until(lambda: listed() == expected, "a late leader and its follower in the list")
+    healthy(asked, 5)
+    with follower.frozen():
+        until(lambda: list(listed()) == [address(leader)], "a list without the frozen follower")
+    healthy(asked, 5)
+
+
 def test_each_shard_is_a_group_with_its_own_leader(node):
     def start(**options):
         return node(threads=1, acks="async", http=f"127.0.0.1:{free_port()}", max_lag_records=100, **options)
@@ -156,10 +178,10 @@ def test_each_shard_is_a_group_with_its_own_leader(node):
     leaders = [("shard-0", row(status, founder)["name"]), ("shard-1", row(status, leader)["name"])]
     assert [(group["name"], group["leader"]) for group in status["groups"]] == leaders
     assert (len(status["links"]), status["failovers"]) == (3, [])
-    # Each request may collect a new status, which omits a node that answers late.
-    address = f"127.0.0.1:{leader.port}"
-    until(lambda: [it["address"] for it in api(follower, "nodes?role=leader&shard=1")] == [address], "the leader")
-    until(lambda: [it["labels"]["__meta_trefoil_shard"] for it in api(follower, "targets?role=leader")] == ["0", "1"])
+    assert [it["address"] for it in api(follower, "nodes?role=leader&shard=1&healthy=any")] == [address(leader)]
+    targets = api(follower, "targets?role=leader&healthy=any")
+    assert [it["labels"]["__meta_trefoil_shard"] for it in targets] == ["0", "1"]
+    assert_a_late_leader_is_discovered(founder, leader, follower)
     until(lambda: all(get(one, "/readyz")[0] == 200 for one in nodes), "ready nodes")
     names = ["shard_id", "shard_slots", "rebalance_running", "rebalance_slots_left"]
     assert [metric(follower, f"trefoil_{name}") for name in names] == [1, SLOTS // 2, 0, 0]

@@ -25,6 +25,8 @@ pub struct Answer {
     pub(super) contact: Contact,
     /// Why it did not answer.
     pub(super) trouble: Option<String>,
+    /// Its report is overdue but may still arrive.
+    pub(super) is_late: bool,
     /// CLUSTER VIEW.
     pub(super) view: Option<Value>,
     /// MEMBER LIST.
@@ -55,6 +57,7 @@ impl Answer {
         Answer {
             contact,
             trouble: None,
+            is_late: false,
             view: take("view"),
             table: take("table"),
             promise: take("promise"),
@@ -86,6 +89,12 @@ impl Answer {
         let http = (Value::bulk("http"), Value::bulk(self.report().text("http")));
         let failed = Answer::failed(Contact { node, ..contact }, why);
         Answer { rest: Some(Value::Map(vec![http])), ..failed }
+    }
+
+    /// Marks a failure as a report that is still awaited, which alone says little about the node.
+    #[must_use]
+    pub fn late(self, is_late: bool) -> Answer {
+        Answer { is_late, ..self }
     }
 
     /// The id of the node that answered.

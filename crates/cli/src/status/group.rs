@@ -111,6 +111,12 @@ pub(super) struct Member {
     pub(super) log_ok: Option<bool>,
     /// Tails that were cut off from its log, and are kept.
     pub(super) diverged: u64,
+    /// Its report is overdue, but the other members still receive its heartbeats.
+    #[serde(skip)]
+    pub(super) is_late: bool,
+    /// By its own report, it is connected to its leader.
+    #[serde(skip)]
+    pub(super) is_linked: bool,
     #[serde(skip)]
     pub(super) not_ready: Option<String>,
     #[serde(skip)]

@@ -4,7 +4,7 @@ use super::super::record::{Record, rows};
 use super::answer::Answer;
 use super::group::{Lag, Leader, Member, Region};
 
-/// A follower that can't be queried counts as reachable while its leader hears it this often.
+/// A node without a report counts as reachable while its heartbeats arrive this often.
 const HEARD_MS: u64 = 2_000;
 
 /// All members, and who follows by hand.
@@ -129,6 +129,9 @@ fn lag(row: Record<'_>) -> Lag {
 
 fn put_answer(member: &mut Member, answer: &Answer) {
     member.trouble = answer.trouble.clone();
+    let is_heard = member.gossip.as_deref() == Some("alive") && member.silent_ms < Some(HEARD_MS);
+    member.is_late = answer.is_late && is_heard;
+    member.is_linked = answer.info("master_link_status") == Some("up");
     member.role = answer.info("trefoil_role").map(str::to_owned);
     member.version = answer.info("trefoil_version").map(str::to_owned);
     member.uptime_s = answer.number("uptime_in_seconds");

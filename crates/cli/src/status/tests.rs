@@ -247,3 +247,26 @@ fn nodes_that_are_led_by_hand_have_a_page_too() {
     );
     check(&[solo("22", "follower")], Health::Down, "keyspace default has no leader");
 }
+
+#[test]
+fn a_late_report_does_not_remove_a_live_node_from_discovery() {
+    let discovered = |late: &str, is_late: bool, gossip: &str| {
+        let mut members = three();
+        for member in &mut members {
+            let Value::Map(fields) = member else { unreachable!() };
+            fields.push((text("state"), text(gossip)));
+        }
+        let mut answers = well();
+        answers[0].info.push(("master_link_status".into(), "up".into()));
+        answers.iter_mut().for_each(|answer| answer.view = None);
+        answers.retain(|answer| answer.contact != contact(late));
+        answers[0].view = Some(view(if late == "22" { "11" } else { "22" }, 1, members));
+        answers.push(Answer::failed(contact(late), "timed out".into()).late(is_late));
+        let nodes = Status::of(&answers, 0).nodes;
+        nodes.iter().map(|node| node.healthy).collect::<Vec<_>>()
+    };
+    assert_eq!(discovered("11", true, "alive"), [true, true, true]);
+    assert_eq!(discovered("22", true, "alive"), [true, true, true]);
+    assert_eq!(discovered("11", true, "suspect"), [false, false, true]);
+    assert_eq!(discovered("22", false, "alive"), [true, false, true]);
+}

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::group::{Group, Member, Region};
+use super::group::{Group, Lag, Member, Region};
 use crate::member_table::MemberTable;
 use crate::names::short;
 use crate::record::Record;
@@ -188,7 +188,7 @@ impl<'a> Topology<'a> {
             region: member.region.clone(),
             zone: member.zone.clone(),
             role,
-            state: state(member, role),
+            state: state(group, member, role),
             error: member.trouble.clone().or_else(|| member.not_ready.clone()),
             address: member.address.clone(),
             http: member.http.clone(),
@@ -320,17 +320,22 @@ impl<'a> Topology<'a> {
     }
 }
 
-fn state(member: &Member, role: Role) -> State {
+fn state(group: &Group, member: &Member, role: Role) -> State {
     let lag = member.lag.as_ref();
+    // The leader's report describes the links. While it is late, the follower's own has to do.
+    let is_leader_late = group.members.iter().any(|it| it.leads && it.is_late);
+    let is_attached = lag.map_or(is_leader_late && member.is_linked, Lag::is_attached);
     match role {
-        _ if member.trouble.is_some() => State::Unreachable,
-        Role::Follower if !lag.is_some_and(|lag| lag.is_attached()) => State::Detached,
+        _ if member.trouble.is_some() && !member.is_late => State::Unreachable,
+        Role::Follower if !is_attached => State::Detached,
         Role::Follower if lag.is_some_and(|lag| lag.state != "streaming") => State::Syncing,
         _ if member.not_ready.is_some() => State::NotReady,
         Role::Follower if lag.is_some_and(|lag| lag.over) => State::Lagging,
         Role::Follower => State::Streaming,
         // The epoch is granted, but the node has not taken over yet.
-        Role::Leader if member.role.as_deref() != Some("leader") => State::NotReady,
+        Role::Leader if member.role.as_deref() != Some("leader") && !member.is_late => {
+            State::NotReady
+        }
         _ => State::Ok,
     }
 }

@@ -16,7 +16,7 @@ use crate::transport::{Connector, status as link};
 const WAIT: Duration = Duration::from_millis(250);
 /// The age up to which a result can stand in.
 const RECENT: Duration = Duration::from_secs(3);
-/// A node is unreachable once a fetch takes this much longer than its last successful one.
+/// A report is overdue once a fetch takes this much longer than its last successful one.
 const LATE_AFTER: Duration = Duration::from_secs(1);
 /// The most peer addresses, and so the most threads.
 const PEERS_MAX: usize = 256;
@@ -86,10 +86,15 @@ impl Fetcher {
             let woken = self.0.finished.wait_timeout(peers, left);
             peers = woken.unwrap_or_else(PoisonError::into_inner).0;
         };
-        let earlier = peers.get(&contact.peers).and_then(|peer| peer.report.as_ref());
-        result.unwrap_or_else(|why| match earlier {
-            Some(earlier) => Arc::new(earlier.then_failed(contact.clone(), why)),
-            None => Arc::new(Answer::failed(contact.clone(), why)),
+        let peer = peers.get(&contact.peers);
+        result.unwrap_or_else(|why| {
+            let failed = match peer.and_then(|peer| peer.report.as_ref()) {
+                Some(earlier) => earlier.then_failed(contact.clone(), why),
+                None => Answer::failed(contact.clone(), why),
+            };
+            // Once a fetch has failed, the node stays unreachable until another one succeeds.
+            let is_late = peer.is_some_and(|peer| !matches!(peer.last, Some((_, Err(_)))));
+            Arc::new(failed.late(is_late))
         })
     }
 
