@@ -6,12 +6,21 @@ mod families;
 pub mod metrics;
 mod topology;
 
+use trefoil_commands::Command;
+use trefoil_node::worker::NodeHandler;
+
 use families::keyspace::Mode;
 pub use families::replication::status::status_report;
 
 /// Builds the command table. Call it before creating a node or parsing ACL rules.
 pub fn install_commands() {
-    trefoil_node::worker::install_commands(families::all(), families::DATA_SUBCOMMANDS);
+    install_commands_with(&[]);
+}
+
+/// Like [`install_commands`], with further commands for a test. Only a process's first call counts.
+pub fn install_commands_with(extra: &'static [Command<NodeHandler>]) {
+    let commands = families::all().chain(extra);
+    trefoil_node::worker::install_commands(commands, families::DATA_SUBCOMMANDS);
 }
 
 /// Whether the node belongs to a leaderless cluster.

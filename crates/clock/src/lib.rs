@@ -14,6 +14,7 @@ mod epoch;
 mod hlc;
 mod horizon;
 mod id;
+mod level;
 mod shards;
 mod vector;
 
@@ -21,5 +22,6 @@ pub use epoch::{EpochEntry, EpochTable, Position};
 pub use hlc::{Hlc, HlcClock};
 pub use horizon::Horizon;
 pub use id::{ClusterId, Epoch, Identity, Lsn, NodeId, Origin, RegionId, ShardId};
+pub use level::FeatureLevel;
 pub use shards::{SHARDS, Shards};
 pub use vector::{Dot, VersionVector};

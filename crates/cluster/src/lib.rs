@@ -8,6 +8,7 @@
 pub mod bootstrap;
 pub mod control;
 pub mod controller;
+pub mod feature_level;
 pub mod gossip;
 mod lease;
 mod message;

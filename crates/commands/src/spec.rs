@@ -2,6 +2,7 @@
 
 use std::ops::{BitOr, Range};
 
+use trefoil_clock::FeatureLevel;
 use trefoil_wire::Args;
 
 use crate::numbers::parse_i64;
@@ -38,6 +39,8 @@ pub struct Spec {
     pub group: Group,
     /// The release of Redis that had it first.
     pub since: &'static str,
+    /// The feature level that the cluster must have reached, because of what the command writes.
+    pub level: FeatureLevel,
     /// One line.
     pub summary: &'static str,
     /// In the terms of COMMAND DOCS.
@@ -99,6 +102,7 @@ impl Spec {
         keys: &[],
         group: Group::Generic,
         since: "1.0.0",
+        level: FeatureLevel::BASE,
         summary: "",
         complexity: "O(1)",
         args: &[],

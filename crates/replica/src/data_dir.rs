@@ -1,6 +1,7 @@
 //! Replication state in the data directory, such as the configured role and the electable set. Each
 //! item is a small text file that is replaced atomically.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 
@@ -29,6 +30,7 @@ pub const PROGRESS_TABLE: u8 = 254;
 
 const ROLE: &str = "replication.role";
 const MEMBERS: &str = "replication.members";
+const FORMER: &str = "replication.former";
 const POLICY: &str = "replication.policy";
 const GENERATION: &str = "node.generation";
 const BOOT: &str = "log.boot";
@@ -230,6 +232,24 @@ pub fn save_witness<D: Disk>(disk: &D) -> io::Result<()> {
 /// The file is unreadable or malformed.
 pub fn load_policy<D: Disk>(disk: &D) -> io::Result<Option<AckPolicy>> {
     load(disk, POLICY, parse_policy)
+}
+
+/// Reads the ids and client addresses of the REPLICAOF group that this node last followed.
+pub(crate) fn load_former<D: Disk>(disk: &D) -> io::Result<BTreeMap<NodeId, String>> {
+    let member = |line: &str| {
+        let (node, address) = line.split_once(' ')?;
+        Some((NodeId(u128::from_str_radix(node, 16).ok()?), address.to_owned()))
+    };
+    Ok(load(disk, FORMER, |text| text.lines().map(member).collect())?.unwrap_or_default())
+}
+
+/// Stores the group that [`load_former`] reads.
+pub(crate) fn save_former<D: Disk>(disk: &D, group: &BTreeMap<NodeId, String>) -> io::Result<()> {
+    let mut text = String::new();
+    for (node, address) in group {
+        let _ = writeln!(text, "{node} {}", address.replace(char::is_control, ""));
+    }
+    save(disk, FORMER, &text)
 }
 
 fn parse_policy(text: &str) -> Option<AckPolicy> {

@@ -14,6 +14,7 @@ pub mod data_dir;
 pub mod diverged;
 pub mod exclusive;
 pub mod export;
+pub mod feature_level;
 pub mod follower_view;
 pub mod host;
 #[cfg(all(test, shuttle))]

@@ -10,6 +10,7 @@ mod configuration;
 mod control;
 mod convert;
 mod event_loop;
+mod feature_level;
 mod front;
 mod generate;
 mod http;

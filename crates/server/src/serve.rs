@@ -35,6 +35,7 @@ use crate::allocator::spawn_with_empty_heap;
 use crate::clock::uptime_ms;
 use crate::control::ControlPlace;
 use crate::event_loop::Mailboxes;
+use crate::feature_level::LevelThread;
 use crate::front::{self, Acceptor, Listener, ListenerKind};
 use crate::http::Http;
 use crate::membership::{Admitted, admit};
@@ -82,7 +83,7 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let http = Http::start(&settings)?;
     let peers = PeerListener::bind(&settings)?;
     let DataDir { disk, identity, mut manifest } = DataDir::open(&settings)?;
-    let peers = peers.start(&settings, identity)?;
+    let peers = peers.start(&settings, identity, manifest.levels.required)?;
     let clients: Vec<_> =
         listeners.iter().filter(|it| it.kind == ListenerKind::Resp).map(|it| it.address).collect();
     let addresses = announce::addresses(&settings, &peers, &clients)?;
@@ -195,6 +196,7 @@ fn run(
     node.replication.set_role(Role::Loading);
     crate::logging::identify(&node);
     node.manifest.get_or_init(|| manifest);
+    load_feature_level(&node, &control, &doors.peers)?;
     trefoil_node::node::load_users(&node).map_err(Error::msg)?;
     node.control_plane.lease.set_clock(uptime_ms);
     node.control_plane.set_managed(control.is_managed());
@@ -216,9 +218,11 @@ fn run(
     doors.http.share_status(&node, &connector)?;
     let redis_links = crate::redis_links::start(&node, disk.clone(), client_port)?;
     let shard_links = crate::shard_links::start(&node, disk.clone(), &connector)?;
-    let parts = Parts { loaded, place, options, disk, client_port, connector, control };
+    let parts =
+        Parts { loaded, place, options, disk, client_port, connector: connector.clone(), control };
     let threads = Threads::start(&node, wiring, parts)?;
     let membership = admitted.map(|admitted| admitted.start(&node)).transpose()?;
+    let feature_level = LevelThread::start(&node, &connector)?;
     let archiver = Archiver::start(&node.replica, spawn_with_empty_heap)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let accepting = open(&node, doors.clients, &doors.http, &mailboxes)?;
@@ -229,9 +233,20 @@ fn run(
     doors.http.on_stopping();
     accepting.stop()?;
     drop(archiver);
+    feature_level.stop()?;
     membership.map_or(Ok(()), |thread| thread.stop())?;
     threads.stop(&node)?;
     tracing::info!("stopped");
+    Ok(())
+}
+
+/// Restores the stored level. A node that is about to join a cluster takes that cluster's instead.
+fn load_feature_level(node: &Node, control: &ControlPlace, peers: &Connector) -> Result<()> {
+    node.load_feature_level()?;
+    if control.is_joining() {
+        node.reset_feature_level().context("cannot write the manifest")?;
+    }
+    peers.set_replica(&node.replica);
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use trefoil_clock::{Epoch, Identity, RegionId};
+use trefoil_clock::{Epoch, FeatureLevel, Identity, RegionId};
 use trefoil_config::region_map::{Address, Participation};
 use trefoil_node::node::Node;
 use trefoil_replica::data_dir::SHARD;
@@ -22,8 +22,8 @@ use trefoil_replication::multi_leader::{
 };
 use trefoil_store::crdt::clock_to_bytes;
 use trefoil_wire::peer::{
-    ClusterSecret, Fence, FrameReader, Greeting, Hello, Listen, Message, PEER_VERSIONS, Peer,
-    SecretState, Tell, encode,
+    ClusterSecret, Fence, FrameReader, Greeting, Hello, Listen, Message, Peer, SecretState, Tell,
+    VersionRange, encode,
 };
 
 use crate::allocator::MetadataWatch;
@@ -214,6 +214,7 @@ impl WalReceiver {
             while let Some((fence, message)) = reader.next_message().map_err(transport)? {
                 match message {
                     Message::Tell(message) => {
+                        self.take_level(&peer)?;
                         if !self.on_message(&mut inbound, (fence.epoch, &message), current)? {
                             return Ok(());
                         }
@@ -263,6 +264,15 @@ impl WalReceiver {
         self.regions().tick(&self.node, wall_ms());
     }
 
+    /// Takes over the feature level that the sender requires, before its records are merged.
+    fn take_level(&self, peer: &Peer) -> Result<(), LinkError> {
+        let level = FeatureLevel(peer.versions.min);
+        if level <= self.node.feature_level.required() {
+            return Ok(());
+        }
+        self.node.require_feature_level(level).map_err(transport)
+    }
+
     /// Merges and acknowledges a message. Returns false if the link must close first.
     fn on_message(
         &mut self,
@@ -293,7 +303,7 @@ impl WalReceiver {
     ) -> Result<Peer, LinkError> {
         let Identity { node, cluster } = self.node.replication.identity();
         let own = Hello {
-            versions: PEER_VERSIONS,
+            versions: VersionRange::since(self.node.feature_level.required()),
             node,
             cluster,
             nonce: rand::random(),

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_clock::Lsn;
 use trefoil_cluster::state::Granted;
 use trefoil_node::node::Node;
@@ -31,6 +32,14 @@ pub(super) const METRICS: &[Metric] = &[
         },
     )
     .seconds(),
+    gauge("trefoil_feature_level", "The feature level in force on this node.", |seen, out| {
+        out.put(u64::from(seen.node.feature_level.agreed().0))
+    }),
+    gauge(
+        "trefoil_feature_level_supported",
+        "The newest feature level of this release. An upgrade is unfinished while it is higher.",
+        |_, out| out.put(u64::from(FeatureLevel::SUPPORTED.0)),
+    ),
     gauge("trefoil_replication_epoch", "The current leader epoch.", |seen, out| {
         out.put(seen.node.replication.epoch().0)
     }),

@@ -104,7 +104,16 @@ impl Answer {
         view.or_else(|| self.info("trefoil_node").map(str::to_owned))
     }
 
-    pub(super) fn info(&self, name: &str) -> Option<&str> {
+    /// The followers of a leader.
+    #[must_use]
+    pub fn followers(&self) -> Vec<Contact> {
+        let all = self.lag.iter().flat_map(rows).filter(|_| self.info("role") == Some("master"));
+        all.map(|row| contact(row, "")).filter(|follower| !follower.node.is_empty()).collect()
+    }
+
+    /// A field of the node's INFO.
+    #[must_use]
+    pub fn info(&self, name: &str) -> Option<&str> {
         self.info.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
     }
 

@@ -7,6 +7,7 @@ use super::group::{Group, Region};
 use super::group_alerts::about_group;
 use super::model::Status;
 use super::shard_alerts::about_shards;
+use super::upgrade::Upgrade;
 use crate::member_table::MemberTable;
 use crate::units::{bytes, span};
 
@@ -44,15 +45,23 @@ pub(super) fn alerts(status: &Status, groups: &[Group]) -> Vec<Alert> {
     if let Some(table) = &status.membership {
         membership(table, &mut found);
     }
+    versions(status, &mut found);
+    found.alerts.sort_by_key(|alert| std::cmp::Reverse(alert.health));
+    found.alerts
+}
+
+/// Mixed releases work together, so an upgrade in progress is only a note.
+fn versions(status: &Status, found: &mut Found) {
     let versions: BTreeSet<&str> =
-        status.nodes.iter().filter_map(|it| it.version.as_deref()).collect();
-    if versions.len() > 1 {
+        status.nodes.iter().filter_map(|it| it.release.version.as_deref()).collect();
+    if let Some(text) = status.upgrade.as_ref().and_then(Upgrade::alert) {
+        let advice = "upgrade, start or remove these nodes; the level then rises by itself";
+        found.add(Kind::Versions, Health::Healthy, text, advice);
+    } else if versions.len() > 1 {
         let text =
             format!("the nodes run different releases: {}", Vec::from_iter(versions).join(", "));
         found.add(Kind::Versions, Health::Healthy, text, "finish the upgrade");
     }
-    found.alerts.sort_by_key(|alert| std::cmp::Reverse(alert.health));
-    found.alerts
 }
 
 /// The local group still serves when another one is down, so that is only a warning.

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::answer::Answer;
 use super::backup::Backup;
 use super::members::{absent, members, regions};
+use super::upgrade::Release;
 use crate::record::Record;
 
 /// The nodes that share one log.
@@ -103,7 +104,8 @@ pub(super) struct Member {
     /// For how long its lease is over.
     pub(super) lapsed_ms: Option<u64>,
     pub(super) lag: Option<Lag>,
-    pub(super) version: Option<String>,
+    #[serde(flatten)]
+    pub(super) release: Release,
     pub(super) uptime_s: Option<u64>,
     pub(super) memory: Option<u64>,
     pub(super) clients: Option<u64>,

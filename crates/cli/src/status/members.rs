@@ -3,6 +3,7 @@
 use super::super::record::{Record, rows};
 use super::answer::Answer;
 use super::group::{Lag, Leader, Member, Region};
+use super::upgrade::Release;
 
 /// A node without a report counts as reachable while its heartbeats arrive this often.
 const HEARD_MS: u64 = 2_000;
@@ -133,7 +134,7 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     member.is_late = answer.is_late && is_heard;
     member.is_linked = answer.info("master_link_status") == Some("up");
     member.role = answer.info("trefoil_role").map(str::to_owned);
-    member.version = answer.info("trefoil_version").map(str::to_owned);
+    member.release = Release::of(answer);
     member.uptime_s = answer.number("uptime_in_seconds");
     member.memory = answer.number("used_memory");
     member.clients = answer.number("connected_clients");

@@ -22,6 +22,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod upgrade;
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -13,6 +13,7 @@ use super::history::{Conflicts, Failover, Receipt, conflicts, failovers, receipt
 use super::sharded;
 use super::shards::{Hints, Placement, hints, placement};
 use super::topology::{Link, Node, Topology};
+use super::upgrade::Upgrade;
 use crate::member_table::MemberTable;
 use crate::names::short;
 use crate::record::Record;
@@ -39,6 +40,8 @@ pub struct Status {
     pub(super) conflicts: Option<Conflicts>,
     pub(super) hints: Vec<Hints>,
     pub(super) placement: Option<Placement>,
+    /// The feature level and the progress of an upgrade.
+    pub(super) upgrade: Option<Upgrade>,
     /// The member table, with live membership.
     pub(super) membership: Option<MemberTable>,
     /// The shards of a sharded single-leader cluster, and its rebalance.
@@ -108,6 +111,7 @@ impl Status {
             conflicts: (!local_name.is_empty()).then(|| conflicts(&answers)),
             hints: hints(&topology, &answers),
             placement: source.and_then(|source| placement(&topology, source)),
+            upgrade: Upgrade::of(&topology.nodes, &answers),
             nodes: topology.nodes,
             mode,
             membership,

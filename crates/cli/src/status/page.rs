@@ -144,10 +144,13 @@ fn members(group: &Group, look: Look) -> String {
             usual(if place == "/" { "-" } else { place.trim_matches('/') }),
             usual(member.memory.map_or("-".into(), bytes)),
             usual(member.uptime_s.map_or("-".into(), |s| span(s * 1_000))),
+            usual(member.release.version.as_deref().unwrap_or("-")),
         ]
     };
     let rows: Vec<_> = group.members.iter().map(row).collect();
-    look.table(["node", "clients", "role", "vote", "state", "lag", "place", "memory", "up"], &rows)
+    let names =
+        ["node", "clients", "role", "vote", "state", "lag", "place", "memory", "up", "version"];
+    look.table(names, &rows)
 }
 
 fn role(member: &Member) -> (Tone, String) {

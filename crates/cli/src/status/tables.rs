@@ -40,10 +40,13 @@ pub(super) fn nodes(status: &Status, look: Look) -> String {
             optional(node.keys, |keys| keys.to_string()),
             optional(node.memory, bytes),
             optional(node.uptime_s, |seconds| span(seconds * 1_000)),
+            usual(node.release.version.as_deref().unwrap_or("-")),
         ]
     };
     let rows: Vec<_> = status.nodes.iter().map(row).collect();
-    look.table(["name", "region", "clients", "role", "state", "lag", "keys", "memory", "up"], &rows)
+    let names =
+        ["name", "region", "clients", "role", "state", "lag", "keys", "memory", "up", "version"];
+    look.table(names, &rows)
 }
 
 /// The links into the asked node's group. The alerts cover the others.

@@ -89,7 +89,9 @@ fn info(digits: &str, role: &str) -> Vec<(String, String)> {
         ("role", if role == "leader" { "master" } else { "slave" }),
         ("trefoil_role", role),
         ("trefoil_node", node.as_str()),
-        ("trefoil_version", "0.1.0"),
+        ("trefoil_version", "0.3.0"),
+        ("feature_level", "2"),
+        ("feature_level_supported", "3"),
         ("uptime_in_seconds", "90"),
         ("used_memory", "1500000"),
         ("aof_last_write_status", "ok"),
@@ -147,10 +149,10 @@ HEALTHY  3 of 3 nodes reachable; node 11000000 leads the control plane of 3 vote
 cluster cc000000, seen from 127.0.0.1:7022, 1970-01-01 00:00:00 UTC
 
 MEMBERS
-node       clients          role       vote    state     lag                    place   memory   up
-11000000   127.0.0.1:7011   leader     voter   ok        -                      eu/a    1.5 MB   90 s
-22000000   127.0.0.1:7022   follower   voter   in sync   3 rec, 2.5 kB, 12 ms   eu/a    1.5 MB   90 s
-33000000   127.0.0.1:7033   witness    voter   ok        -                      eu/a    1.5 MB   90 s
+node       clients          role       vote    state     lag                    place   memory   up     version
+11000000   127.0.0.1:7011   leader     voter   ok        -                      eu/a    1.5 MB   90 s   0.3.0
+22000000   127.0.0.1:7022   follower   voter   in sync   3 rec, 2.5 kB, 12 ms   eu/a    1.5 MB   90 s   0.3.0
+33000000   127.0.0.1:7033   witness    voter   ok        -                      eu/a    1.5 MB   90 s   0.3.0
 
 KEYSPACES
 name      leader     epoch       electable                       acks                               failover    fsync      keys
@@ -221,6 +223,24 @@ fn what_is_wrong_is_said_the_worst_first() {
     let mut answers = well();
     answers[0].diverged = 2;
     check(&answers, Health::Degraded, "trefoil diverged list --port 7022");
+}
+
+#[test]
+fn an_unfinished_upgrade_is_a_note_that_names_the_old_nodes() {
+    let mut answers = well();
+    answers[0]
+        .info
+        .retain(|(name, _)| !name.starts_with("feature_level") && name != "trefoil_version");
+    answers[0].info.push(("trefoil_version".into(), "0.1.0".into()));
+    answers[0].rest = Some(map([("max-lag-ms", number(0))]));
+    let note = "note      the upgrade is unfinished: the feature level is 2 and cannot rise to 3 \
+                while 22000000 (127.0.0.1:7022) runs release 0.2.0\n";
+    check(&answers, Health::Healthy, note);
+    let json = serde_json::to_value(Status::of(&answers, 0)).expect("it is plain data");
+    assert_eq!(json["nodes"][1]["version"], "0.2.0");
+    assert_eq!(json["nodes"][1]["feature-level-supported"], 2);
+    assert_eq!(json["upgrade"]["finished"], false);
+    assert_eq!(json["upgrade"]["waiting-for"][0]["node"], name("22"));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::group::{Group, Lag, Member, Region};
+use super::upgrade::Release;
 use crate::member_table::MemberTable;
 use crate::names::short;
 use crate::record::Record;
@@ -95,7 +96,8 @@ pub(super) struct Node {
     pub(super) http: Option<String>,
     pub(super) lag_ms: Option<u64>,
     pub(super) lag_records: Option<u64>,
-    pub(super) version: Option<String>,
+    #[serde(flatten)]
+    pub(super) release: Release,
     pub(super) uptime_s: Option<u64>,
     pub(super) memory: Option<u64>,
     pub(super) clients: Option<u64>,
@@ -194,7 +196,7 @@ impl<'a> Topology<'a> {
             http: member.http.clone(),
             lag_ms,
             lag_records,
-            version: member.version.clone(),
+            release: member.release.clone(),
             uptime_s: member.uptime_s,
             memory: member.memory,
             clients: member.clients,

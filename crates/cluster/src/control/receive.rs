@@ -7,6 +7,12 @@ use crate::message::{Datagram, Message};
 use crate::state::PeerAddress;
 
 impl Control {
+    /// Whether a datagram asks for admission to the cluster.
+    #[must_use]
+    pub fn is_join_request(bytes: &[u8]) -> bool {
+        Datagram::decode(bytes).is_ok_and(|datagram| matches!(datagram.message, Message::Join(_)))
+    }
+
     pub(super) fn receive(
         &mut self,
         now_ms: u64,

@@ -92,6 +92,9 @@ impl Worker {
         {
             return ran;
         }
+        if let Err(text) = self.node.feature_level.check(entry.spec.level, &entry.full_name) {
+            return self.deny(entry, session, &text, out);
+        }
         match entry.run {
             Run::Data(handler, locking) => {
                 let may_be_alone = matches!(locking, Locking::Exclusive | Locking::Several);

@@ -62,6 +62,9 @@ impl Worker {
         if entry.spec.flags.has(Flags::WRITE) && self.node.log.health() != LogHealth::Writing {
             return self.reject(session, MISCONF, out);
         }
+        if let Err(text) = self.node.feature_level.check(entry.spec.level, &entry.full_name) {
+            return self.reject(session, &text, out);
+        }
         // Queueing needs memory, too, whatever the command.
         if self.room() == Room::None {
             return self.reject(session, &self.out_of_memory_error(), out);
@@ -283,6 +286,8 @@ impl Worker {
         txn: &mut Txn<'_>,
         out: &mut ReplyBuf,
     ) -> Result<Flow, CommandError> {
+        let allowed = self.node.feature_level.check(call.entry.spec.level, &call.entry.full_name);
+        allowed.map_err(CommandError::Detailed)?;
         match call.entry.run {
             Run::Data(..)
                 if call.entry.spec.flags.has(Flags::WRITE)

@@ -1,13 +1,19 @@
 //! The manifest as text: a version line, one `name value` pair per line, and a CRC-32C of it all.
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_cluster::feature_level::Levels;
 
 use super::{Manifest, ManifestError};
 
-const VERSION: u32 = 1;
+/// Adds the line `feature-level`. Release 0.2.0 refuses it, so version 1 is written at its level.
+const VERSION: u32 = 2;
 
 pub(super) fn encode(manifest: &Manifest) -> String {
-    let mut lines = vec![format!("trefoil-manifest {VERSION}")];
+    let Levels { required, agreed } = manifest.levels;
+    let mut lines = vec![match required {
+        FeatureLevel::V0_2 => "trefoil-manifest 1".to_owned(),
+        _ => format!("trefoil-manifest {VERSION}\nfeature-level {required} {agreed}"),
+    }];
     lines.extend(manifest.node.map(|node| format!("node {node}")));
     lines.push(format!("mode {}", manifest.mode()));
     lines.push(format!("created-ms {}", manifest.created_ms));
@@ -26,7 +32,15 @@ pub(super) fn seal(body: &str) -> String {
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
     match unseal(bytes).ok_or(ManifestError::Damaged)? {
-        (VERSION, fields) => parse_fields(fields).ok_or(ManifestError::Damaged),
+        (1, fields) => parse_fields(fields).ok_or(ManifestError::Damaged),
+        (VERSION, text) => {
+            // A later level may add lines, so it is checked first.
+            let (levels, fields) = parse_levels(text).ok_or(ManifestError::Damaged)?;
+            if levels.required > FeatureLevel::SUPPORTED {
+                return Err(ManifestError::Level(levels.required));
+            }
+            Ok(Manifest { levels, ..parse_fields(fields).ok_or(ManifestError::Damaged)? })
+        }
         (version, _) => Err(ManifestError::Version(version)),
     }
 }
@@ -37,6 +51,15 @@ fn unseal(bytes: &[u8]) -> Option<(u32, &str)> {
     let (body, _) = text.rsplit_once("\ncrc32c ").filter(|(body, _)| seal(body) == text)?;
     let (version, fields) = body.strip_prefix("trefoil-manifest ")?.split_once('\n')?;
     Some((version.parse().ok()?, fields))
+}
+
+fn parse_levels(text: &str) -> Option<(Levels, &str)> {
+    let (line, fields) = text.strip_prefix("feature-level ")?.split_once('\n')?;
+    let (required, agreed) = line.split_once(' ')?;
+    let (required, agreed) =
+        (FeatureLevel(required.parse().ok()?), FeatureLevel(agreed.parse().ok()?));
+    (FeatureLevel::V0_2 <= agreed && agreed <= required)
+        .then_some((Levels { required, agreed }, fields))
 }
 
 fn parse_fields(fields: &str) -> Option<Manifest> {

@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::{FeatureLevel, NodeId, ShardId};
+use trefoil_cluster::feature_level::Levels;
 use trefoil_config::settings::Settings;
 use trefoil_log::{Disk, FsDisk, read_small_file, replace_small_file};
 use trefoil_replication::single_leader::AckPolicy;
@@ -46,6 +47,8 @@ pub struct Manifest {
     is_founder: bool,
     /// The node has been a member of a cluster, so flags cannot change its policies.
     is_member: bool,
+    /// The feature levels. Releases below the required one must not open the directory.
+    pub levels: Levels,
     /// The topology, and every policy that was set.
     values: Values,
     /// The policy flags of the last start. An unchanged flag is not a new order.
@@ -82,6 +85,13 @@ pub enum ManifestError {
     /// A newer release wrote the manifest.
     #[error("the file `manifest` has format version {0}; start the newer release that wrote it")]
     Version(u32),
+    /// The cluster has reached a feature level that this release does not support.
+    #[error(
+        "the data directory requires feature level {0}, but this release supports only level {supported}; \
+         start the newer release that wrote it",
+        supported = FeatureLevel::SUPPORTED
+    )]
+    Level(FeatureLevel),
     /// The member table cannot be used.
     #[error(transparent)]
     Members(#[from] trefoil_membership::StoredError),
@@ -163,6 +173,21 @@ impl ManifestFile {
     /// The file cannot be written.
     pub fn set_shard(&self, shard: ShardId) -> io::Result<()> {
         self.update(|manifest| _ = manifest.values.insert("shard".into(), shard.0.to_string()))
+    }
+
+    pub(crate) fn disk(&self) -> &FsDisk {
+        &self.disk
+    }
+
+    pub(crate) fn levels(&self) -> Levels {
+        lock(&self.manifest).levels
+    }
+
+    pub(crate) fn set_levels(&self, levels: Levels) -> io::Result<()> {
+        if self.levels() == levels {
+            return Ok(());
+        }
+        self.update(|manifest| manifest.levels = levels)
     }
 
     pub(crate) fn is_founder(&self) -> bool {

@@ -53,6 +53,28 @@ fn version_1_is_pinned_and_every_bit_flip_is_detected() {
 
 #[test]
 fn a_newer_version_is_refused() {
-    let text = format::seal("trefoil-manifest 2\nshard 4");
-    assert!(matches!(format::decode(text.as_bytes()), Err(ManifestError::Version(2))));
+    let text = format::seal("trefoil-manifest 3\nshard 4");
+    assert!(matches!(format::decode(text.as_bytes()), Err(ManifestError::Version(3))));
+}
+
+#[test]
+fn version_2_is_pinned_and_its_levels_survive_a_restart() {
+    let disk = FaultDisk::new();
+    let levels = Levels { required: FeatureLevel::V0_3, agreed: FeatureLevel::V0_2 };
+    let created = start(&disk, LEADERLESS).expect("a new directory");
+    let manifest = Manifest { node: Some(NodeId(1)), levels, ..created };
+    assert_eq!(format::encode(&manifest), include_str!("manifest-v2.txt"));
+    manifest.write(&disk).expect("a healthy disk");
+    assert_eq!(start(&disk, LEADERLESS).expect("as stored"), manifest);
+}
+
+#[test]
+fn a_level_above_the_supported_one_is_refused() {
+    let text = format::seal("trefoil-manifest 2\nfeature-level 90 3\nsomething new");
+    let error = format::decode(text.as_bytes()).expect_err("too new").to_string();
+    assert!(error.contains("requires feature level 90, but this release supports only"), "{error}");
+    for levels in ["3 4", "3 1", "3", "x 3"] {
+        let text = format::seal(&format!("trefoil-manifest 2\nfeature-level {levels}\nmode x"));
+        assert!(matches!(format::decode(text.as_bytes()), Err(ManifestError::Damaged)), "{levels}");
+    }
 }

@@ -23,6 +23,7 @@ use crate::apply_queue::ApplyQueue;
 use crate::backup_state::BackupState;
 use crate::control_plane::ControlPlane;
 use crate::exclusive::{ExclusiveGate, Wake};
+use crate::feature_level::FeatureLevels;
 use crate::host::Host;
 use crate::manifest::ManifestFile;
 use crate::outbox::{Kind, Outbox, Posted};
@@ -48,6 +49,8 @@ pub struct Replica {
     pub replication: Replication,
     /// State shared with the control thread.
     pub control_plane: ControlPlane,
+    /// The features that the cluster may use.
+    pub feature_level: FeatureLevels,
     /// The routing table of a sharded cluster.
     pub sharding: Sharding,
     /// The leader's records that are waiting to be applied.
@@ -118,6 +121,7 @@ impl Replica {
             log,
             replication: Replication::new(identity, epochs),
             control_plane: ControlPlane::default(),
+            feature_level: FeatureLevels::new(identity.node),
             sharding: Sharding::default(),
             sessions: Sessions::default(),
             // Besides the workers: the applier, the peer thread, the merger, Redis links, slot migration and snapshots.

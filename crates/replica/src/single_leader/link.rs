@@ -17,6 +17,8 @@ pub(super) struct Inbound {
     pub(super) greeting: Option<Greeting>,
     /// The peer's id, after the handshake.
     pub(super) peer: Option<NodeId>,
+    /// The protocol version, after the handshake.
+    pub(super) version: Option<u16>,
     /// When the link was opened.
     pub(super) since_ms: u64,
     /// When data last arrived.
@@ -54,6 +56,7 @@ impl Inbound {
             reader: FrameReader::new(),
             greeting: Some(greeting),
             peer: None,
+            version: None,
             since_ms: now_ms,
             heard_ms: now_ms,
             incomplete: false,

@@ -7,6 +7,7 @@
 //! role changes only while no command is running.
 
 mod directives;
+mod feature_level;
 mod following;
 mod intact;
 mod leading;
@@ -28,7 +29,7 @@ use trefoil_clock::{Identity, Lsn, NodeId};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{AckPolicy, Acks, LinkId};
 use trefoil_wire::peer::{
-    ClusterSecret, Fence, Hello, Message, PEER_VERSIONS, Refuse, RefuseReason, SecretState,
+    ClusterSecret, Fence, Hello, Message, Refuse, RefuseReason, SecretState, VersionRange,
 };
 
 use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole, save_role};
@@ -166,7 +167,10 @@ impl<D: Disk> Peers<D> {
         }
         match role {
             _ if peers.is_managed() => peers.await_directive(),
-            SavedRole::Follower { leader, adopts } => peers.begin_as_follower(leader, adopts),
+            SavedRole::Follower { leader, adopts } => {
+                peers.remember_last_leader();
+                peers.begin_as_follower(leader, adopts);
+            }
             SavedRole::Leader if peers.members.nodes.is_empty() || peers.options.clean => {
                 let known = peers.members.nodes.is_empty();
                 peers.resume_leading(if known { peers.log_end() } else { Lsn::ZERO });
@@ -241,7 +245,7 @@ impl<D: Disk> Peers<D> {
 
     /// Registers an established connection to the leader. Returns `None` if it is no longer wanted.
     pub fn on_dialled(&mut self, leader: &LeaderAddress) -> Option<LinkId> {
-        let (own, secret) = (self.hello(), self.options.secret.clone());
+        let (own, secret) = (self.hello(self.versions_for_leader()), self.options.secret.clone());
         let Part::Following(following) = &mut self.part else { return None };
         if following.leader != *leader || self.change.is_some() || self.agreed.is_fenced() {
             following.hang_up(self.now_ms);
@@ -271,7 +275,8 @@ impl<D: Disk> Peers<D> {
         }
         self.last_link += 1;
         let link = LinkId(self.last_link);
-        let (own, secret) = (self.hello(), self.options.secret.clone());
+        let versions = VersionRange::since(self.replica.feature_level.required());
+        let (own, secret) = (self.hello(versions), self.options.secret.clone());
         self.inbound.insert(link, Inbound::accepted(own, secret, self.now_ms, ip));
         self.outbound.insert(link, Outbound::default());
         Some(link)
@@ -310,6 +315,10 @@ impl<D: Disk> Peers<D> {
 
     /// A link's send buffer, or `None` if the link must be closed immediately.
     pub fn outbound(&mut self, link: LinkId) -> Option<&mut Outbound> {
+        // Checked here, after the log was read, so that no record of a new level can slip through.
+        if self.is_too_old(link) {
+            return None;
+        }
         self.outbound.get_mut(&link)
     }
 
@@ -329,10 +338,10 @@ impl<D: Disk> Peers<D> {
         self.replica.log.is_behind() || self.replica.applier.is_full()
     }
 
-    fn hello(&mut self) -> Hello {
+    fn hello(&mut self, versions: VersionRange) -> Hello {
         let Identity { node, cluster } = self.replica.replication.identity();
         Hello {
-            versions: PEER_VERSIONS,
+            versions,
             node,
             cluster,
             nonce: (self.options.random)(),
@@ -438,7 +447,13 @@ impl<D: Disk> Peers<D> {
                 inbound.reader.consume(greeted.used);
                 if let Some(peer) = greeted.peer {
                     inbound.greeting = None;
-                    inbound.peer = Some(peer.node);
+                    (inbound.peer, inbound.version) = (Some(peer.node), Some(peer.version));
+                    if inbound.dialled
+                        && let Err(error) = self.take_leaders_level(&peer)
+                    {
+                        self.on_dial_failed(error);
+                        return false;
+                    }
                     self.on_greeted(link, peer.node);
                 }
                 true

@@ -1,9 +1,11 @@
-//! Session positions across a reload of the data.
+//! Session positions across a reload of the data, and links across a rise of the feature level.
 
 use std::sync::Arc;
 
-use trefoil_clock::{Epoch, EpochEntry, EpochTable, Hlc, Lsn, NodeId, Position};
+use trefoil_clock::{Epoch, EpochEntry, EpochTable, FeatureLevel, Hlc, Lsn, NodeId, Position};
+use trefoil_cluster::feature_level::Levels;
 use trefoil_log::FsDisk;
+use trefoil_wire::peer::{Greeting, Hello, PEER_VERSIONS, VersionRange};
 
 use super::transition::Transition;
 use super::{Peers, PeersOptions};
@@ -59,4 +61,29 @@ fn what_was_shown_was_seen() {
 fn of_replies_that_never_left_nothing_was_seen() {
     let seen = seen_before_an_exchange(SavedRole::Leader, Some(Lsn::ZERO));
     assert_eq!(seen, Position::default());
+}
+
+#[test]
+fn nothing_more_is_sent_to_an_old_node_that_connected_just_before_the_level_rose() {
+    let replica = Replica::for_tests(NoHost);
+    replica.feature_level.set(Levels::default());
+    let mut epochs = EpochTable::default();
+    epochs.push(EpochEntry { epoch: Epoch(1), leader: NodeId(1), first_lsn: Lsn(1) });
+    replica.replication.set_epochs(epochs);
+    let dir = tempfile::tempdir().expect("a folder");
+    let disk = FsDisk::open(dir.path()).expect("it opens");
+    let place = (SavedRole::Leader, SavedMembers::default());
+    let mut peers = Peers::new(Arc::clone(&replica), disk, options(), place, 0);
+    let links = [VersionRange { min: 2, max: 2 }, PEER_VERSIONS].map(|versions| {
+        let (own, mut hello) = (Hello { node: NodeId(9), ..peers.hello(versions) }, Vec::new());
+        let _greeting = Greeting::dial(own, None, &mut hello);
+        let link = peers.on_accepted(None).expect("there is room");
+        peers.space(link).expect("it is open")[..hello.len()].copy_from_slice(&hello);
+        peers.filled(link, hello.len());
+        link
+    });
+    peers.step(1);
+    assert_eq!(links.map(|link| peers.outbound(link).is_some()), [true, true]);
+    replica.require_feature_level(FeatureLevel::V0_3).expect("there is no manifest");
+    assert_eq!(links.map(|link| peers.outbound(link).is_some()), [false, true]);
 }

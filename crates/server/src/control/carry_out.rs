@@ -88,6 +88,7 @@ impl ControlThread {
             }
             Action::Published(view) => self.publish(view)?,
             Action::Event(event @ Event::Rejoining { .. }) => {
+                node.reset_feature_level_to_rejoin()?;
                 self.lease_until_ms = None;
                 self.direct(Directive::Fence { epoch: self.node.replication.epoch() });
                 self.tell(&event);

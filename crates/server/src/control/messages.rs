@@ -3,7 +3,7 @@
 use std::io;
 
 use trefoil_clock::NodeId;
-use trefoil_cluster::control::ControlStart;
+use trefoil_cluster::control::{Control, ControlStart};
 use trefoil_cluster::state::{ControlState, Member, PeerAddress};
 
 use super::{ControlThread, start};
@@ -29,8 +29,9 @@ impl ControlThread {
     }
 
     fn on_message(&mut self, message: &Received) -> io::Result<()> {
-        let Received { node, address, channel, body } = message;
+        let Received { node, address, channel, body, .. } = message;
         match *channel {
+            CONTROL_CHANNEL if self.is_join_of_old_node(message) => {}
             CONTROL_CHANNEL if self.may_be_joined() => {
                 let mut out = Vec::new();
                 self.control.on_datagram(uptime_ms(), address, body, &mut out);
@@ -44,6 +45,13 @@ impl ControlThread {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Only a node without other members has links to releases below its feature level.
+    fn is_join_of_old_node(&self, message: &Received) -> bool {
+        !self.node.control_plane.is_managed()
+            && Control::is_join_request(&message.body)
+            && self.network.refuses_joiner(message)
     }
 
     pub(super) fn send_control(&mut self, node: Option<NodeId>, to: &PeerAddress, body: &[u8]) {

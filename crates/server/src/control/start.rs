@@ -84,6 +84,11 @@ impl ControlPlace {
         }
     }
 
+    /// Whether the node has yet to be admitted to the cluster of its `join` addresses.
+    pub(crate) fn is_joining(&self) -> bool {
+        !self.belongs && !self.seeds.is_empty()
+    }
+
     /// Whether the cluster says what this node does, from the start on.
     pub(crate) fn is_managed(&self) -> bool {
         self.belongs || !self.seeds.is_empty()

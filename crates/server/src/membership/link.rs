@@ -49,9 +49,10 @@ impl Link {
         let mut messages = Vec::new();
         for received in self.network.turn() {
             match received.channel {
-                CHANNEL => {
-                    messages.extend(Message::decode(&received.body).map(|it| (received.node, it)));
-                }
+                CHANNEL => match Message::decode(&received.body) {
+                    Some(Message::Join(_)) if self.network.refuses_joiner(&received) => {}
+                    message => messages.extend(message.map(|it| (received.node, it))),
+                },
                 Discovery::CHANNEL => self.discovery.on_message(&mut self.network, &received),
                 _ => {}
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Error, Result, bail};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use trefoil_clock::{Epoch, EpochEntry, EpochTable, Hlc, Lsn, NodeId};
+use trefoil_clock::{Epoch, EpochEntry, EpochTable, FeatureLevel, Hlc, Lsn, NodeId};
 use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{ClusterId, Identity};
 use trefoil_node::cache_mode::conflicting_parameter;
@@ -43,7 +43,7 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
 
     let shared = Arc::clone(&node);
     let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
-    let connector = Connector::new(&node.settings, identity, None, None);
+    let connector = Connector::new(&node.settings, (identity, FeatureLevel::SUPPORTED), None, None);
     let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector)?;
     http.share_status(&node, &connector)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;

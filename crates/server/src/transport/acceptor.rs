@@ -173,9 +173,11 @@ impl Pending {
         }
         if let Stage::Requested(kind) = self.stage
             && connector.handler(kind).is_some()
-            && let Some(peer) = self.handshake.advance()?
         {
-            self.stage = Stage::Authenticated(kind, peer);
+            self.handshake.offer(connector.versions(kind));
+            if let Some(peer) = self.handshake.advance()? {
+                self.stage = Stage::Authenticated(kind, peer);
+            }
         }
         Ok(())
     }

@@ -8,10 +8,14 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
-use trefoil_clock::{Identity, NodeId};
+use trefoil_clock::{FeatureLevel, Identity, NodeId};
 use trefoil_config::settings::Settings;
 use trefoil_node::auth::Trust;
-use trefoil_wire::peer::{ClusterSecret, Greeting, Hello, LinkKind, PEER_VERSIONS, SecretState};
+use trefoil_replica::Replica;
+use trefoil_wire::peer::{
+    ClusterSecret, Greeting, GreetingError, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
+    VersionRange,
+};
 
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
 use super::seal::Sealer;
@@ -38,12 +42,17 @@ struct Shared {
     handlers: Mutex<BTreeMap<LinkKind, Handler<PeerStream>>>,
     replication: OnceLock<Handler<Arrival>>,
     leader_address: Mutex<Option<(String, SocketAddr)>>,
+    /// The manifest's required feature level, which applies until there is a replica.
+    stored_level: FeatureLevel,
+    replica: OnceLock<Arc<Replica>>,
+    /// The last node that was too old to join.
+    refused_joiner: Mutex<Option<NodeId>>,
 }
 
 impl Connector {
     pub(crate) fn new(
         settings: &Settings,
-        identity: Identity,
+        (identity, stored_level): (Identity, FeatureLevel),
         address: Option<SocketAddr>,
         tls: Option<PeerTls>,
     ) -> Connector {
@@ -58,12 +67,46 @@ impl Connector {
             handlers: Mutex::default(),
             replication: OnceLock::new(),
             leader_address: Mutex::default(),
+            stored_level,
+            replica: OnceLock::new(),
+            refused_joiner: Mutex::default(),
         }))
     }
 
     /// This node's id.
     pub(crate) fn node(&self) -> NodeId {
         self.0.identity.node
+    }
+
+    /// Makes the replica's feature level decide which peers are accepted.
+    pub(crate) fn set_replica(&self, replica: &Arc<Replica>) {
+        self.0.replica.get_or_init(|| Arc::clone(replica));
+    }
+
+    fn required_level(&self) -> FeatureLevel {
+        self.0.replica.get().map_or(self.0.stored_level, |replica| replica.feature_level.required())
+    }
+
+    /// The protocol versions that a link of this kind may have now.
+    pub(super) fn versions(&self, kind: LinkKind) -> VersionRange {
+        match self.0.replica.get() {
+            Some(replica) if replica.accepts_old_peers(kind) => PEER_VERSIONS,
+            _ => VersionRange::since(self.required_level()),
+        }
+    }
+
+    /// Whether a request to join must be ignored, because the node is too old. Logs the reason.
+    pub(crate) fn refuses_joiner(&self, peer: &Peer) -> bool {
+        let (own, other) = (VersionRange::since(self.required_level()), peer.versions);
+        if peer.version >= own.min {
+            return false;
+        }
+        let mut last = self.0.refused_joiner.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.replace(peer.node) != Some(peer.node) {
+            let reason = GreetingError::NoCommonVersion { own, other };
+            tracing::warn!("node {} cannot join: {reason}", peer.node);
+        }
+        true
     }
 
     /// The address that the peer listener is bound to, if there is one.
@@ -154,7 +197,8 @@ impl Connector {
         poll.registry().register(&mut stream, Token(0), Interest::READABLE | Interest::WRITABLE)?;
         let transport = self.wrap_dialed(stream, host).map_err(LinkError::Refused)?;
         let mut hello = Vec::new();
-        let greeting = Greeting::dial_for(kind, self.hello(), self.0.secret.clone(), &mut hello);
+        let own = self.hello(self.versions(kind));
+        let greeting = Greeting::dial_for(kind, own, self.0.secret.clone(), &mut hello);
         let mut handshake = Handshake::new(transport, greeting, hello);
         let deadline = Instant::now() + timeout;
         loop {
@@ -187,14 +231,17 @@ impl Connector {
             None => Transport::Plain(stream),
             Some(tls) => tls.accept(stream)?,
         };
-        let greeting = Greeting::accept(self.hello(), self.0.secret.clone());
+        let greeting = Greeting::accept(
+            self.hello(VersionRange::since(self.required_level())),
+            self.0.secret.clone(),
+        );
         Ok(Handshake::new(transport, greeting, Vec::new()))
     }
 
     /// The cluster id is the one at startup. Protocols that depend on it carry it in each message.
-    fn hello(&self) -> Hello {
+    fn hello(&self, versions: VersionRange) -> Hello {
         Hello {
-            versions: PEER_VERSIONS,
+            versions,
             node: self.0.identity.node,
             cluster: self.0.identity.cluster,
             nonce: rand::random(),

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use trefoil_wire::peer::{Greeting, GreetingError, LinkKind, Peer};
+use trefoil_wire::peer::{Greeting, GreetingError, LinkKind, Peer, VersionRange};
 
 use crate::event_loop::Transport;
 
@@ -105,6 +105,11 @@ impl Handshake {
                 return Ok(kind);
             }
         }
+    }
+
+    /// See [`Greeting::offer`].
+    pub(super) fn offer(&mut self, versions: VersionRange) {
+        self.greeting.offer(versions);
     }
 
     /// Continues the handshake, and returns the peer once it is complete.

@@ -11,9 +11,10 @@ use mio::{Registry, Token};
 use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
 use trefoil_cluster::state::{MEMBERS_MAX, PeerAddress};
+use trefoil_wire::peer::Peer;
 
 use super::framed::Framed;
-use super::{Connector, PeerStream};
+use super::{Connector, LinkKind, PeerStream};
 
 /// The channel of [`LinkMessage`]. Users of the network choose any other number.
 const LINK_CHANNEL: u8 = 0;
@@ -57,6 +58,8 @@ enum LinkMessage {
 /// A message from another node.
 pub(crate) struct Received {
     pub(crate) node: NodeId,
+    /// The result of the link's handshake.
+    pub(super) peer: Peer,
     /// The member address that this node dialed, or else the address that the sender announces.
     pub(crate) address: PeerAddress,
     pub(crate) channel: u8,
@@ -66,6 +69,7 @@ pub(crate) struct Received {
 struct Link {
     framed: Framed,
     node: NodeId,
+    peer: Peer,
     /// Set if this node dialed an address that the cluster has recorded for a member.
     member_address: Option<PeerAddress>,
     process: Option<(Introduction, u64)>,
@@ -84,7 +88,8 @@ enum State {
 }
 
 pub(super) struct Links {
-    connector: Connector,
+    pub(super) connector: Connector,
+    kind: LinkKind,
     registry: Registry,
     own: Introduction,
     process: u64,
@@ -98,9 +103,15 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub(super) fn new(connector: Connector, registry: Registry, own: Introduction) -> Links {
+    pub(super) fn new(
+        connector: Connector,
+        kind: LinkKind,
+        registry: Registry,
+        own: Introduction,
+    ) -> Links {
         Links {
             connector,
+            kind,
             registry,
             own,
             process: rand::random(),
@@ -126,6 +137,7 @@ impl Links {
         let is_recorded = |it: &&PeerAddress| self.members.values().any(|at| at.address == **it);
         let link = Link {
             node: stream.peer.node,
+            peer: stream.peer,
             framed: Framed::new(stream, &self.registry, token).ok()?,
             member_address: dialed.filter(is_recorded).cloned(),
             process: None,
@@ -172,7 +184,8 @@ impl Links {
     }
 
     pub(super) fn send(&mut self, token: Token, channel: u8, body: &[u8]) {
-        if let Some(link) = self.links.get_mut(&token) {
+        let oldest = self.connector.versions(self.kind).min;
+        if let Some(link) = self.links.get_mut(&token).filter(|link| link.peer.version >= oldest) {
             link.framed.send(self.connector.sealer(), channel, body);
         }
     }
@@ -184,6 +197,9 @@ impl Links {
 
     /// Moves bytes on all links, and returns the messages from active ones.
     pub(super) fn exchange(&mut self, now_ms: u64) -> Vec<Received> {
+        // The feature level may have risen since a link's handshake.
+        let oldest = self.connector.versions(self.kind).min;
+        self.links.retain(|_, link| link.peer.version >= oldest);
         let mut received = Vec::new();
         for token in self.links.keys().copied().collect::<Vec<_>>() {
             self.judge(now_ms, token);
@@ -215,7 +231,7 @@ impl Links {
         link.close_at_ms = now_ms + IDLE_TIMEOUT_MS;
         if channel != LINK_CHANNEL {
             let address = link.member_address.as_ref().or(link.announced())?.clone();
-            let message = Received { node: link.node, address, channel, body };
+            let message = Received { node: link.node, peer: link.peer, address, channel, body };
             return (link.state == State::Active).then_some(message);
         }
         match postcard::from_bytes(&body).ok()? {

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 
 use anyhow::{Context as _, Result};
-use trefoil_clock::Identity;
+use trefoil_clock::{FeatureLevel, Identity};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_config::settings::Settings;
 
@@ -28,10 +28,15 @@ impl PeerListener {
         Ok(PeerListener { tls: PeerTls::configured(settings)?, socket: bind(settings)? })
     }
 
-    /// Starts the acceptor thread, which runs until the process ends.
-    pub(crate) fn start(self, settings: &Settings, identity: Identity) -> Result<Connector> {
+    /// Starts the acceptor thread, which runs until the process ends. Peers must support `level`.
+    pub(crate) fn start(
+        self,
+        settings: &Settings,
+        identity: Identity,
+        level: FeatureLevel,
+    ) -> Result<Connector> {
         let address = self.socket.as_ref().map(TcpListener::local_addr).transpose()?;
-        let connector = Connector::new(settings, identity, address, self.tls);
+        let connector = Connector::new(settings, (identity, level), address, self.tls);
         let is_exposed = address.is_some_and(|it| !it.ip().to_canonical().is_loopback());
         if is_exposed && !connector.authenticates() {
             tracing::warn!(

@@ -48,7 +48,7 @@ impl Network {
     ) -> Network {
         Network {
             dialer: Dialer::new(&connector, kind, Wake::clone(&wake)),
-            links: Links::new(connector, registry, own),
+            links: Links::new(connector, kind, registry, own),
             seeds: Vec::new(),
             queued: VecDeque::new(),
             wake,
@@ -95,6 +95,11 @@ impl Network {
             (self.wake)();
         }
         received
+    }
+
+    /// Whether the sender of a request to join is too old for the feature level.
+    pub(crate) fn refuses_joiner(&self, request: &Received) -> bool {
+        self.links.connector.refuses_joiner(&request.peer)
     }
 
     /// Whether there is an active link to a node.
@@ -176,7 +181,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use mio::Poll;
-    use trefoil_clock::{ClusterId, Identity};
+    use trefoil_clock::{ClusterId, FeatureLevel, Identity};
     use trefoil_config::settings::Settings;
 
     use super::super::PeerListener;
@@ -194,7 +199,8 @@ mod tests {
             *settings.replication.peer.write().expect("unpoisoned") = b"127.0.0.1:0".to_vec();
             let identity = Identity { node: NodeId(node), cluster: ClusterId(1) };
             let listener = PeerListener::bind(&settings).expect("a free port");
-            let connector = listener.start(&settings, identity).expect("a thread");
+            let connector =
+                listener.start(&settings, identity, FeatureLevel::BASE).expect("a thread");
             let address = PeerAddress::from(connector.address().expect("it listens"));
             let poll = Poll::new().expect("a poll");
             let registry = poll.registry().try_clone().expect("a descriptor");

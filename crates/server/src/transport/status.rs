@@ -1,4 +1,5 @@
 //! Status links: after the handshake, the listener sends one RESP3 value and closes the connection.
+//! Level links carry one value in each direction, the dialer's first.
 
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
@@ -24,22 +25,32 @@ pub(crate) fn leader_address(connector: &Connector) -> Option<String> {
 
 /// Fetches the report of the node at a peer address. Blocks.
 pub(crate) fn fetch(connector: &Connector, address: &str) -> Result<Value, String> {
+    receive(&mut dial(connector, address, LinkKind::Status)?).map_err(|error| error.to_string())
+}
+
+/// Connects to the node at a peer address. Blocks.
+pub(crate) fn dial(
+    connector: &Connector,
+    address: &str,
+    kind: LinkKind,
+) -> Result<PeerStream, String> {
     let address = address.parse::<PeerAddress>().map_err(|error| error.to_string())?;
     let mut failure = "the host name does not resolve".to_owned();
     for endpoint in resolve(&address).map_err(|error| error.to_string())? {
-        match connector.dial(&address.host(), endpoint, LinkKind::Status) {
-            Ok(stream) => return receive(stream).map_err(|error| error.to_string()),
+        match connector.dial(&address.host(), endpoint, kind) {
+            Ok(stream) => return Ok(stream),
             Err(error) => failure = error.to_string(),
         }
     }
     Err(failure)
 }
 
-fn receive(PeerStream { mut transport, mut unread, .. }: PeerStream) -> io::Result<Value> {
+/// Reads one value. Blocks.
+pub(crate) fn receive(PeerStream { transport, unread, .. }: &mut PeerStream) -> io::Result<Value> {
     let mut buffer = vec![0; 64 << 10];
-    retry(&mut transport, Interest::READABLE, READ_TIMEOUT, |transport| {
+    retry(transport, Interest::READABLE, READ_TIMEOUT, |transport| {
         loop {
-            if let Some((report, _)) = decode(&unread).map_err(io::Error::other)? {
+            if let Some((report, _)) = decode(unread).map_err(io::Error::other)? {
                 return Ok(report);
             }
             match transport.read(&mut buffer)? {
@@ -54,7 +65,12 @@ fn receive(PeerStream { mut transport, mut unread, .. }: PeerStream) -> io::Resu
 }
 
 /// Sends an encoded report. Blocks.
-pub(crate) fn send(mut stream: PeerStream, mut report: &[u8]) -> io::Result<()> {
+pub(crate) fn send(mut stream: PeerStream, report: &[u8]) -> io::Result<()> {
+    write(&mut stream, report)
+}
+
+/// Like [`send`], but keeps the connection.
+pub(crate) fn write(stream: &mut PeerStream, mut report: &[u8]) -> io::Result<()> {
     retry(&mut stream.transport, Interest::WRITABLE, WRITE_TIMEOUT, |transport| {
         report = &report[write_some(transport, report)?..];
         match report.is_empty() && !transport.holds_back() {
@@ -75,7 +91,7 @@ fn retry<T>(
     poll.registry().register(transport.stream_mut(), Token(0), interest)?;
     loop {
         let waited = match step(transport) {
-            Ok(value) => return Ok(value),
+            Ok(value) => return poll.registry().deregister(transport.stream_mut()).map(|()| value),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 let left = deadline.checked_duration_since(Instant::now());
                 poll.poll(&mut Events::with_capacity(1), Some(left.ok_or(ErrorKind::TimedOut)?))

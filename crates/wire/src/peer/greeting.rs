@@ -10,7 +10,8 @@
 //! * After an error nothing is read any more.
 
 use super::handshake::{
-    ClusterSecret, GreetingError, Hello, LinkKind, MAGIC, Peer, Role, SecretState, Word, put_hello,
+    ClusterSecret, GreetingError, Hello, LinkKind, MAGIC, Peer, Role, SecretState, VersionRange,
+    Word, put_hello,
 };
 
 /// How far a call of [`Greeting::read`] got.
@@ -85,6 +86,14 @@ impl Greeting {
         }
     }
 
+    /// Sets the versions that a listener offers, which can depend on the requested kind. It has no
+    /// effect once the listener has sent its hello.
+    pub fn offer(&mut self, versions: VersionRange) {
+        if self.role == Role::Listener && self.state == State::AwaitsHello {
+            self.own.versions = versions;
+        }
+    }
+
     fn new(role: Role, own: Hello, secret: Option<ClusterSecret>) -> Greeting {
         let state = if secret.is_some() { SecretState::Set } else { SecretState::Unset };
         let own = Hello { secret: state, ..own };
@@ -156,8 +165,8 @@ impl Greeting {
             self.say_hello(out);
         }
         let version = self.agree(&other)?;
-        let Hello { node, cluster, client_port, .. } = other;
-        let peer = Peer { version, node, cluster, client_port };
+        let Hello { versions, node, cluster, client_port, .. } = other;
+        let peer = Peer { version, versions, node, cluster, client_port };
         if self.secret.is_none() {
             return Ok(Some(peer));
         }

@@ -10,7 +10,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use trefoil_clock::{ClusterId, NodeId};
+use trefoil_clock::{ClusterId, FeatureLevel, NodeId};
 
 use super::frame::checksum;
 use super::input::Input;
@@ -18,8 +18,8 @@ use super::input::Input;
 /// Each side's hello begins with it.
 pub(super) const MAGIC: [u8; 8] = *b"TREFOILP";
 
-/// The versions of the protocol that this code speaks.
-pub const PEER_VERSIONS: VersionRange = VersionRange { min: 2, max: 2 };
+/// The versions of the protocol that this code speaks. Each is the [`FeatureLevel`] of that number.
+pub const PEER_VERSIONS: VersionRange = VersionRange::since(FeatureLevel::BASE);
 
 /// The first version whose hello ends with a [`LinkKind`]. Version 1 is release 0.1.0.
 const LINK_KIND_SINCE: u16 = 2;
@@ -45,6 +45,12 @@ pub struct VersionRange {
 }
 
 impl VersionRange {
+    /// The versions that a node offers if it requires `level` of its peers.
+    #[must_use]
+    pub const fn since(level: FeatureLevel) -> VersionRange {
+        VersionRange { min: level.0, max: FeatureLevel::SUPPORTED.0 }
+    }
+
     /// The newest version that both know.
     #[must_use]
     pub fn highest_common(self, other: VersionRange) -> Option<u16> {
@@ -79,12 +85,14 @@ pub enum LinkKind {
     Status = 4,
     /// Slots and the shared catalog, between the leaders of two shards.
     Shard = 5,
+    /// One exchange of feature level reports. From version 3.
+    Level = 6,
 }
 
 impl LinkKind {
     fn from_byte(byte: u8) -> Option<LinkKind> {
-        use LinkKind::{Control, Forward, Membership, Replication, Shard, Status};
-        [Replication, Control, Membership, Forward, Status, Shard]
+        use LinkKind::{Control, Forward, Level, Membership, Replication, Shard, Status};
+        [Replication, Control, Membership, Forward, Status, Shard, Level]
             .into_iter()
             .find(|&kind| kind as u8 == byte)
     }
@@ -132,6 +140,8 @@ pub struct Hello {
 pub struct Peer {
     /// The version that both speak from now on.
     pub version: u16,
+    /// The versions that it offered.
+    pub versions: VersionRange,
     /// Who it is.
     pub node: NodeId,
     /// Whose history it said it has.
@@ -151,7 +161,7 @@ pub enum GreetingError {
     #[error("the peer's handshake is malformed")]
     Malformed,
     /// Too far apart in age.
-    #[error("no common protocol version: this node speaks {own}, the other one {other}{}", upgrade_advice(*.other))]
+    #[error("no common protocol version: this node speaks {own}, the other one {other}{}", upgrade_advice(*.own, *.other))]
     NoCommonVersion {
         /// What we speak.
         own: VersionRange,
@@ -190,10 +200,20 @@ pub enum GreetingError {
     },
 }
 
-fn upgrade_advice(other: VersionRange) -> &'static str {
-    match other.max {
-        1 => " (release 0.1.0); stop all nodes, upgrade them and start them together",
-        _ => "",
+fn upgrade_advice(own: VersionRange, other: VersionRange) -> String {
+    let [required, supported] = [own.min, other.max].map(FeatureLevel);
+    match (supported.release(), required.release()) {
+        _ if other.max == 1 => {
+            " (release 0.1.0); stop all nodes, upgrade them and start them together".into()
+        }
+        _ if other.min > own.max => {
+            format!("; its cluster is at feature level {}, so upgrade this node", other.min)
+        }
+        (Some(old), Some(new)) => format!(
+            " (release {old}); the cluster is at feature level {required}, so upgrade the older \
+             node to release {new} or later"
+        ),
+        _ => String::new(),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::FeatureLevel;
 use trefoil_config::version;
 use trefoil_node::acl::log::Cause;
 use trefoil_node::clients::{ClientRecord, Mark};
@@ -67,6 +68,9 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("redis_version", version::REDIS_VERSION);
     lines.field("server_name", "trefoil");
     lines.field("trefoil_version", version::TREFOIL_VERSION);
+    lines.field("feature_level", seen.node.feature_level.agreed());
+    lines.field("feature_level_required", seen.node.feature_level.required());
+    lines.field("feature_level_supported", FeatureLevel::SUPPORTED);
     let commit = version::GIT_COMMIT.trim_end_matches("-dirty");
     lines.field("redis_git_sha1", commit);
     lines.field("redis_git_dirty", u8::from(commit != version::GIT_COMMIT));

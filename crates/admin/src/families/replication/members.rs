@@ -64,8 +64,15 @@ fn forget(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 "ERR the follower is still attached and would rejoin; stop it first",
             ));
         }
+        let was_former = call.worker.node.forget_former_member(node).map_err(|error| {
+            CommandError::Detailed(format!("ERR cannot write `replication.former`: {error}"))
+        })?;
         if row.is_none() && !replication.members().contains(&node) {
-            return Err(CommandError::Other("ERR there is no such follower"));
+            if !was_former {
+                return Err(CommandError::Other("ERR there is no such follower"));
+            }
+            call.reply().simple("OK");
+            return Ok(Flow::Continue);
         }
     }
     carry_out(

@@ -7,8 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{PoisonError, RwLock};
 
-use trefoil_clock::{EpochEntry, RegionId, ShardId, Shards};
+use trefoil_clock::{EpochEntry, FeatureLevel, RegionId, ShardId, Shards};
 use trefoil_cluster::control::ControlView;
+use trefoil_cluster::feature_level::{Holdout, Member};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_commands::{Command, Spec};
 use trefoil_log::list_diverged;
@@ -71,6 +72,8 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.map("keyspace", Some(keyspace::describe(node)));
     fields.text("info", info::status_sections(node, now_ms));
     fields.maps("failovers", failovers(node, now_ms));
+    let holdouts = node.feature_level.holdouts(FeatureLevel::SUPPORTED);
+    fields.maps("upgrade-waits-for", holdouts.iter().map(holdout).collect());
     if let Some(regions) = &node.regions {
         let map = regions.map();
         fields.optional("majority-lag-ms", regions.majority_lag_ms(now_ms));
@@ -85,6 +88,18 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
         fields.maps("receipts", receipts.into_iter().take(HISTORY_MAX).map(of_receipt).collect());
         fields.number("diverged", list_diverged(&disk).map_or(0, |all| all.len() as u64));
     }
+    fields
+}
+
+/// A member that keeps the feature level from rising.
+fn holdout(holdout: &Holdout) -> Fields {
+    let mut fields = Fields::default();
+    match &holdout.member {
+        Member::Node(node) => fields.text("node", node.to_string()),
+        Member::Region(name) => fields.text("name", name.as_str()),
+    }
+    fields.text("address", holdout.address.as_str());
+    fields.text("reason", holdout.reason());
     fields
 }
 

@@ -1,0 +1,41 @@
+//! Feature levels, which say what a cluster may write. See docs/upgrades.md.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A set of log effects, Raft entries and peer messages. Each level includes the earlier ones.
+///
+/// The number is also the version of the peer protocol, so the handshake refuses a node that is
+/// too old.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct FeatureLevel(pub u16);
+
+impl FeatureLevel {
+    /// Release 0.2.0.
+    pub const V0_2: FeatureLevel = FeatureLevel(2);
+    /// Release 0.3.0: level links and version 2 of the manifest.
+    pub const V0_3: FeatureLevel = FeatureLevel(3);
+
+    /// The oldest level that this release can work at.
+    pub const BASE: FeatureLevel = FeatureLevel::V0_2;
+    /// The newest level that this release can work at.
+    pub const SUPPORTED: FeatureLevel = FeatureLevel::V0_3;
+
+    /// The first release that supports this level, unless that is a later one than this.
+    #[must_use]
+    pub fn release(self) -> Option<&'static str> {
+        match self {
+            FeatureLevel(1) => Some("0.1.0"),
+            FeatureLevel::V0_2 => Some("0.2.0"),
+            FeatureLevel::V0_3 => Some("0.3.0"),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

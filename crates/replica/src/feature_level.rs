@@ -1,0 +1,247 @@
+//! The node's feature level: the gate for new formats, and the driver that raises it.
+//!
+//! Code that writes an effect, entry or message of a new level first asks
+//! [`FeatureLevels::allows`]. [`trefoil_cluster::feature_level`] makes the decisions.
+//!
+//! Invariant: a level is on disk before it is enforced, and enforced before it is reported.
+
+mod roster;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
+
+use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_cluster::feature_level::{Holdout, Levels, Report, Survey};
+use trefoil_membership::table::Table;
+use trefoil_wire::peer::LinkKind;
+
+use crate::data_dir::{load_former, save_former};
+use crate::replica::Replica;
+use crate::sync::lock;
+
+/// The levels of a running node, and what it knows about the other members.
+pub struct FeatureLevels {
+    required: AtomicU16,
+    agreed: AtomicU16,
+    /// The node has been told to join another cluster and is not yet a member of it.
+    is_leaving: AtomicBool,
+    survey: Mutex<Survey>,
+    /// The stored [`Survey::former`]. It is locked before `survey`, and while levels are stored.
+    stored_former: Mutex<BTreeMap<NodeId, String>>,
+}
+
+impl FeatureLevels {
+    /// A replica without a data directory has no older members, so it starts at the newest level.
+    pub(crate) fn new(node: NodeId) -> FeatureLevels {
+        FeatureLevels {
+            required: AtomicU16::new(FeatureLevel::SUPPORTED.0),
+            agreed: AtomicU16::new(FeatureLevel::SUPPORTED.0),
+            is_leaving: AtomicBool::new(false),
+            survey: Mutex::new(Survey::new(node, FeatureLevel::SUPPORTED, BTreeMap::new())),
+            stored_former: Mutex::default(),
+        }
+    }
+
+    /// Whether the features of `level` may be used.
+    #[inline]
+    #[must_use]
+    pub fn allows(&self, level: FeatureLevel) -> bool {
+        level <= FeatureLevel::BASE || level <= self.agreed()
+    }
+
+    /// The level in force.
+    #[must_use]
+    pub fn agreed(&self) -> FeatureLevel {
+        FeatureLevel(self.agreed.load(SeqCst))
+    }
+
+    /// Peers that do not support this level are refused.
+    #[must_use]
+    pub fn required(&self) -> FeatureLevel {
+        FeatureLevel(self.required.load(SeqCst))
+    }
+
+    /// The members that are not known to support `level`.
+    #[must_use]
+    pub fn holdouts(&self, level: FeatureLevel) -> Vec<Holdout> {
+        if self.allows(level) { Vec::new() } else { lock(&self.survey).holdouts(level) }
+    }
+
+    /// Checks that `feature`, such as a command, may be used.
+    ///
+    /// # Errors
+    /// The text for the client, which names the members that hold the level back.
+    #[inline]
+    pub fn check(&self, level: FeatureLevel, feature: &str) -> Result<(), String> {
+        if self.allows(level) { Ok(()) } else { Err(self.refusal(level, feature)) }
+    }
+
+    #[cold]
+    fn refusal(&self, level: FeatureLevel, feature: &str) -> String {
+        let holdouts: Vec<String> = self.holdouts(level).iter().map(Holdout::to_string).collect();
+        let next_step = match holdouts.is_empty() {
+            true => "the members are about to raise it. Retry in a few seconds".into(),
+            false => format!("{}. Upgrade, start or remove these nodes", holdouts.join("; ")),
+        };
+        let agreed = self.agreed();
+        format!(
+            "ERR '{feature}' needs feature level {level}, but the cluster is at level {agreed}: \
+             {next_step}"
+        )
+    }
+
+    /// Takes a report; see [`Survey::on_report`].
+    pub fn on_report(&self, at_ms: u64, dialed: Option<&str>, report: Report) {
+        lock(&self.survey).on_report(at_ms, dialed, report);
+    }
+
+    /// Notes that the node at a peer address did not respond.
+    pub fn on_unreachable(&self, address: &str) {
+        lock(&self.survey).on_unreachable(address);
+    }
+
+    /// This node's report as of the last [`Replica::update_feature_level`].
+    #[must_use]
+    pub fn report(&self) -> Report {
+        lock(&self.survey).report(self.levels())
+    }
+
+    /// Sets the levels without storing them, for a start and for tests.
+    pub fn set(&self, levels: Levels) {
+        // Readers must never see `agreed` above `required`.
+        self.agreed.fetch_min(levels.agreed.0, SeqCst);
+        self.required.store(levels.required.0, SeqCst);
+        self.agreed.store(levels.agreed.0, SeqCst);
+    }
+
+    fn levels(&self) -> Levels {
+        let (agreed, required) = (self.agreed(), self.required());
+        Levels { required, agreed: agreed.min(required) }
+    }
+}
+
+impl Replica {
+    /// Loads the stored levels. Call it once the manifest is set, and before any peer connects.
+    ///
+    /// # Errors
+    /// The file `replication.former` is unreadable.
+    pub fn load_feature_level(&self) -> io::Result<()> {
+        let Some(manifest) = self.manifest.get() else { return Ok(()) };
+        let (state, former) = (&self.feature_level, load_former(manifest.disk())?);
+        lock(&state.stored_former).clone_from(&former);
+        let node = self.replication.identity().node;
+        *lock(&state.survey) = Survey::new(node, FeatureLevel::SUPPORTED, former);
+        state.set(manifest.levels());
+        Ok(())
+    }
+
+    /// Raises the levels as far as the members allow. It may write to the disk.
+    ///
+    /// # Errors
+    /// The levels cannot be stored, and are unchanged.
+    pub fn update_feature_level(&self, now_ms: u64) -> io::Result<()> {
+        self.change_levels(|survey, levels| survey.step(now_ms, roster::roster(self), levels))
+    }
+
+    /// The peer addresses of the members, except for nodes that are linked by REPLICAOF.
+    #[must_use]
+    pub fn member_peer_addresses(&self) -> Vec<String> {
+        roster::peer_addresses(self)
+    }
+
+    /// Whether links of this kind are open to releases below the required level.
+    ///
+    /// Reports are always exchanged. A node without other members may be an old cluster's member
+    /// that lost its disk, and learns that from the others' messages. It admits none of them.
+    #[must_use]
+    pub fn accepts_old_peers(&self, kind: LinkKind) -> bool {
+        let control = &self.control_plane;
+        let nodes = |table: &Table| table.live().map(|(_, it)| it.nodes.len()).sum::<usize>();
+        match kind {
+            LinkKind::Status | LinkKind::Level => true,
+            LinkKind::Control => !control.is_managed(),
+            LinkKind::Membership => control.live.view().is_some_and(|it| nodes(&it.table) == 1),
+            LinkKind::Replication | LinkKind::Forward | LinkKind::Shard => false,
+        }
+    }
+
+    /// Takes over the level that a node requires, before any of its records arrive.
+    ///
+    /// # Errors
+    /// The level cannot be stored, so the link must be closed.
+    pub fn require_feature_level(&self, level: FeatureLevel) -> io::Result<()> {
+        self.change_levels(|_, own| Levels { required: own.required.max(level), ..own })
+    }
+
+    /// Gives up the level, because another cluster's data is about to replace this node's.
+    /// A node with regions keeps it, since it stays with the same other regions.
+    ///
+    /// # Errors
+    /// The levels cannot be stored, and are unchanged.
+    pub fn reset_feature_level(&self) -> io::Result<()> {
+        self.change_levels(|survey, levels| {
+            survey.reset();
+            if self.regions.is_some() { levels } else { Levels::default() }
+        })
+    }
+
+    /// Like [`Replica::reset_feature_level`], for a node that leads alone and must now rejoin.
+    ///
+    /// # Errors
+    /// The levels cannot be stored, and are unchanged.
+    pub fn reset_feature_level_to_rejoin(&self) -> io::Result<()> {
+        self.feature_level.is_leaving.store(true, SeqCst);
+        self.reset_feature_level()
+    }
+
+    /// Remembers a REPLICAOF leader, so that this node waits for it after a promotion.
+    pub(crate) fn remember_leader(&self, leader: NodeId) -> io::Result<()> {
+        self.change_levels(|survey, levels| {
+            if levels.required < FeatureLevel::SUPPORTED {
+                survey.on_follow(leader);
+            }
+            levels
+        })
+    }
+
+    /// Stops waiting for a node of this node's former REPLICAOF group. Returns whether it was one.
+    ///
+    /// # Errors
+    /// The change cannot be stored.
+    pub fn forget_former_member(&self, node: NodeId) -> io::Result<bool> {
+        let mut was_member = false;
+        self.change_levels(|survey, levels| {
+            was_member = survey.forget(node);
+            levels
+        })?;
+        Ok(was_member)
+    }
+
+    /// Stores the result of `change`, and then puts it into effect.
+    fn change_levels(&self, change: impl FnOnce(&mut Survey, Levels) -> Levels) -> io::Result<()> {
+        let state = &self.feature_level;
+        let mut stored_former = lock(&state.stored_former);
+        let before = state.levels();
+        let (levels, former) = {
+            let mut survey = lock(&state.survey);
+            (change(&mut survey, before), survey.former().clone())
+        };
+        if let Some(manifest) = self.manifest.get() {
+            manifest.set_levels(levels)?;
+            if former != *stored_former {
+                save_former(manifest.disk(), &former)?;
+                *stored_former = former;
+            }
+        }
+        state.set(levels);
+        if levels.agreed > before.agreed {
+            tracing::info!(
+                "the feature level is now {}; releases that do not support it are refused",
+                levels.agreed
+            );
+        }
+        Ok(())
+    }
+}
