@@ -1,20 +1,26 @@
 """Replicas that all write, of which each has some of the shards: any node answers for any key."""
 
+import contextlib
 import random
 import re
-import time
+from itertools import combinations
 
 import pytest
 import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import free_port
-from test_quorums import SECONDS, Replicas, plague
+from test_quorums import Replicas, plague
 
 pytestmark = pytest.mark.trefoil
 
+ROUNDS = 2
+# A node imports this many shards at once.
+BATCH = 4
+
+
 @pytest.fixture
 def nodes(node):  # noqa: F811
-    return lambda count=5, **options: Replicas(node, count, {"n": 3, "r": 2, "w": 2, **options})
+    return lambda count=5, **options: Replicas(node, count, {"n": 3, "r": 2, "w": 2, "ack_timeout": 30_000, **options})
 
 
 def test_any_node_answers_for_any_key(nodes):
@@ -124,17 +130,32 @@ def test_a_scan_goes_on_at_other_nodes(nodes):
     assert pipeline.set("k", "v").dbsize().get("k").execute()[::2] == [True, "v"]
 
 
-def test_who_asks_for_all_waits_for_nobody_who_has_no_part_in_it(nodes):
-    """A reply waits until others hold what it shows. Who has none of it is not asked."""
-    client = nodes().clients()[0]
-    seconds = []
+def test_a_reply_does_not_wait_for_replicas_that_have_no_part_in_a_write(nodes):
+    """A reply that shows two shards waits for each one's own writes, not for all replicas to reach the newest write."""
+    world = nodes()
+    client = world.clients()[0]
     for at in range(30):
-        began = time.monotonic()
         assert client.set(f"key-{at}", at) and client.dbsize() == at + 1
         assert client.mget([f"key-{some}" for some in range(at + 1)]) == [str(some) for some in range(at + 1)]
-        seconds.append(time.monotonic() - began)
-    # It would have to wait for the next time that a node says how it stands, some 200 ms each.
-    assert sum(sorted(seconds)[:-3]) < 2.7, seconds
+    homes = {f"key-{at}": set() for at in range(30)}
+    for one, direct in zip(world.nodes, world.clients()):
+        direct.config_set("follower-writes", "moved")
+        for key in homes:
+            with contextlib.suppress(redis.exceptions.MovedError):
+                direct.get(key)
+                homes[key].add(one)
+    written, other = next(pair for pair in combinations(homes, 2) if len(homes[pair[0]] & homes[pair[1]]) == 1)
+    (shared,), (first, second) = homes[other] & homes[written], homes[other] - homes[written]
+    client = shared.one(decode_responses=True)
+    assert client.set(other, "old")
+    client.execute_command("CONSISTENCY", "R", 1, "W", 2)
+    with first.frozen(), second.frozen():
+        assert client.set(written, "new")
+        assert client.mget(written, other) == ["new", "old"]
+        # A write to the other shard does need the frozen nodes.
+        client.config_set("ack-timeout", 100)
+        with pytest.raises(redis.ResponseError, match="UNKNOWN|NOQUORUM"):
+            client.set(other, "new")
 
 
 @pytest.mark.parametrize(
@@ -145,38 +166,50 @@ def test_nodes_are_killed_and_every_key_can_be_read_and_written(nodes, end, away
     world = nodes(sloppy=sloppy)
 
     def strike():
-        gone = random.sample(world.nodes, away)
-        for node in gone:  # noqa: F811
-            getattr(node, end)()
-            time.sleep(0 if at_once and node is not gone[-1] else 0.5)
-            if not at_once and node is not gone[-1]:
-                world.await_requests()
-        for node in gone:  # noqa: F811
-            node.start()
-        heard(world.nodes)
+        for _ in range(ROUNDS):
+            gone = random.sample(world.nodes, away)
+            for node in gone:  # noqa: F811
+                getattr(node, end)()
+                if not at_once or node is gone[-1]:
+                    serves_without_the_dead(world)
+            for node in gone:  # noqa: F811
+                node.start()
+            heard(world.nodes)
+            world.await_requests()
 
-    broken, failed, done, slowest = plague(world, SECONDS, strike, 4 if at_once else 2, seeks=not at_once)
+    broken, failed, done, slowest = plague(world, 0, strike, 4 if at_once else 2, seeks=not at_once)
     print(f"{done} requests, {len(failed)} failed, the slowest took {slowest:.2f} s")
     assert not failed, failed[:5]
     assert sloppy == "yes" or not broken, broken[:5]
-    healed = time.monotonic()
     until(lambda: are_same(world.nodes), "replicas that hold the same")
-    print(f"all replicas were seen to hold the same after {time.monotonic() - healed:.1f} s")
+
+
+def serves_without_the_dead(world):
+    """Waits until every client has completed a request that began after the survivors had noticed the fault.
+
+    So no request meets two faults, each of which can cost it a try. A request that hangs still fails the test.
+    """
+    left = [it for it in world.nodes if it.process.poll() is None]
+    down = lambda it: sum(row["state"] != "streaming" for row in it.lag())
+    until(lambda: all(down(it) == len(world.nodes) - len(left) for it in left), "links that are down")
+    if left[0].options["sloppy"] == "yes":
+        until(lambda: all(it.info()["replicas_reachable"] == 3 for it in left), "stand-ins for the dead nodes")
+    for _ in range(2):
+        world.await_requests()
 
 
 def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
     """Who is told a copy acknowledges nothing to its donor, of shards that it has already neither."""
-    world = nodes(3, move_bandwidth="100kb", ack_timeout=60_000)
+    world = nodes(3, move_bandwidth="100kb")
     keys = [f"key-{at}" for at in range(10_000)]
     assert world.clients()[0].mset(dict.fromkeys(keys, "v" * 100))
     new = world.start(**announce(world, "n3"))
     until(lambda: new.info()["shards"], "a first share")
     for client in world.clients():
-        client.config_set("move-bandwidth", "2kb")
+        client.config_set("move-bandwidth", 10)
     until(lambda: new.info()["shards_coming"]["step"] == "copying", "the next copy")
     # The last one is the donor. A single piece at this pace takes longer than a write waits.
     donor = world.clients()[2]
-    donor.config_set("ack-timeout", 4_000)
     world.nodes[0].kill()
     until(lambda: all(any(row["state"] != "streaming" for row in it.lag()) for it in world.nodes[1:]), "it is known who is gone")
     for key in keys[:200]:
@@ -190,9 +223,17 @@ def test_a_sixth_node_takes_its_share_while_all_go_on(nodes):
 
     def change():
         world.nodes.append(world.start(**announce(world, "n5")))
-        until(lambda: shares() == [16] * 6, "a share for each", 60)
+
+        def has_moved():
+            # The new node is read first: its share only grows, and the others' surplus only shrinks.
+            taken = world.nodes[-1].info()["shards"]
+            surplus = sum(node.info()["shards_to_go"] for node in world.nodes[:-1])
+            assert taken + surplus <= 16 + BATCH, "a batch was imported before the previous one was released"
+            return taken == 16 and surplus == 0
+
         # Nobody has to stop writing for that.
-        until(lambda: not any(node.info()["shards_to_go"] for node in world.nodes), "shards that were let go")
+        until(has_moved, "shards that were moved and released", 120)
+        assert shares() == [16] * 6
 
     broken, failed, done, slowest = plague(world, 0, change, 2)
     print(f"{done} requests, {len(failed)} failed, the slowest took {slowest:.2f} s")
