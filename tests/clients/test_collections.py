@@ -112,18 +112,18 @@ def test_collections_survive_a_kill(start_server):
     server = start_server(fsync="always")
     client = server.client()
     build(client)
-    before = everything(client)
     for round_ in range(3):
+        if round_ > 0:
+            # Later starts are from a snapshot that was taken while they changed, and the log behind it.
+            client.bgsave()
+            change(client, 5_000, seed=10 + round_)
+            until(lambda: not client.info("persistence")["rdb_bgsave_in_progress"], "the end of the snapshot")
+            change(client, 1_000, seed=20 + round_)
+        before = everything(client)
         server.kill()
         server.restart()
         client = server.client()
         assert everything(client) == before
-        # The second start is from a snapshot that was taken while they changed, and the log behind it.
-        client.bgsave()
-        change(client, 5_000, seed=10 + round_)
-        until(lambda: not client.info("persistence")["rdb_bgsave_in_progress"], "the end of the snapshot")
-        change(client, 1_000, seed=20 + round_)
-        before = everything(client)
 
 
 @pytest.mark.trefoil
