@@ -103,11 +103,19 @@ fn is_found_healing(defect: Defect, promises: &[&str]) {
     is_found_in(Family::Healing, defect, promises);
 }
 
+/// A seed that exposes a rare defect. The test's output names a new one if it no longer does.
+fn known_seed(defect: Defect) -> u64 {
+    match defect {
+        _ => 1,
+    }
+}
+
 fn is_found_in(family: Family, defect: Defect, promises: &[&str]) {
-    for seed in 1..500 {
+    for seed in sweep::search(known_seed(defect), 1..500) {
         let Some(broken) = run(family, seed, defect, Keep::Hash).broken else { continue };
         let told = broken.split("}: ").last().unwrap_or(&broken);
         if promises.iter().any(|promise| told.starts_with(promise)) {
+            println!("{defect:?} is found by seed {seed}");
             return;
         }
     }
