@@ -7,6 +7,7 @@ import contextlib
 import os
 from pathlib import Path
 
+import feature_levels as levels
 import pytest
 import starting_points
 from live_members import fleet, table  # noqa: F401
@@ -48,7 +49,7 @@ def upgrade(request, fleet, old):  # noqa: F811
         yield running
 
 
-def test_a_rolling_upgrade_loses_no_acknowledged_write(upgrade, old, new):
+def test_a_rolling_upgrade_loses_no_acknowledged_write(upgrade, old, new, tmp_path):
     # The canary is upgraded first, rolled back, and upgraded last. The others must forget that it once was new.
     other, canary = upgrade.group[:2]
     upgrade.make_leader(other)
@@ -57,6 +58,10 @@ def test_a_rolling_upgrade_loses_no_acknowledged_write(upgrade, old, new):
     upgrade_all_but_one(upgrade, canary, other, new)
     upgrade.restart(canary, new)
     upgrade.write_sample(canary)
+    level = levels.assert_finished(upgrade, new)
+    restart_all_and_refuse_rollback(upgrade, level, old, new)
+    levels.assert_old_newcomer_is_refused(upgrade, old, tmp_path / "newcomer")
+    upgrade.write_sample(other)
     upgrade.close()
     upgrade.assert_nothing_lost()
 
@@ -66,6 +71,7 @@ def try_one_node_and_roll_back(upgrade, canary, other, old, new):
     upgrade.write_sample(canary)
     upgrade.make_leader(canary)
     upgrade.write_sample(other)
+    levels.assert_unfinished(upgrade, new)
     # Only old nodes can take over from this new leader.
     upgrade.kill_as_leader(canary)
     upgrade.start(canary, new)
@@ -83,8 +89,11 @@ def upgrade_all_but_one(upgrade, last, other, new):
     upgrade.make_leader(other)
     upgrade.make_leader(last)
     upgrade.write_sample(other)
+    levels.assert_unfinished(upgrade, new)
     # Only new nodes can take over from this old leader.
     upgrade.kill_as_leader(last)
+    levels.assert_level_stays(upgrade, new)
+    levels.assert_unfinished(upgrade, new)
     upgrade.start(last, binary_of(last))
     # New nodes lead the Raft groups now. With three voters, the next election needs the old node too.
     if other.info("cluster").get("cluster_voters", 0) >= 3:
@@ -93,3 +102,15 @@ def upgrade_all_but_one(upgrade, last, other, new):
         upgrade.crash_raft_leader(lambda node: table(node)["raft-leader"])
     upgrade.write_sample(last)
     upgrade.assert_nothing_lost()
+
+
+def restart_all_and_refuse_rollback(upgrade, level, old, new):
+    upgrade.stop_all()
+    for node in upgrade.nodes:
+        levels.assert_no_rollback(node, old)
+        with using(new):
+            node.restart()
+        # The nodes that are still down could not agree on the level again, so it comes from the data directory.
+        assert levels.level_of(node) == level
+    upgrade.await_health()
+    upgrade.await_writes()

@@ -1,0 +1,96 @@
+"""Checks of the feature level during and after a rolling upgrade."""
+
+import subprocess
+import time
+
+from clusters import until
+from conftest import command_line, free_port
+from live_members import refusal
+from peer_network import node_id
+from release_samples import retry
+from topologies import fingerprint
+from upgrades import binary_of, status_of, using
+
+OLD_VERSION, OLD_LEVEL = "0.2.0", 2
+# The level rises about a second after the last member is upgraded, so a wrong rise would happen within this time.
+WATCH_SECONDS = 4
+
+
+def version_of(binary):
+    return subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout.split()[1]
+
+
+def level_of(node):
+    return node.info("server")["feature_level"]
+
+
+def assert_level_stays(upgrade, new):
+    upgraded = [node for node in upgrade.running() if binary_of(node) == new]
+    deadline = time.monotonic() + WATCH_SECONDS
+    while time.monotonic() < deadline:
+        time.sleep(0.25)
+        assert {level_of(node) for node in upgraded} == {OLD_LEVEL}
+
+
+def assert_unfinished(upgrade, new):
+    """Every upgraded node keeps the old level, and its status shows each version and the nodes that it waits for."""
+    upgraded = [node for node in upgrade.running() if binary_of(node) == new]
+    old_ids = {node_id(node) for node in upgrade.nodes if binary_of(node) != new}
+    new_version = version_of(new)
+    versions = {
+        f"127.0.0.1:{node.port}": new_version if node in upgraded else OLD_VERSION for node in upgrade.running()
+    }
+
+    def check(node):
+        status = status_of(node)
+        assert {row["address"]: row["version"] for row in status["nodes"] if row["version"]} == versions
+        assert (status["upgrade"]["feature-level"], status["upgrade"]["finished"]) == (OLD_LEVEL, False)
+        assert {row["node"] for row in status["upgrade"]["waiting-for"]} == old_ids
+        assert any(alert["text"].startswith("the upgrade is unfinished") for alert in status["alerts"])
+
+    for node in upgraded:
+        retry(lambda node=node: check(node))
+        assert level_of(node) == OLD_LEVEL
+
+
+def assert_finished(upgrade, new):
+    """The level rises on every node, and the status says so. Returns the level."""
+    level, version = upgrade.nodes[0].info("server")["feature_level_supported"], version_of(new)
+    assert level > OLD_LEVEL
+
+    def check(node):
+        assert level_of(node) == level, node.log_tail()
+        status = status_of(node)
+        shown = [(row["version"], row["feature-level"]) for row in status["nodes"]]
+        assert shown == [(version, level)] * len(upgrade.nodes)
+        assert (status["upgrade"]["finished"], status["upgrade"]["waiting-for"]) == (True, [])
+        assert "versions" not in {alert["kind"] for alert in status["alerts"]}
+
+    for node in upgrade.nodes:
+        retry(lambda node=node: check(node))
+    return level
+
+
+def assert_no_rollback(node, old):
+    """The old release refuses the directory of a stopped node, and changes no file."""
+    before = fingerprint(node.data)
+    with using(old):
+        assert "start the newer release that wrote it" in refusal(node.data, **node.options)
+    assert fingerprint(node.data) == before
+
+
+def assert_old_newcomer_is_refused(upgrade, old, folder):
+    def refusals():
+        lines = [line for node in upgrade.nodes for line in node.log.read_text().splitlines()]
+        return sum("no common protocol version" in line and f"release {OLD_VERSION}" in line for line in lines)
+
+    before = refusals()
+    with using(old):
+        words = command_line(free_port(), folder, {"peer": f"127.0.0.1:{free_port()}", **upgrade.newcomer_options()})
+    with subprocess.Popen(words) as newcomer:
+        try:
+            until(lambda: refusals() > before, "a refusal in the log of a member")
+            upgrade.await_health()
+            upgrade.await_writes()
+        finally:
+            newcomer.kill()
