@@ -14,8 +14,6 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::feature_level::{Holdout, Levels, Report, Survey};
-use trefoil_membership::table::Table;
-use trefoil_wire::peer::LinkKind;
 
 use crate::data_dir::{load_former, save_former};
 use crate::replica::Replica;
@@ -27,6 +25,8 @@ pub struct FeatureLevels {
     agreed: AtomicU16,
     /// The node has been told to join another cluster and is not yet a member of it.
     is_leaving: AtomicBool,
+    /// The REPLICAOF leader may need this node's reports, which it cannot ask for.
+    leader_is_waiting: AtomicBool,
     survey: Mutex<Survey>,
     /// The stored [`Survey::former`]. It is locked before `survey`, and while levels are stored.
     stored_former: Mutex<BTreeMap<NodeId, String>>,
@@ -39,6 +39,7 @@ impl FeatureLevels {
             required: AtomicU16::new(FeatureLevel::SUPPORTED.0),
             agreed: AtomicU16::new(FeatureLevel::SUPPORTED.0),
             is_leaving: AtomicBool::new(false),
+            leader_is_waiting: AtomicBool::new(false),
             survey: Mutex::new(Survey::new(node, FeatureLevel::SUPPORTED, BTreeMap::new())),
             stored_former: Mutex::default(),
         }
@@ -92,9 +93,24 @@ impl FeatureLevels {
         )
     }
 
+    /// Whether this node has to send reports to its REPLICAOF leader, even at the newest level.
+    #[must_use]
+    pub fn leader_is_waiting(&self) -> bool {
+        self.leader_is_waiting.load(SeqCst)
+    }
+
     /// Takes a report; see [`Survey::on_report`].
     pub fn on_report(&self, at_ms: u64, dialed: Option<&str>, report: Report) {
+        if dialed.is_some() && report.leads && report.levels.agreed >= FeatureLevel::SUPPORTED {
+            self.leader_is_waiting.store(false, SeqCst);
+        }
         lock(&self.survey).on_report(at_ms, dialed, report);
+    }
+
+    /// Whether this node waits for `node` because it belonged to the group that this node followed.
+    #[must_use]
+    pub fn is_former_member(&self, node: NodeId) -> bool {
+        lock(&self.survey).former().contains_key(&node)
     }
 
     /// Notes that the node at a peer address did not respond.
@@ -151,22 +167,6 @@ impl Replica {
         roster::peer_addresses(self)
     }
 
-    /// Whether links of this kind are open to releases below the required level.
-    ///
-    /// Reports are always exchanged. A node without other members may be an old cluster's member
-    /// that lost its disk, and learns that from the others' messages. It admits none of them.
-    #[must_use]
-    pub fn accepts_old_peers(&self, kind: LinkKind) -> bool {
-        let control = &self.control_plane;
-        let nodes = |table: &Table| table.live().map(|(_, it)| it.nodes.len()).sum::<usize>();
-        match kind {
-            LinkKind::Status | LinkKind::Level => true,
-            LinkKind::Control => !control.is_managed(),
-            LinkKind::Membership => control.live.view().is_some_and(|it| nodes(&it.table) == 1),
-            LinkKind::Replication | LinkKind::Forward | LinkKind::Shard => false,
-        }
-    }
-
     /// Takes over the level that a node requires, before any of its records arrive.
     ///
     /// # Errors
@@ -176,14 +176,13 @@ impl Replica {
     }
 
     /// Gives up the level, because another cluster's data is about to replace this node's.
-    /// A node with regions keeps it, since it stays with the same other regions.
     ///
     /// # Errors
     /// The levels cannot be stored, and are unchanged.
     pub fn reset_feature_level(&self) -> io::Result<()> {
-        self.change_levels(|survey, levels| {
+        self.change_levels(|survey, _| {
             survey.reset();
-            if self.regions.is_some() { levels } else { Levels::default() }
+            Levels::default()
         })
     }
 
@@ -198,6 +197,7 @@ impl Replica {
 
     /// Remembers a REPLICAOF leader, so that this node waits for it after a promotion.
     pub(crate) fn remember_leader(&self, leader: NodeId) -> io::Result<()> {
+        self.feature_level.leader_is_waiting.store(true, SeqCst);
         self.change_levels(|survey, levels| {
             if levels.required < FeatureLevel::SUPPORTED {
                 survey.on_follow(leader);
@@ -206,17 +206,12 @@ impl Replica {
         })
     }
 
-    /// Stops waiting for a node of this node's former REPLICAOF group. Returns whether it was one.
-    ///
-    /// # Errors
-    /// The change cannot be stored.
-    pub fn forget_former_member(&self, node: NodeId) -> io::Result<bool> {
-        let mut was_member = false;
+    /// Stops waiting for a node of this node's former REPLICAOF group.
+    pub(crate) fn forget_former_member(&self, node: NodeId) -> io::Result<()> {
         self.change_levels(|survey, levels| {
-            was_member = survey.forget(node);
+            survey.forget(node);
             levels
-        })?;
-        Ok(was_member)
+        })
     }
 
     /// Stores the result of `change`, and then puts it into effect.

@@ -69,7 +69,13 @@ struct Poller {
 
 impl Poller {
     fn is_upgraded(&self) -> bool {
-        self.node.feature_level.allows(FeatureLevel::SUPPORTED)
+        let level = &self.node.feature_level;
+        let owes_reports = self.follows_manually() && level.leader_is_waiting();
+        level.allows(FeatureLevel::SUPPORTED) && !owes_reports
+    }
+
+    fn follows_manually(&self) -> bool {
+        !self.node.control_plane.is_managed() && self.node.replication.leader().is_some()
     }
 
     fn turn(&mut self) {
@@ -83,7 +89,7 @@ impl Poller {
             return self.polls.clear();
         }
         let mut addresses = self.node.member_peer_addresses();
-        if !self.node.control_plane.is_managed() && self.node.replication.leader().is_some() {
+        if self.follows_manually() {
             addresses.extend(link::leader_address(&self.connector));
         }
         let interval_ms = (addresses.len() as u64 * INTERVAL_PER_MEMBER_MS)

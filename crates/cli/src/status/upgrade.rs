@@ -39,7 +39,7 @@ impl Release {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct Upgrade {
-    /// The highest level in force on any node.
+    /// The lowest level in force on a node that answered.
     pub(super) feature_level: u64,
     /// The highest level that any node supports.
     pub(super) supported: u64,
@@ -61,10 +61,12 @@ impl Upgrade {
     /// `None` if no node has reported a level.
     pub(super) fn of(nodes: &[Node], answers: &[&Answer]) -> Option<Upgrade> {
         let releases = || nodes.iter().map(|node| &node.release);
-        let feature_level = releases().filter_map(|it| it.feature_level).max()?;
+        let feature_level = releases().filter_map(|it| it.feature_level).min()?;
         let supported = releases().filter_map(|it| it.feature_level_supported).max()?;
         let finished = feature_level >= supported;
-        let waiting_for = if finished { Vec::new() } else { holdouts(nodes, answers, supported) };
+        // Once the level is in force on one node, the others only have to learn of it.
+        let is_agreed = releases().any(|it| it.feature_level == Some(supported));
+        let waiting_for = if is_agreed { Vec::new() } else { holdouts(nodes, answers, supported) };
         Some(Upgrade { feature_level, supported, finished, waiting_for })
     }
 

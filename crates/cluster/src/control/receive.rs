@@ -3,14 +3,39 @@
 use trefoil_clock::NodeId;
 
 use super::{Action, Control, Event};
-use crate::message::{Datagram, Message};
+use crate::message::{Datagram, JoinRefused, Message};
 use crate::state::PeerAddress;
 
 impl Control {
-    /// Whether a datagram asks for admission to the cluster.
-    #[must_use]
-    pub fn is_join_request(bytes: &[u8]) -> bool {
-        Datagram::decode(bytes).is_ok_and(|datagram| matches!(datagram.message, Message::Join(_)))
+    /// Handles a datagram from a node that is too old for the feature level. That node takes no
+    /// part in the cluster, but split-brain protection still applies: it can be fenced or told that
+    /// it was removed, and either node can turn out to be a member with an empty disk.
+    pub fn on_outdated_datagram(
+        &mut self,
+        now_ms: u64,
+        address: &PeerAddress,
+        bytes: &[u8],
+        out: &mut Vec<Action>,
+    ) {
+        let Some(datagram) = Datagram::decode(bytes).ok().filter(|_| !self.mute) else { return };
+        let is_ours = datagram.cluster == self.state.cluster;
+        let incarnations = datagram.incarnation.zip(self.incarnation());
+        let is_protection = match datagram.message {
+            _ if is_ours && incarnations.is_some_and(|(theirs, ours)| theirs != ours) => true,
+            Message::Join(_) => {
+                let is_removed = is_ours && !self.state.members.contains_key(&datagram.from);
+                if is_removed && self.controller.is_some() {
+                    let refusal = Message::JoinRefused(JoinRefused::Removed);
+                    self.reply(datagram.from, address, refusal, out);
+                }
+                false
+            }
+            Message::Joined | Message::Redirect(_) | Message::JoinRefused(_) => false,
+            _ => !is_ours,
+        };
+        if is_protection {
+            self.receive(now_ms, address, bytes, out);
+        }
     }
 
     pub(super) fn receive(
@@ -153,5 +178,57 @@ impl Control {
         }
         .encode();
         Action::Send { to, node, datagram }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil_clock::{ClusterId, Epoch};
+
+    use super::*;
+    use crate::control::{ControlOptions, ControlStart};
+    use crate::state::{Addresses, FIRST_SHARD, KeyspacePolicy, Member, MemberKind, Place};
+
+    /// A cluster of one.
+    fn founder(node: u128, cluster: u128) -> Control {
+        let peers = PeerAddress::from(([127, 0, 0, 1], node as u16));
+        let addresses =
+            Addresses { peers, client_host: "h".into(), client_port: 1, client_tls_port: 0 };
+        let (kind, place) = (MemberKind::Data, Place::default());
+        let start = ControlStart {
+            own: Member { node: NodeId(node), generation: 1, kind, addresses, place },
+            raft: None,
+            cluster: ClusterId(cluster),
+            shard: FIRST_SHARD,
+            epoch: Epoch(1),
+            policy: KeyspacePolicy::alone(),
+        };
+        Control::new(ControlOptions::default(), start, 0, &mut Vec::new()).expect("a new cluster")
+    }
+
+    /// The replies of `receiver` to a message from a node that is too old.
+    fn replies(receiver: &mut Control, sender: &Control, message: Message) -> Vec<Message> {
+        let (address, mut sent, mut out) = (&sender.own.addresses.peers, Vec::new(), Vec::new());
+        sender.send_to(address, message, &mut sent);
+        let [Action::Send { datagram, .. }] = &sent[..] else { panic!("one datagram") };
+        receiver.on_outdated_datagram(1, address, datagram, &mut out);
+        let reply = |action: &Action| match action {
+            Action::Send { datagram, .. } => Datagram::decode(datagram).expect("valid").message,
+            other => panic!("an outdated node caused {other:?}"),
+        };
+        out.iter().map(reply).collect()
+    }
+
+    #[test]
+    fn an_outdated_node_is_not_admitted_but_is_fenced_after_a_recovery() {
+        let (mut new, old, stranger) = (founder(1, 7), founder(2, 7), founder(3, 8));
+        let (member, admission) = (stranger.own.clone(), crate::message::Admission::New);
+        let join = Message::Join(crate::message::Join { member, admission, shard: None });
+        assert_eq!(replies(&mut new, &stranger, join), []);
+        let any = || Message::StaysLearner { generation: 1 };
+        assert!(matches!(replies(&mut new, &stranger, any())[..], [Message::Alone { .. }]));
+        assert_eq!(replies(&mut new, &old, any()), []);
+        new.state.incarnation.count += 1;
+        assert_eq!(replies(&mut new, &old, any()), [Message::Fenced]);
     }
 }

@@ -303,8 +303,11 @@ impl Survey {
             matches!(self.relation(report), Some(Relation::Group | Relation::Remote))
                 && report.levels.required <= self.supported
         });
+        // A leader with an empty disk can overlook members, so its first step alone cuts off none.
+        let sightings = self.members().into_values().filter_map(|(_, sighting)| sighting);
+        let limit = sightings.map(|it| it.supported).fold(self.supported, Ord::min);
         trusted.fold(stored, |own, Report { levels, .. }| Levels {
-            required: own.required.max(levels.required),
+            required: own.required.max(levels.agreed).max(levels.required.min(limit)),
             agreed: own.agreed.max(levels.agreed),
         })
     }

@@ -230,6 +230,17 @@ fn the_level_of_a_stranger_or_a_new_follower_is_not_copied() {
 }
 
 #[test]
+fn a_required_level_is_not_copied_while_a_member_is_known_to_be_older() {
+    let (mut survey, base) = (Survey::new(id(0), NEW, BTreeMap::new()), Levels::default());
+    let members = roster(Role::Other, &[(1, Relation::Remote), (2, Relation::Group)]);
+    survey.step(0, members.clone(), base);
+    let hasty = Survey::new(id(1), NEW, BTreeMap::new());
+    survey.on_report(0, None, hasty.report(Levels { required: NEW, agreed: OLD }));
+    survey.on_report(0, None, Survey::new(id(2), OLD, BTreeMap::new()).report(base));
+    assert_eq!(survey.step(1, members, base), base);
+}
+
+#[test]
 fn the_bytes_of_a_report_are_pinned() {
     let sighting = Some(Sighting { supported: NEW, required: OLD, age_ms: 300 });
     let report = Report {

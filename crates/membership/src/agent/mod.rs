@@ -159,6 +159,19 @@ impl Agent {
         }
     }
 
+    /// Handles a message from a node that is too old for the feature level, and returns the reply.
+    /// Such a node only learns that it was removed, or shows that this node lost its disk.
+    pub fn on_outdated_message(&mut self, from: NodeId, message: Message) -> Option<Message> {
+        let Message::Peer(envelope) = message else { return None };
+        if envelope.cluster != self.table().cluster {
+            self.on_envelope(from, envelope);
+            return None;
+        }
+        let is_removed = self.table().removed_nodes.contains(&from);
+        let is_stale = envelope.version < self.table().version;
+        (is_removed && is_stale).then(|| Message::Table(Box::new(self.table().clone())))
+    }
+
     fn on_envelope(&mut self, from: NodeId, Envelope { cluster, version, body }: Envelope) {
         if cluster != self.table().cluster {
             if let Body::Addresses(book) = body

@@ -180,3 +180,16 @@ fn a_cluster_grows_shrinks_and_recovers() {
         world.settle(&[2]);
     }
 }
+
+#[test]
+fn an_outdated_node_only_learns_of_its_removal() {
+    let [own, removed, other] = [0, 1, 2].map(|at| candidate(at, &format!("n{at}")));
+    let mut table = Table::found(ClusterId(1), Mode::Leaderless, None, &own).expect("a valid name");
+    let (cluster, version) = (table.cluster, table.version);
+    table.version.revision += 1;
+    table.removed_nodes.insert(removed.node);
+    let mut agent = Agent::new(1, own.node, own.endpoints, 1, Stored::of_founder(table.clone()));
+    let stale = Message::Peer(Envelope { cluster, version, body: Body::Gossip(Vec::new()) });
+    assert_eq!(agent.on_outdated_message(other.node, stale.clone()), None);
+    assert_eq!(agent.on_outdated_message(removed.node, stale), Some(Message::Table(table.into())));
+}

@@ -140,6 +140,8 @@ impl Manifest {
 pub struct ManifestFile {
     disk: FsDisk,
     manifest: Mutex<Manifest>,
+    /// Held while the file is replaced.
+    writing: Mutex<()>,
 }
 
 impl ManifestFile {
@@ -151,7 +153,7 @@ impl ManifestFile {
         if Manifest::read(&disk).ok().flatten().as_ref() != Some(&manifest) {
             manifest.write(&disk)?;
         }
-        Ok(ManifestFile { disk, manifest: Mutex::new(manifest) })
+        Ok(ManifestFile { disk, manifest: Mutex::new(manifest), writing: Mutex::default() })
     }
 
     /// See [`Manifest::created_ms`].
@@ -199,13 +201,21 @@ impl ManifestFile {
         lock(&self.manifest).values.get(name).cloned()
     }
 
-    fn update(&self, change: impl FnOnce(&mut Manifest)) -> io::Result<()> {
-        let mut current = lock(&self.manifest);
-        let mut changed = current.clone();
-        change(&mut changed);
-        if changed != *current {
+    fn update(&self, change: impl Fn(&mut Manifest)) -> io::Result<()> {
+        let changed = || {
+            let current = lock(&self.manifest);
+            let mut changed = current.clone();
+            change(&mut changed);
+            (changed != *current).then_some(changed)
+        };
+        // The control thread repeats its changes, and must not wait for another thread's sync.
+        if changed().is_none() {
+            return Ok(());
+        }
+        let _writing = lock(&self.writing);
+        if let Some(changed) = changed() {
             changed.write(&self.disk)?;
-            *current = changed;
+            *lock(&self.manifest) = changed;
         }
         Ok(())
     }

@@ -1,12 +1,15 @@
 //! The feature level on replication links: old peers are refused, and a follower takes over its
 //! leader's level before any record arrives.
 
-use trefoil_clock::FeatureLevel;
+use std::io;
+
+use trefoil_clock::{ClusterId, FeatureLevel, NodeId};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::LinkId;
 use trefoil_wire::peer::{GreetingError, PEER_VERSIONS, Peer, VersionRange};
 
 use super::Peers;
+use super::link::Inbound;
 use crate::data_dir::SavedRole;
 
 impl<D: Disk> Peers<D> {
@@ -22,27 +25,56 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Handles the handshake with a leader. The error says why this node cannot follow it.
-    pub(super) fn take_leaders_level(&self, leader: &Peer) -> Result<(), String> {
+    /// Handles a completed handshake. The error says why this node cannot follow the peer.
+    pub(super) fn check_level(&mut self, link: &mut Inbound, peer: Peer) -> Result<(), String> {
         let replica = &self.replica;
-        let cannot_store = |error| format!("cannot store the feature level: {error}");
         let view = replica.control_plane.view().filter(|_| self.is_managed());
-        if leader.cluster != view.map_or(replica.replication.cluster(), |view| view.state.cluster) {
-            if !self.may_change_cluster() {
-                // The leader is a stranger, and the protocol will refuse it.
-                return Ok(());
-            }
-            replica.reset_feature_level().map_err(cannot_store)?;
+        let cluster = view.map_or(replica.replication.cluster(), |view| view.state.cluster);
+        if link.dialled && peer.cluster != cluster {
+            self.foreign_leader = Some(peer);
+            return Ok(());
+        }
+        link.version = Some(peer.version);
+        if !link.dialled {
+            return Ok(());
         }
         let own = VersionRange::since(replica.feature_level.required());
-        if leader.version < own.min {
-            return Err(GreetingError::NoCommonVersion { own, other: leader.versions }.to_string());
+        if peer.version < own.min {
+            return Err(GreetingError::NoCommonVersion { own, other: peer.versions }.to_string());
         }
-        replica.require_feature_level(FeatureLevel(leader.versions.min)).map_err(cannot_store)?;
-        if !self.is_managed() {
-            replica.remember_leader(leader.node).map_err(cannot_store)?;
+        self.take_level(&peer).map_err(|error| format!("cannot store the feature level: {error}"))
+    }
+
+    fn take_level(&self, leader: &Peer) -> io::Result<()> {
+        self.replica.require_feature_level(FeatureLevel(leader.versions.min))?;
+        if self.is_managed() { Ok(()) } else { self.replica.remember_leader(leader.node) }
+    }
+
+    /// Takes the level of `cluster`, just before its data replaces this node's.
+    pub(super) fn adopt_level(&mut self, cluster: ClusterId) {
+        let Some(leader) = self.foreign_leader.take().filter(|it| it.cluster == cluster) else {
+            return;
+        };
+        // A joining member has dropped its level already, and a region stays with the same regions.
+        let keeps_level = self.is_managed() || self.replica.regions.is_some();
+        let reset = if keeps_level { Ok(()) } else { self.replica.reset_feature_level() };
+        if let Err(error) = reset.and_then(|()| self.take_level(&leader)) {
+            tracing::error!("cannot store the feature level of the new cluster: {error}");
         }
-        Ok(())
+    }
+
+    /// REPLICATION FORGET, for a follower or for a node of this node's former group.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        let replica = &self.replica;
+        let is_former = replica.feature_level.is_former_member(node);
+        if let Err(error) = replica.forget_former_member(node) {
+            tracing::error!("cannot write the file `replication.former`: {error}");
+        }
+        replica.replication.note_change();
+        let has_row = replica.replication.followers().iter().any(|row| row.node == node);
+        if !is_former || has_row || self.members.nodes.contains(&node) {
+            self.order_forget(node);
+        }
     }
 
     /// Remembers the leader of the last epoch, which may never be reached again.

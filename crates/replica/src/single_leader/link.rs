@@ -17,7 +17,7 @@ pub(super) struct Inbound {
     pub(super) greeting: Option<Greeting>,
     /// The peer's id, after the handshake.
     pub(super) peer: Option<NodeId>,
-    /// The protocol version, after the handshake.
+    /// The protocol version, if the link must be closed when the feature level rises above it.
     pub(super) version: Option<u16>,
     /// When the link was opened.
     pub(super) since_ms: u64,

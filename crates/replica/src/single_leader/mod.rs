@@ -29,7 +29,7 @@ use trefoil_clock::{Identity, Lsn, NodeId};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{AckPolicy, Acks, LinkId};
 use trefoil_wire::peer::{
-    ClusterSecret, Fence, Hello, Message, Refuse, RefuseReason, SecretState, VersionRange,
+    ClusterSecret, Fence, Hello, Message, Peer, Refuse, RefuseReason, SecretState, VersionRange,
 };
 
 use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole, save_role};
@@ -110,6 +110,8 @@ pub struct Peers<D: Disk> {
     changes: u64,
     /// The last record acknowledged asynchronously. The new rule takes effect once the log has it.
     waits_from: Option<Lsn>,
+    /// The last handshake with a leader of another cluster, whose level applies if its data is adopted.
+    foreign_leader: Option<Peer>,
     agreed: ControlState,
     intact: LogIntegrity,
     subscribers: Subscribers<D>,
@@ -156,6 +158,7 @@ impl<D: Disk> Peers<D> {
             report_at_ms: now_ms,
             changes: 0,
             waits_from: None,
+            foreign_leader: None,
             agreed: ControlState::default(),
             intact,
             subscribers: Subscribers::default(),
@@ -374,7 +377,7 @@ impl<D: Disk> Peers<D> {
                     self.order_follow(LeaderAddress { host, port, door });
                 }
                 PeerCommand::Lead => self.order_lead(),
-                PeerCommand::Forget(node) => self.order_forget(node),
+                PeerCommand::Forget(node) => self.forget(node),
                 PeerCommand::Reconfigure
                     if self.is_behind_old_rule() || self.is_rule_unpublished() =>
                 {
@@ -447,10 +450,8 @@ impl<D: Disk> Peers<D> {
                 inbound.reader.consume(greeted.used);
                 if let Some(peer) = greeted.peer {
                     inbound.greeting = None;
-                    (inbound.peer, inbound.version) = (Some(peer.node), Some(peer.version));
-                    if inbound.dialled
-                        && let Err(error) = self.take_leaders_level(&peer)
-                    {
+                    inbound.peer = Some(peer.node);
+                    if let Err(error) = self.check_level(inbound, peer) {
                         self.on_dial_failed(error);
                         return false;
                     }

@@ -403,6 +403,7 @@ impl<D: Disk> Peers<D> {
                 // The apply queue is cleared only once the data is replaced. If the install fails, it is still needed.
                 let own = self.replica.replication.identity();
                 let cluster = adopting.unwrap_or(own.cluster);
+                self.adopt_level(cluster);
                 let identity = Identity { cluster, ..own };
                 let archive = adopting.is_some();
                 let task = Task::Install { identity, archive };
@@ -449,6 +450,7 @@ impl<D: Disk> Peers<D> {
                     return again(Stage::Begun);
                 }
                 self.replica.applier.clear(self.replica.applier.applied());
+                self.adopt_level(cluster);
                 let identity = Identity { cluster, ..self.replica.replication.identity() };
                 again(Stage::Asked(self.replica.log.submit_task(Task::Adopt { identity }), None))
             }

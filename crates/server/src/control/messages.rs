@@ -3,7 +3,7 @@
 use std::io;
 
 use trefoil_clock::NodeId;
-use trefoil_cluster::control::{Control, ControlStart};
+use trefoil_cluster::control::{Action, ControlStart};
 use trefoil_cluster::state::{ControlState, Member, PeerAddress};
 
 use super::{ControlThread, start};
@@ -29,9 +29,12 @@ impl ControlThread {
     }
 
     fn on_message(&mut self, message: &Received) -> io::Result<()> {
-        let Received { node, address, channel, body, .. } = message;
+        let Received { node, is_outdated, address, channel, body } = message;
         match *channel {
-            CONTROL_CHANNEL if self.is_join_of_old_node(message) => {}
+            CONTROL_CHANNEL if *is_outdated && self.may_be_joined() => {
+                self.on_outdated_message(message)?;
+            }
+            _ if *is_outdated => {}
             CONTROL_CHANNEL if self.may_be_joined() => {
                 let mut out = Vec::new();
                 self.control.on_datagram(uptime_ms(), address, body, &mut out);
@@ -47,11 +50,17 @@ impl ControlThread {
         Ok(())
     }
 
-    /// Only a node without other members has links to releases below its feature level.
-    fn is_join_of_old_node(&self, message: &Received) -> bool {
-        !self.node.control_plane.is_managed()
-            && Control::is_join_request(&message.body)
-            && self.network.refuses_joiner(message)
+    fn on_outdated_message(&mut self, message: &Received) -> io::Result<()> {
+        let mut out = Vec::new();
+        self.control.on_outdated_datagram(uptime_ms(), &message.address, &message.body, &mut out);
+        out.retain(|action| match action {
+            Action::Send { node, datagram, .. } if *node == Some(message.node) => {
+                self.network.reply(message, datagram);
+                false
+            }
+            _ => true,
+        });
+        self.carry_out(out)
     }
 
     pub(super) fn send_control(&mut self, node: Option<NodeId>, to: &PeerAddress, body: &[u8]) {

@@ -9,7 +9,9 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::state::PeerAddress;
 use trefoil_membership::Message;
 
-use crate::transport::{Connector, Discovery, Introduction, LinkKind, Network, Rejection};
+use crate::transport::{
+    Connector, Discovery, Introduction, LinkKind, Network, Received, Rejection,
+};
 
 const CHANNEL: u8 = 1;
 const TICK: Duration = Duration::from_millis(50);
@@ -40,7 +42,7 @@ impl Link {
     }
 
     /// Waits up to one tick for messages. Fails if another process runs under this node's id.
-    pub(super) fn receive(&mut self) -> io::Result<Vec<(NodeId, Message)>> {
+    pub(super) fn receive(&mut self) -> io::Result<Vec<(Received, Message)>> {
         match self.poll.poll(&mut self.events, Some(TICK)) {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             other => other?,
@@ -49,10 +51,10 @@ impl Link {
         let mut messages = Vec::new();
         for received in self.network.turn() {
             match received.channel {
-                CHANNEL => match Message::decode(&received.body) {
-                    Some(Message::Join(_)) if self.network.refuses_joiner(&received) => {}
-                    message => messages.extend(message.map(|it| (received.node, it))),
-                },
+                CHANNEL => {
+                    messages.extend(Message::decode(&received.body).map(|it| (received, it)));
+                }
+                _ if received.is_outdated => {}
                 Discovery::CHANNEL => self.discovery.on_message(&mut self.network, &received),
                 _ => {}
             }

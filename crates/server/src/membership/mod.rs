@@ -86,7 +86,11 @@ impl Driver {
         let received = self.link.receive()?;
         let now_ms = uptime_ms();
         for (from, message) in received {
-            self.agent.on_message(now_ms, from, message);
+            if !from.is_outdated {
+                self.agent.on_message(now_ms, from.node, message);
+            } else if let Some(reply) = self.agent.on_outdated_message(from.node, message) {
+                self.link.network.reply(&from, &reply.encode());
+            }
         }
         let requests = &self.node.control_plane.live.requests;
         while let Some(queued) = requests.take() {

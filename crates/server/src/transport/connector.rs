@@ -45,14 +45,13 @@ struct Shared {
     /// The manifest's required feature level, which applies until there is a replica.
     stored_level: FeatureLevel,
     replica: OnceLock<Arc<Replica>>,
-    /// The last node that was too old to join.
-    refused_joiner: Mutex<Option<NodeId>>,
 }
 
 impl Connector {
     pub(crate) fn new(
         settings: &Settings,
-        (identity, stored_level): (Identity, FeatureLevel),
+        identity: Identity,
+        stored_level: FeatureLevel,
         address: Option<SocketAddr>,
         tls: Option<PeerTls>,
     ) -> Connector {
@@ -69,7 +68,6 @@ impl Connector {
             leader_address: Mutex::default(),
             stored_level,
             replica: OnceLock::new(),
-            refused_joiner: Mutex::default(),
         }))
     }
 
@@ -89,24 +87,21 @@ impl Connector {
 
     /// The protocol versions that a link of this kind may have now.
     pub(super) fn versions(&self, kind: LinkKind) -> VersionRange {
-        match self.0.replica.get() {
-            Some(replica) if replica.accepts_old_peers(kind) => PEER_VERSIONS,
-            _ => VersionRange::since(self.required_level()),
+        match kind {
+            // Reports are harmless, and an old node must still be told when it has to stop serving.
+            LinkKind::Status | LinkKind::Level | LinkKind::Control | LinkKind::Membership => {
+                PEER_VERSIONS
+            }
+            LinkKind::Replication | LinkKind::Forward | LinkKind::Shard => {
+                VersionRange::since(self.required_level())
+            }
         }
     }
 
-    /// Whether a request to join must be ignored, because the node is too old. Logs the reason.
-    pub(crate) fn refuses_joiner(&self, peer: &Peer) -> bool {
+    /// The reason why a peer is too old for the feature level, if it is.
+    pub(super) fn refusal(&self, peer: &Peer) -> Option<GreetingError> {
         let (own, other) = (VersionRange::since(self.required_level()), peer.versions);
-        if peer.version >= own.min {
-            return false;
-        }
-        let mut last = self.0.refused_joiner.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.replace(peer.node) != Some(peer.node) {
-            let reason = GreetingError::NoCommonVersion { own, other };
-            tracing::warn!("node {} cannot join: {reason}", peer.node);
-        }
-        true
+        (peer.version < own.min).then_some(GreetingError::NoCommonVersion { own, other })
     }
 
     /// The address that the peer listener is bound to, if there is one.

@@ -14,7 +14,7 @@ use trefoil_cluster::state::{MEMBERS_MAX, PeerAddress};
 use trefoil_wire::peer::Peer;
 
 use super::framed::Framed;
-use super::{Connector, LinkKind, PeerStream};
+use super::{Connector, PeerStream};
 
 /// The channel of [`LinkMessage`]. Users of the network choose any other number.
 const LINK_CHANNEL: u8 = 0;
@@ -58,8 +58,8 @@ enum LinkMessage {
 /// A message from another node.
 pub(crate) struct Received {
     pub(crate) node: NodeId,
-    /// The result of the link's handshake.
-    pub(super) peer: Peer,
+    /// The sender is too old for the feature level. Only [`super::Network::reply`] reaches it.
+    pub(crate) is_outdated: bool,
     /// The member address that this node dialed, or else the address that the sender announces.
     pub(crate) address: PeerAddress,
     pub(crate) channel: u8,
@@ -70,6 +70,7 @@ struct Link {
     framed: Framed,
     node: NodeId,
     peer: Peer,
+    is_refusal_logged: bool,
     /// Set if this node dialed an address that the cluster has recorded for a member.
     member_address: Option<PeerAddress>,
     process: Option<(Introduction, u64)>,
@@ -88,8 +89,7 @@ enum State {
 }
 
 pub(super) struct Links {
-    pub(super) connector: Connector,
-    kind: LinkKind,
+    connector: Connector,
     registry: Registry,
     own: Introduction,
     process: u64,
@@ -103,15 +103,9 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub(super) fn new(
-        connector: Connector,
-        kind: LinkKind,
-        registry: Registry,
-        own: Introduction,
-    ) -> Links {
+    pub(super) fn new(connector: Connector, registry: Registry, own: Introduction) -> Links {
         Links {
             connector,
-            kind,
             registry,
             own,
             process: rand::random(),
@@ -138,6 +132,7 @@ impl Links {
         let link = Link {
             node: stream.peer.node,
             peer: stream.peer,
+            is_refusal_logged: false,
             framed: Framed::new(stream, &self.registry, token).ok()?,
             member_address: dialed.filter(is_recorded).cloned(),
             process: None,
@@ -152,6 +147,11 @@ impl Links {
 
     pub(super) fn contains(&self, token: Token) -> bool {
         self.links.contains_key(&token)
+    }
+
+    /// Whether the other end is too old for the feature level, which can rise at any time.
+    pub(super) fn is_outdated(&self, token: Token) -> bool {
+        self.links.get(&token).is_some_and(|link| self.connector.refusal(&link.peer).is_some())
     }
 
     /// The node at the other end, if the link is active.
@@ -184,8 +184,7 @@ impl Links {
     }
 
     pub(super) fn send(&mut self, token: Token, channel: u8, body: &[u8]) {
-        let oldest = self.connector.versions(self.kind).min;
-        if let Some(link) = self.links.get_mut(&token).filter(|link| link.peer.version >= oldest) {
+        if let Some(link) = self.links.get_mut(&token) {
             link.framed.send(self.connector.sealer(), channel, body);
         }
     }
@@ -197,9 +196,6 @@ impl Links {
 
     /// Moves bytes on all links, and returns the messages from active ones.
     pub(super) fn exchange(&mut self, now_ms: u64) -> Vec<Received> {
-        // The feature level may have risen since a link's handshake.
-        let oldest = self.connector.versions(self.kind).min;
-        self.links.retain(|_, link| link.peer.version >= oldest);
         let mut received = Vec::new();
         for token in self.links.keys().copied().collect::<Vec<_>>() {
             self.judge(now_ms, token);
@@ -231,7 +227,14 @@ impl Links {
         link.close_at_ms = now_ms + IDLE_TIMEOUT_MS;
         if channel != LINK_CHANNEL {
             let address = link.member_address.as_ref().or(link.announced())?.clone();
-            let message = Received { node: link.node, peer: link.peer, address, channel, body };
+            let refusal = self.connector.refusal(&link.peer);
+            if let Some(reason) = &refusal
+                && !std::mem::replace(&mut link.is_refusal_logged, true)
+            {
+                tracing::warn!("peer {address} rejected: {reason}");
+            }
+            let is_outdated = refusal.is_some();
+            let message = Received { node: link.node, is_outdated, address, channel, body };
             return (link.state == State::Active).then_some(message);
         }
         match postcard::from_bytes(&body).ok()? {

@@ -36,7 +36,7 @@ impl PeerListener {
         level: FeatureLevel,
     ) -> Result<Connector> {
         let address = self.socket.as_ref().map(TcpListener::local_addr).transpose()?;
-        let connector = Connector::new(settings, (identity, level), address, self.tls);
+        let connector = Connector::new(settings, identity, level, address, self.tls);
         let is_exposed = address.is_some_and(|it| !it.ip().to_canonical().is_loopback());
         if is_exposed && !connector.authenticates() {
             tracing::warn!(

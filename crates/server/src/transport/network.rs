@@ -48,7 +48,7 @@ impl Network {
     ) -> Network {
         Network {
             dialer: Dialer::new(&connector, kind, Wake::clone(&wake)),
-            links: Links::new(connector, kind, registry, own),
+            links: Links::new(connector, registry, own),
             seeds: Vec::new(),
             queued: VecDeque::new(),
             wake,
@@ -97,9 +97,11 @@ impl Network {
         received
     }
 
-    /// Whether the sender of a request to join is too old for the feature level.
-    pub(crate) fn refuses_joiner(&self, request: &Received) -> bool {
-        self.links.connector.refuses_joiner(&request.peer)
+    /// Answers a message on its channel, even if the sender is too old for the feature level.
+    pub(crate) fn reply(&mut self, to: &Received, body: &[u8]) {
+        if let Some(token) = self.links.to_node(to.node) {
+            self.links.send(token, to.channel, body);
+        }
     }
 
     /// Whether there is an active link to a node.
@@ -151,7 +153,10 @@ impl Network {
             None => self.links_at(address),
         };
         for &token in &tokens {
-            self.links.send(token, channel, body);
+            // A message by address only looks for a node, and strangers discard it.
+            if node.is_none() || !self.links.is_outdated(token) {
+                self.links.send(token, channel, body);
+            }
         }
         !tokens.is_empty()
     }

@@ -1,5 +1,7 @@
 //! REPLICATION MEMBERS and FORGET: the electable followers, whose acknowledgements count.
 
+use std::sync::Arc;
+
 use trefoil_clock::NodeId;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -64,21 +66,18 @@ fn forget(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
                 "ERR the follower is still attached and would rejoin; stop it first",
             ));
         }
-        let was_former = call.worker.node.forget_former_member(node).map_err(|error| {
-            CommandError::Detailed(format!("ERR cannot write `replication.former`: {error}"))
-        })?;
-        if row.is_none() && !replication.members().contains(&node) {
-            if !was_former {
-                return Err(CommandError::Other("ERR there is no such follower"));
-            }
-            call.reply().simple("OK");
-            return Ok(Flow::Continue);
+        let is_former = call.worker.node.feature_level.is_former_member(node);
+        if row.is_none() && !replication.members().contains(&node) && !is_former {
+            return Err(CommandError::Other("ERR there is no such follower"));
         }
     }
+    let own = Arc::clone(&call.worker.node);
     carry_out(
         call,
         || PeerCommand::Forget(node),
-        |replication| !replication.members().contains(&node),
+        |replication| {
+            !replication.members().contains(&node) && !own.feature_level.is_former_member(node)
+        },
     )
 }
 
