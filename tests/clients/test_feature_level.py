@@ -1,0 +1,224 @@
+"""The feature level: when it rises, what holds it back, and who is refused afterwards.
+
+No old binary is used here; tests/release has those tests. A node is put at level 2 by giving it the manifest that
+release 0.2.0 writes, and an old peer is a socket that offers only protocol version 2.
+"""
+
+import contextlib
+import json
+import socket
+import struct
+import subprocess
+
+import pytest
+from clusters import Node, cluster, node, pairs, until  # noqa: F401
+from conftest import command_line, free_port
+from live_members import fleet  # noqa: F401
+from peer_network import logs, node_id
+from test_peer_security import crc32c, exchange, hello
+from topologies import Deployment, cli
+
+pytestmark = pytest.mark.trefoil
+
+OLD, NEW = 2, 3
+REPLICATION, FORWARD, STATUS, LEVEL = (bytes([kind]) for kind in (0, 3, 4, 6))
+
+
+def level(one):
+    return one.info("server")["feature_level"]
+
+
+def reach_new_level(nodes):
+    until(lambda: all(level(one) == NEW for one in nodes), "the new level on all nodes")
+
+
+def set_manifest_head(one, *head):
+    """Replaces the format version and the levels in a stopped node's manifest."""
+    path = one.data / "manifest"
+    kept = [line for line in path.read_text().splitlines()[1:-1] if not line.startswith("feature-level ")]
+    body = "\n".join([*head, *kept])
+    path.write_text(f"{body}\ncrc32c {crc32c(body.encode()):08x}\n")
+
+
+def stop_at_old_level(nodes):
+    reach_new_level(nodes)
+    for one in reversed(nodes):
+        assert one.terminate() == 0
+        set_manifest_head(one, "trefoil-manifest 1")
+
+
+def waits_for(one):
+    return [pairs(row) for row in one.one(protocol=3).execute_command("REPLICATION", "STATUS")[b"upgrade-waits-for"]]
+
+
+def assert_held_back(nodes, count=1):
+    """The nodes have heard from each other, and still wait for `count` members with directories that 0.2.0 can open."""
+    for one in nodes:
+        until(lambda one=one: len(waits_for(one)) == count, f"{count} members that hold the level back")
+    for one in nodes:
+        assert level(one) == OLD
+        assert (one.data / "manifest").read_text().startswith("trefoil-manifest 1\n")
+
+
+def status(one):
+    return json.loads(cli(one, "status", "--json"))
+
+
+@pytest.mark.parametrize("options", [{}, {"persistence": "no"}], ids=["standalone", "cache"])
+def test_a_node_without_other_members_starts_at_the_newest_level(start_server, options):
+    one = start_server(**options)
+    info = one.client().info("server")
+    assert [info[f"feature_level{name}"] for name in ("", "_required", "_supported")] == [NEW] * 3
+    assert status(one)["upgrade"] == {"feature-level": NEW, "supported": NEW, "finished": True, "waiting-for": []}
+
+
+@pytest.mark.parametrize("topology", ["cluster", "regions", "leaderless"])
+def test_an_absent_member_holds_the_level_back_until_it_returns(tmp_path, topology):
+    deployment = Deployment(tmp_path, topology)
+    try:
+        *others, absent = nodes = deployment.start(threads=1)
+        stop_at_old_level(nodes)
+        for one in others:
+            one.start()
+        assert_held_back(others)
+        seen = status(others[0])
+        assert (seen["upgrade"]["finished"], len(seen["upgrade"]["waiting-for"])) == (False, 1)
+        (alert,) = [it for it in seen["alerts"] if it["kind"] == "versions"]
+        assert alert["health"] == "healthy" and alert["text"].startswith("the upgrade is unfinished")
+
+        absent.start()
+        reach_new_level(nodes)
+        deployment.kill()
+        absent.start()
+        assert level(absent) == NEW
+        absent.peer_port = int(absent.options["peer"].rpartition(":")[2])
+        for kind in (REPLICATION, FORWARD):
+            assert b"(release 0.2.0); the cluster is at feature level 3" in exchange(absent, hello(OLD, OLD, kind))
+        logs(absent, "upgrade the older node to release 0.3.0")
+    finally:
+        deployment.kill()
+
+
+def test_removing_an_absent_member_lets_the_level_rise(fleet):
+    *others, absent = nodes = fleet.bootstrap(["a", "b", "c"], mode="leaderless")
+    stop_at_old_level(nodes)
+    for one in others:
+        one.start()
+    assert_held_back(others)
+    assert [row["node"] for row in waits_for(others[0])] == [node_id(absent)]
+    until(lambda: others[0].ask("MEMBER", "REMOVE", "c", "FORCE"), "the removal")
+    reach_new_level(others)
+
+
+def test_a_restarted_leader_waits_for_its_disconnected_follower(cluster):
+    leader, follower, absent = nodes = cluster(3, threads=1)
+    stop_at_old_level(nodes)
+    leader.start()
+    assert_held_back([leader], count=2)
+    follower.start()
+    assert_held_back([leader, follower])
+    until(lambda: leader.ask("REPLICATION", "FORGET", node_id(absent)), "the removal")
+    reach_new_level([leader, follower])
+
+
+def test_a_promoted_follower_waits_for_its_former_group(cluster):
+    leader, promoted, sibling = nodes = cluster(3, threads=1)
+    stop_at_old_level(nodes)
+    leader.start()
+    promoted.start()
+    until(lambda: node_id(sibling) in (promoted.data / "replication.former").read_text(), "the leader's other follower")
+    leader.kill()
+    promoted.lead()
+    assert promoted.terminate() == 0
+    promoted.start()
+    assert_held_back([promoted], count=2)
+    assert {row["node"] for row in status(promoted)["upgrade"]["waiting-for"]} == {node_id(leader), node_id(sibling)}
+    assert promoted.ask("REPLICATION", "FORGET", node_id(leader)) == b"OK"
+    sibling.start()
+    sibling.follow(promoted)
+    reach_new_level([promoted, sibling])
+
+
+def test_a_standalone_node_takes_the_level_of_the_group_that_it_joins(cluster, node):
+    leader, absent = nodes = cluster(2, threads=1)
+    stop_at_old_level(nodes)
+    leader.start()
+    new = node(threads=1)
+    assert level(new) == NEW
+    new.follow(leader)
+    until(lambda: new.info()["master_link_status"] == "up", "the link")
+    assert_held_back([leader, new])
+    absent.start()
+    reach_new_level([leader, absent, new])
+
+
+def test_a_leader_below_its_followers_level_catches_up(cluster):
+    leader, follower = cluster(2, threads=1)
+    reach_new_level([follower])
+    stop_at_old_level([leader])
+    leader.start()
+    reach_new_level([leader])
+
+
+def test_a_node_keeps_its_level_if_the_new_leader_does_not_accept_it(cluster, node):
+    leader, follower, _absent = nodes = cluster(3, threads=1)
+    stop_at_old_level(nodes)
+    leader.start()
+    follower.start()
+    one = node(threads=1)
+    one.follow(follower)
+    logs(one, "it is not the leader")
+    one.lead()
+    assert not one.files("replication.former")
+    assert one.log.read_text().count("the feature level is now") == 1
+    assert level(one) == NEW
+
+
+def test_a_standalone_node_takes_the_level_of_the_cluster_that_it_joins(tmp_path):
+    deployment = Deployment(tmp_path, "cluster")
+    try:
+        *others, _absent = nodes = deployment.start(threads=1)
+        stop_at_old_level(nodes)
+        for one in others:
+            one.start()
+        folder = tmp_path / "new"
+        folder.mkdir()
+        nodes.append(new := Node(folder, {"threads": 1}))
+        assert (level(new), new.terminate()) == (NEW, 0)
+        new.options["join"] = deployment.peers[0]
+        new.start()
+        logs(new, "joined cluster")
+        assert_held_back([*others, new])
+    finally:
+        deployment.kill()
+
+
+def test_an_old_member_is_named_and_is_sent_nothing_new(node):
+    """The other region is a socket that behaves like release 0.2.0 on status links."""
+    with socket.create_server(("127.0.0.1", free_port())) as listener:
+        listener.settimeout(30)
+        peer = f"127.0.0.1:{free_port()}"
+        one = node(peer=peer, region="us", regions=f"us={peer},eu=127.0.0.1:{listener.getsockname()[1]}", threads=1)
+        info, kinds = b"role:master\r\nregion:eu\r\n", []
+        while kinds.count(STATUS) < 5 or "0.2.0" not in str(waits_for(one)):
+            connection, _ = listener.accept()
+            with connection, connection.makefile("rb") as stream, contextlib.suppress(OSError):
+                body = stream.read(struct.unpack("<8xH4x", stream.read(14))[0])
+                kinds.append(body[-1:])
+                assert struct.unpack("<xHH", body[:5]) == (OLD, NEW)
+                if kinds[-1] == STATUS:
+                    connection.sendall(hello(OLD, OLD, STATUS) + b"%%1\r\n+info\r\n$%d\r\n%s\r\n" % (len(info), info))
+            assert len(kinds) < 1_000, "the old member is never named"
+    assert LEVEL not in kinds
+    assert level(one) == OLD
+
+
+def test_a_directory_of_a_later_level_is_refused(node):
+    one = node()
+    assert one.terminate() == 0
+    assert (one.data / "manifest").read_text().startswith("trefoil-manifest 2\nfeature-level 3 3\n")
+    set_manifest_head(one, "trefoil-manifest 2", "feature-level 90 90")
+    words = command_line(free_port(), one.data, {"peer": "off"})
+    ran = subprocess.run(words, capture_output=True, text=True, timeout=30)
+    assert ran.returncode == 1
+    assert "requires feature level 90, but this release supports only level 3" in ran.stderr
