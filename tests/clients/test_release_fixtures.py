@@ -4,7 +4,7 @@ import json
 import subprocess
 
 import pytest
-from clusters import pairs
+from clusters import pairs, until
 from conftest import free_port
 from live_members import fleet, settle, table  # noqa: F401
 from memcached_client import ANY_PORT
@@ -24,6 +24,11 @@ def start_moved(fleet):
     common = {"join": " ".join(peers), "memcache": ANY_PORT}
     each = [{"folder": folder, "peer": peer, **common} for folder, peer in zip(folders, peers, strict=True)]
     return fleet.start_together(*each)
+
+
+def has_own_level(node):
+    info = node.info("server")
+    return info["feature_level"] == info["feature_level_supported"]
 
 
 def assert_sessions_resume(node, tokens):
@@ -77,6 +82,7 @@ def test_a_cluster_of_release_0_2_0_opens_whole_and_takes_new_writes(fleet, kind
     for node in nodes:
         retry(lambda node=node: assert_sessions_resume(node, expected["tokens"]))
 
+    until(lambda: all(map(has_own_level, nodes)), "the feature level of this release")
     samples["new"] = write_sample(nodes[-1], "new")
     assert_samples(nodes, {"new": samples["new"]})
     # One node restarts from a snapshot of its own, and the others from the old snapshot and a log of both versions.
