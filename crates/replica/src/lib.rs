@@ -14,7 +14,6 @@ pub mod data_dir;
 pub mod diverged;
 pub mod exclusive;
 pub mod export;
-pub mod feature_level;
 pub mod follower_view;
 pub mod host;
 #[cfg(all(test, shuttle))]
@@ -43,7 +42,7 @@ pub mod wal_tasks;
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
-pub use replica::{Held, Replica, WriteQuorum, good_followers};
+pub use replica::{FeatureLevels, Held, Replica, WriteQuorum, good_followers};
 
 /// Starts a long-lived thread. The process supplies it, because it knows its allocator.
 pub type Spawn = fn(Builder, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>;

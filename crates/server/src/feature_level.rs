@@ -1,6 +1,6 @@
 //! Exchanges feature level reports with the other members until the newest level is in force.
 //!
-//! After that the node only answers. The decisions are in [`trefoil_replica::feature_level`].
+//! After that the node only answers. The decisions are in [`trefoil_cluster::feature_level`].
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

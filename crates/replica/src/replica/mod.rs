@@ -5,6 +5,7 @@ mod announce;
 mod client_ports;
 mod commit;
 mod control_plane;
+mod feature_level;
 mod pause;
 mod reconfigure;
 mod redis_source;
@@ -23,7 +24,6 @@ use crate::apply_queue::ApplyQueue;
 use crate::backup_state::BackupState;
 use crate::control_plane::ControlPlane;
 use crate::exclusive::{ExclusiveGate, Wake};
-use crate::feature_level::FeatureLevels;
 use crate::host::Host;
 use crate::manifest::ManifestFile;
 use crate::outbox::{Kind, Outbox, Posted};
@@ -37,6 +37,7 @@ use crate::wal::LogQueue;
 
 pub use admission::good_followers;
 pub use commit::WriteQuorum;
+pub use feature_level::FeatureLevels;
 pub use pause::Held;
 
 /// One copy of the data. It knows nothing of clients, and reaches them through its [`Host`].

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::feature_level::{Holdout, Levels, Report, Survey};
 
+use super::Replica;
 use crate::data_dir::{load_former, save_former};
-use crate::replica::Replica;
 use crate::sync::lock;
 
 /// The levels of a running node, and what it knows about the other members.
