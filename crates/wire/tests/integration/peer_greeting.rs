@@ -163,7 +163,8 @@ fn the_newest_common_version_is_spoken_or_none() {
     assert_eq!(listener, Err(GreetingError::NoCommonVersion { own: other, other: own }));
     assert_eq!(
         listener.expect_err("they differ").to_string(),
-        "no common protocol version: this node speaks 1, the other one 2 to 3"
+        "no common protocol version: this node speaks 1, the other one 2 to 3; its cluster is at \
+         feature level 2, so upgrade this node"
     );
 }
 
