@@ -30,9 +30,20 @@ def throttle(cluster, bytes_per_second):
 
 
 def migration(cluster):
-    """Waits for a migration, and returns its source and target."""
-    text = until(lambda: cluster.status()["migration"], "a migration")
-    return tuple(map(int, re.search(r"from shard (\d+) to shard (\d+)", text).groups()))
+    """Waits until a migration is copying keys, and returns its source and target."""
+
+    def copying():
+        # Any failover aborts a migration, and the next one can have another target.
+        if text := cluster.status()["migration"]:
+            source, target = map(int, re.search(r"from shard (\d+) to shard (\d+)", text).groups())
+            return cluster.leader(target).info("cluster")["cluster_shard_migrating"] and (source, target)
+
+    return until(copying, "a copy")
+
+
+def start_rebalance(cluster, *command):
+    """Sends a command that starts a rebalance, again if an election makes it fail."""
+    until(lambda: cluster.status()["running"] or cluster.ask("CLUSTER", *command), "a rebalance")
 
 
 def test_every_type_moves_and_survives_a_restart(sharded):
@@ -213,7 +224,6 @@ def test_growing_and_shrinking_while_leaders_are_killed_loses_no_write(sharded):
         for role in ("source", "target", "raft"):
             source, target = migration(cluster)
             victim = until(raft_leader) if role == "raft" else cluster.leader(source if role == "source" else target)
-            until(lambda target=target: cluster.leader(target).info("cluster")["cluster_shard_migrating"], "a copy")
             victim.kill()
             # The others must get over it by themselves.
             for shard in (source, target):
@@ -227,12 +237,12 @@ def test_growing_and_shrinking_while_leaders_are_killed_loses_no_write(sharded):
     with load(cluster) as acknowledged:
         assert [cluster.add_shard(), cluster.add_shard()] == [1, 2]
         throttle(cluster, 1_000)
-        cluster.ask("CLUSTER", "REBALANCE", "START")
+        start_rebalance(cluster, "REBALANCE", "START")
         kill_in_mid_migration()
         cluster.await_balance()
         leaving = cluster.members(0)
         throttle(cluster, 1_000)
-        cluster.ask("CLUSTER", "REMOVE-SHARD", 0)
+        start_rebalance(cluster, "REMOVE-SHARD", 0)
         kill_in_mid_migration()
         until(lambda: len(cluster.ask("CLUSTER", "MEMBERS")) == 6, "the removal of the shard's nodes", seconds=120)
         for one in leaving:
@@ -241,4 +251,4 @@ def test_growing_and_shrinking_while_leaders_are_killed_loses_no_write(sharded):
     client = forwarding(cluster.running()[0])
     found = {key: until(lambda key=key: client.smembers(key)) for key in {key for key, _ in acknowledged}}
     assert [(key, value) for key, value in acknowledged if str(value).encode() not in found[key]] == []
-    assert client.dbsize() == 10_000 + len(client.keys("set:*"))
+    assert until(client.dbsize) == 10_000 + len(until(lambda: client.keys("set:*")))
