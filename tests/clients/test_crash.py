@@ -226,6 +226,7 @@ def test_kill_9_under_load(start_server, fsync):
         # Die after some more acknowledgements, not after some time.
         while sum(load.acknowledged for load in loads) < enough and any(l.is_alive() for l in loads):
             client.ping()
+            time.sleep(0.002)
         server.kill()
         for load in loads:
             load.join(timeout=30)
@@ -273,6 +274,7 @@ def test_a_queue_under_kill_9_gives_each_value_once(start_server):
         client, enough = server.client(), random.randint(20, 800)
         while len(pusher.answers) < enough and pusher.is_alive():
             client.ping()
+            time.sleep(0.002)
         server.kill()
         for asker in [*takers, pusher]:
             asker.join(timeout=30)

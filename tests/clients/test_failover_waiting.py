@@ -90,9 +90,11 @@ class Load(threading.Thread):
             pipe.set(self.key, value + 1)
             pipe.execute()
 
-    def is_further_by(self, count):
-        start = self.done
-        until(lambda: self.done >= start + count or not self.is_alive(), f"progress of {self.key}")
+
+def await_progress(loads):
+    """Waits until each load has done 20 more operations, or has lost its connection."""
+    for one, goal in [(one, one.done + 20) for one in loads]:
+        until(lambda: one.done >= goal or not one.is_alive(), f"progress of {one.key}")
 
 
 @contextlib.contextmanager
@@ -100,11 +102,10 @@ def load(nodes):
     loads = [Load(node, kind) for node in nodes for kind in ("incr", "multi", "watch")]
     for one in loads:
         one.start()
-    for one in loads:
-        one.is_further_by(20)
+    await_progress(loads)
     yield loads
+    await_progress(loads)
     for one in loads:
-        one.is_further_by(20)
         one.stopping.set()
     for one in loads:
         one.join()
@@ -123,8 +124,7 @@ def test_nobody_sees_more_of_a_failover_than_a_wait(nodes, steady):
             former = leader_of(nodes)
             assert former.ask("FAILOVER") == b"OK"
             until(lambda: leader_of(nodes) is not former)
-            for one in loads:
-                one.is_further_by(20)
+            await_progress(loads)
     assert errors(loads) == []
     assert sum(one.unknown for one in loads) == 0
 
