@@ -254,7 +254,7 @@ class SlowLink:
     def pump(self, source, sink, slow):
         allowance, resumed = self.stall if slow and self.stall else (math.inf, None)
         with contextlib.suppress(OSError):
-            while data := source.recv(16 << 10):
+            while data := source.recv(64 << 10):
                 sink.sendall(data)
                 allowance -= len(data)
                 if allowance < 0:
