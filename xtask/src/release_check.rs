@@ -16,6 +16,9 @@ use crate::{dist, lab, peers, tools};
 /// The release from which a rolling upgrade must work, and its commit.
 const PREVIOUS_RELEASE: (&str, &str) = ("0.2.0", "2f5ffcc5");
 
+/// The arguments of pytest that leave out the tests of installed binaries.
+const UPGRADE_TESTS: [&str; 2] = ["tests/release", "--ignore=tests/release/test_installed.py"];
+
 /// Fault injection beyond the short runs of CI, as arguments of `trefoil-lab`.
 const EXPERIMENTS: [&[&str]; 3] = [
     &["chaos", "--seed=2", "--minutes=1", "--nodes=5", "--acks=sync"],
@@ -39,7 +42,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let Some(commit) = commit else {
         workspace::run(&mut cargo(&["build", "--locked"]))?;
         tests.env("SERVER_UNDER_TEST", workspace::root().join("target/debug/trefoil"));
-        println!("upgrades: {}", run_pytest(tests.arg("tests/release/test_rolling_upgrade.py"))?);
+        println!("upgrades: {}", run_pytest(tests.args(UPGRADE_TESTS))?);
         return Ok(());
     };
     heading("licenses and banned crates");
