@@ -179,7 +179,6 @@ def client(server, protocol):
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "trefoil: of Trefoil's own, Valkey has no equal")
-    config.addinivalue_line("markers", "serial: needs an idle machine, so it runs alone after the other tests")
     # Makes xdist hand out files in the order of collection, not by their number of tests.
     config.option.loadscopereorder = False
 

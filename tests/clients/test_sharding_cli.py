@@ -2,13 +2,14 @@
 
 import contextlib
 import json
-import socket
 import subprocess
 
 import pytest
 import redis
 from clusters import until
 from conftest import REPLY_SECONDS, binary, free_port
+from manual_examples import CLUSTER_PORT_OFFSETS
+from ports import free_base_port
 from server_threads import suspended
 from sharded import node, pinned
 from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row
@@ -17,7 +18,6 @@ __all__ = ["node", "pinned"]
 pytestmark = pytest.mark.trefoil
 
 SLOTS = 16_384
-FIRST_EPHEMERAL_PORT = 32_768
 
 
 def run(port, *words, code=0):
@@ -42,20 +42,8 @@ def background(output, *words):
         process.wait(REPLY_SECONDS)
 
 
-def free_base_port(nodes):
-    """A port from which `trefoil cluster` finds its client, HTTP and peer ports unused."""
-    while True:
-        base = free_port()
-        if base + 2000 + nodes > FIRST_EPHEMERAL_PORT:
-            continue
-        with contextlib.suppress(OSError), contextlib.ExitStack() as probes:
-            for port in (base + offset + at for offset in (0, 1000, 2000) for at in range(nodes)):
-                probes.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return base
-
-
 def test_a_local_cluster_is_sharded_and_restarts_without_a_removed_shard(tmp_path):
-    base, output = free_base_port(3), tmp_path / "output"
+    base, output = free_base_port(CLUSTER_PORT_OFFSETS), tmp_path / "output"
     launch = ["cluster", "--base-port", base, "--data-dir", tmp_path / "cluster"]
     keys = {f"key:{at}": str(at).encode() for at in range(50)}
 

@@ -26,7 +26,6 @@ type Lane = &'static [Step];
 const STAGES: &[&[Lane]] = &[
     &[&[Step::Peers, Step::Lint], &[Step::Tidy, Step::Fmt, Step::Clippy, Step::Build]],
     &[&[Step::Clients, Step::Realtime, Step::Chaos], &[Step::Test], &[Step::Shuttle, Step::Docs]],
-    &[&[Step::Serial]],
 ];
 
 /// Steps that use no real timers, and so run at the lowest priority.

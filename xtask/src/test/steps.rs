@@ -32,7 +32,6 @@ const QUICK_CLIENT_TESTS: &[&str] = &[
     "smoke",
     "strings",
     "keys",
-    "collections",
     "transactions",
     "blocking",
     "pubsub",
@@ -43,6 +42,13 @@ const QUICK_CLIENT_TESTS: &[&str] = &[
     "replication_acks",
     "split_brain",
     "manual_links",
+    "acl",
+    "tracking",
+    "memcached",
+    "status",
+    "operations",
+    "sharding_backup",
+    "generated",
 ];
 
 /// One step. `schedule` decides when it runs.
@@ -70,8 +76,6 @@ pub(super) enum Step {
     Shuttle,
     /// Real clients against real server processes
     Clients,
-    /// The client tests that need an idle machine
-    Serial,
     /// A real cluster under faults, with its history checked
     Chaos,
 }
@@ -99,7 +103,7 @@ impl Step {
 
     /// Whether `--quick` runs this step.
     pub(super) fn is_quick(self) -> bool {
-        !matches!(self, Step::Docs | Step::Shuttle | Step::Serial | Step::Chaos)
+        !matches!(self, Step::Docs | Step::Shuttle | Step::Chaos)
     }
 
     /// Runs the step. Steps that run tests return their counts.
@@ -133,14 +137,7 @@ impl Step {
                 return rust_tests(cargo_test().args(packages), options).map(Some);
             }
             Step::Shuttle => return shuttle(&[]).map(Some),
-            Step::Clients => {
-                let parallel = ["-m", "not serial", "-n", CLIENT_WORKERS, "--dist", "loadfile"];
-                return clients(options, &parallel).map(Some);
-            }
-            Step::Serial if options.against == Against::Valkey => {
-                println!("NOT RUN: these tests are only for Trefoil");
-            }
-            Step::Serial => return clients(options, &["-m", "serial"]).map(Some),
+            Step::Clients => return clients(options).map(Some),
             Step::Chaos => chaos()?,
         }
         Ok(None)
@@ -223,9 +220,9 @@ pub(crate) fn pytest() -> Result<Command> {
     Ok(command)
 }
 
-fn clients(options: &Options, selection: &[&str]) -> Result<Tally> {
+fn clients(options: &Options) -> Result<Tally> {
     let mut command = pytest()?;
-    command.args(selection);
+    command.args(["-n", CLIENT_WORKERS, "--dist", "loadfile"]);
     if options.quick {
         command.args(QUICK_CLIENT_TESTS.iter().map(|name| format!("tests/clients/test_{name}.py")));
     } else {

@@ -42,7 +42,10 @@ pub(super) fn check(source: &Source) -> Vec<Violation> {
     }
     let fences = source.prose.iter().enumerate().filter_map(|(at, line)| Some((at, fence(line)?)));
     for (at, _) in fences.step_by(2).filter(|(_, language)| *language != "text") {
-        report(at + 1, "CI runs no documentation tests: mark this `text`, or write a test".to_owned());
+        report(
+            at + 1,
+            "CI runs no documentation tests: mark this `text`, or write a test".to_owned(),
+        );
     }
     if FOREIGN_BYTES.iter().any(|prefix| source.path.starts_with(prefix)) {
         for (line, _) in source.code_outside_tests().filter(|(_, text)| text.contains(".unwrap()"))
