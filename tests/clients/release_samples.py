@@ -21,10 +21,10 @@ EXPIRING = ["string", "list", "hash", "set", "zset", "stream"]
 ITEM_FLAGS = [0, 7, 2**32 - 1]
 
 
-def retry(action):
+def retry(action, seconds=DEADLINE_SECONDS):
     """Returns the result of `action` once it succeeds. At the deadline, raises its last error."""
     begun = time.monotonic()
-    while (waited := time.monotonic() - begun) < DEADLINE_SECONDS:
+    while (waited := time.monotonic() - begun) < seconds:
         with contextlib.suppress(AssertionError, OSError, redis.RedisError, pymemcache.MemcacheError):
             return action()
         time.sleep(min(0.1 + waited / 4, 1))

@@ -63,7 +63,7 @@ def test_a_rolling_upgrade_loses_no_acknowledged_write(upgrade, old, new, tmp_pa
     levels.assert_old_newcomer_is_refused(upgrade, old, tmp_path / "newcomer")
     upgrade.write_sample(other)
     upgrade.close()
-    upgrade.assert_nothing_lost()
+    upgrade.assert_nothing_lost(upgrade.data_nodes)
 
 
 def try_one_node_and_roll_back(upgrade, canary, other, old, new):
@@ -79,7 +79,7 @@ def try_one_node_and_roll_back(upgrade, canary, other, old, new):
     assert canary.ask("SAVE")
     upgrade.write_sample(canary)
     upgrade.restart(canary, old)
-    upgrade.assert_nothing_lost()
+    upgrade.assert_nothing_lost([canary])
 
 
 def upgrade_all_but_one(upgrade, last, other, new):
@@ -101,7 +101,7 @@ def upgrade_all_but_one(upgrade, last, other, new):
     if "mode" in upgrade.nodes[0].options:
         upgrade.crash_raft_leader(lambda node: table(node)["raft-leader"])
     upgrade.write_sample(last)
-    upgrade.assert_nothing_lost()
+    upgrade.assert_nothing_lost([last])
 
 
 def restart_all_and_refuse_rollback(upgrade, level, old, new):

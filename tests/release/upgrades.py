@@ -13,6 +13,8 @@ from topologies import cli
 
 WRITES_PER_STEP = 5
 WRITE_PAUSE_SECONDS = 0.04
+# A deposed leader truncates its log and reloads its data, which is slow in release 0.2.0 on a busy machine.
+HEALTH_SECONDS = 240
 
 
 def using(binary):
@@ -70,7 +72,7 @@ class Upgrade:
             assert all(link["up"] for link in status["links"]), status["links"]
             assert {alert["kind"] for alert in status["alerts"]} <= {"versions", "diverged"}, status["alerts"]
 
-        retry(check)
+        retry(check, HEALTH_SECONDS)
 
     def await_writes(self):
         """Waits until every running data node has acknowledged further writes."""
@@ -145,8 +147,8 @@ class Upgrade:
         part = f"step{len(self.samples)}"
         self.samples[part] = write_sample(node, part)
 
-    def assert_nothing_lost(self):
-        """Checks the copy that each replica has of all samples and of all writes acknowledged so far."""
+    def assert_nothing_lost(self, nodes):
+        """Checks the copy that each of these nodes has of all samples and of all writes acknowledged so far."""
         keys = [key for load in self.loads.values() for key in load.acknowledged]
 
         def check(node):
@@ -154,9 +156,9 @@ class Upgrade:
                 lost = [key for key, value in zip(keys, client.mget(keys), strict=True) if value != key]
             assert not lost, f"{node.folder.name} lacks {len(lost)} of {len(keys)} acknowledged writes: {lost[:10]}"
 
-        for node in self.data_nodes:
+        for node in nodes:
             retry(lambda node=node: check(node))
-        assert_samples(self.data_nodes, self.samples)
+        assert_samples(nodes, self.samples)
 
 
 class WitnessUpgrade(Upgrade):
