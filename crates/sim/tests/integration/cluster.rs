@@ -106,6 +106,12 @@ fn is_found_healing(defect: Defect, promises: &[&str]) {
 /// A seed that exposes a rare defect. The test's output names a new one if it no longer does.
 fn known_seed(defect: Defect) -> u64 {
     match defect {
+        Defect::AckBeforeFlush => 47,
+        Defect::GrantWithoutWait => 125,
+        Defect::LossUnbounded => 51,
+        Defect::OldCopyTrusted => 35,
+        Defect::OldEpochAccepted => 178,
+        Defect::SnapshotBeforeFlush => 368,
         _ => 1,
     }
 }

@@ -31,14 +31,17 @@ fn raced_locks_and_pops_are_linearizable() {
     assert!(met.raced > 500 && met.crashes > 10 && met.parted > 10, "too few races: {met:?}");
 }
 
-/// Where the search for a rare defect starts. This only saves time: when the workload changes, copy
-/// the new seeds from the test's output.
-fn first_seed(defect: Defect) -> u64 {
+/// A seed that exposes a rare defect. The test's output names a new one if it no longer does.
+fn known_seed(defect: Defect) -> u64 {
     match defect {
         Defect::AnswersUnasked => 391,
+        Defect::CountsOneSet => 9,
+        Defect::HoldsInMemory => 8,
+        Defect::HoldsUnheard => 20,
         Defect::LeasesUnpromised => 25,
         Defect::MergedUnowed | Defect::OriginReused => 21,
         Defect::UnfencedPrimary => 22,
+        Defect::WritesBlindly => 10,
         _ => 0,
     }
 }
@@ -46,7 +49,8 @@ fn first_seed(defect: Defect) -> u64 {
 #[test]
 fn every_defect_is_found() {
     let find = |defect| {
-        let found = (first_seed(defect)..).take(600).find(|&seed| run(seed, defect).is_err());
+        let found =
+            sweep::search(known_seed(defect), 0..1_000).find(|&seed| run(seed, defect).is_err());
         found.inspect(|seed| println!("{defect:?} is found by seed {seed}"))
     };
     thread::scope(|scope| {
