@@ -11,7 +11,8 @@ pub fn root() -> PathBuf {
     // `cargo run` sets the variable, so a checkout that was moved after the build is still found.
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
     let manifest = manifest.map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from);
-    manifest.parent().expect("xtask lies in the repository's root").to_path_buf()
+    let root = manifest.ancestors().find(|folder| folder.join("xtask/Cargo.toml").is_file());
+    root.expect("the running package is inside the repository").to_path_buf()
 }
 
 /// A cargo command in the repository's root.

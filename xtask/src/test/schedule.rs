@@ -21,15 +21,15 @@ type Lane = &'static [Step];
 
 /// The lanes of a stage run at the same time. A stage starts when the previous one has passed.
 ///
-/// Tests on real processes mostly wait for timers, so computation fills the cores meanwhile. The
-/// build does not: its disk writes would delay the nodes' fsyncs.
+/// Tests on real processes mostly wait for timers, so computation fills the cores meanwhile. All
+/// compiling comes before them, because it holds cargo's lock and its writes delay the nodes' fsyncs.
 const STAGES: &[&[Lane]] = &[
-    &[&[Step::Peers, Step::Lint], &[Step::Tidy, Step::Fmt, Step::Clippy, Step::Build]],
-    &[&[Step::Clients, Step::Realtime, Step::Chaos], &[Step::Test], &[Step::Shuttle, Step::Docs]],
+    &[&[Step::Peers, Step::Lint], &[Step::Tidy, Step::Fmt, Step::Clippy, Step::Docs, Step::Build]],
+    &[&[Step::Clients, Step::Realtime, Step::Chaos], &[Step::Test], &[Step::Shuttle]],
 ];
 
 /// Steps that use no real timers, and so run at the lowest priority.
-const BACKGROUND: [Step; 3] = [Step::Test, Step::Shuttle, Step::Docs];
+const BACKGROUND: [Step; 2] = [Step::Test, Step::Shuttle];
 
 /// The result of one step.
 pub(super) struct Outcome {

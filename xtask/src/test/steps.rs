@@ -21,6 +21,9 @@ const CLIENT_WORKERS: &str = "6";
 const REALTIME_PACKAGES: [&str; 6] =
     ["trefoil", "trefoil-backup", "trefoil-bench", "trefoil-cli", "trefoil-lab", "trefoil-sql"];
 
+/// Packages with interleaving tests.
+const SHUTTLE_PACKAGES: [&str; 2] = ["trefoil-replica", "trefoil-node"];
+
 /// The web console's source files.
 const CONSOLE: &str = "crates/server/console";
 
@@ -125,9 +128,7 @@ impl Step {
                 docs.args(["--document-private-items", "--quiet"]);
                 workspace::run(docs.env("RUSTDOCFLAGS", "-D warnings"))?;
             }
-            Step::Build => {
-                workspace::run(&mut cargo(&["build", "--locked", "--workspace", "--all-targets"]))?;
-            }
+            Step::Build => build(options)?,
             Step::Test => {
                 let others = REALTIME_PACKAGES.map(|name| format!("--exclude={name}"));
                 return rust_tests(cargo_test().arg("--workspace").args(others), options).map(Some);
@@ -165,6 +166,14 @@ fn lint() -> Result<()> {
     workspace::run(tsc.current_dir(workspace::root().join(CONSOLE)))
 }
 
+fn build(options: &Options) -> Result<()> {
+    workspace::run(&mut cargo(&["build", "--locked", "--workspace", "--all-targets"]))?;
+    if !options.quick {
+        SHUTTLE_PACKAGES.into_iter().try_for_each(|package| shuttle_tests(package).map(drop))?;
+    }
+    Ok(())
+}
+
 fn chaos() -> Result<()> {
     for failover in [None, Some("--by-hand")] {
         let mut chaos = lab::command();
@@ -191,8 +200,9 @@ fn rust_tests(command: &mut Command, options: &Options) -> Result<Tally> {
 
 /// Runs the interleaving tests with these environment variables.
 pub(super) fn shuttle(env: &[(&str, &str)]) -> Result<Tally> {
-    let run = |package| tally::run_cargo_test(shuttle_tests(package)?.envs(env.iter().copied()));
-    Ok(run("trefoil-replica")?.and(&run("trefoil-node")?))
+    SHUTTLE_PACKAGES.into_iter().try_fold(Tally::default(), |sum, package| {
+        Ok(sum.and(&tally::run_cargo_test(shuttle_tests(package)?.envs(env.iter().copied()))?))
+    })
 }
 
 /// Builds a crate's tests with shuttle's locks and returns the command that runs them. `cargo rustc`
