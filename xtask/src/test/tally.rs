@@ -38,7 +38,7 @@ impl Tally {
     /// Reads the closing line that a run of one step prints.
     pub(super) fn of_step(output: &str, step: &str) -> Option<Tally> {
         let counts = output.lines().last()?.strip_prefix(step)?.strip_prefix(':')?;
-        Some(Tally::default().plus(counts, ','))
+        Some(Tally::default().plus(counts, ',')).filter(|tally| !tally.is_empty())
     }
 
     /// The sum of two runs.
@@ -145,7 +145,7 @@ mod tests {
     fn a_step_reports_its_counts_in_its_last_line() {
         let tally = Tally { passed: 5, failed: 0, skipped: 1 };
         assert_eq!(Tally::of_step(&format!("ok\nclients: {tally}\n"), "clients"), Some(tally));
-        assert_eq!(Tally::of_step("Finished\n", "build"), None);
+        assert_eq!(Tally::of_step("tidy: 12 files\n", "tidy"), None);
     }
 
     #[test]
