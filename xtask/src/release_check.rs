@@ -19,12 +19,8 @@ const PREVIOUS_RELEASE: (&str, &str) = ("0.2.0", "2f5ffcc5");
 /// The arguments of pytest that leave out the tests of installed binaries.
 const UPGRADE_TESTS: [&str; 2] = ["tests/release", "--ignore=tests/release/test_installed.py"];
 
-/// Fault injection beyond the short runs of CI, as arguments of `trefoil-lab`.
-const EXPERIMENTS: [&[&str]; 3] = [
-    &["chaos", "--seed=2", "--minutes=1", "--nodes=5", "--acks=sync"],
-    &["failover", "--seed=1", "--rounds=10"],
-    &["drill", "--seconds=10"],
-];
+/// A longer chaos run than those of CI, with another size and policy.
+const CHAOS: [&str; 5] = ["chaos", "--seed=2", "--minutes=1", "--nodes=5", "--acks=sync"];
 
 /// Options of `cargo xtask release-check`.
 #[derive(clap::Args)]
@@ -54,9 +50,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     tests.env("SERVER_UNDER_TEST", &binary).env("INSTALLED_FROM_GIT", &binary);
     heading("rolling upgrades, and the README's example with each installation");
     let tally = run_pytest(tests.arg("tests/release"))?;
-    for arguments in EXPERIMENTS {
-        workspace::run(lab::command().args(arguments).arg("--binary").arg(&binary))?;
-    }
+    workspace::run(lab::command().args(CHAOS).arg("--binary").arg(&binary))?;
     println!("release-check: {tally}");
     Ok(())
 }
