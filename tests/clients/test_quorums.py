@@ -5,6 +5,7 @@ import http.client
 import os
 import random
 import re
+import subprocess
 import threading
 import time
 
@@ -216,6 +217,12 @@ def test_a_replica_is_added_and_one_removed_while_all_others_go_on(replicas):
     assert not failed, failed[:5]
 
 
+def exits(process):
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(timeout=10)
+    return process.poll() is not None
+
+
 class Register(threading.Thread):
     """Writes one key, always a greater number, or reads it: by any node, and by others if that is dead."""
 
@@ -234,13 +241,17 @@ class Register(threading.Thread):
             nodes = list(dict.fromkeys([self.shared["first"], *nodes]))
         errors = []
         for node in nodes:  # noqa: F811
+            process = node.process
             try:
                 with contextlib.closing(node.one(socket_timeout=3, retry=Retry(NoBackoff(), 0), **BRIEF)) as client:
                     answer = run(client)
                 self.slowest = max(self.slowest, time.monotonic() - begun)
                 return answer
             except Exception as error:  # noqa: BLE001
-                if not (self.shared["seeks"] and isinstance(error.__context__, ConnectionRefusedError)):
+                refused = isinstance(error.__context__, ConnectionRefusedError)
+                # A dying process closes its links before its listener, so the retry can reach the same node.
+                reset = errors and isinstance(error, redis.ConnectionError)
+                if not (self.shared["seeks"] and (refused or reset and exits(process))):
                     errors.append(f"{type(error).__name__} {error}")
             if len(errors) == self.tries:
                 break
