@@ -3,8 +3,10 @@
 //! A cursor walks the index of deadlines, a bucket at a time; each expired key is deleted by a
 //! transaction of its own, so that a follower and a replay see when. How long a step may take is
 //! the caller's decision: it calls again while the answers say that it is worth it. Where expired keys
-//! are only hidden (on a follower, during a pause) there is nothing to do.
+//! are only hidden (on a follower, during a pause) there is nothing to do. In the merging modes, a key
+//! also stays hidden until its shard's [`ExpiryLimit`] allows the delete.
 
+use crate::crdt::ExpiryLimit;
 use crate::entry::Entry;
 use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
@@ -55,25 +57,33 @@ pub fn expire_step(
         step.wrapped = cursor.skip(keyspace, share, shares);
         return step;
     }
-    let mut expired: Vec<Vec<u8>> = Vec::new();
+    let limits = keyspace.expiry_limits();
+    let limit =
+        limits.map_or(ExpiryLimit::NONE, |it| it.get(keyspace.shard_of(cursor.stripe.into())));
+    let mut expired: Vec<(Vec<u8>, u64)> = Vec::new();
     let next = {
         let held = keyspace.hold(cursor.table, cursor.stripe);
         held.state().deadlines.visit_bucket(cursor.place, place_of(keyspace.hasher()), |pointer| {
             step.looked_at += 1;
             let entry = Entry::from_pointer(pointer);
-            let has_passed = |moment: Option<u64>| moment.is_some_and(|ms| ms <= writer.now_ms);
-            if has_passed(entry.deadline()) || has_passed(entry.soonest()) {
-                expired.push(entry.key().to_vec());
+            let first = entry.deadline().into_iter().chain(entry.soonest()).min();
+            let Some(first) = first.filter(|ms| *ms <= writer.now_ms) else { return };
+            limits.inspect(|limits| limits.on_expired_key());
+            let confirmed_ms = limit.for_version(entry.version());
+            if first <= confirmed_ms {
+                expired.push((entry.key().to_vec(), confirmed_ms));
             }
         })
     };
     let mut is_left = false;
-    for bytes in expired {
+    for (bytes, confirmed_ms) in expired {
+        writer.confirmed_ms = confirmed_ms;
         let key = keyspace.key(&bytes);
         let mut txn = Txn::single_in_table(keyspace, writer, cursor.table, &key);
-        // Meeting an expired key deletes it; it may have got a new life meanwhile.
-        let deleted = if txn.peek(&key).is_none() { 1 } else { txn.expire_fields(&key) };
+        // The key may have been renewed meanwhile.
+        let deleted = txn.delete_expired(&key);
         txn.commit();
+        writer.confirmed_ms = u64::MAX;
         step.deleted += deleted;
         is_left |= deleted == EXPIRED_PER_STEP;
     }

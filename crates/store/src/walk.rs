@@ -118,7 +118,7 @@ pub(crate) fn scan_table(
             next = held.state().index.visit_bucket(place, place_of(keyspace.hasher()), |pointer| {
                 let entry = Entry::from_pointer(pointer);
                 met += 1;
-                if entry.deadline().is_none_or(|deadline| deadline > writer.data_ms()) {
+                if entry.deadline().is_none_or(|deadline| deadline > writer.stored_expiry_ms()) {
                     visit(met_of(entry));
                 }
             });
@@ -150,7 +150,7 @@ pub(crate) fn each_key_of_table(
     for stripe in stripes_within(keyspace, writer, table, shards) {
         keyspace.hold(table, stripe).state().index.for_each(|pointer| {
             let entry = Entry::from_pointer(pointer);
-            if entry.deadline().is_none_or(|deadline| deadline > writer.data_ms()) {
+            if entry.deadline().is_none_or(|deadline| deadline > writer.stored_expiry_ms()) {
                 visit(met_of(entry));
             }
         });
@@ -201,7 +201,8 @@ pub fn visit_slot(
     while let Some(place) = next.filter(|place| place >> shift == nth && !enough) {
         next = held.state().index.visit_bucket(place, place_of(keyspace.hasher()), |pointer| {
             let entry = Entry::from_pointer(pointer);
-            let is_live = entry.deadline().is_none_or(|deadline| deadline > writer.data_ms());
+            let is_live =
+                entry.deadline().is_none_or(|deadline| deadline > writer.stored_expiry_ms());
             // A bucket of a small index holds keys of its neighbours, too.
             if !enough && is_live && slot_of(entry.key()) == slot {
                 enough = visit(entry.key()).is_break();
@@ -230,7 +231,7 @@ pub(crate) fn random_key_of_table(
                 picked = Some((met.key.to_vec(), met.deadline));
             }
         });
-        let now_ms = writer.data_ms();
+        let now_ms = writer.stored_expiry_ms();
         if let Some((key, _)) =
             picked.filter(|(_, deadline)| deadline.is_none_or(|deadline| deadline > now_ms))
         {

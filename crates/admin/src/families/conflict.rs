@@ -98,7 +98,7 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
         let siblings = txn.siblings(&key);
         txn.commit();
         let of_place = |(name, writes): &(Box<[u8]>, Vec<Write>)| -> Vec<Fields> {
-            let row = |Write { dot, value }: &Write| {
+            let row = |Write { dot, value, .. }: &Write| {
                 let mut fields = Fields::default();
                 fields.text("name", &**name);
                 fields.text("value", &**value);
@@ -255,7 +255,7 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
     fields.number("db", node.keyspace.db_of(*table).into());
     fields.text("key", &**key);
     fields.text("name", &**name);
-    for ([what, region, ms], Write { dot, value }) in
+    for ([what, region, ms], Write { dot, value, .. }) in
         [(["kept", "kept-region", "kept-ms"], kept), (["lost", "lost-region", "lost-ms"], lost)]
     {
         fields.text(what, &**value);

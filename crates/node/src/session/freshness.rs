@@ -63,6 +63,9 @@ pub struct Freshness {
     pub(crate) question: u64,
     /// The shards that the read barrier covers.
     pub(crate) asked_about: Shards,
+    /// When the read barrier was requested, and when a command last used it. Unix milliseconds.
+    pub(crate) asked_ms: u64,
+    pub(crate) used_ms: u64,
     /// Set between SESSION READS START and STOP.
     pub recorded_reads: Option<ReadTracker>,
 }

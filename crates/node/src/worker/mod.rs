@@ -200,7 +200,7 @@ impl Worker {
     /// Begins a batch of commands at this time, Unix milliseconds.
     pub fn begin_turn(&mut self, now_ms: u64) {
         self.changes_before = self.node.replication.changes();
-        self.writer.now_ms = now_ms;
+        (self.writer.now_ms, self.writer.confirmed_ms) = (now_ms, u64::MAX);
         self.others_bytes = None;
         self.tracks_latency = self.node.settings.timing.tracks_latency.load(Relaxed);
         if now_ms >= self.next_sample_ms {

@@ -20,6 +20,8 @@ pub(super) const WATCH: &str =
 
 /// How long after its start a node delays commands that lack a quorum, instead of refusing them.
 const FIRST_LINKS_MS: u64 = 1_000;
+/// A pipeline that stalls for this long needs a new read barrier, because keys expire only up to a barrier's time.
+const BARRIER_REUSE_MS: u64 = 100;
 
 impl Worker {
     /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.
@@ -31,7 +33,11 @@ impl Worker {
     ) -> Option<Ran> {
         let regions = self.node.regions.as_ref()?;
         let Quorums { reads, writes } = session.quorums(&self.node);
-        if reads.max(writes) <= 1 || self.is_in_exec() {
+        if self.is_in_exec() {
+            return None;
+        }
+        self.writer.confirmed_ms = u64::MAX;
+        if reads.max(writes) <= 1 {
             return None;
         }
         let kind = Kind::of(entry);
@@ -94,17 +100,23 @@ impl Worker {
         let regions = self.node.regions.as_ref()?;
         let is_pipelined = session.is_pipelined;
         let freshness = session.freshness.get_or_insert_default();
-        let is_asked = regions.quorum.is_current(freshness.question);
+        let is_recent = self.writer.now_ms.abs_diff(freshness.used_ms) < BARRIER_REUSE_MS;
+        let is_asked = regions.quorum.is_current(freshness.question)
+            && (is_recent || freshness.waits_since_ms.is_some());
         if !is_asked || !freshness.asked_about.includes(shards) {
             // Later commands of the pipeline may use any shard, so the barrier covers them too.
             let about = if is_pipelined { regions.quorum.served().with(shards) } else { shards };
             let (question, is_new) = regions.quorum.request_barrier(reads, about);
             (freshness.question, freshness.asked_about) = (question, about);
+            freshness.asked_ms = self.writer.now_ms;
             if is_new {
                 self.node.post.wake_peers();
             }
         }
         if regions.quorum.answered(reads.into(), shards) >= freshness.question {
+            // This node may have been paused since, while a key was renewed elsewhere.
+            self.writer.confirmed_ms = freshness.asked_ms;
+            freshness.used_ms = self.writer.now_ms;
             freshness.waits_since_ms = None;
             return None;
         }

@@ -1,5 +1,6 @@
 //! Drives the cores in [`trefoil_replication::leaderless`], and routes commands to replicas.
 
+mod expiry;
 mod primary;
 mod quorum;
 mod rebalance;

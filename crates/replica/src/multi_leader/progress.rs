@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Epoch, Lsn, Origin, Shards};
+use trefoil_replication::leaderless::ExpiryGate;
 use trefoil_replication::multi_leader::{RemoteRun, Stability};
 use trefoil_store::Keyspace;
 use trefoil_store::crdt::{RegionProgress, ShardOwnership};
@@ -34,7 +35,11 @@ impl Regions {
         let (keyspace, map) = (&replica.keyspace, self.map());
         let Some(mut report) = keyspace.standing() else { return };
         let writers = report.clock.ends().map(|end| end.origin.region());
+        // The new epoch marks all earlier barriers as answered, so the gate must not poll meanwhile.
+        let mut expiry_gate = lock(&self.expiry_gate);
+        *expiry_gate = ExpiryGate::default();
         self.quorum_core().begin_epoch(wall_ms);
+        drop(expiry_gate);
         self.quorum_core().on_known_writers(&writers.filter(|it| *it != map.own()).collect());
         *lock(&self.retention) = Retention::default();
         *lock(&self.remote_run) = RemoteRun::default();
@@ -63,12 +68,14 @@ impl Regions {
         merger.publish(replica);
         replica.log.pass_on();
         self.quorum.set_served(merger.served(keyspace));
+        self.confirm_expiry(replica, wall_ms);
     }
 
     /// Runs whatever periodic work is due. Called many times a second.
     pub fn tick(&self, replica: &Replica, wall_ms: u64) {
         let steady_ms = replica.control_plane.lease.now_ms();
         self.drive_quorum(replica, |core, out| core.on_timeout(steady_ms, out));
+        self.confirm_expiry(replica, wall_ms);
         self.relieve_pressure(&replica.keyspace, replica.settings.maxmemory.load(Relaxed), wall_ms);
         let mut merger = self.merger();
         // The second case is a wall clock that was set back.

@@ -90,9 +90,9 @@ mod tests {
 
     fn decide(source: &str) -> Option<String> {
         let map = RegionMap::named(&["us", "eu"]);
-        let write = |value: &str, at: u64, origin| Write {
-            dot: Dot { stamp: Hlc::from_millis(at), origin: Origin(origin) },
-            value: value.as_bytes().into(),
+        let write = |value: &str, at: u64, origin| {
+            let dot = Dot { stamp: Hlc::from_millis(at), origin: Origin(origin) };
+            Write::new(dot, value.as_bytes().into())
         };
         let writes = [write("7", 10, 1), write("5", 20, 0)];
         let siblings = Siblings { key: b"k", name: b"f", writes: &writes };

@@ -19,7 +19,7 @@ use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
 use trefoil_cluster::sharding::ShardLeader;
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::RegionMap;
-use trefoil_replication::leaderless::{Quorum, Watermarks};
+use trefoil_replication::leaderless::{ExpiryGate, Quorum, Watermarks};
 use trefoil_replication::multi_leader::{ClockSkew, LinkError, LinkStatus, RemoteRun, mask_bit};
 
 use crate::sync::lock;
@@ -53,6 +53,7 @@ pub struct Regions {
     pub(crate) retention: Mutex<Retention>,
     /// The merger's run as of the last complete message, for the senders.
     pub(crate) remote_run: Mutex<RemoteRun>,
+    pub(crate) expiry_gate: Mutex<ExpiryGate>,
     pub(crate) clock_skew: Mutex<ClockSkew>,
     pub(crate) verify: Mutex<Option<Verify>>,
     /// Writes are refused because this node's clock is ahead.
@@ -95,6 +96,7 @@ impl Regions {
             homes: Mutex::default(),
             retention: Mutex::default(),
             remote_run: Mutex::default(),
+            expiry_gate: Mutex::default(),
             clock_skew: Mutex::default(),
             verify: Mutex::default(),
             is_fenced: AtomicBool::new(false),

@@ -7,6 +7,7 @@
 //! a lock. With `n` set, [`Placement`] assigns shards to nodes and the [`Rebalancer`] moves them.
 //! Conditional commands need one winner, so [`Primaries`] elects a replica per shard to run them.
 
+mod expiry;
 mod hedging;
 mod hints;
 mod level;
@@ -24,6 +25,7 @@ mod round;
 mod staleness;
 mod watermarks;
 
+pub use expiry::{ExpiryGate, ExpiryInput};
 pub use level::{LOCAL, QUORUM, QUORUMS, Quorums, majority, quorum};
 pub use membership::{Membership, zones};
 pub use outbound::{Outbound, SendPosition};

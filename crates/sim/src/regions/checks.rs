@@ -1,7 +1,8 @@
 //! What was acknowledged, and whether it is there in the end.
 //!
-//! Clients count one number up, add elements to one set that nobody removes, and write one string. What a crash may have
-//! taken is known to nobody: it may have come to others in time.
+//! Clients count one number up, add elements to one set that nobody removes, and write one string. They also create sets
+//! with short deadlines and renew some of them, on any replica. What a crash may have taken is known to nobody: it may have
+//! come to others in time.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +19,17 @@ const DB: u8 = 0;
 const NUMBER: &str = "number";
 const SET: &str = "elements";
 const STRING: &str = "string";
+/// The members of each expiring set.
+const MEMBERS: [&str; 2] = ["first", "second"];
+/// A deadline that no run reaches.
+const RENEWED_MS: u64 = 1 << 40;
 
 /// See the module.
 #[derive(Default)]
 pub(super) struct Ledger {
     writes: Vec<Write>,
+    /// The number of expiring sets so far.
+    sessions: u64,
 }
 
 struct Write {
@@ -38,6 +45,8 @@ enum What {
     Counted,
     Added(String),
     Wrote(Dot, String),
+    /// The key's deadline was extended beyond the run, or removed.
+    Renewed(String),
 }
 
 impl Ledger {
@@ -65,6 +74,62 @@ impl Ledger {
             }
         };
         self.writes.push(Write { region: at, lsn: Some(lsn), is_unknown: false, what });
+    }
+
+    /// A client creates a set that expires soon, or renews one of the last few.
+    pub(super) fn create_or_renew(&mut self, at: usize, region: &mut Region, dice: &mut Dice) {
+        let (now_ms, creates) = (region.now_ms(), dice.one_in(2));
+        self.sessions += u64::from(creates);
+        let key = session(self.sessions.saturating_sub(if creates { 0 } else { dice.below(4) }));
+        let lines = match dice.one_in(2) {
+            _ if creates => vec![
+                format!("SADD {key} {}", MEMBERS.join(" ")),
+                format!("PEXPIREAT {key} {}", now_ms + 100 + dice.below(1_500)),
+            ],
+            true => vec![format!("PEXPIREAT {key} {RENEWED_MS}")],
+            false => vec![format!("PERSIST {key}")],
+        };
+        if !region.has(&key) {
+            return;
+        }
+        let lines: Vec<Line> = lines.into_iter().map(Line::new).collect();
+        let lsn = region.life().run(now_ms, DB, &lines, dice);
+        // A renewal that comes too late deletes the key instead.
+        let exists = Shown::of(&region.node().keyspace, DB, key.as_bytes()).is_some();
+        if lsn.is_some() && exists && !creates {
+            let what = What::Renewed(key);
+            self.writes.push(Write { region: at, lsn, is_unknown: false, what });
+        }
+    }
+
+    /// The number of renewals that no crash may have lost.
+    pub(super) fn renewals(&self) -> u64 {
+        let is_renewal =
+            |write: &&Write| matches!(write.what, What::Renewed(_)) && !write.is_unknown;
+        self.writes.iter().filter(is_renewal).count() as u64
+    }
+
+    /// Checks that renewed sets are whole, and that the others have expired or will.
+    fn check_expiry(&self, regions: &[Region]) -> Result<(), String> {
+        for key in (0..=self.sessions).map(session) {
+            let region =
+                up(regions).find(|region| region.has(&key)).expect("some region stores it");
+            let shown = Shown::of(&region.node().keyspace, DB, key.as_bytes());
+            let is_its = |write: &&Write| matches!(&write.what, What::Renewed(it) if *it == key);
+            let is_renewed = self.writes.iter().filter(is_its).map(|write| !write.is_unknown).max();
+            let lasts =
+                shown.as_ref().is_some_and(|it| it.soonest().is_none_or(|ms| ms == RENEWED_MS));
+            let is_whole =
+                shown.as_ref().is_some_and(|it| it.names() == MEMBERS.map(str::as_bytes));
+            match is_renewed {
+                Some(true) if !(lasts && is_whole) => {
+                    return Err(format!("P18: {key} was renewed, and is {shown:?}"));
+                }
+                None if lasts => return Err(format!("{key} was never renewed, and is {shown:?}")),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// A region has crashed, and has all records up to this one.
@@ -118,8 +183,12 @@ impl Ledger {
         if shown < latest && !has_handler {
             return Err(format!("P12: {shown:?} is shown, though {latest:?} is later"));
         }
-        Ok(())
+        self.check_expiry(regions)
     }
+}
+
+fn session(number: u64) -> String {
+    format!("session-{number}")
 }
 
 fn number_of(shown: &Shown) -> u64 {

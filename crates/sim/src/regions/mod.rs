@@ -4,7 +4,7 @@
 //! A region is one node here. That it crashes, loses what was not synced and begins another epoch stands for a change of its leader as well.
 //! In the end all is healed: everybody has to hold the same (P10), with all that was added and acknowledged (P11), and the latest
 //! value where one had to give way (P12), or the one that a handler has chosen (P13). In every second run clients need a majority, and see
-//! what another one has acknowledged (P14).
+//! what another one has acknowledged (P14). A key whose deadline was extended in time has to be whole (P18).
 
 mod checks;
 mod link;
@@ -67,6 +67,8 @@ pub struct Met {
     pub parted: u64,
     /// Raced lock and queue commands that were answered.
     pub raced: u64,
+    /// Deadlines that were extended or removed, and had to last.
+    pub renewals: u64,
 }
 
 impl Met {
@@ -85,6 +87,7 @@ impl Met {
         self.lost += other.lost;
         self.parted += other.parted;
         self.raced += other.raced;
+        self.renewals += other.renewals;
     }
 }
 
@@ -244,6 +247,7 @@ impl World {
         }
         self.heal()?;
         self.met.raced = self.races.check().or_else(|what| self.fail(what))?;
+        self.met.renewals = self.ledger.renewals();
         self.ledger.check(&self.regions).or_else(|what| self.fail(what))?;
         // What was logged says the same.
         for at in self.members() {
@@ -512,6 +516,8 @@ impl World {
         }
         if self.dice.one_in(3) {
             self.ledger.write(at, region, now_ms, &mut self.dice);
+        } else if self.dice.one_in(4) {
+            self.ledger.create_or_renew(at, region, &mut self.dice);
         } else if self.dice.one_in(60) {
             life.flush(now_ms, 1);
         } else if self.quorums.is_none() && self.dice.one_in(60) {

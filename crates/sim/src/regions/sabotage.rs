@@ -2,7 +2,7 @@
 
 use trefoil_clock::{Dot, Hlc, Shards, VersionVector};
 use trefoil_store::crdt::{clock_of_bytes, clock_to_bytes};
-use trefoil_store::record::{Effect, Note};
+use trefoil_store::record::{Effect, Note, Scope};
 
 use super::link::Told;
 use super::region::Region;
@@ -51,11 +51,13 @@ pub enum Defect {
     NoPrimary,
     /// A primary counts acknowledgements from replicas that know of its successor.
     UnfencedPrimary,
+    /// An expiry is replicated as a plain delete, which no renewal reverses.
+    ExpiryIsFinal,
 }
 
 impl Defect {
     /// All that are defects.
-    pub const ALL: [Defect; 19] = [
+    pub const ALL: [Defect; 20] = [
         Defect::SeesNothing,
         Defect::SeesAll,
         Defect::Overtakes,
@@ -75,6 +77,7 @@ impl Defect {
         Defect::MergedUnowed,
         Defect::NoPrimary,
         Defect::UnfencedPrimary,
+        Defect::ExpiryIsFinal,
     ];
 
     /// Whether only clients notice that need several replicas.
@@ -161,6 +164,7 @@ fn tell(
             tell(dot, with(clock), effects);
         }
         Defect::ResumesTooLate if told.records == 1 => {}
+        Defect::ExpiryIsFinal => tell(dot, None, &without_expiry_notes(effects)),
         Defect::CountsTwice => {
             tell(dot, None, effects);
             if let Some(again) = counted_again(effects) {
@@ -169,6 +173,16 @@ fn tell(
         }
         _ => tell(dot, None, effects),
     }
+}
+
+fn without_expiry_notes(mut effects: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    while let Ok(effect) = Effect::decode(&mut effects) {
+        if !matches!(effect, Effect::Note(Note::Detail { scope: Scope::Expiry, .. })) {
+            effect.encode(&mut out);
+        }
+    }
+    out
 }
 
 /// The same additions, as if they were others. None: there are none.

@@ -23,9 +23,9 @@ fn regions_end_with_the_same_and_nothing_is_lost() {
         shares.into_iter().for_each(|share| met.add(&share.join().expect("all seeds pass")));
     });
     let Met { records, states, crashes, cuts, stuck, snapshots, .. } = met;
-    let Met { reads, leased, came, lost, parted, .. } = met;
+    let Met { reads, leased, came, lost, parted, renewals, .. } = met;
     let often = [records / 100, reads / 10, leased, states, crashes, cuts, 10 * stuck, snapshots];
-    let rarest = often.into_iter().chain([came, lost, parted]).min();
+    let rarest = often.into_iter().chain([came, lost, parted, renewals / 10]).min();
     assert!(rarest > Some(5), "the runs hardly meet what they are for: {met:?}");
 }
 

@@ -18,9 +18,23 @@ pub struct Write {
     pub dot: Dot,
     /// The encoded value.
     pub value: Box<[u8]>,
+    /// It is a copy that saves a renewed key from a concurrent expiry. It loses to any other write
+    /// and is never a sibling.
+    pub is_restored: bool,
 }
 
 impl Write {
+    /// A client's write.
+    #[must_use]
+    pub fn new(dot: Dot, value: Box<[u8]>) -> Write {
+        Write { dot, value, is_restored: false }
+    }
+
+    /// Of concurrent writes, the one with the highest rank is visible.
+    fn rank(&self) -> (bool, Dot) {
+        (!self.is_restored, self.dot)
+    }
+
     /// Returns whether the two values differ in more than their memcached attributes.
     pub(crate) fn conflicts_with(&self, other: &Write, place: &Place) -> bool {
         match place.kind() {
@@ -57,15 +71,15 @@ impl CounterRun {
     }
 
     /// Resets all increments so far.
-    fn overwrite(&mut self) {
+    pub(super) fn overwrite(&mut self) {
         (self.reset_to, self.seen) = (self.last, self.total);
     }
 
-    fn counts(&self) -> bool {
+    pub(super) fn counts(&self) -> bool {
         self.reset_to < self.last
     }
 
-    fn last_dot(&self) -> Dot {
+    pub(super) fn last_dot(&self) -> Dot {
         Dot { stamp: self.last, origin: self.first.origin }
     }
 }
@@ -107,7 +121,7 @@ pub struct Clocks<'c> {
 /// The concurrent values and the counter runs of one place.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Cell {
-    /// Ascending by dot.
+    /// Ascending by [`Write::rank`].
     writes: Vec<Write>,
     /// Ascending by the first addition.
     sums: Vec<CounterRun>,
@@ -125,7 +139,7 @@ pub struct CellValue<'c> {
 impl Cell {
     /// The cell of a place whose value is causally stable.
     pub(super) fn stable(value: Option<Box<[u8]>>) -> Cell {
-        let write = |value| Write { dot: Dot::STABLE, value };
+        let write = |value| Write::new(Dot::STABLE, value);
         Cell { writes: value.map(write).into_iter().collect(), sums: Vec::new() }
     }
 
@@ -134,9 +148,14 @@ impl Cell {
         Cell { writes, sums }
     }
 
-    /// The concurrent values, ascending by dot.
+    /// The concurrent values. The last one is visible.
     pub(super) fn writes(&self) -> &[Write] {
         &self.writes
+    }
+
+    /// The concurrent values without restored copies, ascending by dot.
+    pub(super) fn originals(&self) -> &[Write] {
+        &self.writes[self.writes.partition_point(|write| write.is_restored)..]
     }
 
     /// The cell's full state as a delta.
@@ -163,7 +182,7 @@ impl Cell {
     /// Replaces the writes and runs that `other` has compacted with its stable value, which
     /// includes them. This is safe because nothing concurrent with them can still arrive.
     fn adopt_stable(&mut self, other: &Cell, forgotten: &VersionVector) {
-        let Some(stable) = other.writes.first().filter(|write| write.dot == Dot::STABLE) else {
+        let Some(stable) = other.writes.iter().find(|write| write.dot == Dot::STABLE) else {
             return;
         };
         let mut counts = false;
@@ -182,13 +201,15 @@ impl Cell {
         });
         if counts {
             self.writes.retain(|own| own.dot != Dot::STABLE);
-            self.writes.insert(0, stable.clone());
+            self.writes.push(stable.clone());
+            self.writes.sort_by_key(Write::rank);
         }
     }
 
     /// Whether concurrent writes left different values. They stay until a client overwrites them.
     pub(super) fn has_siblings(&self, place: &Place) -> bool {
-        let differ = || self.writes.windows(2).any(|pair| pair[0].conflicts_with(&pair[1], place));
+        let differ =
+            || self.originals().windows(2).any(|pair| pair[0].conflicts_with(&pair[1], place));
         place.kind().is_some() && differ() && !place.merges_by_maximum()
     }
 
@@ -210,7 +231,7 @@ impl Cell {
             self.writes.retain(|own| is_listed(own.dot) || !clocks.theirs.covers(own.dot));
             let is_new = |write: &&Write| !clocks.own.covers(write.dot);
             self.writes.extend(writes.iter().filter(is_new).cloned());
-            self.writes.sort_by_key(|write| write.dot);
+            self.writes.sort_by_key(Write::rank);
             let is_listed = |first| incoming.sums.iter().any(|sum| sum.first == first);
             self.sums.retain(|own| is_listed(own.first) || !clocks.theirs.covers(own.first));
         }
@@ -232,12 +253,21 @@ impl Cell {
         (value.is_some() || added.is_some()).then_some(CellValue { value, added })
     }
 
-    /// The latest dot that contributes to the visible value.
+    /// [`Cell::reading`] by the merge rule of `place`.
+    pub(super) fn reading_at(&self, place: &Place) -> Option<CellValue<'_>> {
+        if !place.merges_by_maximum() {
+            return self.reading();
+        }
+        let highest = self.writes.iter().map(|write| &*write.value).max()?;
+        Some(CellValue { value: Some(highest), added: None })
+    }
+
+    /// The latest dot that contributes to the visible value. A restored copy counts as oldest.
     pub(super) fn newest(&self) -> Option<Dot> {
         let counting = self.sums.iter().filter(|sum| sum.counts());
         self.writes
             .last()
-            .map(|write| write.dot)
+            .map(|write| if write.is_restored { Dot::STABLE } else { write.dot })
             .into_iter()
             .chain(counting.map(CounterRun::last_dot))
             .max()

@@ -5,25 +5,30 @@
 //! place    u8 value type (255: deadline, 254: HyperLogLog register), then the name
 //! sums     per counter run: varint origin, u64 timestamps of the first and last increment,
 //!          i128 total, u64 timestamp up to which it was reset, i128 amount reset
-//! writes   per write: varint origin, u64 timestamp, value*
-//! dot map  clock*, then per place: place*, writes*, sums*
+//! writes   per write: varint origin (plus 2^32 for a restored copy), u64 timestamp, value*
+//! dot map  clock*; if the key has expired, (the byte 253)* and a clock*; then cells
+//! cells    per place: place*, writes*, sums*
 //! ```
 //!
 //! Fields marked `*` start with their length as a varint. Fixed-width numbers are little-endian.
 
-use trefoil_clock::{Dot, Hlc, VersionVector};
+use trefoil_clock::{Dot, Hlc, Origin, VersionVector};
 
 use super::cell::Cell;
 use super::sketch::PRESENCE;
 use super::{Amount, CounterRun, DotMap, Place, Write};
 use crate::Kind;
 use crate::record::DecodeError;
-use crate::record::codec::{encode_version, put_bytes, take_bytes, take_origin};
+use crate::record::codec::{decode_version, encode_version, put_bytes, take_bytes, take_origin};
 
 /// The type byte of [`Place::Deadline`].
 const DEADLINE: u8 = u8::MAX;
 /// A register of a HyperLogLog; its name is a `u16` index.
 const REGISTER: u8 = u8::MAX - 1;
+/// Takes the position of a place before [`DotMap::expired`].
+const EXPIRED: u8 = u8::MAX - 2;
+/// Added to the origin of a restored copy.
+const RESTORED: u64 = 1 << 32;
 const STREAM: u8 = Kind::Stream as u8;
 
 /// Encodes a version vector, as stored in [`crate::record::Note::Merged`].
@@ -113,6 +118,10 @@ impl DotMap {
     /// Appends [`DotMap::to_bytes`] to `out`.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, &clock_to_bytes(&self.kept_until));
+        if self.expired.ends().len() > 0 {
+            put_bytes(out, &[EXPIRED]);
+            put_bytes(out, &clock_to_bytes(&self.expired));
+        }
         for (place, cell) in self.cells.iter() {
             put_bytes(out, &place.to_bytes());
             put_bytes(out, &writes_to_bytes(cell.writes()));
@@ -123,7 +132,8 @@ impl DotMap {
     /// Decodes [`DotMap::to_bytes`].
     pub(crate) fn of_bytes(mut bytes: &[u8]) -> Result<DotMap, DecodeError> {
         let kept_until = clock_of_bytes(take_bytes(&mut bytes)?)?;
-        let mut dots = DotMap { kept_until, ..DotMap::default() };
+        let expired = take_expired(&mut bytes)?;
+        let mut dots = DotMap { kept_until, expired, ..DotMap::default() };
         while !bytes.is_empty() {
             let place = Place::of_bytes(take_bytes(&mut bytes)?)?;
             let writes = writes_of_bytes(take_bytes(&mut bytes)?)?;
@@ -155,7 +165,9 @@ pub(super) fn preview_compaction(
             return Ok(Compaction::KeepsAll);
         }
     }
-    let mut drops_all = true;
+    let expired = take_expired(&mut bytes)?;
+    let mut drops_all = stable.includes(&expired);
+    keeps_all &= !drops_all || expired.ends().len() == 0;
     while !bytes.is_empty() {
         let place = take_bytes(&mut bytes)?;
         let is_deadline = place == [DEADLINE];
@@ -170,8 +182,9 @@ pub(super) fn preview_compaction(
         }
         let (mut stays, mut first_value) = (!sums.is_empty(), None);
         while !writes.is_empty() {
-            let (dot, value) = (take_dot(&mut writes)?, take_bytes(&mut writes)?);
-            let is_sibling = may_conflict && *first_value.get_or_insert(value) != value;
+            let (dot, is_restored, value) = take_write(&mut writes)?;
+            let is_sibling =
+                may_conflict && !is_restored && *first_value.get_or_insert(value) != value;
             stays |= is_sibling || !stable.covers(dot);
         }
         keeps_all &= stays;
@@ -187,8 +200,9 @@ pub(super) fn preview_compaction(
 
 pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(writes.iter().map(|write| write.value.len() + 18).sum());
-    for Write { dot, value } in writes {
-        put_dot(&mut bytes, *dot);
+    for Write { dot, value, is_restored } in writes {
+        encode_version(u64::from(dot.origin.0) + u64::from(*is_restored) * RESTORED, &mut bytes);
+        bytes.extend_from_slice(&dot.stamp.0.to_le_bytes());
         put_bytes(&mut bytes, value);
     }
     bytes
@@ -197,10 +211,24 @@ pub(super) fn writes_to_bytes(writes: &[Write]) -> Vec<u8> {
 pub(super) fn writes_of_bytes(mut bytes: &[u8]) -> Result<Vec<Write>, DecodeError> {
     let mut writes = Vec::with_capacity(usize::from(!bytes.is_empty()));
     while !bytes.is_empty() {
-        let dot = take_dot(&mut bytes)?;
-        writes.push(Write { dot, value: take_bytes(&mut bytes)?.into() });
+        let (dot, is_restored, value) = take_write(&mut bytes)?;
+        writes.push(Write { dot, value: value.into(), is_restored });
     }
     Ok(writes)
+}
+
+/// Returns a write's dot, whether it is a restored copy, and its value.
+fn take_write<'b>(input: &mut &'b [u8]) -> Result<(Dot, bool, &'b [u8]), DecodeError> {
+    let tagged = decode_version(input)?;
+    let origin = u32::try_from(tagged & !RESTORED).map_err(|_| DecodeError::NotAValue)?;
+    let dot = Dot { stamp: take_stamp(input)?, origin: Origin(origin) };
+    Ok((dot, tagged & RESTORED != 0, take_bytes(input)?))
+}
+
+fn take_expired(input: &mut &[u8]) -> Result<VersionVector, DecodeError> {
+    let [1, EXPIRED, rest @ ..] = *input else { return Ok(VersionVector::default()) };
+    *input = rest;
+    clock_of_bytes(take_bytes(input)?)
 }
 
 fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], DecodeError> {
@@ -225,8 +253,6 @@ fn take_dot(input: &mut &[u8]) -> Result<Dot, DecodeError> {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_clock::Origin;
-
     use super::*;
 
     #[test]
@@ -248,7 +274,10 @@ mod tests {
         assert!(sums_of_bytes(&bytes[..bytes.len() - 1]).is_err());
         let mut dots = DotMap::default();
         let place = Place::In(Kind::Hash, b"field"[..].into());
-        dots.hold(&place, Some(Write { dot: dot(7, 300), value: b"value"[..].into() }));
+        let write = Write::new(dot(7, 300), b"value"[..].into());
+        dots.hold(&Place::Deadline, Some(Write { is_restored: true, ..write.clone() }));
+        dots.hold(&place, Some(write));
+        dots.expired.advance(dot(8, 2));
         dots.add(&Place::string(), dot(9, 1), &clock, 5.into(), Some(b"1"[..].into()));
         dots.keep_until(&clock);
         let bytes = dots.to_bytes();

@@ -124,7 +124,7 @@ mod tests {
     use crate::record::Effect;
 
     fn conflict(byte: u8, len: usize) -> Conflict {
-        let write = |byte, len| Write { dot: Dot::STABLE, value: vec![byte; len].into() };
+        let write = |byte, len| Write::new(Dot::STABLE, vec![byte; len].into());
         let (key, name) = (b"k"[..].into(), b"n"[..].into());
         Conflict { table: 0, key, name, kept: write(byte, 1), lost: write(byte, len) }
     }

@@ -9,7 +9,7 @@ use trefoil_clock::{Dot, VersionVector};
 
 use super::codec::{clock_of_bytes, sums_of_bytes};
 use super::sketch::{places_of_string, places_of_updates};
-use super::{Amount, CellDelta, CellValue, CounterRun, Delta, Place, Write};
+use super::{Amount, CellDelta, CellValue, CounterRun, Delta, DotMap, Place, Write};
 use crate::Kind;
 use crate::collection::Content;
 use crate::collection::element::{FieldElement, Score, ScoredElement, split_placed, take_bytes};
@@ -168,6 +168,8 @@ pub(crate) struct KeyDelta {
     pub(crate) delta: Delta,
     /// Causal context for this key beyond that of the record.
     pub(crate) seen: VersionVector,
+    /// The record deletes or overwrites a value, as opposed to only creating or editing one.
+    pub(crate) replaces: bool,
     /// Details that apply to the next effect.
     details: Vec<Detail>,
 }
@@ -195,6 +197,12 @@ impl RecordDelta {
                     let seen = clock_of_bytes(clock)?;
                     told.keys.entry((table, key.into())).or_default().seen.join(&seen);
                 }
+                (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
+                    let places = DotMap::of_bytes(cells)?.whole(Vec::new()).places;
+                    told.keys.entry((table, key.into())).or_default().delta.places = places;
+                    // The remaining effects are the result of merging the note at its origin.
+                    break;
+                }
                 (_, Some((table, key))) => {
                     told.keys
                         .entry((table, key.into()))
@@ -219,17 +227,22 @@ impl RecordDelta {
 
 impl KeyDelta {
     fn add_effect(&mut self, dot: Dot, effect: &Effect<'_>) {
-        let KeyWrite { is_whole, is_expiry, places } = KeyWrite::of(effect);
+        let KeyWrite { is_whole, mut is_expiry, places } = KeyWrite::of(effect);
+        if self.details.extract_if(.., |(_, scope, _)| *scope == Scope::Expiry).count() > 0 {
+            self.delta.expired.advance(dot);
+            is_expiry = true;
+        }
         let narrow = |(_, scope, _): &Detail| *scope != Scope::Key;
         let may_be = matches!(effect, Effect::PutString { creates: false, .. });
         let is_narrow = may_be && self.details.iter().any(narrow);
         let details: Vec<_> = self.details.extract_if(.., |detail| narrow(detail)).collect();
+        // An expiry leaves the deadline as the record's earlier effects have made it.
+        let deadline = is_expiry.then(|| self.take(&Place::Deadline));
         if is_whole && !is_narrow {
             self.clear();
+            self.replaces = !effect.creates();
         }
-        if is_expiry {
-            self.delta.places.insert(Place::Deadline, CellDelta::default());
-        }
+        self.delta.places.extend(deadline.map(|deadline| (Place::Deadline, deadline)));
         for (place, _, sums) in details.iter().filter(|(_, scope, _)| *scope == Scope::Nothing) {
             let nothing = CellDelta { sums: sums.clone(), ..CellDelta::nothing() };
             self.delta.places.insert(place.clone(), nothing);
@@ -238,10 +251,10 @@ impl KeyDelta {
             if is_narrow && place == Place::Deadline {
                 continue;
             }
-            let mut incoming = self.delta.places.remove(&place).unwrap_or_else(|| self.unlisted());
+            let mut incoming = self.take(&place);
             let detail = details.iter().find(|(at, ..)| *at == place);
             if detail.is_none_or(|(_, scope, _)| *scope != Scope::Sum) {
-                let write = held.map(|value| Write { dot, value });
+                let write = held.map(|value| Write::new(dot, value));
                 incoming.writes = Some(write.into_iter().collect());
             }
             let sums = detail.into_iter().flat_map(|(.., sums)| sums);
@@ -254,11 +267,12 @@ impl KeyDelta {
     fn clear(&mut self) {
         let nothing = |sums| CellDelta { sums, ..CellDelta::nothing() };
         let places = self.details.drain(..).map(|(place, _, sums)| (place, nothing(sums)));
-        self.delta = Delta { is_whole: true, places: places.collect() };
+        (self.delta.is_whole, self.delta.places) = (true, places.collect());
     }
 
-    /// The implicit delta of a place that is not listed.
-    fn unlisted(&self) -> CellDelta {
-        if self.delta.is_whole { CellDelta::nothing() } else { CellDelta::default() }
+    /// Takes out the delta of a place, which is implicit if the place is not listed.
+    fn take(&mut self, place: &Place) -> CellDelta {
+        let unlisted = if self.delta.is_whole { CellDelta::nothing } else { CellDelta::default };
+        self.delta.places.remove(place).unwrap_or_else(unlisted)
     }
 }

@@ -25,9 +25,11 @@ mod conflicts;
 mod deferred;
 mod dot_store;
 pub(crate) mod effects;
+mod expiry_limits;
 pub(crate) mod handler;
 pub mod position;
 mod progress;
+pub(crate) mod restore;
 mod resume_points;
 pub(crate) mod sketch;
 mod state;
@@ -50,6 +52,7 @@ pub(crate) use codec::sums_to_bytes;
 pub use codec::{clock_of_bytes, clock_to_bytes};
 pub use conflicts::{Conflict, Conflicts};
 use effects::PlaceValue;
+pub use expiry_limits::{ExpiryLimit, ExpiryLimits};
 pub use handler::{Compile, Handler, Resolver, Siblings};
 pub use progress::{RegionProgress, ShardOwnership};
 pub use sketch::Class;
@@ -104,6 +107,8 @@ pub struct Delta {
     pub is_whole: bool,
     /// The change to each listed place.
     pub places: BTreeMap<Place, CellDelta>,
+    /// The expiries among the changes. They explain missing values that no client removed.
+    pub expired: VersionVector,
 }
 
 impl Delta {
@@ -146,6 +151,8 @@ pub struct DotMap {
     cells: Cells,
     /// Compaction waits until this is stable.
     pub(crate) kept_until: VersionVector,
+    /// The unstable expiries that have removed the key's value here.
+    pub(crate) expired: VersionVector,
 }
 
 impl DotMap {
@@ -171,6 +178,7 @@ impl DotMap {
                 }
             }
         }
+        self.note_expiries(delta, clocks, shown);
         let before = shown.class();
         let after = if delta.is_whole { self.newest_kind() } else { self.kind_after(delta, shown) };
         let clears = delta.is_whole || after != before;
@@ -216,6 +224,7 @@ impl DotMap {
             (place.clone(), Box::new(Cell::of_parts(writes.collect(), sums.collect())))
         });
         self.cells = cells.filter(|(_, cell)| !cell.is_empty()).collect();
+        self.expired.join(&delta.expired);
         let kind = self.newest_kind();
         let is_shown =
             |place: &&Place| kind.is_some() && place.class().is_none_or(|of| Some(of) == kind);
@@ -230,18 +239,13 @@ impl DotMap {
     /// The visible value of a place, or `None` if it has no cell or was removed.
     #[must_use]
     pub fn reading(&self, place: &Place) -> Option<CellValue<'_>> {
-        let cell = self.cells.get(place)?;
-        if place.merges_by_maximum() {
-            let highest = cell.writes().iter().map(|write| &*write.value).max()?;
-            return Some(CellValue { value: Some(highest), added: None });
-        }
-        cell.reading()
+        self.cells.get(place)?.reading_at(place)
     }
 
     /// The siblings of a place, oldest first, if it has any.
     pub(crate) fn competing(&self, place: &Place) -> Option<&[Write]> {
         let cell = self.cells.get(place).filter(|cell| cell.has_siblings(place))?;
-        Some(cell.writes())
+        Some(cell.originals())
     }
 
     /// The key's full state for a state transfer, given the places of its stored value.
@@ -250,7 +254,7 @@ impl DotMap {
         let value = value.into_iter().filter_map(|(place, held)| Some((place, stable(held?))));
         let dots = self.cells.iter().map(|(place, cell)| (place.clone(), cell.statement()));
         // Cells come last, so they override the stored value.
-        Delta { is_whole: true, places: value.chain(dots).collect() }
+        Delta { is_whole: true, places: value.chain(dots).collect(), expired: self.expired.clone() }
     }
 
     /// Prepares to join a key's full state from a peer that has compacted to a different point.
@@ -269,7 +273,7 @@ impl DotMap {
     /// The places with conflicting concurrent values.
     pub(crate) fn siblings(&self) -> impl Iterator<Item = (&Place, &[Write])> {
         let cells = self.cells.iter().filter(|(place, cell)| cell.has_siblings(place));
-        cells.map(|(place, cell)| (place, cell.writes()))
+        cells.map(|(place, cell)| (place, cell.originals()))
     }
 
     pub(crate) fn has_siblings(&self) -> bool {
@@ -287,6 +291,9 @@ impl DotMap {
             return false;
         }
         self.kept_until = VersionVector::default();
+        if stable.includes(&self.expired) {
+            self.expired = VersionVector::default();
+        }
         // A hidden type may become visible again, and replicas compact at different times.
         let is_contested = self.is_contested();
         self.cells.retain(|place, cell| {
@@ -294,7 +301,7 @@ impl DotMap {
             let is_stable = cell.compact(stable) && !effects::is_rounded(place, cell.reading());
             !cell.is_empty() && (is_contested || !is_stable || cell.has_siblings(place))
         });
-        self.cells.is_empty()
+        self.is_empty()
     }
 
     /// The key's type after a partial delta.
@@ -402,6 +409,6 @@ impl DotMap {
     /// Whether the key needs no metadata.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.cells.is_empty()
+        self.cells.is_empty() && self.expired.ends().len() == 0
     }
 }

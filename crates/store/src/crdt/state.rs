@@ -15,7 +15,7 @@ use super::deferred::DeferredWrites;
 use super::dot_store::DotStore;
 use super::resume_points::ResumePoints;
 use super::usage::{StripeMetaGuard, Usage};
-use super::{Compile, Conflicts, DotMap, Handler, RegionProgress, ShardOwnership};
+use super::{Compile, Conflicts, DotMap, ExpiryLimits, Handler, RegionProgress, ShardOwnership};
 use crate::key::{STRIPES, shard_of_stripe};
 use crate::prefetch::prefetch_all;
 use crate::record::codec::{TABLES, Table};
@@ -167,6 +167,7 @@ pub(crate) struct CrdtState {
     /// Lets log replay skip records that the loaded snapshot already reflects.
     recalled: Mutex<SnapshotLsns>,
     pub(crate) usage: Usage,
+    pub(crate) expiry: ExpiryLimits,
 }
 
 /// For keys whose metadata came from a snapshot, the last record that it reflects.
@@ -195,6 +196,8 @@ pub(crate) struct CausalContext {
     pub(crate) stable: VersionVector,
     /// The stable frontier at the last compaction.
     compacted: VersionVector,
+    /// The last records with which this process restored a key. They are not logged as such.
+    pub(crate) restored: VersionVector,
     /// The join of all stripes' partial state transfers.
     pub(crate) ahead: PartialSync,
     /// The positions of progress records in the log.
@@ -205,7 +208,7 @@ pub(crate) struct CausalContext {
 
 impl CausalContext {
     fn new(origin: Origin, holdings: ShardOwnership) -> CausalContext {
-        let (merged, held, stable, compacted, ahead) = Default::default();
+        let (merged, held, stable, compacted, restored, ahead) = Default::default();
         let (last, acked, resume_points) =
             ([Hlc(0); _], VersionVector::default(), ResumePoints::default());
         let last_lsns = [Lsn::ZERO; _];
@@ -218,6 +221,7 @@ impl CausalContext {
             held,
             stable,
             compacted,
+            restored,
             ahead,
             resume_points,
             holdings,
@@ -307,7 +311,7 @@ impl CrdtState {
         let (is_divided, holdings) = (holdings.is_some(), holdings.unwrap_or_default());
         let known = Mutex::new(CausalContext::new(origin, holdings));
         let (tables, handler, compile, conflicts, recalled) = Default::default();
-        let (leaving, usage) = Default::default();
+        let (leaving, usage, expiry) = Default::default();
         CrdtState {
             is_divided,
             known,
@@ -318,6 +322,7 @@ impl CrdtState {
             leaving,
             recalled,
             usage,
+            expiry,
         }
     }
 

@@ -50,10 +50,13 @@ pub enum Scope {
     Sum,
     /// Besides, another place holds nothing.
     Nothing,
+    /// The next effect deletes the key only because its deadline, or its last field's, has passed.
+    Expiry,
 }
 
 impl Scope {
-    pub(super) const ALL: [Scope; 4] = [Scope::Key, Scope::Place, Scope::Sum, Scope::Nothing];
+    pub(super) const ALL: [Scope; 5] =
+        [Scope::Key, Scope::Place, Scope::Sum, Scope::Nothing, Scope::Expiry];
 }
 
 /// A deterministic change.
@@ -251,6 +254,11 @@ impl<'a> Effect<'a> {
             Effect::Note(note) => note.key(),
             Effect::Flush { .. } | Effect::Swap { .. } => None,
         }
+    }
+
+    /// Whether it says that its key did not exist before.
+    pub(crate) fn creates(&self) -> bool {
+        matches!(self, Effect::PutString { creates: true, .. } | Effect::Edit { creates: true, .. })
     }
 
     /// Appends the bytes of this effect.

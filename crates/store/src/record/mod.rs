@@ -12,6 +12,6 @@ pub(crate) mod varint;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};
 pub use catalog::{CatalogEntries, CatalogEntry};
-pub use codec::{Cause, DecodeError, Effect};
+pub use codec::{Cause, DecodeError, Effect, Scope};
 pub use edits::{Edit, Edits};
 pub use note::Note;

@@ -153,6 +153,16 @@ pub enum Note<'a> {
         /// That.
         dots: &'a [u8],
     },
+    /// Adds or withdraws the copies that save a renewed key from a concurrent expiry. The effects that follow are the
+    /// result of merging it locally.
+    Restored {
+        /// The key's table.
+        table: Table,
+        /// The key.
+        key: &'a [u8],
+        /// The new state of the changed places, encoded as a [`crate::crdt::DotMap`].
+        cells: &'a [u8],
+    },
 }
 
 const DETAIL: u8 = 17;
@@ -169,6 +179,7 @@ const DIGEST: u8 = 27;
 const SPANS: u8 = 28;
 const LIES: u8 = 29;
 const KEPT: u8 = 30;
+const RESTORED: u8 = 31;
 const CATALOG: u8 = 32;
 
 impl<'a> Note<'a> {
@@ -179,6 +190,7 @@ impl<'a> Note<'a> {
             Note::Detail { table, key, .. }
             | Note::Seen { table, key, .. }
             | Note::Conflict { table, key, .. }
+            | Note::Restored { table, key, .. }
             | Note::Remembered { table, key, .. } => Some((table, key)),
             Note::Merged { .. }
             | Note::State { .. }
@@ -263,6 +275,10 @@ impl<'a> Note<'a> {
                 out.extend_from_slice(&[REMEMBERED, table]);
                 put_all(out, &[key, dots]);
             }
+            Note::Restored { table, key, cells } => {
+                out.extend_from_slice(&[RESTORED, table]);
+                put_all(out, &[key, cells]);
+            }
         }
     }
 
@@ -322,6 +338,7 @@ impl<'a> Note<'a> {
                 Note::Conflict { table, key, name, kept: next()?, lost: next()? }
             }
             REMEMBERED => Note::Remembered { table, key: next()?, dots: next()? },
+            RESTORED => Note::Restored { table, key: next()?, cells: next()? },
             unknown => return Err(DecodeError::UnknownOpcode(unknown)),
         })
     }
@@ -389,6 +406,7 @@ mod tests {
             Note::Handler { dot, name: b"name", source: b"source" },
             Note::Conflict { table, key, name: b"name", kept: b"kept", lost: b"lost" },
             Note::Remembered { table, key, dots: b"recent" },
+            Note::Restored { table, key, cells: b"cells" },
         ];
         for note in details.into_iter().chain(others) {
             let mut bytes = Vec::new();

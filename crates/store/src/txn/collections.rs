@@ -88,14 +88,14 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn hash(&mut self, key: &Key<'_>) -> Result<Option<TableView<'_>>, WrongType> {
         let Some(entry) = self.used_as(key, Kind::Hash)? else { return Ok(None) };
-        Ok(table_of(entry, self.keyspace.hasher(), self.expiry_ms()))
+        Ok(table_of(entry, self.keyspace.hasher(), self.writer.stored_expiry_ms()))
     }
 
     /// The set that a key holds, likewise.
     #[inline]
     pub fn set(&mut self, key: &Key<'_>) -> Result<Option<TableView<'_>>, WrongType> {
         let Some(entry) = self.used_as(key, Kind::Set)? else { return Ok(None) };
-        Ok(table_of(entry, self.keyspace.hasher(), self.expiry_ms()))
+        Ok(table_of(entry, self.keyspace.hasher(), self.writer.stored_expiry_ms()))
     }
 
     /// The sorted set that a key holds, likewise.

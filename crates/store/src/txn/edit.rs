@@ -88,7 +88,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     /// When fields are looked at that may have expired; 0: none has.
     fn now_ms(&self) -> u64 {
         match self.txn.mode {
-            Mode::Serving => passed(self.value().soonest(), self.txn.expiry_ms()),
+            Mode::Serving => passed(self.value().soonest(), self.txn.writer.stored_expiry_ms()),
             Mode::Replaying | Mode::Merging => 0,
         }
     }
@@ -260,7 +260,7 @@ impl<'t, 'a> Editor<'t, 'a> {
 
     /// Takes out fields of a hash that have expired, up to [`EXPIRED_PER_STEP`]. How many.
     pub(super) fn expire_fields(&mut self) -> usize {
-        let expired = self.value().expired(self.txn.now_ms(), EXPIRED_PER_STEP);
+        let expired = self.value().expired(self.txn.writer.stored_expiry_ms(), EXPIRED_PER_STEP);
         for name in &expired {
             self.remove(name);
         }
@@ -302,7 +302,8 @@ impl<'t, 'a> Editor<'t, 'a> {
                     self.log_edits();
                 }
                 self.recount();
-                self.txn.delete_found(&key, found, Cause::Command);
+                let reach = Reach { is_expiry: self.has_expired, ..Reach::default() };
+                self.txn.delete_as(&key, found, Cause::Command, reach);
             }
             return;
         }

@@ -85,6 +85,9 @@ pub struct Writer {
     pub hides_expired: bool,
     /// Nothing counts as expired. Set to replay a Redis server's commands, which include its deletions.
     pub ignores_expiry: bool,
+    /// Stored deadlines after this time have not passed, because a renewal on another replica may be unknown here. Unix
+    /// milliseconds; set per command.
+    pub confirmed_ms: u64,
     /// Some: the node follows another, and this is the leader's time as far as it is known, Unix
     /// milliseconds. Keys expire by it, are hidden and never deleted, and a mutator panics. Set per
     /// batch.
@@ -119,6 +122,7 @@ impl Writer {
             scans_all_shards: false,
             hides_expired: false,
             ignores_expiry: false,
+            confirmed_ms: u64::MAX,
             following_ms: None,
             record_len_max: room::RECORD_LEN_MAX,
             log: LogBuffer::default(),
@@ -142,6 +146,7 @@ impl Writer {
             hides_expired,
             following_ms,
             hidden: self.hidden,
+            confirmed_ms: self.confirmed_ms,
             ..Writer::new(worker, self.random())
         }
     }
@@ -160,6 +165,12 @@ impl Writer {
     #[must_use]
     pub fn data_ms(&self) -> u64 {
         self.following_ms.unwrap_or(self.now_ms)
+    }
+
+    /// Stored keys and fields whose deadline is at most this have expired.
+    #[inline]
+    pub(crate) fn stored_expiry_ms(&self) -> u64 {
+        if self.ignores_expiry { 0 } else { self.data_ms().min(self.confirmed_ms) }
     }
 
     /// A random number for sampling, not for secrets.
@@ -317,7 +328,7 @@ impl<'a> Txn<'a> {
         self.writer.data_ms()
     }
 
-    /// Deadlines up to this time have passed. It is [`Txn::now_ms`], unless the writer ignores expiry.
+    /// A new deadline up to this time has already passed. It is [`Txn::now_ms`], unless the writer ignores expiry.
     #[inline]
     #[must_use]
     pub fn expiry_ms(&self) -> u64 {

@@ -192,7 +192,7 @@ impl<'a> Txn<'a> {
             let (key_bytes, value) = (key.bytes(), bytes);
             let effect =
                 Effect::PutString { table, key: key_bytes, value, deadline, raw, creates, item };
-            self.encode_as(&effect, Reach { is_narrow, added });
+            self.encode_as(&effect, Reach { is_narrow, added, is_expiry: false });
             self.store(key, found, NewValue { item, ..new.into() }, deadline, stamp);
             found.is_some()
         })
@@ -283,11 +283,14 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn delete(&mut self, key: &Key<'_>) -> bool {
         self.assert_may_change();
-        let found = self.find(key);
-        if let Some((found, _)) = found {
-            self.delete_found(key, found, Cause::Command);
-        }
-        found.is_some()
+        let Some((found, entry)) = self.look_up(key) else {
+            self.saw_absence(key);
+            return false;
+        };
+        // The client wants the key gone even if it has expired, so no renewal may reverse this.
+        let has_expired = self.has_expired(entry);
+        self.delete_found(key, found, if has_expired { Cause::Expired } else { Cause::Command });
+        !has_expired
     }
 
     /// Deletes a key whose deadline is given and has passed. Whether it was there.
@@ -323,9 +326,19 @@ impl<'a> Txn<'a> {
     }
 
     pub(super) fn delete_found(&mut self, key: &Key<'_>, found: Found, cause: Cause) {
+        self.delete_as(key, found, cause, Reach::default());
+    }
+
+    pub(super) fn delete_as(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        cause: Cause,
+        reach: Reach<'_>,
+    ) {
         mutation(|| {
             let stamp = self.begin(key.bytes().len() + 16);
-            self.encode(&Effect::Delete { table: self.table, key: key.bytes(), cause });
+            self.encode_as(&Effect::Delete { table: self.table, key: key.bytes(), cause }, reach);
             self.remove(key, found);
             let state = self.held(key.stripe() as u16).state_mut();
             state.last_delete = stamp.lsn.0;

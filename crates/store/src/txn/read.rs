@@ -6,6 +6,7 @@ use crate::index::Found;
 use crate::key::Key;
 use crate::record::Cause;
 
+use super::merged::Reach;
 use super::{Mode, Txn};
 
 /// The key holds another type of value than the command works on.
@@ -84,15 +85,21 @@ impl<'a> Txn<'a> {
         key: &Key<'_>,
     ) -> Option<(Found, Entry)> {
         let Some((found, entry)) = self.look_up(key) else {
-            let version = self.held(key.stripe() as u16).state().last_delete;
-            self.saw(version);
+            self.saw_absence(key);
             return None;
         };
-        if entry.deadline().is_some_and(|deadline| self.has_passed(deadline)) {
-            if (HIDES && self.writer.hides_expired) || self.writer.following_ms.is_some() {
+        if self.has_expired(entry) {
+            // Another replica may have renewed the key, so a read is no reason to delete it.
+            let hides = HIDES && (self.writer.hides_expired || self.keyspace.is_merged());
+            if hides || self.writer.following_ms.is_some() {
                 self.saw(entry.version());
             } else {
-                self.delete_found(key, found, Cause::Expired);
+                self.delete_as(
+                    key,
+                    found,
+                    Cause::Expired,
+                    Reach { is_expiry: true, ..Reach::default() },
+                );
             }
             return None;
         }
@@ -100,12 +107,25 @@ impl<'a> Txn<'a> {
         Some((found, entry))
     }
 
-    /// Whether a deadline lies in the past. While replaying only the log decides.
-    fn has_passed(&self, deadline: u64) -> bool {
-        match self.mode {
-            Mode::Serving => deadline <= self.expiry_ms(),
+    /// Notes that the reply depends on a key not existing.
+    #[inline(always)]
+    pub(super) fn saw_absence(&mut self, key: &Key<'_>) {
+        let version = self.held(key.stripe() as u16).state().last_delete;
+        self.saw(version);
+    }
+
+    /// Whether an entry's deadline lies in the past. While replaying only the log decides.
+    #[inline(always)]
+    pub(super) fn has_expired(&self, entry: Entry) -> bool {
+        entry.deadline().is_some_and(|deadline| match self.mode {
+            Mode::Serving => deadline <= self.writer.stored_expiry_ms(),
             Mode::Replaying | Mode::Merging => false,
-        }
+        })
+    }
+
+    /// Deletes a key if it has expired, or else some of its expired fields. Returns how many.
+    pub(crate) fn delete_expired(&mut self, key: &Key<'_>) -> usize {
+        if self.find(key).is_none() { 1 } else { self.expire_fields(key) }
     }
 
     #[inline]

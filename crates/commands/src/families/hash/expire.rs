@@ -179,7 +179,7 @@ const TELLS: Spec = Spec {
 
 pub(super) const HTTL: Command<DataHandler> = Command::new(
     Spec { name: "httl", summary: "Returns the time to live of hash fields in seconds.", ..TELLS },
-    |call| tell(call, |deadline, now_ms| seconds(deadline - now_ms)),
+    |call| tell(call, |deadline, now_ms| seconds(deadline.saturating_sub(now_ms))),
 );
 
 pub(super) const HPTTL: Command<DataHandler> = Command::new(
@@ -188,7 +188,7 @@ pub(super) const HPTTL: Command<DataHandler> = Command::new(
         summary: "Returns the time to live of hash fields in milliseconds.",
         ..TELLS
     },
-    |call| tell(call, |deadline, now_ms| deadline - now_ms),
+    |call| tell(call, |deadline, now_ms| deadline.saturating_sub(now_ms)),
 );
 
 pub(super) const HEXPIRETIME: Command<DataHandler> = Command::new(

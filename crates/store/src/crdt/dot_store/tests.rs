@@ -47,8 +47,7 @@ fn clock(stamp: u64) -> VersionVector {
 fn apply(dots: &mut DotMap, step: &Step, now: u64, stable: &VersionVector) {
     match step {
         Step::Write(place, lens) => {
-            let write =
-                |(origin, &len)| Write { dot: dot(now, origin), value: vec![1; len].into() };
+            let write = |(origin, &len)| Write::new(dot(now, origin), vec![1; len].into());
             let cell = Cell::of_parts((0..).zip(lens).map(write).collect(), Vec::new());
             dots.cells.insert(place.clone(), Box::new(cell));
         }

@@ -110,7 +110,7 @@ impl Region {
             _ => now.is_none(),
         };
         let mut dots = self.dots.clone();
-        let mut delta = Delta { is_whole, places: BTreeMap::new() };
+        let mut delta = Delta { is_whole, ..Delta::default() };
         let nothing = |sums| CellDelta { writes: Some(Vec::new()), sums };
         if is_whole {
             let cleared = dots.clear().into_iter();
@@ -118,7 +118,7 @@ impl Region {
         }
         match &act {
             Act::Write(value) => {
-                let write = Write { dot, value: value.clone() };
+                let write = Write::new(dot, value.clone());
                 let sums = dots.hold(&place, Some(write.clone()));
                 delta.places.insert(place.clone(), CellDelta { writes: Some(vec![write]), sums });
             }

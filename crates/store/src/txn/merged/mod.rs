@@ -18,6 +18,7 @@ mod memory;
 mod plain;
 mod repair;
 mod replayed;
+mod restore;
 mod show;
 mod sketch;
 mod standing;
@@ -54,6 +55,9 @@ pub(crate) use standing::keep;
 pub use standing::{begin_reign, clear_strays, stand, tell_holdings};
 use state::State;
 pub use state::{hold, merge_state, tell_stripe};
+
+/// A record that is merged this long after it was written shows that the replica is catching up.
+const LATE_MS: u64 = 1_000;
 
 /// A record from another region.
 #[derive(Clone, Copy, Debug)]
@@ -114,6 +118,8 @@ pub(super) struct Reach<'s> {
     pub(super) is_narrow: bool,
     /// Places that the effect increments instead of overwriting.
     pub(super) added: &'s [Addition],
+    /// The effect deletes the key only because time has passed, so a concurrent renewal reverses it.
+    pub(super) is_expiry: bool,
 }
 
 impl Txn<'_> {
@@ -138,13 +144,16 @@ impl Txn<'_> {
             (_, Some((table, bytes))) => {
                 let key = self.keyspace.key(bytes);
                 let dot = crdt.name(stamp.hlc, crdt.shard_of(key.stripe()));
-                let ends = match effect {
-                    Effect::Delete { cause: Cause::Expired, .. } => {
-                        let hasher = self.keyspace.hasher();
-                        Stored::new(self.look_up(&key), hasher).get(&Place::Deadline)
-                    }
-                    _ => None,
+                let is_expiry = reach.is_expiry && crdt.expiry.is_reversible();
+                let ends = if is_expiry
+                    || matches!(effect, Effect::Delete { cause: Cause::Expired, .. })
+                {
+                    let hasher = self.keyspace.hasher();
+                    Stored::new(self.look_up(&key), hasher).get(&Place::Deadline)
+                } else {
+                    None
                 };
+                let reach = Reach { is_expiry: is_expiry && ends.is_some(), ..reach };
                 let mut keys = crdt.keys(table, key.stripe());
                 if let Some(ahead) = &keys.ahead {
                     let note =
@@ -224,7 +233,7 @@ pub(super) fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amou
 /// Applies the deferred writes of one key, or of all keys, to the dot store.
 fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
     keys.catch_up(key, |dots, dot, effect, is_narrow| {
-        note(crdt, dots, (dot, None), effect, Reach { is_narrow, added: &[] });
+        note(crdt, dots, (dot, None), effect, Reach { is_narrow, ..Reach::default() });
     });
 }
 
@@ -235,13 +244,17 @@ fn note(
     dots: &mut DotMap,
     (dot, ends): (Dot, PlaceValue),
     effect: &Effect<'_>,
-    Reach { is_narrow, added }: Reach<'_>,
+    Reach { is_narrow, added, is_expiry: is_reversible }: Reach<'_>,
 ) -> Vec<Detail> {
     let KeyWrite { is_whole, is_expiry, places } = KeyWrite::of(effect);
     let is_whole = is_whole && !is_narrow;
     let mut details = Vec::new();
+    if is_reversible {
+        dots.expired.advance(dot);
+        details.push((Place::Deadline, Scope::Expiry, Vec::new()));
+    }
     if is_whole {
-        let cleared = match is_expiry {
+        let cleared = match is_expiry || is_reversible {
             true => dots.expire(ends),
             false => dots.clear(),
         };
@@ -268,17 +281,13 @@ fn note(
             details.push((place, Scope::Sum, vec![sum]));
             continue;
         }
-        let sums = dots.hold(&place, held.map(|value| Write { dot, value }));
+        let sums = dots.hold(&place, held.map(|value| Write::new(dot, value)));
         // For a whole-key write, these details were added when the key was cleared.
         if is_narrow || (!is_whole && !sums.is_empty()) {
             details.push((place, Scope::Place, sums));
         }
     }
-    let creates = matches!(
-        effect,
-        Effect::PutString { creates: true, .. } | Effect::Edit { creates: true, .. }
-    );
-    if is_whole && !creates {
+    if is_whole && !effect.creates() {
         // The key may have had another type.
         dots.keep_until(&crdt.seen(Shards::COMMON.with(dot.origin.shard().into())));
     }
@@ -352,8 +361,11 @@ pub fn merge(
             Txn::several(keyspace, writer, 0, &mut stripes)
         }
     };
+    let clocks = Clocks { own: &own, theirs: clock };
+    let may_withdraw = !clock.includes_within(&crdt.known().restored, shard);
+    txn.restore_before(crdt, &told, clocks, may_withdraw);
     txn.begin_merged(crdt, foreign);
-    txn.join_all(crdt, &told, shard, Clocks { own: &own, theirs: clock });
+    txn.join_all(crdt, &told, shard, clocks);
     Ok(Merged::Yes(txn.commit()))
 }
 
@@ -381,7 +393,10 @@ impl Txn<'_> {
         self.keyspace.sequencer().resume(Lsn::ZERO, dot.stamp);
         // Advance before assigning the LSN, so that a snapshot that starts after this record covers its dot.
         crdt.known().merged.advance(dot);
-        self.begin(2 * effects.len() + 64);
+        let lsn = self.begin(2 * effects.len() + 64).lsn;
+        if dot.stamp.millis() + LATE_MS < self.writer.now_ms {
+            crdt.expiry.on_late_merge(lsn);
+        }
         let Writer { clock: bytes, log, .. } = &mut *self.writer;
         bytes.clear();
         put_clock(bytes, clock);

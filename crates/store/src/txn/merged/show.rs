@@ -1,7 +1,9 @@
 //! Connects CRDT metadata to stored values: reads a key's value for a merge, and writes back the visible result.
 
 use crate::collection::{Field, ListView, Score};
-use crate::crdt::effects::{exact_score, field_of_bytes, field_to_bytes, score_of_bytes};
+use crate::crdt::effects::{
+    PlaceValue, exact_score, field_of_bytes, field_to_bytes, score_of_bytes,
+};
 use crate::crdt::sketch::held_by;
 use crate::crdt::{Amount, CellValue, Changes, Class, DotMap, Place, StoredValue};
 use crate::entry::{Entry, Kind};
@@ -89,9 +91,7 @@ impl Editor<'_, '_> {
             self.put_score(name, score);
             return;
         }
-        let (value, deadline) = field_of_bytes(reading.value.unwrap_or_default());
-        let reading = CellValue { value: reading.value.map(|_| value), ..reading };
-        let value = shown(reading).unwrap_or_default();
+        let (value, deadline) = shown_field(reading);
         self.put_field(Field { name, value: &value, deadline });
     }
 }
@@ -112,9 +112,30 @@ fn shown_string(cell: CellValue<'_>) -> Option<(Vec<u8>, Option<Item>)> {
     Some((shown(CellValue { value, ..cell })?, item))
 }
 
+/// The visible value and the deadline of a hash field.
+fn shown_field(reading: CellValue<'_>) -> (Vec<u8>, Option<u64>) {
+    let (value, deadline) = field_of_bytes(reading.value.unwrap_or_default());
+    let reading = CellValue { value: reading.value.map(|_| value), ..reading };
+    (shown(reading).unwrap_or_default(), deadline)
+}
+
 fn shown_score(reading: CellValue<'_>) -> Score {
     let exact = exact_score(reading).and_then(|sum| Score::new(sum.to_float()));
     exact.unwrap_or_else(|| reading.value.map(score_of_bytes).unwrap_or_default())
+}
+
+/// Encodes a place's value plus its increments as a single write. The handler's choice `chosen` takes precedence.
+pub(super) fn folded(place: &Place, reading: CellValue<'_>, chosen: Option<&[u8]>) -> PlaceValue {
+    let reading = CellValue { value: chosen.or(reading.value), ..reading };
+    match place.kind().filter(|_| reading.added.is_some()) {
+        Some(Kind::String) => shown_string(reading).map(|(text, item)| item::wrap(&text, item)),
+        Some(Kind::SortedSet) => Some(shown_score(reading).to_bytes().into()),
+        Some(Kind::Hash) => {
+            let (value, deadline) = shown_field(reading);
+            Some(field_to_bytes(Kind::Hash, &value, deadline))
+        }
+        _ => reading.value.map(Box::from),
+    }
 }
 
 /// A stored value, as the merge reads it.

@@ -8,7 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{Dot, Lsn, ShardId, Shards, VersionVector};
 
-use crate::crdt::{Conflict, CrdtState, DotMap, LastWrites, RegionProgress, ShardOwnership};
+use crate::crdt::{
+    Conflict, CrdtState, DotMap, ExpiryLimits, LastWrites, RegionProgress, ShardOwnership,
+};
 use crate::entry::Entry;
 use crate::key::{Key, STRIPES, shard_of_stripe};
 use crate::keyspace::Keyspace;
@@ -80,6 +82,12 @@ impl Keyspace {
         let leaving = self.crdt().map_or(0, |crdt| crdt.leaving().load(Relaxed));
         let is_leaving = leaving != 0 && Shards::of_bits(leaving).has(self.shard_of(stripe.into()));
         !is_leaving && self.serves(stripe)
+    }
+
+    /// The limits on background expiry, or `None` in single-leader mode.
+    #[must_use]
+    pub fn expiry_limits(&self) -> Option<&ExpiryLimits> {
+        self.crdt().map(|crdt| &crdt.expiry)
     }
 
     /// The shard that a stripe's records belong to.

@@ -15,7 +15,7 @@ use trefoil_clock::{Hlc, Lsn, VersionVector};
 
 use crate::crdt::effects::{KeyWrite, PlaceValue};
 use crate::crdt::{
-    Clocks, CrdtState, Delta, DotMap, Place, StoredValue, clock_of_bytes, clock_to_bytes,
+    Changes, Clocks, CrdtState, Delta, DotMap, Place, StoredValue, clock_of_bytes, clock_to_bytes,
 };
 use crate::entry::Entry;
 use crate::key::STRIPES;
@@ -123,10 +123,12 @@ pub fn merge_state(
     state.keys.values().try_for_each(|told| told.delta.check(last))?;
     let mut stripes = vec![StripeId::new(state.table, state.stripe)];
     let mut txn = Txn::several(keyspace, writer, 0, &mut stripes);
+    let crdt = keyspace.crdt().expect("a keyspace of several regions");
+    txn.restore_before_state(crdt, &state);
     txn.mode = Mode::Merging;
     // Later local writes must get a higher timestamp.
     keyspace.sequencer().resume(Lsn::ZERO, last);
-    txn.begin(64);
+    crdt.expiry.on_late_merge(txn.begin(64).lsn);
     note.encode(txn.writer.log.effects());
     txn.join_state(&state);
     Ok(txn.commit())
@@ -173,6 +175,21 @@ impl RecordDelta {
     fn new(dots: DotMap, value: Vec<(Place, PlaceValue)>) -> RecordDelta {
         RecordDelta { delta: dots.whole(value), kept_until: dots.kept_until }
     }
+
+    /// Merges it into a key's metadata, given the local and the sender's stable frontier.
+    fn join_into(
+        &self,
+        dots: &mut DotMap,
+        stable: (&VersionVector, &VersionVector),
+        clocks: Clocks<'_>,
+        shown: &impl StoredValue,
+    ) -> Changes {
+        let mut delta = self.delta.clone();
+        dots.align(&mut delta, stable, shown);
+        let changes = dots.join(&delta, clocks, shown);
+        dots.keep_until(&self.kept_until);
+        changes
+    }
 }
 
 impl<'r> State<'r> {
@@ -214,6 +231,21 @@ impl<'r> State<'r> {
 }
 
 impl Txn<'_> {
+    /// Restores the renewed keys that have expired on the sender.
+    fn restore_before_state(&mut self, crdt: &CrdtState, state: &State<'_>) {
+        let about = crdt.about(state.stripe.into());
+        let (own, stable) = (crdt.clock_within(about), crdt.known().stable.within(about));
+        let stable = crdt.keys(state.table, state.stripe.into()).stable(&stable);
+        self.table = state.table;
+        for (name, theirs) in &state.keys {
+            let (key, clocks) =
+                (self.keyspace.key(name), Clocks { own: &own, theirs: &state.clock });
+            self.restore_key(crdt, &key, &theirs.delta, clocks, |dots, clocks, shown| {
+                theirs.join_into(dots, (&stable, &state.stable), clocks, shown)
+            });
+        }
+    }
+
     /// Fast path for an empty stripe: stable strings have nothing to conflict with, and need no metadata.
     fn take_strings(&mut self, state: &State<'_>) {
         for (_, effect) in &state.strings {
@@ -273,11 +305,7 @@ impl Txn<'_> {
                 if is_new {
                     dots.renew(&told.delta);
                 }
-                let mut delta = told.delta.clone();
-                dots.align(&mut delta, (&stable, &state.stable), shown);
-                let changes = dots.join(&delta, clocks, shown);
-                dots.keep_until(&told.kept_until);
-                changes
+                told.join_into(dots, (&stable, &state.stable), clocks, shown)
             });
             // The join made a cell for every element, including those that were stable all along.
             // Drop these now, or a large collection would take many times its size until the

@@ -1,6 +1,7 @@
 //! Convergence tests: regions write the same keys with real transactions, and they and their followers must end up
 //! equal.
 
+mod expiry;
 mod histories;
 mod repair;
 mod streams;
@@ -33,6 +34,8 @@ enum Command {
     Delete,
     /// Expires after this many milliseconds, or never.
     Expire(Option<u8>),
+    /// Deletes the key or its fields if they have expired, as the background scan does.
+    Sweep,
     ExpireField(u8, u8),
     SetField(u8, u8),
     IncreaseField(u8, i8),
@@ -110,9 +113,9 @@ impl Region {
         let others = (0..REGIONS as u32).filter(|&other| other != number).map(RegionId);
         horizon.set_others(&VersionVector::default(), others);
         Region {
-            keyspace: keyspace().written_by_regions(Origin(number)),
+            keyspace: merging_keyspace(Origin(number)),
             writer: writer(),
-            follower: keyspace().written_by_regions(Origin(number)),
+            follower: merging_keyspace(Origin(number)),
             origin: Origin(number),
             clock: VersionVector::default(),
             horizon,
@@ -199,7 +202,7 @@ impl Region {
             return;
         };
         saving.take(&self.keyspace, 1);
-        let (loaded, mut writer) = (keyspace().written_by_regions(Origin(99)), writer());
+        let (loaded, mut writer) = (merging_keyspace(Origin(99)), writer());
         loaded.restore_standing(&saving.standing).expect("it is whole");
         for piece in &saving.pieces {
             load_piece(&loaded, &mut writer, piece).expect("it is whole");
@@ -221,6 +224,12 @@ impl Region {
         assert_eq!(contents, super::super::tests::contents(&self.follower, 0), "a follower");
         contents
     }
+}
+
+fn merging_keyspace(origin: Origin) -> Keyspace {
+    let keyspace = keyspace().written_by_regions(origin);
+    keyspace.expiry_limits().expect("it merges").set_reversible(true);
+    keyspace
 }
 
 fn follow(follower: &Keyspace, stamp: Stamp, effects: &[u8]) {
@@ -264,6 +273,7 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
             let now_ms = txn.now_ms();
             txn.set_deadline(key, after.map(|after| now_ms + u64::from(after)));
         }
+        Command::Sweep => drop(txn.delete_expired(key)),
         Command::ExpireField(name, after) => {
             let deadline = Some(txn.now_ms() + u64::from(after));
             txn.edit_hash(key)?.put(Field { name: &[name], value: b"5", deadline });

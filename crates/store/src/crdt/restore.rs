@@ -1,0 +1,209 @@
+//! Saves a renewed key from a concurrent expiry.
+//!
+//! An expiry removes the writes that its origin had observed, like any delete, and every replica
+//! frees them. A replica that holds a later deadline first replaces those writes with *restored
+//! copies*. They are new writes, so they survive the expiry and reach the replicas that had already
+//! dropped the value. Only the ordinary join is involved, so replicas converge whatever they decide.
+//!
+//! A copy holds exactly what the expiry removes: a counter keeps its other increments as runs.
+//! Several replicas can therefore restore one key at once without losing or repeating an increment.
+//!
+//! A copy must not undo what a client did concurrently. It loses to every ordinary write, and its
+//! author withdraws it on learning that a client had removed the original.
+
+use trefoil_clock::{Dot, VersionVector};
+
+use super::cell::Cell;
+use super::effects::{PlaceValue, field_of_bytes};
+use super::{
+    Amount, CellValue, Class, Clocks, CounterRun, Delta, DotMap, Place, StoredValue, Write,
+};
+use crate::Kind;
+
+/// A larger value is restored by several records.
+const RESTORE_BYTES_MAX: usize = 32 << 20;
+
+/// The contents of a [`crate::record::Note::Restored`] whose dot is not assigned yet.
+#[derive(Default, Debug)]
+pub(crate) struct Restore {
+    /// For each changed place, what stays in its cell and the value of the copy to add.
+    places: Vec<(Place, Cell, PlaceValue)>,
+}
+
+impl Restore {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.places.is_empty()
+    }
+
+    /// Whether it only removes copies.
+    pub(crate) fn is_withdrawal(&self) -> bool {
+        self.places.iter().all(|(.., copy)| copy.is_none())
+    }
+
+    /// Encodes the new cells for the record `dot`.
+    pub(crate) fn encode(self, dot: Dot) -> Vec<u8> {
+        let cells = self.places.into_iter().map(|(place, rest, copy)| {
+            let copy = copy.map(|value| Write { dot, value, is_restored: true });
+            let writes = copy.into_iter().chain(rest.writes().iter().cloned()).collect();
+            (place, Box::new(Cell::of_parts(writes, rest.sums().to_vec())))
+        });
+        DotMap { cells: cells.collect(), ..DotMap::default() }.to_bytes()
+    }
+}
+
+impl DotMap {
+    /// Remembers the expiries in a delta that was just joined, unless the value outlived them.
+    pub(super) fn note_expiries(
+        &mut self,
+        delta: &Delta,
+        clocks: Clocks<'_>,
+        shown: &impl StoredValue,
+    ) {
+        if clocks.own.includes(&delta.expired) {
+            return;
+        }
+        let was_here = |dot| clocks.own.covers(dot) || !clocks.theirs.covers(dot);
+        let survivors = self.cells.iter().filter(|(place, cell)| {
+            let runs = cell.sums().iter().filter(|run| run.counts()).map(CounterRun::last_dot);
+            place.class().is_some()
+                && cell.writes().iter().map(|it| it.dot).chain(runs).any(was_here)
+        });
+        if shown.kind().is_none() || !shown.has_only(&mut survivors.map(|(place, _)| place)) {
+            self.expired.join(&delta.expired);
+        }
+    }
+
+    /// If `delta` carries a new expiry that the key's deadline here outlasts, returns the time up
+    /// to which deadlines count as passed.
+    pub(crate) fn outlasts(&self, delta: &Delta, clocks: Clocks<'_>, now_ms: u64) -> Option<u64> {
+        let new = delta.expired.ends().filter(|end| !clocks.own.covers(*end));
+        let passed_ms = new.map(|end| end.stamp.millis()).max()?.max(now_ms);
+        let deadline = self.cells.get(&Place::Deadline)?.originals().last()?;
+        // An empty value is a PERSIST.
+        let deadline_ms = (*deadline.value).try_into().map_or(u64::MAX, u64::from_le_bytes);
+        // If the key expired here too, the deadline belongs to a newer value.
+        (deadline_ms > passed_ms && clocks.theirs.includes(&self.expired)).then_some(passed_ms)
+    }
+
+    /// Plans the copies of everything that a merge would remove from a key that
+    /// [outlasts](DotMap::outlasts) it. `after` is the result of that merge, `value` lists the places
+    /// of the stored value, and `fold` encodes a value plus increments as one value.
+    pub(crate) fn plan_restore(
+        &self,
+        after: &DotMap,
+        value: Vec<(Place, PlaceValue)>,
+        passed_ms: u64,
+        fold: impl Fn(&Place, CellValue<'_>) -> PlaceValue,
+    ) -> Restore {
+        let class = value.iter().find_map(|(place, _)| place.class());
+        let Some(deadline) =
+            self.surviving_deadline(after).filter(|_| !self.is_retyped(after, class))
+        else {
+            return Restore::default();
+        };
+        let (mut plan, mut bytes) = (Restore::default(), 0);
+        for (place, state) in self.whole(value).places {
+            let before = Cell::of_parts(state.writes.unwrap_or_default(), state.sums);
+            let after = after.cells.get(&place).map(|cell| &**cell);
+            let Some((rest, lost)) = split(&place, &before, after) else { continue };
+            if place == Place::Deadline || has_expired(&place, lost, passed_ms) {
+                continue;
+            }
+            // A type that lost a conflict is not worth saving.
+            let copy = (place.class() == class).then(|| fold(&place, lost)).flatten();
+            bytes += place.name().len() + copy.as_deref().map_or(0, <[u8]>::len) + 32;
+            plan.places.push((place, rest, copy));
+            if bytes > RESTORE_BYTES_MAX {
+                break;
+            }
+        }
+        // Without a copy of the deadline, a concurrent DEL would leave the value without any.
+        plan.places.extend((!plan.is_empty()).then_some(deadline));
+        plan
+    }
+
+    /// The deadline's part of a restore, if a merge leaves one of the local deadlines in `after`.
+    fn surviving_deadline(&self, after: &DotMap) -> Option<(Place, Cell, PlaceValue)> {
+        let own = self.cells.get(&Place::Deadline)?.originals();
+        let kept = after.cells.get(&Place::Deadline)?.originals();
+        own.iter().find(|write| write.dot != Dot::STABLE && kept.contains(write))?;
+        let copy = own.last().map(|write| write.value.clone());
+        Some((Place::Deadline, Cell::of_parts(own.to_vec(), Vec::new()), copy))
+    }
+
+    /// Whether a merge that results in `after` writes a value of another type than `class`.
+    fn is_retyped(&self, after: &DotMap, class: Option<Class>) -> bool {
+        after.cells.iter().any(|(place, cell)| {
+            place.class().is_some_and(|other| Some(other) != class)
+                && cell.reading().is_some()
+                && self.cells.get(place).is_none_or(|own| own.newest() < cell.newest())
+        })
+    }
+
+    /// Plans the withdrawal of the copies whose originals `delta` removes, although its writer had
+    /// not seen the copies. `replaces` means that it deletes or overwrites the whole key.
+    pub(crate) fn plan_withdrawal(
+        &self,
+        delta: &Delta,
+        replaces: bool,
+        theirs: &VersionVector,
+    ) -> Restore {
+        let is_unseen = |write: &Write| !theirs.covers(write.dot);
+        // A writer that had missed the renewal may have deleted only a newer value of its own.
+        let deadlines = self.cells.get(&Place::Deadline).map_or(&[][..], |cell| cell.originals());
+        let removes_all = replaces && !deadlines.iter().any(is_unseen);
+        let withdrawal = |place: &Place| {
+            let cell = self.cells.get(place)?;
+            let writes = delta.places.get(place).and_then(|it| it.writes.as_deref());
+            let is_removed = match writes {
+                Some([_, ..]) => false,
+                _ if delta.is_whole => removes_all,
+                listed => listed.is_some(),
+            };
+            let has_copy = cell.writes().iter().any(|it| it.is_restored && is_unseen(it));
+            let rest = || Cell::of_parts(cell.originals().to_vec(), cell.sums().to_vec());
+            (is_removed && has_copy).then(|| (place.clone(), rest(), None))
+        };
+        let places = match delta.is_whole {
+            true => self.cells.keys().filter_map(withdrawal).collect(),
+            false => delta.places.keys().filter_map(withdrawal).collect(),
+        };
+        Restore { places }
+    }
+}
+
+/// Splits a cell into what a merge leaves of it, without earlier copies, and the part of its visible
+/// value that needs a copy. `None` if the merge removes nothing visible, or overwrites the value.
+fn split<'c>(
+    place: &Place,
+    before: &'c Cell,
+    after: Option<&Cell>,
+) -> Option<(Cell, CellValue<'c>)> {
+    let (writes, runs) = after.map_or((&[][..], &[][..]), |cell| (cell.writes(), cell.sums()));
+    let kept_run = |own: &CounterRun| {
+        let mut kept = *own;
+        match runs.iter().find(|run| run.first == own.first && run.reset_to <= own.last) {
+            Some(run) => (kept.reset_to, kept.seen) = (run.reset_to, run.seen),
+            None => kept.overwrite(),
+        }
+        kept
+    };
+    let kept_writes = before.writes().iter().filter(|own| writes.contains(own)).cloned();
+    let kept = Cell::of_parts(kept_writes.collect(), before.sums().iter().map(kept_run).collect());
+    let (old, new) = (before.reading_at(place)?, kept.reading_at(place));
+    let is_overwritten = writes.iter().any(|it| !it.is_restored || !before.writes().contains(it));
+    if Some(old) == new || (is_overwritten && !place.merges_by_maximum()) {
+        return None;
+    }
+    let still_added = new.and_then(|it| it.added);
+    let added = old.added.filter(|_| old.added != still_added);
+    let added = added.map(|sum| sum.minus(still_added.unwrap_or(Amount::ZERO)));
+    let rest = Cell::of_parts(kept.originals().to_vec(), kept.sums().to_vec());
+    Some((rest, CellValue { value: old.value, added }))
+}
+
+/// Whether the place is a hash field whose own deadline has passed.
+fn has_expired(place: &Place, reading: CellValue<'_>, passed_ms: u64) -> bool {
+    let field = reading.value.filter(|_| place.kind() == Some(Kind::Hash));
+    field.and_then(|field| field_of_bytes(field).1).is_some_and(|deadline| deadline <= passed_ms)
+}

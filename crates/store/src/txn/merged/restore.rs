@@ -1,0 +1,134 @@
+//! Writes the records that restore a renewed key, or withdraw a restore; see [`crate::crdt::restore`].
+//!
+//! Such a record precedes the merge that makes it necessary, under the same locks. The key is then
+//! never missing here, and a crash between the two records loses nothing.
+
+use crate::crdt::effects::{KeyDelta, KeyWrite, PlaceValue, RecordDelta};
+use crate::crdt::restore::Restore;
+use crate::crdt::{Changes, Clocks, CrdtState, Delta, DotMap, Place, clock_to_bytes};
+use crate::entry::Entry;
+use crate::key::Key;
+use crate::record::{Effect, Note};
+use crate::txn::{Carried, Mode, Txn};
+
+use super::catch_up;
+use super::show::{Stored, folded};
+
+impl Txn<'_> {
+    /// Restores and withdraws what is needed before a remote record is merged. `may_withdraw` is
+    /// false if its writer had seen all of this replica's restores.
+    pub(super) fn restore_before(
+        &mut self,
+        crdt: &CrdtState,
+        record: &RecordDelta,
+        clocks: Clocks<'_>,
+        may_withdraw: bool,
+    ) {
+        for ((table, key), KeyDelta { delta, seen, replaces, .. }) in &record.keys {
+            if !may_withdraw && clocks.own.includes(&delta.expired) {
+                continue;
+            }
+            self.table = *table;
+            let (key, mut theirs) = (self.keyspace.key(key), clocks.theirs.clone());
+            theirs.join(seen);
+            let clocks = Clocks { theirs: &theirs, ..clocks };
+            if may_withdraw {
+                let plan = self
+                    .with_dots(crdt, &key, |dots| dots.plan_withdrawal(delta, *replaces, &theirs));
+                self.log_restore(crdt, &key, plan.unwrap_or_default());
+            }
+            self.restore_key(crdt, &key, delta, clocks, |dots, clocks, shown| {
+                dots.join(delta, clocks, shown)
+            });
+        }
+    }
+
+    /// Restores whatever `join` would remove from a key that outlasts the expiry in `delta`.
+    pub(super) fn restore_key(
+        &mut self,
+        crdt: &CrdtState,
+        key: &Key<'_>,
+        delta: &Delta,
+        clocks: Clocks<'_>,
+        join: impl Fn(&mut DotMap, Clocks<'_>, &Stored<'_>) -> Changes,
+    ) {
+        if clocks.own.includes(&delta.expired) {
+            return;
+        }
+        let own = crdt.keys(self.table, key.stripe()).clock(clocks.own);
+        let (clocks, now_ms) = (Clocks { own: &own, ..clocks }, self.writer.now_ms);
+        loop {
+            let renewed =
+                |dots: &DotMap| Some((dots.outlasts(delta, clocks, now_ms)?, dots.clone()));
+            let Some((passed_ms, dots)) = self.with_dots(crdt, key, renewed).flatten() else {
+                return;
+            };
+            let Some(found) = self.look_up(key) else { return };
+            let mut after = dots.clone();
+            join(&mut after, clocks, &Stored::new(Some(found), self.keyspace.hasher()));
+            let plan = dots.plan_restore(&after, places_of(found.1), passed_ms, |place, lost| {
+                let chosen = crdt.handler().held(key.bytes(), place, &dots);
+                folded(place, lost, chosen.as_deref())
+            });
+            if !self.log_restore(crdt, key, plan) {
+                return;
+            }
+        }
+    }
+
+    /// Locks a key and reads its metadata, if it has any.
+    fn with_dots<T>(
+        &mut self,
+        crdt: &CrdtState,
+        key: &Key<'_>,
+        read: impl FnOnce(&DotMap) -> T,
+    ) -> Option<T> {
+        self.held(key.stripe() as u16);
+        let mut keys = crdt.keys(self.table, key.stripe());
+        catch_up(crdt, &mut keys, Some(key.bytes()));
+        keys.known.get(key.bytes()).map(|dots| read(&dots))
+    }
+
+    /// Applies and logs a plan as a complete local record. Returns whether it wrote one.
+    fn log_restore(&mut self, crdt: &CrdtState, key: &Key<'_>, plan: Restore) -> bool {
+        let (table, bytes, stripe) = (self.table, key.bytes(), key.stripe());
+        if plan.is_empty() || !self.keyspace.decides(stripe as u16) {
+            return false;
+        }
+        let (about, is_withdrawal) = (crdt.about(stripe), plan.is_withdrawal());
+        let own = crdt.clock_within(about);
+        let dot = crdt.name(self.begin(64).hlc, crdt.shard_of(stripe));
+        let ahead = crdt.keys(table, stripe).ahead.as_ref().map(|it| it.clock.clone());
+        let mut notes = Vec::new();
+        if let Some(ahead) = &ahead {
+            Note::Seen { table, key: bytes, clock: &clock_to_bytes(ahead) }.encode(&mut notes);
+        }
+        Note::Restored { table, key: bytes, cells: &plan.encode(dot) }.encode(&mut notes);
+        self.writer.log.effects().extend_from_slice(&notes);
+        crdt.known().restored.advance(dot);
+
+        let record = RecordDelta::of(|_| dot, &notes).expect("it was encoded here");
+        let mut theirs = crdt.clock_within(about);
+        ahead.iter().for_each(|ahead| theirs.join(ahead));
+        self.mode = Mode::Merging;
+        for KeyDelta { delta, .. } in record.keys.values() {
+            let clocks = Clocks { own: &own, theirs: &theirs };
+            self.join_key(crdt, bytes, delta, clocks, |dots, clocks, shown| {
+                let mut changes = dots.join(delta, clocks, shown);
+                // Copies equal the values that they replace, so nothing has to be stored again.
+                changes.places.retain(|_| changes.clears || is_withdrawal);
+                changes
+            });
+        }
+        self.finish_record();
+        (self.mode, self.stamp) = (Mode::Serving, None);
+        true
+    }
+}
+
+/// Lists the places of a stored value.
+fn places_of(entry: Entry) -> Vec<(Place, PlaceValue)> {
+    let mut encoded = Vec::new();
+    Carried::of_entry(entry).inspect(|value| value.encode(0, b"", &mut encoded));
+    Effect::decode(&mut &encoded[..]).map_or_else(|_| Vec::new(), |put| KeyWrite::of(&put).places)
+}
