@@ -58,9 +58,9 @@ impl Regions {
             is_clear: merger.unowned_keys.are_gone(),
             up: &map.others().filter(|peer| self.link(*peer).is_up).collect(),
             away: replica.settings.replication.sloppy.load(Relaxed).then_some(&away),
-            has_caught_up: &|peer, shard| {
-                let [clock, held] = [&clock, &held].map(|it| it.within(shard.into()));
-                merger.stability.has_caught_up(peer, map, &clock, &held)
+            has_caught_up: &|peer, records| {
+                let shards = records.ends().map(|end| end.origin.shard()).collect();
+                merger.stability.has_caught_up(peer, map, records, &held.within(shards))
             },
             clock: &clock,
             held: &held,

@@ -135,19 +135,21 @@ impl Watermarks {
         (reachable < need.needed).then_some(Unavailable { need, reachable })
     }
 
-    /// Whether an unhedged request goes to `peer`. Peers in this zone rank first and importing ones
-    /// last. Ties go round the ring from this node, which spreads the load.
+    /// Whether an unhedged request goes to `peer`. Peers in this zone rank first, importing ones
+    /// later, and stand-ins that accept no more hints last. Ties go round the ring from this node,
+    /// which spreads the load.
     pub fn is_preferred(&self, peer: RegionId, replicas: usize, shards: Shards) -> bool {
-        let rank = |marks: &PeerMarks| {
-            (
-                !marks.is_near(),
-                marks.is_importing.load(Ordering::Relaxed),
-                marks.id.0.wrapping_sub(self.own.0),
-            )
-        };
-        let Some(own) = self.peer(peer).map(rank) else { return false };
-        let is_before = |marks: &&PeerMarks| marks.is_up() && rank(marks) < own;
+        let Some(own) = self.peer(peer) else { return false };
         shards.iter().any(|shard| {
+            let rank = |marks: &PeerMarks| {
+                (
+                    !marks.serves.get().with(marks.subscribed.get()).has(shard),
+                    !marks.is_near(),
+                    marks.is_importing.load(Ordering::Relaxed),
+                    marks.id.0.wrapping_sub(self.own.0),
+                )
+            };
+            let is_before = |marks: &&PeerMarks| marks.is_up() && rank(marks) < rank(own);
             let counted_peers = || self.counted_peers(replicas, shard);
             counted_peers().any(|marks| marks.id == peer)
                 && counted_peers().filter(is_before).count() < self.others_needed(replicas, shard)

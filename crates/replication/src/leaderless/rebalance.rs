@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::{Dot, Origin, RegionId, ShardId, Shards, VersionVector};
 use trefoil_store::crdt::ShardOwnership;
 
-use super::hints::hinted_shards;
+use super::hints::Hints;
 use super::{Membership, PeerShards, majority};
 
 /// The number of shards imported at once.
@@ -24,6 +24,7 @@ const BATCH_MAX: usize = 4;
 pub struct Rebalancer {
     /// The peers' announcements.
     pub peers: PeerShards,
+    hints: Hints,
     import: Option<Import>,
     /// The preferred donor for the next import.
     next_donor: Option<RegionId>,
@@ -71,8 +72,8 @@ pub struct RebalanceView<'v> {
     pub up: &'v BTreeSet<RegionId>,
     /// The peers that need stand-ins; `None` unless quorums are sloppy.
     pub away: Option<&'v BTreeSet<RegionId>>,
-    /// Whether a peer has all local records of a shard.
-    pub has_caught_up: &'v dyn Fn(RegionId, ShardId) -> bool,
+    /// Whether a peer has all of these records that it can still receive.
+    pub has_caught_up: &'v dyn Fn(RegionId, &VersionVector) -> bool,
     /// The local version vector.
     pub clock: &'v VersionVector,
     /// The records that all replicas have.
@@ -150,6 +151,7 @@ impl Rebalancer {
     /// A member started an epoch with `record`.
     pub fn on_epoch_start(&mut self, record: Dot) {
         self.epoch_starts.advance(record);
+        self.hints.on_epoch_start();
     }
 
     /// Whether the records `held` by all replicas include the handover point and all local writes.
@@ -181,7 +183,8 @@ impl Rebalancer {
 
     /// The shards to subscribe to at `from`, and the part of them that is being imported.
     pub fn subscription(&self, from: RegionId, holdings: ShardOwnership) -> (Shards, Shards) {
-        let usual = holdings.serves.with(holdings.keeps).with(Shards::COMMON);
+        let hinted = holdings.keeps.without(self.hints.draining());
+        let usual = holdings.serves.with(hinted).with(Shards::COMMON);
         let import = self.import.filter(|_| self.donor().is_none_or(|donor| donor == from));
         let takes = import.map_or(Shards::NONE, |import| import.shards);
         (usual.with(takes), takes)
@@ -198,7 +201,7 @@ impl Rebalancer {
     /// Returns the next step, if any. Called several times a second.
     pub fn on_timeout(&mut self, view: &RebalanceView<'_>) -> Option<RebalanceAction> {
         let assigned = view.members.shards_of(view.members.own()).among(Shards::DATA);
-        let keeps = hinted_shards(&self.peers, assigned, view);
+        let keeps = self.hints.on_timeout(&self.peers, assigned, view);
         if keeps != view.holdings.keeps {
             return Some(RebalanceAction::Announce(ShardOwnership { keeps, ..view.holdings }));
         }

@@ -6,7 +6,7 @@
 //! Invariant: after a restart or failover, a replica acknowledges nothing new until every peer has
 //! seen its new epoch. Until then, a peer may still return records that the crash took from it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Dot, Horizon, RegionId, Shards, VersionVector};
 use trefoil_store::crdt::RegionProgress;
@@ -25,6 +25,9 @@ pub struct Stability {
     epoch_start: Option<Dot>,
     /// Peers whose reports do not cover `epoch_start` yet.
     unaware: BTreeSet<RegionId>,
+    /// The records in each peer's latest report. Unlike `matrix`, this includes the shards to
+    /// which this node does not subscribe.
+    acked: BTreeMap<RegionId, VersionVector>,
     last_report: Option<RegionProgress>,
 }
 
@@ -46,6 +49,7 @@ impl Stability {
     pub fn on_membership(&mut self, local: &VersionVector, members: &Members) {
         self.matrix.set_others(local, members.others());
         self.unaware.retain(|peer| !members.is_gone(*peer));
+        self.acked.retain(|peer, _| !members.is_gone(*peer));
     }
 
     /// A durable report arrived on a link subscribed to `shards`. In other shards, records that
@@ -53,6 +57,7 @@ impl Stability {
     pub fn on_report(&mut self, peer: RegionId, shards: Shards, report: &RegionProgress) {
         if self.covers_epoch_start(&report.clock) {
             self.unaware.remove(&peer);
+            self.acked.entry(peer).or_default().clone_from(&report.acked);
             self.matrix.on_holds(peer, &report.acked.within(shards));
             self.matrix.on_knows(peer, &report.held.within(shards));
         }
@@ -101,7 +106,8 @@ impl Stability {
             };
             !acknowledged.covers(dot) && acknowledged.ends().any(is_successor)
         };
-        local.ends().all(|end| theirs.covers(end) || is_abandoned(end))
+        let is_acked = |dot| self.acked.get(&peer).is_some_and(|acked| acked.covers(dot));
+        local.ends().all(|end| theirs.covers(end) || is_acked(end) || is_abandoned(end))
     }
 
     /// Returns a bit for each peer that has not acknowledged `local` records for a while.

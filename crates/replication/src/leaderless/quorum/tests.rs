@@ -154,6 +154,24 @@ fn a_reconnecting_peer_stays_reachable() {
 }
 
 #[test]
+fn a_stand_in_that_accepts_no_more_hints_is_neither_counted_nor_preferred() {
+    let members = sharded(&["zero", "one", "two"], Some(2));
+    let mut quorum = Quorum::new(&members);
+    let shard = Shards::DATA.without(members.shards_of(ONE)).iter().take(1).collect();
+    for (peer, keeps) in [(ONE, shard), (TWO, Shards::NONE)] {
+        let serves = members.shards_of(peer).among(Shards::DATA);
+        quorum.on_ownership(peer, ShardOwnership { serves, keeps, takes: Shards::NONE }, serves);
+        quorum.set_up(peer, true);
+    }
+    let preferred = |quorum: &Quorum| [ONE, TWO].map(|peer| quorum.is_preferred(peer, 2, shard));
+    quorum.receive(ONE, &message(at(5), 0), &now(9));
+    assert_eq!((quorum.held(2, shard), preferred(&quorum)), (Lsn(5), [true, false]));
+    let shards = Shards::ALL.without(shard).bits();
+    quorum.receive(ONE, &Tell { shards, ..message(at(9), 0) }, &now(9));
+    assert_eq!((quorum.held(2, shard), preferred(&quorum)), (Lsn(0), [false, true]));
+}
+
+#[test]
 fn a_local_quorum_is_more_than_half_of_a_zone() {
     let mut quorum = Quorum::new(&named(&["east/a", "west/a", "west/b", "east/b", "east/c"]));
     let (far, near) = ([RegionId(1), RegionId(2)], [RegionId(3), RegionId(4)]);
