@@ -250,7 +250,7 @@ fn log(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 }
 
 fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
-    let Conflict { table, key, name, kept, lost } = conflict;
+    let Conflict { table, key, name, kept, lost, types } = conflict;
     let mut fields = Fields::default();
     fields.number("db", node.keyspace.db_of(*table).into());
     fields.text("key", &**key);
@@ -261,6 +261,9 @@ fn of_conflict(node: &Node, map: &RegionMap, conflict: &Conflict) -> Fields {
         fields.text(what, &**value);
         who(&mut fields, map, *dot, [region, ms]);
     }
+    let [kept_type, lost_type] = types.clone().unwrap_or_default();
+    fields.text("kept-type", kept_type);
+    fields.text("lost-type", lost_type);
     fields
 }
 
@@ -270,7 +273,7 @@ pub(super) fn recent(node: &Node, count: usize) -> Vec<Fields> {
     let (Some(regions), Some(conflicts)) = (&node.regions, node.keyspace.conflicts()) else {
         return Vec::new();
     };
-    let row = |Conflict { table, key, name, kept, lost }: &Conflict| {
+    let row = |Conflict { table, key, name, kept, lost, .. }: &Conflict| {
         let mut fields = Fields::default();
         fields.number("db", node.keyspace.db_of(*table).into());
         fields.text("key", &key[..key.len().min(NAME_BYTES_MAX)]);
@@ -310,8 +313,8 @@ const HELP: Command<NodeHandler> = help(|call| {
             "LOG [<count>]",
             "    List values that lost to a concurrent write, newest first (default: 10, -1: \
              all).",
-            "    Each entry has both values with their regions and times; `kept` is the later \
-             one.",
+            "    Each entry has both values with their regions and times; `kept` hides `lost`.",
+            "    If their types differ, `kept-type` and `lost-type` name them.",
             "SIBLINGS <key>",
             "    Return a key's concurrent values with their regions and timestamps.",
             "RESOLVE <key> [<field>] <value>",

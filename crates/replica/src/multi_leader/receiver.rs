@@ -138,7 +138,7 @@ impl Regions {
         let Some(conflicts) = replica.keyspace.conflicts() else { return Vec::new() };
         let new = conflicts.total().saturating_sub(before) as usize;
         let message = |conflict: &Conflict| {
-            let Conflict { table, key, name, kept, lost } = conflict;
+            let Conflict { table, key, name, kept, lost, .. } = conflict;
             let [kept, lost] = [kept, lost].map(|write| self.map().name(write.dot.origin.region()));
             let head = format!("kept={kept} lost={lost} db={} ", replica.keyspace.db_of(*table));
             [head.as_bytes(), b"field=", name, b" key=", key].concat()

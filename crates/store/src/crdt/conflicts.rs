@@ -1,5 +1,7 @@
 //! A bounded log of write conflicts, so that operators can inspect the values that lost.
 
+mod hidden;
+
 use std::collections::VecDeque;
 
 use super::codec::{writes_of_bytes, writes_to_bytes};
@@ -14,19 +16,21 @@ const HEAD_BYTES: usize = 200;
 /// A new conflict is checked for duplicates against this many recent ones.
 const REPEATED_MAX: usize = 64;
 
-/// Two concurrent writes of different values to one place.
+/// A value that a concurrent write hides.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conflict {
     /// The key's table.
     pub table: Table,
     /// The key.
     pub key: Box<[u8]>,
-    /// The field or the member; empty for a string, and for a value in a list.
+    /// The field, member or entry id of the hidden value; empty for a string and a list element.
     pub name: Box<[u8]>,
-    /// The winner: the write with the later timestamp.
+    /// The write that hides it.
     pub kept: Write,
-    /// The losing write.
+    /// The hidden value.
     pub lost: Write,
+    /// The names of the kept and the lost type, if they differ.
+    pub types: Option<[Box<[u8]>; 2]>,
 }
 
 /// The most recent conflicts.
@@ -40,10 +44,17 @@ pub struct Conflicts {
 }
 
 impl Conflicts {
-    pub(crate) fn add(&mut self, conflict: Conflict) {
-        if self.last.iter().rev().take(REPEATED_MAX).any(|known| *known == conflict) {
-            return;
+    /// Adds a conflict unless an earlier merge has, as when a snapshot and the log overlap. The
+    /// newest `own` entries are from the same merge, which can hide equal elements of a list.
+    pub(crate) fn add_new(&mut self, conflict: Conflict, own: usize) -> bool {
+        let is_new = !self.newest().skip(own).take(REPEATED_MAX).any(|known| *known == conflict);
+        if is_new {
+            self.add(conflict);
         }
+        is_new
+    }
+
+    pub(crate) fn add(&mut self, conflict: Conflict) {
         self.bytes += size(&conflict);
         self.total += 1;
         self.last.push_back(conflict);
@@ -76,9 +87,12 @@ impl Conflicts {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        for Conflict { table, key, name, kept, lost } in &self.last {
-            let [kept, lost] =
-                [kept, lost].map(|write| writes_to_bytes(std::slice::from_ref(write)));
+        for Conflict { table, key, name, kept, lost, types } in &self.last {
+            // A type's name precedes its write, where release 0.2.0 ignores it.
+            let [kept, lost] = [(0, kept), (1, lost)].map(|(side, write)| {
+                let name = types.iter().map(|it| Write { dot: write.dot, value: it[side].clone() });
+                writes_to_bytes(&name.chain([write.clone()]).collect::<Vec<_>>())
+            });
             let (table, kept, lost) = (*table, &kept[..], &lost[..]);
             Note::Conflict { table, key, name, kept, lost }.encode(out);
         }
@@ -91,9 +105,11 @@ impl Conflict {
         let &Note::Conflict { table, key, name, kept, lost } = note else {
             return Err(DecodeError::NotAPut);
         };
-        let write = |bytes| writes_of_bytes(bytes)?.pop().ok_or(DecodeError::Truncated);
-        let (kept, lost) = (write(kept)?, write(lost)?);
-        Ok(Conflict { table, key: key.into(), name: name.into(), kept, lost })
+        let (mut kept, mut lost) = (writes_of_bytes(kept)?, writes_of_bytes(lost)?);
+        let writes = kept.pop().zip(lost.pop()).ok_or(DecodeError::Truncated)?;
+        let types = kept.pop().zip(lost.pop()).map(|(kept, lost)| [kept.value, lost.value]);
+        let (kept, lost) = writes;
+        Ok(Conflict { table, key: key.into(), name: name.into(), kept, lost, types })
     }
 }
 
@@ -126,14 +142,15 @@ mod tests {
     fn conflict(byte: u8, len: usize) -> Conflict {
         let write = |byte, len| Write::new(Dot::STABLE, vec![byte; len].into());
         let (key, name) = (b"k"[..].into(), b"n"[..].into());
-        Conflict { table: 0, key, name, kept: write(byte, 1), lost: write(byte, len) }
+        let types = (byte == 2).then(|| [b"hash"[..].into(), b"set"[..].into()]);
+        Conflict { table: 0, key, name, kept: write(byte, 1), lost: write(byte, len), types }
     }
 
     #[test]
     fn the_newest_are_kept_within_the_bound() {
         let mut conflicts = Conflicts::default();
         (0..5).for_each(|byte| conflicts.add(conflict(byte, 4 << 20)));
-        conflicts.add(conflict(4, 4 << 20));
+        assert!(!conflicts.add_new(conflict(4, 4 << 20), 0));
         let kept: Vec<u8> = conflicts.newest().map(|it| it.lost.value[0]).collect();
         assert_eq!((kept, conflicts.total()), (vec![4, 3, 2], 5));
         conflicts.add(conflict(9, 2 * BYTES_MAX));
@@ -151,7 +168,12 @@ mod tests {
         let (mut rest, mut read) = (&bytes[..], Vec::new());
         while !rest.is_empty() {
             let Ok(Effect::Note(note)) = Effect::decode(&mut rest) else { panic!("no note") };
-            read.push(Conflict::decode(&note).expect("it is whole"));
+            let conflict = Conflict::decode(&note).expect("it is whole");
+            let Note::Conflict { kept, lost, .. } = note else { panic!("no conflict") };
+            // Release 0.2.0 reads only the last write of each side.
+            let last = [kept, lost].map(|bytes| writes_of_bytes(bytes).expect("writes").pop());
+            assert_eq!(last, [Some(conflict.kept.clone()), Some(conflict.lost.clone())]);
+            read.push(conflict);
         }
         assert!(read.iter().rev().eq(conflicts.newest()));
     }

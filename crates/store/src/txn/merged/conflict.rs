@@ -5,7 +5,7 @@ use trefoil_clock::{Dot, ShardId};
 
 use crate::crdt::handler::shown;
 use crate::crdt::{
-    Changes, Compile, Conflict, Conflicts, CrdtState, Delta, DotMap, Handler, StoredValue, Write,
+    Changes, Compile, Conflicts, CrdtState, Delta, DotMap, Handler, StoredValue, Write,
 };
 use crate::key::{Key, STRIPES};
 use crate::keyspace::Keyspace;
@@ -71,33 +71,20 @@ impl Txn<'_> {
         siblings.collect()
     }
 
-    /// Adds the conflicts that a record has won or lost to the conflict log.
-    pub(super) fn note_conflicts(
+    /// Runs `merge`, which merges `delta` into `dots`, and logs the values that this hides.
+    pub(super) fn noting_conflicts<T>(
         &self,
-        crdt: &CrdtState,
-        key: &[u8],
-        delta: &Delta,
-        dots: &DotMap,
-    ) {
-        for (place, said) in &delta.places {
-            let Some(kind) = place.kind() else { continue };
-            let new = said.writes.iter().flatten().map(|write| write.dot).max();
-            let Some(([earlier @ .., latest], new)) = dots.competing(place).zip(new) else {
-                continue;
-            };
-            let clashes = |write: &&Write| {
-                (write.dot == new || latest.dot == new) && write.conflicts_with(latest, place)
-            };
-            for write in earlier.iter().filter(clashes) {
-                crdt.conflicts().add(Conflict {
-                    table: self.table,
-                    key: key.into(),
-                    name: place.name().into(),
-                    kept: shown(kind, latest),
-                    lost: shown(kind, write),
-                });
-            }
-        }
+        (key, delta): (&[u8], &Delta),
+        dots: &mut DotMap,
+        merge: impl FnOnce(&mut DotMap) -> T,
+    ) -> T {
+        let crdt = self.keyspace.crdt().expect("only a CRDT keyspace merges");
+        let (before, mut added) = (dots.hidden_before(delta), 0);
+        let merged = merge(dots);
+        before.new_conflicts((self.table, key), delta, dots, |conflict| {
+            added += usize::from(crdt.conflicts().add_new(conflict, added));
+        });
+        merged
     }
 
     /// Recomputes the visible value of every key that has siblings. The transaction must be exclusive.

@@ -560,7 +560,9 @@ impl Txn<'_> {
         let ahead = keys.ahead.as_ref().map(|_| keys.clock(clocks.own));
         let clocks = Clocks { own: ahead.as_ref().unwrap_or(clocks.own), ..clocks };
         drop(keys);
-        let changes = hear(&mut dots, clocks, &Stored::new(found, self.keyspace.hasher()));
+        let changes = self.noting_conflicts((bytes, delta), &mut dots, |dots| {
+            hear(dots, clocks, &Stored::new(found, self.keyspace.hasher()))
+        });
         if matches!(self.mode, Mode::Merging) {
             let version = |found: Option<(_, Entry)>| found.map(|(_, entry)| entry.version());
             let before = version(found);
@@ -569,7 +571,6 @@ impl Txn<'_> {
                 self.note_invisible_merge(crdt, key.stripe());
             }
         }
-        self.note_conflicts(crdt, bytes, delta, &dots);
         if !dots.is_empty() {
             crdt.keys(self.table, key.stripe()).known.put(bytes, dots);
         }

@@ -1,6 +1,7 @@
 //! Convergence tests: regions write the same keys with real transactions, and they and their followers must end up
 //! equal.
 
+mod conflicts;
 mod expiry;
 mod histories;
 mod repair;
