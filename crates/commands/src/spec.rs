@@ -209,8 +209,6 @@ impl Flags {
     pub const CONNECTION: Flags = Flags(1 << 29);
     /// Ours: shown in the ACL categories `list`, `set` and `sortedset` instead of its chapter's.
     pub const ELEMENTS: Flags = Flags(1 << 30);
-    /// It only adds, and needs not know what other replicas hold: what it answers is counted by what is known here.
-    pub const ADDS_BLINDLY: Flags = Flags(1 << 31);
 
     /// Whether all of `other` are set.
     #[inline]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::Dot;
-use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
+use trefoil_commands::{Access, Arg, ArgKind, Command, CommandError, Flags, Group, KeySpec, Spec};
 use trefoil_config::region_map::RegionMap;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -44,7 +44,7 @@ const WRITES: Flags = Flags::ADMIN.with(Flags::WRITE).with(Flags::NO_MULTI);
 const ONE_REGION: CommandError =
     CommandError::Other("ERR conflicts only occur in multi-leader and leaderless modes");
 
-const KEY: Arg = Arg::required("key", ArgKind::String);
+const KEY: Arg = Arg::required("key", ArgKind::Key(0));
 const FIELD: Arg = Arg { optional: true, ..Arg::required("field", ArgKind::String) };
 
 const LIST: Command<NodeHandler> = Command::new(
@@ -82,6 +82,8 @@ const SIBLINGS: Command<NodeHandler> = Command::new(
     Spec {
         name: "siblings",
         arity: 3,
+        flags: Flags::ADMIN,
+        keys: &[KeySpec::one(2, Access::Read)],
         summary: "Returns a key's concurrent values with their regions and timestamps.",
         complexity: "O(N) where N is the number of values",
         args: &[KEY],
@@ -118,6 +120,7 @@ const RESOLVE: Command<NodeHandler> = Command::new(
         name: "resolve",
         arity: -4,
         flags: WRITES,
+        keys: &[KeySpec::one(2, Access::Update)],
         summary: "Replaces the siblings of a key or field with one value.",
         complexity: "O(1)",
         args: &[KEY, FIELD, Arg::required("value", ArgKind::String)],

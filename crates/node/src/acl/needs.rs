@@ -50,12 +50,6 @@ pub(super) fn try_each<E>(
             _ => Ok(()),
         };
     }
-    // These name a key but have no key specification.
-    match entry.full_name.as_str() {
-        "conflict|siblings" => return check(Need::Key(2, Rights::READ)),
-        "conflict|resolve" => return check(Need::Key(2, Rights::WRITE)),
-        _ => {}
-    }
     for keys in spec.keys {
         let rights = rights(keys.access, spec.group, args);
         keys.indexes(args).try_for_each(|at| check(Need::Key(at, rights)))?;

@@ -18,6 +18,7 @@ use trefoil_wire::resp::ReplyBuf;
 
 use super::quorum::WATCH;
 use super::role::Kind;
+use super::slots::has_foreign_pattern;
 use super::{Ran, Worker};
 use crate::fan_out::{Merge, Part, ScatterGather};
 use crate::node::Node;
@@ -191,10 +192,13 @@ pub(super) fn shards_of_queue(session: &Session) -> (Shards, bool) {
     })
 }
 
-/// The shards of a command's keys; empty if it has none.
+/// The shards of the keys that a command may use; empty if it names none.
 pub(super) fn shards_of(entry: &Entry, args: Args<'_>) -> Shards {
     if Kind::of(entry) == Kind::Scan {
         return parse_u64(args.get(1)).map_or(Shards::NONE, |it| shard_of_cursor(it).into());
+    }
+    if has_foreign_pattern(entry, args) {
+        return Shards::DATA;
     }
     let shard_of = |at| shard_of_slot(slot_of(args.get(at)));
     entry.key_indexes(args).map(shard_of).collect::<Shards>()

@@ -40,7 +40,11 @@ impl Worker {
         if reads.max(writes) <= 1 {
             return None;
         }
-        let kind = Kind::of(entry);
+        let kind = match Kind::of(entry) {
+            // The conflict handler replicates like a key, although every node has it.
+            Kind::Local if entry.spec.flags.has(Flags::WRITE) => Kind::Write,
+            kind => kind,
+        };
         let is_write = match kind {
             Kind::Write => true,
             Kind::Read | Kind::Scan => false,
@@ -75,7 +79,7 @@ impl Worker {
         if is_write {
             regions.quorum.on_write(shards, steady_ms);
         }
-        if reads <= 1 || entry.spec.flags.has(Flags::ADDS_BLINDLY) {
+        if reads <= 1 {
             return None;
         }
         if regions.quorum.is_leased(reads.into(), shards, steady_ms) {

@@ -7,13 +7,13 @@ use crate::call::{Call, DataHandler};
 use crate::error::CommandError;
 use crate::families::{READS, READS_FAST, STORES_FAST, WRITES_FAST};
 use crate::scan::{SCAN_ARGS, Step, reply_step};
-use crate::spec::{Access, Arg, ArgKind, Command, Events, Flags, KeySpec, Spec};
+use crate::spec::{Access, Arg, ArgKind, Command, Events, KeySpec, Spec};
 
 pub(super) const SADD: Command<DataHandler> = Command::new(
     Spec {
         name: "sadd",
         arity: -3,
-        flags: STORES_FAST.with(Flags::ADDS_BLINDLY),
+        flags: STORES_FAST,
         summary: "Adds members to a set, creating it if needed.",
         complexity: "O(1) for each member",
         args: &[KEY, MEMBERS],

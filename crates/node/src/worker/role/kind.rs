@@ -37,7 +37,8 @@ impl Kind {
                 false => Kind::Write,
             },
             Run::Node(_) => match entry.full_name.as_str() {
-                "function|list" | "function|dump" => Kind::Read,
+                "function|list" | "function|dump" | "conflict|siblings" => Kind::Read,
+                "conflict|resolve" => Kind::Write,
                 "watch" => Kind::Watch,
                 "multi" => Kind::Multi,
                 "exec" | "discard" => Kind::End,

@@ -9,8 +9,6 @@ use trefoil_commands::{Flags, Group};
 use trefoil_replica::multi_leader;
 use trefoil_replica::wal::LogHealth;
 use trefoil_script::{Abort, Host, LogLevel};
-use trefoil_store::key::shard_of_slot;
-use trefoil_store::slot::slot_of;
 use trefoil_store::txn::Txn;
 use trefoil_telemetry::timing::Lap;
 use trefoil_telemetry::timing::redact::shown;
@@ -25,6 +23,7 @@ use crate::table::{Entry, Run, TABLE};
 use crate::worker::Worker;
 use crate::worker::errors::{MISCONF, OUT_OF_MEMORY};
 use crate::worker::notice::SLOW;
+use crate::worker::place::shards_of;
 use crate::worker::role::{READONLY, is_about_connection};
 
 /// After this time a script can be killed, and one that holds stripes is restarted if possible.
@@ -180,8 +179,7 @@ impl<'h, 't> ScriptHost<'h, 't> {
         {
             return Err(NOT_ALL_LOCAL);
         }
-        let is_local = |at| shards.has(shard_of_slot(slot_of(args.get(at))));
-        if entry.key_indexes(args).all(is_local) { Ok(()) } else { Err(NOT_LOCAL) }
+        if shards.includes(shards_of(entry, args)) { Ok(()) } else { Err(NOT_LOCAL) }
     }
 
     /// Returns whether the transaction holds the command's keys, after locking any that are free.

@@ -36,14 +36,18 @@ pub(super) fn request_policy(entry: &Entry) -> Option<&'static str> {
 pub(super) fn refusal(entry: &Entry, args: Args<'_>) -> Option<&'static str> {
     match entry.spec.name {
         "swapdb" => Some("ERR SWAPDB is not allowed in cluster mode"),
-        "sort" | "sort_ro" if has_foreign_pattern(args) => Some(
+        _ if has_foreign_pattern(entry, args) => Some(
             "ERR BY and GET patterns of SORT must have the key's {tag} before their * in cluster mode",
         ),
         _ => None,
     }
 }
 
-fn has_foreign_pattern(args: Args<'_>) -> bool {
+/// Whether the command is a SORT whose BY or GET pattern can name keys of other slots.
+pub(in crate::worker) fn has_foreign_pattern(entry: &Entry, args: Args<'_>) -> bool {
+    if !matches!(entry.spec.name, "sort" | "sort_ro") {
+        return false;
+    }
     let is_foreign = |pattern: &[u8]| {
         let Some(star) = pattern.iter().position(|&byte| byte == b'*') else { return false };
         let prefix = &pattern[..star];

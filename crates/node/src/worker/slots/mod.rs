@@ -23,6 +23,7 @@ use super::{Flow, Ran, Worker};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;
 pub(super) use cache::SlotCache;
+pub(super) use keys::has_foreign_pattern;
 use keys::{Span, request_policy, slots, span};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
