@@ -14,6 +14,9 @@ use crate::request::{Login, Requests, Step};
 use crate::stats::Service;
 use crate::{binary, meta, text};
 
+/// The start of the error for a write whose outcome is uncertain.
+const UNKNOWN: &[u8] = b"UNKNOWN ";
+
 /// Translates between a memcached client and the server's RESP command path.
 pub struct Gateway {
     service: Arc<Service>,
@@ -27,6 +30,8 @@ pub struct Gateway {
     partial_reply: Vec<u8>,
     /// The first error among the commands of the current request. It ends the request's response.
     failure: Option<Vec<u8>>,
+    /// One of the commands of the current request may have changed data.
+    may_have_written: bool,
     responses: Fifo,
 }
 
@@ -44,6 +49,7 @@ impl Gateway {
             partial_request: Vec::new(),
             partial_reply: Vec::new(),
             failure: None,
+            may_have_written: false,
             responses: Fifo::default(),
         }
     }
@@ -121,20 +127,46 @@ impl Gateway {
             // The server sends an unrequested reply only right before it closes the connection.
             let Some(pending) = self.requests.queue.pending.pop_front() else { continue };
             self.record(pending.operation, &reply);
-            let is_last =
-                !matches!(pending.format, Format::Prelude | Format::Value { is_last: false, .. });
-            match (reply, &self.failure) {
-                (Reply::Error(error), None) if !is_last => self.failure = Some(error.to_vec()),
-                (_, None) => self.respond(pending, &reply),
-                (_, Some(_)) => {
-                    if let Some(error) = self.failure.take_if(|_| is_last) {
-                        self.respond(pending, &Reply::Error(&error));
-                    }
+            match pending.format {
+                Format::Prelude | Format::Value { is_last: false, .. } => {
+                    self.on_part(pending, &reply);
                 }
+                _ if self.failure.is_some() || self.may_have_written => {
+                    self.on_last_part(pending, &reply);
+                }
+                _ => self.respond(pending, &reply),
             }
             self.requests.queue.contexts.consume(pending.context_len as usize);
         }
         input
+    }
+
+    /// Handles a reply to a request that has several commands.
+    fn on_part(&mut self, pending: Pending, reply: &Reply<'_>) {
+        self.may_have_written |= pending.operation != Operation::Get
+            && match reply {
+                Reply::Done(_) => true,
+                Reply::Refused(_) => false,
+                Reply::Error(error) => error.starts_with(UNKNOWN),
+            };
+        match (reply, &self.failure) {
+            (Reply::Error(error), None) => self.failure = Some(error.to_vec()),
+            (_, None) => self.respond(pending, reply),
+            (_, Some(_)) => {}
+        }
+    }
+
+    /// Ends such a request. After a write, the error of another command would wrongly tell the
+    /// client that nothing was executed.
+    fn on_last_part(&mut self, pending: Pending, reply: &Reply<'_>) {
+        self.on_part(pending, reply);
+        let may_have_written = std::mem::take(&mut self.may_have_written);
+        let Some(mut error) = self.failure.take() else { return };
+        if may_have_written && !error.starts_with(UNKNOWN) {
+            let cause = error.strip_suffix(b"; nothing was done").unwrap_or(&error);
+            error = [UNKNOWN, b"the request may have been executed in part: ", cause].concat();
+        }
+        self.respond(pending, &Reply::Error(&error));
     }
 
     /// Updates the counters and the login state.

@@ -55,6 +55,33 @@ fn an_error_for_one_key_ends_a_retrieval_with_one_line() {
 }
 
 #[test]
+fn a_request_that_wrote_in_part_has_an_unknown_outcome() {
+    const REFUSED: &str = "-NOQUORUM no; nothing was done\r\n";
+    const PARTIAL: &str =
+        "SERVER_ERROR UNKNOWN the request may have been executed in part: NOQUORUM no\r\n";
+    let refused = format!("SERVER_ERROR {}", &REFUSED[1..]);
+    let (item, ok, miss) = (REPLIES[0], REPLIES[1], REPLIES[2]);
+    let mut gateway = gateway(Login::Done);
+    for (request, replies, last_line) in [
+        ("flush_all", [REFUSED, ok], PARTIAL),
+        ("flush_all 9", [ok, REFUSED], PARTIAL),
+        ("flush_all", [REFUSED, "-UNKNOWN late\r\n"], PARTIAL),
+        ("flush_all", [ok, ok], "OK\r\n"),
+        ("flush_all", [REFUSED, REFUSED], &refused),
+        ("gat 9 a b", [item, REFUSED], PARTIAL),
+        ("gat 9 a b", [REFUSED, item], PARTIAL),
+        ("gat 9 a b", [miss, REFUSED], &refused),
+        ("get a b", [item, REFUSED], &refused),
+    ] {
+        gateway.on_requests(format!("{request}\r\n").as_bytes());
+        gateway.on_replies(replies.concat().as_bytes());
+        let response = String::from_utf8_lossy(gateway.responses()).into_owned();
+        assert!(response.ends_with(last_line), "{request} {replies:?}: {response}");
+        gateway.on_sent(response.len());
+    }
+}
+
+#[test]
 fn a_command_may_have_more_than_nine_arguments() {
     let mut gateway = gateway(Login::Done);
     gateway.on_requests(b"ma k v c t C1 D2 J3 N4 T5 q Ox\r\n");

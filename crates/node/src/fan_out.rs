@@ -1,6 +1,8 @@
 //! Scatter-gather for commands whose keys are stored on several nodes.
 //!
 //! The command's Redis Cluster tips determine how it is split and how the replies are combined.
+//!
+//! Invariant: a write gets the error of one part only if no part was executed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,6 +12,10 @@ use trefoil_replica::regions::Home;
 use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, encode_command};
+
+/// The reply to a write that failed on one node and may have run on another. The cause follows.
+const PARTLY_EXECUTED: &str =
+    "UNKNOWN the command was split across nodes and may have been executed in part: ";
 
 /// The subcommand for one node.
 pub struct Part {
@@ -47,6 +53,12 @@ impl Part {
         encode_command(&mut command, &words);
         Part { home, within, command, keys: own, is_for_leader: false }
     }
+}
+
+/// Whether the last of the keys at `keys` lacks an argument that the others have, as in
+/// `MSET a 1 b`. Only its part would fail, so such a command must not be split.
+pub(crate) fn is_incomplete(args: Args<'_>, keys: &[usize]) -> bool {
+    matches!(keys, [.., before, last] if last - before != args.len() - last)
 }
 
 /// The remaining parts of a split command, and the replies so far.
@@ -100,10 +112,21 @@ impl ScatterGather {
         Some(part)
     }
 
-    /// Whether any part has been answered.
+    /// Whether one of the parts that have been answered may have been executed.
     #[must_use]
-    pub fn has_begun(&self) -> bool {
-        !self.answers.is_empty()
+    pub fn may_have_run(&self) -> bool {
+        let is_refusal = |text: &[u8]| !text.starts_with(b"UNKNOWN ");
+        self.answers.iter().any(|(_, answer)| !error(answer).is_some_and(is_refusal))
+    }
+
+    /// Whether the reply to a write is UNKNOWN: a part failed, and one may have been executed.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.first_error().is_some() && self.may_have_run()
+    }
+
+    fn first_error(&self) -> Option<&[u8]> {
+        self.answers.iter().find_map(|(_, answer)| error(answer))
     }
 
     /// Whether the parts name keys, so that each of them can be routed again by itself.
@@ -117,13 +140,13 @@ impl ScatterGather {
         self.answers.push((self.keys.pop_front().unwrap_or_default(), answer));
     }
 
-    /// Writes the combined reply.
-    pub fn reply(mut self, out: &mut Reply<'_>) {
-        let failed = self.answers.iter().find_map(|(_, answer)| match answer {
-            Value::Error(text) => Some(String::from_utf8_lossy(text).into_owned()),
-            _ => None,
-        });
-        if let Some(text) = failed {
+    /// Writes the combined reply. `writes` means that the command changes data.
+    pub fn reply(mut self, writes: bool, out: &mut Reply<'_>) {
+        if let Some(text) = self.first_error().map(String::from_utf8_lossy) {
+            if writes && self.is_partial() && !text.starts_with("UNKNOWN ") {
+                let cause = text.trim_end_matches("; nothing was done");
+                return out.error(&format!("{PARTLY_EXECUTED}{cause}"));
+            }
             return out.error(&text);
         }
         let answers = self.answers.drain(..);
@@ -162,6 +185,13 @@ fn min(one: Value, other: Value) -> Value {
     }
 }
 
+fn error(answer: &Value) -> Option<&[u8]> {
+    match answer {
+        Value::Error(text) => Some(text),
+        _ => None,
+    }
+}
+
 fn integer(answer: &Value) -> Option<i64> {
     match answer {
         Value::Integer(number) => Some(*number),
@@ -190,6 +220,10 @@ mod tests {
     use super::*;
 
     fn reply(tips: &[&str], answers: Vec<(Vec<usize>, Value)>) -> String {
+        reply_to(false, tips, answers)
+    }
+
+    fn reply_to(writes: bool, tips: &[&str], answers: Vec<(Vec<usize>, Value)>) -> String {
         let home = Arc::new(Home { node: NodeId(1), host: "a".to_owned(), port: 1 });
         let part = |keys: &Vec<usize>| Part {
             is_for_leader: false,
@@ -206,7 +240,7 @@ mod tests {
             }
         }
         let mut out = ReplyBuf::new();
-        spread.reply(&mut Reply::new(&mut out, Protocol::Resp2));
+        spread.reply(writes, &mut Reply::new(&mut out, Protocol::Resp2));
         String::from_utf8_lossy(out.next_slice(u64::MAX)).replace("\r\n", " ")
     }
 
@@ -226,5 +260,26 @@ mod tests {
         assert_eq!(reply(&["response_policy:all_succeeded"], vec![failed, ok()]), "-OOM no ");
         let any = vec![(Vec::new(), Value::Null), (Vec::new(), bulk("k"))];
         assert_eq!(reply(&["response_policy:special"], any), "$1 k ");
+    }
+
+    #[test]
+    fn a_write_is_refused_only_if_all_its_parts_are() {
+        let write = |answers: [&str; 2]| {
+            let answers = answers.map(|text| match text {
+                "OK" => (Vec::new(), Value::Simple(text.into())),
+                _ => (Vec::new(), Value::Error(text.into())),
+            });
+            reply_to(true, &["response_policy:all_succeeded"], answers.into())
+        };
+        for code in ["NOQUORUM", "NOREPLICAS", "MASTERDOWN", "LOADING", "OOM", "MISCONF", "BUSY"] {
+            let refusal = &format!("{code} no; nothing was done");
+            let unknown = format!("-{PARTLY_EXECUTED}{code} no ");
+            for answers in [[refusal, "OK"], ["OK", refusal], [refusal, "UNKNOWN late"]] {
+                assert_eq!(write(answers), unknown);
+            }
+            assert_eq!(write(["UNKNOWN late", refusal]), "-UNKNOWN late ");
+            assert_eq!(write([refusal, "TRYAGAIN later"]), format!("-{refusal} "));
+        }
+        assert_eq!(write(["OK", "OK"]), "+OK ");
     }
 }

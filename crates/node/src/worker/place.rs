@@ -16,11 +16,12 @@ use trefoil_store::walk::shard_of_cursor;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
+use super::errors::wrong_arity;
 use super::quorum::WATCH;
 use super::role::Kind;
 use super::slots::has_foreign_pattern;
 use super::{Ran, Worker};
-use crate::fan_out::{Merge, Part, ScatterGather};
+use crate::fan_out::{Merge, Part, ScatterGather, is_incomplete};
 use crate::node::Node;
 use crate::session::transaction::Queue;
 use crate::session::{ForwardedRequest, Restrictions, Session};
@@ -123,6 +124,9 @@ impl Worker {
         if keys.first().is_some_and(|first| *first != 1) {
             // The arguments before the first key apply to all keys, so the command cannot be split.
             return self.turn_down(session, entry, APART, out);
+        }
+        if is_incomplete(args, &keys) {
+            return self.turn_down(session, entry, &wrong_arity(&entry.full_name), out);
         }
         let part = |(home, within): (Arc<Home>, Shards)| {
             Part::of(args, &keys, (home, within), |key| within.has(shard_of_slot(slot_of(key))))

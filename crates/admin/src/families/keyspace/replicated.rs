@@ -34,7 +34,8 @@ pub(super) fn alter(
     };
     stored.map(|()| true).map_err(|error| {
         CommandError::Detailed(format!(
-            "MISCONF the policy is in force, but the manifest cannot be written: {error}"
+            "UNKNOWN the policy is in force, but may not survive a restart because the manifest \
+             cannot be written: {error}"
         ))
     })
 }

@@ -34,6 +34,7 @@ const NOT_LOCKED: &str = "ERR Script attempted to access an undeclared key that 
 pub(in crate::worker) const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node; pass the key in KEYS, or give all keys the same {tag}";
 const NOT_ALL_LOCAL: &str =
     "ERR Script attempted to access the whole keyspace, but this node stores only some shards";
+const REFUSED_AFTER_WRITE: &str = "UNKNOWN the script has written, but a later call was refused: ";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -141,8 +142,14 @@ impl<'h, 't> ScriptHost<'h, 't> {
                 );
             }
         }
-        self.worker.refusal_in_shard(entry, args).map_or(Ok(()), Err)?;
-        Ok(self.admit_in_region(entry, args)?)
+        let in_shard = self.worker.refusal_in_shard(entry, args).map_or(Ok(()), Err);
+        in_shard.and_then(|()| self.admit_in_region(entry, args)).map_err(|refusal| {
+            // The script's caller would take a code such as TRYAGAIN to mean that nothing ran.
+            match self.has_written && !refusal.starts_with("ERR ") {
+                true => format!("{REFUSED_AFTER_WRITE}{refusal}").into(),
+                false => refusal.into(),
+            }
+        })
     }
 
     /// Later writes are never refused for these reasons, which would leave the work half done.

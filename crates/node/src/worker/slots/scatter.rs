@@ -12,9 +12,10 @@ use trefoil_wire::resp::ReplyBuf;
 
 use super::keys::{request_policy, slots};
 use super::{CROSS_SLOT, Routed};
-use crate::fan_out::Part;
+use crate::fan_out::{Part, is_incomplete};
 use crate::session::{Restrictions, Session};
 use crate::table::Run;
+use crate::worker::errors::wrong_arity;
 use crate::worker::role::{Kind, SCAN_BEHIND};
 use crate::worker::{Flow, Ran, Worker};
 
@@ -30,6 +31,9 @@ impl Worker {
         if entry.key_indexes(args).next() != Some(1) {
             // The arguments before the first key apply to all keys.
             return Some(self.turn_down(session, entry, CROSS_SLOT, out));
+        }
+        if is_incomplete(args, &entry.key_indexes(args).collect::<Vec<_>>()) {
+            return Some(self.turn_down(session, entry, &wrong_arity(&entry.full_name), out));
         }
         if slots(entry, args).any(|slot| table.access(slot) == Access::Hold) {
             return Some(self.hold(session, entry, out));

@@ -121,7 +121,7 @@ impl Upstream {
         stages.extend(self.expected.iter().map(|expected| self.stage(expected, loss)));
         let mut commands = Vec::new();
         if let Some(Split { gather, forwarded, frame }) = self.split.take().map(|it| *it) {
-            let is_undone = !gather.has_begun() && !stages.contains(&Stage::Sent);
+            let is_undone = !gather.may_have_run() && !stages.contains(&Stage::Sent);
             commands.push((if is_undone { Stage::Undone } else { Stage::Sent }, forwarded, frame));
         }
         for (stage, expected) in

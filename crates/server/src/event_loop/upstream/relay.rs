@@ -1,5 +1,7 @@
 //! Passes the replies to forwarded commands on to the client, in request order.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_node::clients::Mark;
 use trefoil_node::node::Node;
 use trefoil_node::worker::NOT_DONE;
@@ -163,7 +165,7 @@ impl Upstream {
             split.gather.on_answer(value);
             self.pop_answered();
             if self.expected.is_empty() {
-                self.end_split(client);
+                self.end_split(client, node);
             }
             return Ok(());
         }
@@ -192,11 +194,15 @@ impl Upstream {
     }
 
     /// All parts of a command were answered.
-    fn end_split(&mut self, client: &mut Connection) {
+    fn end_split(&mut self, client: &mut Connection, node: &Node) {
         let Some(Split { gather, forwarded, .. }) = self.split.take().map(|it| *it) else { return };
         client.session.on_forward_succeeded();
+        if forwarded.writes && gather.is_partial() {
+            node.replication.unknown.fetch_add(1, Relaxed);
+        }
         if forwarded.heard {
-            gather.reply(&mut Reply::new(&mut client.out, client.session.protocol));
+            gather
+                .reply(forwarded.writes, &mut Reply::new(&mut client.out, client.session.protocol));
             client.count_reply();
         }
     }
