@@ -75,8 +75,9 @@ impl Pool {
                 }
                 let mut txn = Txn::single_in_table(keyspace, writer, candidate.table, &key);
                 let still_may = policy.population == Population::AllKeys
-                    || txn.peek(&key).is_some_and(|meta| meta.deadline.is_some());
-                let evicted = still_may && txn.evict(&key);
+                    || txn.peek(&key).is_none_or(|meta| meta.deadline.is_some());
+                // A key that has expired, and was only hidden so far, frees its memory too.
+                let evicted = still_may && (txn.evict(&key) || txn.stamp().is_some());
                 txn.commit();
                 if evicted {
                     return true;

@@ -4,9 +4,8 @@
 //! transaction of its own, so that a follower and a replay see when. How long a step may take is
 //! the caller's decision: it calls again while the answers say that it is worth it. Where expired keys
 //! are only hidden (on a follower, during a pause) there is nothing to do. In the merging modes, a key
-//! also stays hidden until its shard's [`ExpiryLimit`] allows the delete.
+//! also stays hidden until its shard's [limit](crate::crdt::ExpiryLimit) allows the delete.
 
-use crate::crdt::ExpiryLimit;
 use crate::entry::Entry;
 use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
@@ -58,8 +57,7 @@ pub fn expire_step(
         return step;
     }
     let limits = keyspace.expiry_limits();
-    let limit =
-        limits.map_or(ExpiryLimit::NONE, |it| it.get(keyspace.shard_of(cursor.stripe.into())));
+    let shard = keyspace.shard_of(cursor.stripe.into());
     let mut expired: Vec<(Vec<u8>, u64)> = Vec::new();
     let next = {
         let held = keyspace.hold(cursor.table, cursor.stripe);
@@ -69,7 +67,8 @@ pub fn expire_step(
             let first = entry.deadline().into_iter().chain(entry.soonest()).min();
             let Some(first) = first.filter(|ms| *ms <= writer.now_ms) else { return };
             limits.inspect(|limits| limits.on_expired_key());
-            let confirmed_ms = limit.for_version(entry.version());
+            let confirmed_ms =
+                limits.map_or(u64::MAX, |it| it.confirmed_ms(shard, entry.version()));
             if first <= confirmed_ms {
                 expired.push((entry.key().to_vec(), confirmed_ms));
             }

@@ -21,7 +21,7 @@ pub(super) const WATCH: &str =
 /// How long after its start a node delays commands that lack a quorum, instead of refusing them.
 const FIRST_LINKS_MS: u64 = 1_000;
 /// A pipeline that stalls for this long needs a new read barrier, because keys expire only up to a barrier's time.
-const BARRIER_REUSE_MS: u64 = 100;
+const BARRIER_REUSE_MS: u64 = 1_000;
 
 impl Worker {
     /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.

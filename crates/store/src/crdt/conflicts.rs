@@ -90,7 +90,7 @@ impl Conflicts {
         for Conflict { table, key, name, kept, lost, types } in &self.last {
             // A type's name precedes its write, where release 0.2.0 ignores it.
             let [kept, lost] = [(0, kept), (1, lost)].map(|(side, write)| {
-                let name = types.iter().map(|it| Write { dot: write.dot, value: it[side].clone() });
+                let name = types.iter().map(|it| Write::new(write.dot, it[side].clone()));
                 writes_to_bytes(&name.chain([write.clone()]).collect::<Vec<_>>())
             });
             let (table, kept, lost) = (*table, &kept[..], &lost[..]);

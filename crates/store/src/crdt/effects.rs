@@ -168,7 +168,7 @@ pub(crate) struct KeyDelta {
     pub(crate) delta: Delta,
     /// Causal context for this key beyond that of the record.
     pub(crate) seen: VersionVector,
-    /// The record deletes or overwrites a value, as opposed to only creating or editing one.
+    /// A client deleted or overwrote the key, as opposed to creating or editing it.
     pub(crate) replaces: bool,
     /// Details that apply to the next effect.
     details: Vec<Detail>,
@@ -228,7 +228,10 @@ impl RecordDelta {
 impl KeyDelta {
     fn add_effect(&mut self, dot: Dot, effect: &Effect<'_>) {
         let KeyWrite { is_whole, mut is_expiry, places } = KeyWrite::of(effect);
-        if self.details.extract_if(.., |(_, scope, _)| *scope == Scope::Expiry).count() > 0 {
+        let is_reason =
+            |(_, scope, _): &mut Detail| matches!(scope, Scope::Expiry | Scope::Emptied);
+        let reason = self.details.extract_if(.., is_reason).last().map(|(_, scope, _)| scope);
+        if reason == Some(Scope::Expiry) {
             self.delta.expired.advance(dot);
             is_expiry = true;
         }
@@ -240,7 +243,7 @@ impl KeyDelta {
         let deadline = is_expiry.then(|| self.take(&Place::Deadline));
         if is_whole && !is_narrow {
             self.clear();
-            self.replaces = !effect.creates();
+            self.replaces |= !effect.creates() && reason.is_none();
         }
         self.delta.places.extend(deadline.map(|deadline| (Place::Deadline, deadline)));
         for (place, _, sums) in details.iter().filter(|(_, scope, _)| *scope == Scope::Nothing) {

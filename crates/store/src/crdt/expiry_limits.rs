@@ -8,6 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use trefoil_clock::{Lsn, SHARDS, ShardId};
 
+use crate::sync::{Mutex, lock};
+
+/// Bounds the expired keys that a replica keeps while its links lag for good.
+const LATE_PERIOD_MS: u64 = 10_000;
+
 /// The limit on background expiry in one shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExpiryLimit {
@@ -21,32 +26,39 @@ pub struct ExpiryLimit {
 impl ExpiryLimit {
     /// Every deadline counts as soon as it has passed.
     pub const NONE: ExpiryLimit = ExpiryLimit { confirmed_ms: u64::MAX, cut_off_at: None };
-
-    /// The latest deadline at which a key with this version may be deleted.
-    pub(crate) fn for_version(self, version: u64) -> u64 {
-        if self.cut_off_at.is_some_and(|lsn| version > lsn.0) {
-            u64::MAX
-        } else {
-            self.confirmed_ms
-        }
-    }
 }
 
 /// The limits of all shards, and the workers' demand for newer ones.
 pub struct ExpiryLimits {
     /// By shard, [`ExpiryLimit::confirmed_ms`] and [`ExpiryLimit::cut_off_at`] (or `u64::MAX`).
     shards: [[AtomicU64; 2]; SHARDS as usize + 1],
-    /// The last record that merged old writes. Their renewals may still be on the way.
-    last_late_merge: AtomicU64,
+    late: Mutex<LateMerges>,
     is_wanted: AtomicBool,
     is_reversible: AtomicBool,
+}
+
+/// The part of the log in which this replica was catching up, during the last two periods. Renewals
+/// of the keys written there may still be on the way, so those keys need a confirmation.
+#[derive(Default)]
+struct LateMerges {
+    first: Lsn,
+    last: Lsn,
+    /// Where and when the current period began.
+    period_first: Lsn,
+    period_start_ms: u64,
+}
+
+impl LateMerges {
+    fn contains(&self, version: u64) -> bool {
+        (self.first..=self.last).contains(&Lsn(version))
+    }
 }
 
 impl Default for ExpiryLimits {
     fn default() -> ExpiryLimits {
         ExpiryLimits {
             shards: [const { [const { AtomicU64::new(u64::MAX) }; 2] }; _],
-            last_late_merge: AtomicU64::new(0),
+            late: Mutex::default(),
             is_wanted: AtomicBool::new(false),
             is_reversible: AtomicBool::new(false),
         }
@@ -61,15 +73,21 @@ impl ExpiryLimits {
         cut_off_at.store(limit.cut_off_at.map_or(u64::MAX, |lsn| lsn.0), Relaxed);
     }
 
-    pub(crate) fn get(&self, shard: ShardId) -> ExpiryLimit {
-        let [confirmed_ms, cut_off_at] =
-            self.shards[shard.0 as usize].each_ref().map(|it| it.load(Relaxed));
-        let cut_off_at = cut_off_at.max(self.last_late_merge.load(Relaxed));
-        ExpiryLimit { confirmed_ms, cut_off_at: (cut_off_at < u64::MAX).then_some(Lsn(cut_off_at)) }
+    /// The latest deadline at which a key of `shard`, last changed by record `version`, may be deleted.
+    pub(crate) fn confirmed_ms(&self, shard: ShardId, version: u64) -> u64 {
+        let [confirmed_ms, cut_off_at] = &self.shards[shard.0 as usize];
+        let is_new = version > cut_off_at.load(Relaxed) && !lock(&self.late).contains(version);
+        if is_new { u64::MAX } else { confirmed_ms.load(Relaxed) }
     }
 
-    pub(crate) fn on_late_merge(&self, lsn: Lsn) {
-        self.last_late_merge.store(lsn.0, Relaxed);
+    /// Notes that record `lsn` merged writes that are not recent.
+    pub(crate) fn on_late_merge(&self, lsn: Lsn, now_ms: u64) {
+        let mut late = lock(&self.late);
+        if now_ms.abs_diff(late.period_start_ms) >= LATE_PERIOD_MS {
+            (late.first, late.period_first, late.period_start_ms) =
+                (late.period_first, lsn, now_ms);
+        }
+        late.last = lsn;
     }
 
     pub(crate) fn on_expired_key(&self) {

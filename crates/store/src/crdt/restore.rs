@@ -11,7 +11,7 @@
 //! A copy must not undo what a client did concurrently. It loses to every ordinary write, and its
 //! author withdraws it on learning that a client had removed the original.
 
-use trefoil_clock::{Dot, VersionVector};
+use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use super::cell::Cell;
 use super::effects::{PlaceValue, field_of_bytes};
@@ -28,6 +28,16 @@ const RESTORE_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct Restore {
     /// For each changed place, what stays in its cell and the value of the copy to add.
     places: Vec<(Place, Cell, PlaceValue)>,
+}
+
+/// The parts of a renewed key that are not restored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Expired {
+    /// Hash fields whose own deadline is at most this.
+    passed_ms: u64,
+    /// Writes up to this timestamp, at which the key expired here too. The renewal applies to a
+    /// newer value, such as the next window of a rate limiter.
+    written_by: Option<Hlc>,
 }
 
 impl Restore {
@@ -73,16 +83,22 @@ impl DotMap {
         }
     }
 
-    /// If `delta` carries a new expiry that the key's deadline here outlasts, returns the time up
-    /// to which deadlines count as passed.
-    pub(crate) fn outlasts(&self, delta: &Delta, clocks: Clocks<'_>, now_ms: u64) -> Option<u64> {
+    /// If `delta` carries a new expiry that the key's deadline here outlasts, returns which parts
+    /// of the key are expired all the same.
+    pub(crate) fn outlasts(
+        &self,
+        delta: &Delta,
+        clocks: Clocks<'_>,
+        now_ms: u64,
+    ) -> Option<Expired> {
         let new = delta.expired.ends().filter(|end| !clocks.own.covers(*end));
         let passed_ms = new.map(|end| end.stamp.millis()).max()?.max(now_ms);
         let deadline = self.cells.get(&Place::Deadline)?.originals().last()?;
         // An empty value is a PERSIST.
         let deadline_ms = (*deadline.value).try_into().map_or(u64::MAX, u64::from_le_bytes);
-        // If the key expired here too, the deadline belongs to a newer value.
-        (deadline_ms > passed_ms && clocks.theirs.includes(&self.expired)).then_some(passed_ms)
+        let concurrent = self.expired.ends().filter(|end| !clocks.theirs.covers(*end));
+        let written_by = concurrent.map(|end| end.stamp).max();
+        (deadline_ms > passed_ms).then_some(Expired { passed_ms, written_by })
     }
 
     /// Plans the copies of everything that a merge would remove from a key that
@@ -92,7 +108,7 @@ impl DotMap {
         &self,
         after: &DotMap,
         value: Vec<(Place, PlaceValue)>,
-        passed_ms: u64,
+        expired: Expired,
         fold: impl Fn(&Place, CellValue<'_>) -> PlaceValue,
     ) -> Restore {
         let class = value.iter().find_map(|(place, _)| place.class());
@@ -106,7 +122,8 @@ impl DotMap {
             let before = Cell::of_parts(state.writes.unwrap_or_default(), state.sums);
             let after = after.cells.get(&place).map(|cell| &**cell);
             let Some((rest, lost)) = split(&place, &before, after) else { continue };
-            if place == Place::Deadline || has_expired(&place, lost, passed_ms) {
+            let is_old = expired.written_by.is_some_and(|by| newest_removed(&before, &rest) <= by);
+            if place == Place::Deadline || is_old || has_expired(&place, lost, expired.passed_ms) {
                 continue;
             }
             // A type that lost a conflict is not worth saving.
@@ -141,7 +158,7 @@ impl DotMap {
     }
 
     /// Plans the withdrawal of the copies whose originals `delta` removes, although its writer had
-    /// not seen the copies. `replaces` means that it deletes or overwrites the whole key.
+    /// not seen the copies. `replaces` means that a client deleted or overwrote the whole key.
     pub(crate) fn plan_withdrawal(
         &self,
         delta: &Delta,
@@ -149,15 +166,12 @@ impl DotMap {
         theirs: &VersionVector,
     ) -> Restore {
         let is_unseen = |write: &Write| !theirs.covers(write.dot);
-        // A writer that had missed the renewal may have deleted only a newer value of its own.
-        let deadlines = self.cells.get(&Place::Deadline).map_or(&[][..], |cell| cell.originals());
-        let removes_all = replaces && !deadlines.iter().any(is_unseen);
         let withdrawal = |place: &Place| {
             let cell = self.cells.get(place)?;
             let writes = delta.places.get(place).and_then(|it| it.writes.as_deref());
             let is_removed = match writes {
                 Some([_, ..]) => false,
-                _ if delta.is_whole => removes_all,
+                _ if delta.is_whole => replaces,
                 listed => listed.is_some(),
             };
             let has_copy = cell.writes().iter().any(|it| it.is_restored && is_unseen(it));
@@ -200,6 +214,14 @@ fn split<'c>(
     let added = added.map(|sum| sum.minus(still_added.unwrap_or(Amount::ZERO)));
     let rest = Cell::of_parts(kept.originals().to_vec(), kept.sums().to_vec());
     Some((rest, CellValue { value: old.value, added }))
+}
+
+/// The timestamp of the latest write or increment that counts in `before` and not in `rest`.
+fn newest_removed(before: &Cell, rest: &Cell) -> Hlc {
+    let writes = before.originals().iter().filter(|write| !rest.writes().contains(write));
+    let runs = before.sums().iter().zip(rest.sums()).filter(|(old, new)| old != new);
+    let stamps = writes.map(|write| write.dot.stamp).chain(runs.map(|(_, new)| new.reset_to));
+    stamps.max().unwrap_or_default()
 }
 
 /// Whether the place is a hash field whose own deadline has passed.

@@ -52,11 +52,13 @@ pub enum Scope {
     Nothing,
     /// The next effect deletes the key only because its deadline, or its last field's, has passed.
     Expiry,
+    /// The next effect deletes the key because its last element was removed, and the key had recently expired there.
+    Emptied,
 }
 
 impl Scope {
-    pub(super) const ALL: [Scope; 5] =
-        [Scope::Key, Scope::Place, Scope::Sum, Scope::Nothing, Scope::Expiry];
+    pub(super) const ALL: [Scope; 6] =
+        [Scope::Key, Scope::Place, Scope::Sum, Scope::Nothing, Scope::Expiry, Scope::Emptied];
 }
 
 /// A deterministic change.

@@ -15,7 +15,7 @@ use crate::index::Found;
 use crate::key::Key;
 use crate::record::{Cause, Edit, Edits, Effect, Stamp};
 
-use super::merged::{Addition, Reach};
+use super::merged::{Addition, Reach, Removal};
 use super::mutate::{NewValue, mutation};
 use super::{Mode, RecordTooLong, Txn, WrongType};
 
@@ -302,8 +302,8 @@ impl<'t, 'a> Editor<'t, 'a> {
                     self.log_edits();
                 }
                 self.recount();
-                let reach = Reach { is_expiry: self.has_expired, ..Reach::default() };
-                self.txn.delete_as(&key, found, Cause::Command, reach);
+                let removal = if self.has_expired { Removal::Expiry } else { Removal::Emptied };
+                self.txn.delete_as(&key, found, Cause::Command, removal);
             }
             return;
         }

@@ -13,7 +13,7 @@ use crate::record::{Cause, Effect, Note, Stamp};
 use crate::stripe::{StripeState, place_of};
 use crate::tally::Tally;
 
-use super::merged::{Addition, Reach};
+use super::merged::{Addition, Reach, Removal};
 use super::{Kept, Mode, Txn};
 
 /// Bytes that a key costs in the index, counted for `maxmemory`: a slot of a bucket at its usual
@@ -192,7 +192,7 @@ impl<'a> Txn<'a> {
             let (key_bytes, value) = (key.bytes(), bytes);
             let effect =
                 Effect::PutString { table, key: key_bytes, value, deadline, raw, creates, item };
-            self.encode_as(&effect, Reach { is_narrow, added, is_expiry: false });
+            self.encode_as(&effect, Reach { is_narrow, added, ..Reach::default() });
             self.store(key, found, NewValue { item, ..new.into() }, deadline, stamp);
             found.is_some()
         })
@@ -293,6 +293,14 @@ impl<'a> Txn<'a> {
         !has_expired
     }
 
+    /// Deletes a collection because a command removes all of its elements.
+    pub fn delete_emptied(&mut self, key: &Key<'_>) {
+        self.assert_may_change();
+        if let Some((found, _)) = self.find(key) {
+            self.delete_as(key, found, Cause::Command, Removal::Emptied);
+        }
+    }
+
     /// Deletes a key whose deadline is given and has passed. Whether it was there.
     pub fn expire(&mut self, key: &Key<'_>) -> bool {
         self.assert_may_change();
@@ -326,7 +334,7 @@ impl<'a> Txn<'a> {
     }
 
     pub(super) fn delete_found(&mut self, key: &Key<'_>, found: Found, cause: Cause) {
-        self.delete_as(key, found, cause, Reach::default());
+        self.delete_as(key, found, cause, Removal::Explicit);
     }
 
     pub(super) fn delete_as(
@@ -334,8 +342,9 @@ impl<'a> Txn<'a> {
         key: &Key<'_>,
         found: Found,
         cause: Cause,
-        reach: Reach<'_>,
+        removal: Removal,
     ) {
+        let reach = Reach { removal, ..Reach::default() };
         mutation(|| {
             let stamp = self.begin(key.bytes().len() + 16);
             self.encode_as(&Effect::Delete { table: self.table, key: key.bytes(), cause }, reach);

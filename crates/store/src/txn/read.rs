@@ -6,7 +6,7 @@ use crate::index::Found;
 use crate::key::Key;
 use crate::record::Cause;
 
-use super::merged::Reach;
+use super::merged::Removal;
 use super::{Mode, Txn};
 
 /// The key holds another type of value than the command works on.
@@ -89,22 +89,25 @@ impl<'a> Txn<'a> {
             return None;
         };
         if self.has_expired(entry) {
-            // Another replica may have renewed the key, so a read is no reason to delete it.
-            let hides = HIDES && (self.writer.hides_expired || self.keyspace.is_merged());
+            let hides = HIDES && (self.writer.hides_expired || self.may_be_renewed(key, entry));
             if hides || self.writer.following_ms.is_some() {
                 self.saw(entry.version());
             } else {
-                self.delete_as(
-                    key,
-                    found,
-                    Cause::Expired,
-                    Reach { is_expiry: true, ..Reach::default() },
-                );
+                self.delete_as(key, found, Cause::Expired, Removal::Expiry);
             }
             return None;
         }
         self.saw(entry.version());
         Some((found, entry))
+    }
+
+    /// Whether another replica may have renewed a key that has expired here.
+    fn may_be_renewed(&self, key: &Key<'_>, entry: Entry) -> bool {
+        self.keyspace.expiry_limits().is_some_and(|limits| {
+            limits.on_expired_key();
+            let shard = self.keyspace.shard_of(key.stripe());
+            entry.deadline() > Some(limits.confirmed_ms(shard, entry.version()))
+        })
     }
 
     /// Notes that the reply depends on a key not existing.

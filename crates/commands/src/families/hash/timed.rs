@@ -239,7 +239,7 @@ fn hsetex(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
             let (name, value) = (call.args.get(at), call.args.get(at + 1));
             let kept = hash.view().get(name).and_then(|field| field.deadline);
             let deadline = if wanted == Fate::Kept { kept } else { moment };
-            if deadline.is_some_and(|deadline| deadline <= now_ms) {
+            if wanted != Fate::Kept && deadline.is_some_and(|deadline| deadline <= now_ms) {
                 hash.remove(name);
             } else {
                 hash.put(Field { name, value, deadline });

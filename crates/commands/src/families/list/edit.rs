@@ -109,7 +109,7 @@ fn ltrim(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     if let Some(len) = call.txn.list(&key)?.map(|list| list.len()) {
         let Part { start, count } = Part::of(len, start, stop);
         if count == 0 {
-            call.txn.delete(&key);
+            call.txn.delete_emptied(&key);
         } else {
             let mut list = call.txn.edit_list(&key)?;
             list.remove(start + count, len);

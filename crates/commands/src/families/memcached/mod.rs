@@ -158,8 +158,9 @@ fn finish(
     details: &Details,
 ) -> Result<(), CommandError> {
     let key = call.key(1);
-    let has_passed = deadline.is_some_and(|at| at <= call.txn.now_ms());
-    if !has_passed && call.txn.peek_item(&key)?.is_some_and(|view| view.deadline != deadline) {
+    let is_new = call.txn.peek_item(&key)?.is_some_and(|view| view.deadline != deadline);
+    let has_passed = is_new && deadline.is_some_and(|at| at <= call.txn.now_ms());
+    if is_new && !has_passed {
         call.txn.set_deadline(&key, deadline);
     }
     let view = call.txn.peek_item(&key)?.expect("the caller found or created the item");

@@ -68,8 +68,12 @@ pub(super) const GETDEL: Command<DataHandler> = Command::new(
 
 fn getdel(call: &mut Call<'_, '_>) -> Result<(), CommandError> {
     let key = call.key(1);
-    reply_string(&mut call.out, call.txn.string(&key)?);
-    call.txn.delete(&key);
+    let value = call.txn.string(&key)?;
+    let exists = value.is_some();
+    reply_string(&mut call.out, value);
+    if exists {
+        call.txn.delete(&key);
+    }
     Ok(())
 }
 

@@ -153,10 +153,10 @@ impl Summary {
     /// The registers as one sketch, and an empty value for a stream that no entry stands for.
     fn into_values(self) -> impl Iterator<Item = (Class, Write)> {
         let sketch = self.sketch.map(|(dot, registers)| {
-            (Class::Sketch, Write { dot, value: registers.encode_canonical().into() })
+            (Class::Sketch, Write::new(dot, registers.encode_canonical().into()))
         });
         let stream = self.stream.filter(|_| !self.has_stream_entry);
-        let empty = |dot| (Class::Plain(Kind::Stream), Write { dot, value: Box::default() });
+        let empty = |dot| (Class::Plain(Kind::Stream), Write::new(dot, Box::default()));
         sketch.into_iter().chain(stream.map(empty))
     }
 }
@@ -164,7 +164,7 @@ impl Summary {
 /// The hidden values of one place, in client-visible form. `winner` is as in [`Hidden`].
 fn hidden_values(place: &Place, cell: &Cell, winner: Option<Class>) -> Vec<Write> {
     let mut values = Vec::new();
-    if let ([earlier @ .., latest], true) = (cell.writes(), cell.has_siblings(place)) {
+    if let ([earlier @ .., latest], true) = (cell.originals(), cell.has_siblings(place)) {
         let losers = earlier.iter().filter(|write| write.conflicts_with(latest, place));
         values.extend(losers.map(|write| client_form(place, write)));
     }
@@ -185,7 +185,7 @@ fn ignored_increments(place: &Place, cell: &Cell) -> Option<Write> {
     let runs = cell.sums().iter().filter(|run| run.reset_to < run.last);
     let dot = runs.map(|run| Dot { stamp: run.last, origin: run.first.origin }).max()?;
     let is_ignored = Amount::of_text(&base.value).is_none();
-    is_ignored.then(|| Write { dot, value: added.to_text().into_bytes().into() })
+    is_ignored.then(|| Write::new(dot, added.to_text().into_bytes().into()))
 }
 
 /// The value that a read shows if the place has the visible type, ignoring any conflict handler.
@@ -198,19 +198,19 @@ fn visible(place: &Place, cell: &Cell) -> Option<Write> {
         let number = base.as_ref().map_or(Some(Amount::ZERO), |it| Amount::of_text(&it.value));
         number.zip(reading.added).map(|(number, added)| number.plus(added).to_text())
     };
-    sum.map(|sum| Write { dot, value: sum.into_bytes().into() }).or(base)
+    sum.map(|sum| Write::new(dot, sum.into_bytes().into())).or(base)
 }
 
 fn client_form(place: &Place, write: &Write) -> Write {
     match (place, place.kind()) {
-        (Place::In(Kind::Set, member), _) => Write { dot: write.dot, value: member.clone() },
+        (Place::In(Kind::Set, member), _) => Write::new(write.dot, member.clone()),
         (_, Some(kind)) if !place.merges_by_maximum() => shown(kind, write),
-        _ => Write { dot: write.dot, value: Box::default() },
+        _ => Write::new(write.dot, Box::default()),
     }
 }
 
-fn shortened(Write { dot, value }: Write) -> Write {
-    Write { dot, value: value[..value.len().min(WINNER_BYTES_MAX)].into() }
+fn shortened(Write { dot, value, .. }: Write) -> Write {
+    Write::new(dot, value[..value.len().min(WINNER_BYTES_MAX)].into())
 }
 
 /// The name that TYPE returns, except that a HyperLogLog is told apart from other strings.

@@ -1,4 +1,4 @@
-//! Transactions in multi-leader and leaderless modes: records CRDT metadata for local writes, and merges remote ones.
+//! Transactions in multi-leader and leaderless modes: merges remote records. The module `local` handles local writes.
 //!
 //! A remote record changes the visible value through the same mutators as a command. The resulting effects are logged,
 //! so followers and recovery need not merge. They are preceded by the original record ([`Note::Merged`]), for readers
@@ -14,6 +14,7 @@ pub(super) mod catalog;
 mod conflict;
 mod digest;
 mod lists;
+mod local;
 mod memory;
 mod plain;
 mod repair;
@@ -28,27 +29,23 @@ mod tests;
 
 use trefoil_clock::{Dot, Hlc, Lsn, ShardId, Shards, VersionVector};
 
-use crate::collection::{Field, Placed, Score};
-use crate::crdt::effects::{
-    Detail, KeyDelta, KeyWrite, PlaceValue, RecordDelta, exact_score, field_to_bytes,
-};
+use crate::crdt::effects::{KeyDelta, RecordDelta};
 use crate::crdt::{
-    Amount, Changes, Clocks, CrdtState, Delta, DotMap, Place, RegionProgress, StoredValue,
-    StripeMeta, Write, clock_of_bytes, clock_to_bytes, put_clock, sums_to_bytes,
+    Changes, Clocks, CrdtState, Delta, DotMap, RegionProgress, clock_of_bytes, clock_to_bytes,
+    put_clock,
 };
 use crate::entry::Entry;
-use crate::item;
-use crate::key::{Key, STRIPES};
+use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
-use crate::record::codec::{Scope, Table};
-use crate::record::{Cause, DecodeError, Effect, Note};
+use crate::record::codec::Table;
+use crate::record::{DecodeError, Effect, Note};
 
-use super::edit::Editor;
-use super::mutate::edited_item;
-use super::{Deadline, Mode, Outcome, StripeId, Txn, Writer};
+use super::{Mode, Outcome, StripeId, Txn, Writer};
 pub use ahead::prefetch_told;
 pub use conflict::set_handler;
 pub use digest::{Comparison, KeyDigest, compare, key_digests, stripe_digest, tell_digest};
+pub(super) use local::{Addition, Reach, Removal};
+use local::{catch_up, note};
 pub use repair::KeySample;
 use show::Stored;
 pub(crate) use standing::keep;
@@ -101,197 +98,6 @@ impl Foreign<'_> {
             is_only_kept: crdt.is_divided() && known.holdings.keeps.has(shard),
         }
     }
-}
-
-/// An increment of a place, as opposed to an overwrite.
-pub(super) struct Addition {
-    pub(super) place: Place,
-    pub(super) by: Amount,
-    /// The value before the increment.
-    pub(super) held: PlaceValue,
-}
-
-/// The parts of its key that an effect writes.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Reach<'s> {
-    /// The effect writes only the value, not the deadline.
-    pub(super) is_narrow: bool,
-    /// Places that the effect increments instead of overwriting.
-    pub(super) added: &'s [Addition],
-    /// The effect deletes the key only because time has passed, so a concurrent renewal reverses it.
-    pub(super) is_expiry: bool,
-}
-
-impl Txn<'_> {
-    /// The shards that a record may belong to if it gets its LSN now.
-    pub(super) fn may_span(&self, crdt: &CrdtState) -> Shards {
-        if !crdt.is_divided() || self.is_common {
-            return Shards::COMMON;
-        }
-        if self.exclusive {
-            return crdt.known().holdings.serves;
-        }
-        let held = self.first.iter().chain(&self.rest);
-        let shards: Shards = held.map(|held| crdt.shard_of(held.number.into())).collect();
-        if shards.is_empty() { Shards::COMMON } else { shards }
-    }
-
-    /// Records a local write in the CRDT metadata, and logs the extra details that other regions need to merge it.
-    pub(super) fn tell(&mut self, effect: &Effect<'_>, reach: Reach<'_>) {
-        let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else { return };
-        let stamp = self.stamp.expect("an effect belongs to a record");
-        match (effect, effect.key()) {
-            (_, Some((table, bytes))) => {
-                let key = self.keyspace.key(bytes);
-                let dot = crdt.name(stamp.hlc, crdt.shard_of(key.stripe()));
-                let is_expiry = reach.is_expiry && crdt.expiry.is_reversible();
-                let ends = if is_expiry
-                    || matches!(effect, Effect::Delete { cause: Cause::Expired, .. })
-                {
-                    let hasher = self.keyspace.hasher();
-                    Stored::new(self.look_up(&key), hasher).get(&Place::Deadline)
-                } else {
-                    None
-                };
-                let reach = Reach { is_expiry: is_expiry && ends.is_some(), ..reach };
-                let mut keys = crdt.keys(table, key.stripe());
-                if let Some(ahead) = &keys.ahead {
-                    let note =
-                        Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
-                    note.encode(self.writer.log.effects());
-                }
-                let may_wait = reach.added.is_empty() && ends.is_none();
-                let details = match may_wait && keys.try_defer(dot, effect, reach.is_narrow) {
-                    true if !reach.is_narrow => return,
-                    true => vec![(Place::string(), Scope::Place, Vec::new())],
-                    false => {
-                        catch_up(crdt, &mut keys, Some(bytes));
-                        keys.known
-                            .update(bytes, |dots| note(crdt, dots, (dot, ends), effect, reach))
-                    }
-                };
-                drop(keys);
-                self.log_details(table, bytes, &details);
-            }
-            (&Effect::Flush { table }, None) => self.tell_flush(crdt, table),
-            (_, None) => {}
-        }
-    }
-
-    fn tell_flush(&mut self, crdt: &CrdtState, table: Table) {
-        for stripe in 0..STRIPES {
-            let mut keys = crdt.keys(table, stripe);
-            catch_up(crdt, &mut keys, None);
-            if keys.known.is_empty() {
-                continue;
-            }
-            let clock = crdt.clock_within(crdt.about(stripe));
-            keys.known.retain(|key, dots| {
-                let cleared = dots.clear().into_iter();
-                let details: Vec<Detail> =
-                    cleared.map(|(place, sums)| (place, Scope::Key, sums)).collect();
-                self.log_details(table, key, &details);
-                dots.keep_until(&clock);
-                !dots.is_empty()
-            });
-        }
-    }
-
-    fn log_details(&mut self, table: Table, key: &[u8], details: &[Detail]) {
-        for (place, scope, sums) in details {
-            let (place, sums) = (&place.to_bytes()[..], &sums_to_bytes(sums)[..]);
-            let detail = Effect::Note(Note::Detail { table, key, place, scope: *scope, sums });
-            detail.encode(self.writer.log.effects());
-        }
-    }
-
-    /// Increments a numeric or missing string. In multi-leader and leaderless modes the increment is a counter update,
-    /// so concurrent increments add up. `sum` is the result without concurrent writers. Returns the text written for a
-    /// counter update, whose decimal digits may differ from `sum`, or `None` if `sum` was written.
-    pub fn increase(&mut self, key: &Key<'_>, by: Option<Amount>, sum: &[u8]) -> Option<String> {
-        let before = self.keyspace.crdt().and_then(|_| self.find(key));
-        let text = before.map(|(_, entry)| entry.value().bytes());
-        let exact = self.keyspace.crdt().and_then(|_| exact_sum(text, by));
-        let Some((by, sum)) = exact else {
-            self.put_adding(key, sum.into(), edited_item, Deadline::Keep, &[]);
-            return None;
-        };
-        let text = sum.to_text();
-        let held = before.map(|(_, entry)| item::wrap(entry.value().bytes(), entry.item()));
-        let added = [Addition { place: Place::string(), by, held }];
-        self.put_adding(key, text.as_bytes().into(), edited_item, Deadline::Keep, &added);
-        Some(text)
-    }
-}
-
-/// The increment and the new sum, if both can be represented exactly.
-pub(super) fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)> {
-    let before = held.map_or(Some(Amount::ZERO), Amount::of_text)?;
-    by.map(|by| (by, before.plus(by)))
-}
-
-/// Applies the deferred writes of one key, or of all keys, to the dot store.
-fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
-    keys.catch_up(key, |dots, dot, effect, is_narrow| {
-        note(crdt, dots, (dot, None), effect, Reach { is_narrow, ..Reach::default() });
-    });
-}
-
-/// Records an effect in a key's CRDT metadata. `ends` is the key's deadline if it has expired. Returns the details that
-/// other regions need.
-fn note(
-    crdt: &CrdtState,
-    dots: &mut DotMap,
-    (dot, ends): (Dot, PlaceValue),
-    effect: &Effect<'_>,
-    Reach { is_narrow, added, is_expiry: is_reversible }: Reach<'_>,
-) -> Vec<Detail> {
-    let KeyWrite { is_whole, is_expiry, places } = KeyWrite::of(effect);
-    let is_whole = is_whole && !is_narrow;
-    let mut details = Vec::new();
-    if is_reversible {
-        dots.expired.advance(dot);
-        details.push((Place::Deadline, Scope::Expiry, Vec::new()));
-    }
-    if is_whole {
-        let cleared = match is_expiry || is_reversible {
-            true => dots.expire(ends),
-            false => dots.clear(),
-        };
-        let cleared = cleared.into_iter();
-        details.extend(cleared.map(|(place, sums)| (place, Scope::Key, sums)));
-    }
-    if let Some(kind) = places.iter().find_map(|(place, _)| place.class()).filter(|_| !is_whole) {
-        // Writing to the visible type resolves a type conflict in its favor.
-        for place in dots.hidden_by(kind) {
-            let sums = dots.hold(&place, None);
-            details.push((place, Scope::Nothing, sums));
-        }
-    }
-    for (place, held) in places {
-        if is_narrow && place == Place::Deadline {
-            continue;
-        }
-        let addition = added.iter().find(|it| it.place == place);
-        // A place that this same record already wrote can simply be overwritten.
-        if let Some(Addition { by, held, .. }) =
-            addition.filter(|_| !dots.is_written_by(&place, dot))
-        {
-            let sum = dots.add(&place, dot, &crdt.known().held, *by, held.clone());
-            details.push((place, Scope::Sum, vec![sum]));
-            continue;
-        }
-        let sums = dots.hold(&place, held.map(|value| Write::new(dot, value)));
-        // For a whole-key write, these details were added when the key was cleared.
-        if is_narrow || (!is_whole && !sums.is_empty()) {
-            details.push((place, Scope::Place, sums));
-        }
-    }
-    if is_whole && !effect.creates() {
-        // The key may have had another type.
-        dots.keep_until(&crdt.seen(Shards::COMMON.with(dot.origin.shard().into())));
-    }
-    details
 }
 
 /// The result of merging a remote record.
@@ -395,7 +201,7 @@ impl Txn<'_> {
         crdt.known().merged.advance(dot);
         let lsn = self.begin(2 * effects.len() + 64).lsn;
         if dot.stamp.millis() + LATE_MS < self.writer.now_ms {
-            crdt.expiry.on_late_merge(lsn);
+            crdt.expiry.on_late_merge(lsn, self.writer.now_ms);
         }
         let Writer { clock: bytes, log, .. } = &mut *self.writer;
         bytes.clear();
@@ -574,61 +380,5 @@ impl Txn<'_> {
         if !dots.is_empty() {
             crdt.keys(self.table, key.stripe()).known.put(bytes, dots);
         }
-    }
-}
-
-impl Editor<'_, '_> {
-    /// Like [`Txn::increase`], for a hash field.
-    pub(super) fn increase_field(
-        &mut self,
-        field: Field<'_>,
-        by: Option<Amount>,
-    ) -> Option<String> {
-        if !self.is_merged() {
-            self.put_field(field);
-            return None;
-        }
-        let held = self.table().get(field.name);
-        let value = held.map(|held| held.value);
-        // A field that expired here may still exist elsewhere, so overwrite it.
-        let has_ended = held.is_none() && self.table().at(0).get(field.name).is_some();
-        let Some((by, sum)) = exact_sum(value, by).filter(|_| !has_ended) else {
-            self.put_field(field);
-            return None;
-        };
-        let place = Place::In(self.kind, field.name.into());
-        let held = held.map(|held| field_to_bytes(self.kind, held.value, held.deadline));
-        let text = sum.to_text();
-        self.put_field(Field { value: text.as_bytes(), ..field });
-        self.added.push(Addition { place, by, held });
-        Some(text)
-    }
-
-    /// The exact sum from which the score at `place` was rounded, if the metadata still has it.
-    fn exact(&self, place: &Place) -> Option<Amount> {
-        let (crdt, key) = (self.txn.keyspace.crdt()?, self.key.bytes());
-        let mut keys = crdt.keys(self.txn.table, self.key.stripe());
-        catch_up(crdt, &mut keys, Some(key));
-        exact_score(keys.known.get(key)?.reading(place)?)
-    }
-
-    /// Like `increase_field`, for the score of a sorted set member.
-    pub(super) fn increase_score(&mut self, member: &[u8], sum: Score, by: f64) -> (Placed, Score) {
-        if !self.is_merged() {
-            return (self.put_score(member, sum), sum);
-        }
-        let held = self.sorted().score(member);
-        let place = Place::In(self.kind, member.into());
-        let before = match held {
-            Some(held) => self.exact(&place).or_else(|| Amount::of_float(held.value())),
-            None => Some(Amount::ZERO),
-        };
-        let Some((before, by)) = before.zip(Amount::of_float(by)) else {
-            return (self.put_score(member, sum), sum);
-        };
-        let sum = Score::new(before.plus(by).to_float()).unwrap_or(sum);
-        let placed = self.put_score(member, sum);
-        self.added.push(Addition { place, by, held: held.map(|held| held.to_bytes().into()) });
-        (placed, sum)
     }
 }

@@ -60,13 +60,13 @@ impl Txn<'_> {
         loop {
             let renewed =
                 |dots: &DotMap| Some((dots.outlasts(delta, clocks, now_ms)?, dots.clone()));
-            let Some((passed_ms, dots)) = self.with_dots(crdt, key, renewed).flatten() else {
+            let Some((expired, dots)) = self.with_dots(crdt, key, renewed).flatten() else {
                 return;
             };
             let Some(found) = self.look_up(key) else { return };
             let mut after = dots.clone();
             join(&mut after, clocks, &Stored::new(Some(found), self.keyspace.hasher()));
-            let plan = dots.plan_restore(&after, places_of(found.1), passed_ms, |place, lost| {
+            let plan = dots.plan_restore(&after, places_of(found.1), expired, |place, lost| {
                 let chosen = crdt.handler().held(key.bytes(), place, &dots);
                 folded(place, lost, chosen.as_deref())
             });
@@ -92,7 +92,7 @@ impl Txn<'_> {
     /// Applies and logs a plan as a complete local record. Returns whether it wrote one.
     fn log_restore(&mut self, crdt: &CrdtState, key: &Key<'_>, plan: Restore) -> bool {
         let (table, bytes, stripe) = (self.table, key.bytes(), key.stripe());
-        if plan.is_empty() || !self.keyspace.decides(stripe as u16) {
+        if plan.is_empty() || !self.keyspace.serves(stripe as u16) {
             return false;
         }
         let (about, is_withdrawal) = (crdt.about(stripe), plan.is_withdrawal());

@@ -128,7 +128,7 @@ pub fn merge_state(
     txn.mode = Mode::Merging;
     // Later local writes must get a higher timestamp.
     keyspace.sequencer().resume(Lsn::ZERO, last);
-    crdt.expiry.on_late_merge(txn.begin(64).lsn);
+    crdt.expiry.on_late_merge(txn.begin(64).lsn, txn.writer.now_ms);
     note.encode(txn.writer.log.effects());
     txn.join_state(&state);
     Ok(txn.commit())

@@ -13,12 +13,13 @@ use trefoil_clock::{Hlc, Horizon, Origin, RegionId};
 
 use super::*;
 use crate::apply::{Record, Stop, apply, apply_alone, apply_live, load_piece};
-use crate::collection::Direction;
+use crate::collection::{Direction, Field, Score};
 use crate::crdt::clock_of_bytes;
 use crate::hyperloglog::{Encoding, Registers, Update};
+use crate::key::Key;
 use crate::record::{LogBatch, Note, Stamp};
-use crate::txn::WrongType;
 use crate::txn::tests::{contents, keyspace, records, writer};
+use crate::txn::{Deadline, WrongType};
 use crate::walk::piece;
 
 const REGIONS: usize = 3;

@@ -106,15 +106,25 @@ fn writes_after_a_stale_expiry_apply_to_the_restored_value() {
         (vec![Set(5)], vec![Increase(1)], "6"),
         (vec![AddMember(0)], vec![AddMember(1)], "a\nb"),
         (vec![AddMember(0)], vec![AddMember(1), RemoveMember(1)], "a"),
+        (vec![Set(5)], vec![Set(9), Delete], ""),
         (vec![Set(5)], vec![Delete], ""),
     ] {
         // Either the write meets the expired key, or the background scan does first.
-        for is_swept in [false, true].into_iter().filter(|it| !it || !expected.is_empty()) {
+        for [is_swept, renewal_first] in [[false, false], [true, false], [true, true]] {
+            // A DEL of a key that is already gone logs nothing.
+            if is_swept && matches!(later[..], [Delete]) {
+                continue;
+            }
             let mut regions = holding(&value, true);
             regions[0].run(b"k", &[Expire(Some(LONG))]);
             pass_first_deadline(&mut regions);
-            let commands = is_swept.then_some(Sweep).into_iter().chain(later.iter().copied());
-            commands.for_each(|command| regions[2].run(b"k", &[command]));
+            if is_swept {
+                regions[2].run(b"k", &[Sweep]);
+            }
+            if renewal_first {
+                deliver_from(&mut regions, 0, 2);
+            }
+            later.iter().for_each(|command| regions[2].run(b"k", &[*command]));
             let shown = show(&converged(&mut regions));
             assert_eq!(shown.trim_end(), expected, "{later:?} {is_swept}");
             assert_eq!(regions[0].keyspace.conflicts_to_bytes(), None, "a copy is no sibling");
@@ -156,6 +166,33 @@ fn a_restore_does_not_undo_a_concurrent_removal() {
 }
 
 #[test]
+fn a_delete_that_missed_the_renewal_also_wins() {
+    let mut regions = holding(&[Set(5)], true);
+    regions[0].run(b"k", &[Expire(Some(LONG))]);
+    regions[1].run(b"k", &[Delete]);
+    pass_first_deadline(&mut regions);
+    regions[2].run(b"k", &[Sweep]);
+    deliver_from(&mut regions, 2, 0);
+    assert_eq!(converged(&mut regions), []);
+}
+
+#[test]
+fn a_reused_key_is_restored_without_its_expired_value() {
+    let mut regions = holding(&[Set(100)], true);
+    regions[2].run(b"k", &[Increase(10)]);
+    pass_first_deadline(&mut regions);
+    // Region 2 never receives this expiry and this renewal of the next value.
+    regions[0].run(b"k", &[Increase(1), Expire(Some(LONG))]);
+    regions[2].writer.now_ms += 1;
+    regions[2].run(b"k", &[Increase(2), Expire(Some(SHORT))]);
+    deliver_from(&mut regions, 2, 0);
+    regions[0].run(b"k", &[Expire(Some(LONG))]);
+    pass_first_deadline(&mut regions);
+    regions[2].run(b"k", &[Sweep]);
+    assert_eq!(show(&converged(&mut regions)), "3");
+}
+
+#[test]
 fn a_renewed_field_survives_with_the_deadline_of_its_key() {
     let mut regions = regions();
     regions[0].run(b"k", &[ExpireField(0, SHORT), ExpireField(1, SHORT), Expire(Some(250))]);
@@ -177,8 +214,10 @@ fn reads_hide_an_expired_key_and_the_scan_deletes_it_within_its_limit() {
     pass_first_deadline(&mut regions);
     let Region { keyspace, writer, .. } = &mut regions[0];
     let key = keyspace.key(b"k");
-    assert!(Txn::single(keyspace, writer, 0, &key).meta(&key).is_none());
     let limits = keyspace.expiry_limits().expect("it merges");
+    limits.set(ShardId(0), ExpiryLimit { confirmed_ms: 0, cut_off_at: None });
+    assert!(Txn::single(keyspace, writer, 0, &key).meta(&key).is_none());
+    assert!(limits.take_demand());
     let deadline = 1_000_000 + u64::from(SHORT);
     for (confirmed_ms, cut_off_at, left) in
         [(deadline - 1, None, 2), (0, cut_off_at, 1), (deadline, None, 0)]

@@ -1,0 +1,287 @@
+//! Records local writes in the CRDT metadata, and logs the details that other replicas need to merge them.
+
+use trefoil_clock::{Dot, Shards};
+
+use crate::collection::{Field, Placed, Score};
+use crate::crdt::effects::{Detail, KeyWrite, PlaceValue, exact_score, field_to_bytes};
+use crate::crdt::{
+    Amount, CrdtState, DotMap, Place, StoredValue, StripeMeta, Write, clock_to_bytes, sums_to_bytes,
+};
+use crate::item;
+use crate::key::{Key, STRIPES};
+use crate::record::codec::{Scope, Table};
+use crate::record::{Cause, Effect, Note};
+use crate::txn::edit::Editor;
+use crate::txn::mutate::edited_item;
+use crate::txn::{Deadline, Mode, Txn};
+
+use super::show::Stored;
+
+/// An increment of a place, as opposed to an overwrite.
+pub(in crate::txn) struct Addition {
+    pub(in crate::txn) place: Place,
+    pub(in crate::txn) by: Amount,
+    /// The value before the increment.
+    pub(in crate::txn) held: PlaceValue,
+}
+
+/// The parts of its key that an effect writes.
+#[derive(Clone, Copy, Default)]
+pub(in crate::txn) struct Reach<'s> {
+    /// The effect writes only the value, not the deadline.
+    pub(in crate::txn) is_narrow: bool,
+    /// Places that the effect increments instead of overwriting.
+    pub(in crate::txn) added: &'s [Addition],
+    /// Why the effect deletes its key.
+    pub(in crate::txn) removal: Removal,
+}
+
+/// The reason for a delete, which decides how it merges with a concurrent renewal.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(in crate::txn) enum Removal {
+    /// A client wants the whole key gone.
+    #[default]
+    Explicit,
+    /// A client removed the last element that this replica had.
+    Emptied,
+    /// Only time has passed, so a renewal reverses it.
+    Expiry,
+}
+
+impl Txn<'_> {
+    /// The shards that a record may belong to if it gets its LSN now.
+    pub(in crate::txn) fn may_span(&self, crdt: &CrdtState) -> Shards {
+        if !crdt.is_divided() || self.is_common {
+            return Shards::COMMON;
+        }
+        if self.exclusive {
+            return crdt.known().holdings.serves;
+        }
+        let held = self.first.iter().chain(&self.rest);
+        let shards: Shards = held.map(|held| crdt.shard_of(held.number.into())).collect();
+        if shards.is_empty() { Shards::COMMON } else { shards }
+    }
+
+    /// Records a local write in the CRDT metadata, and logs the extra details that other regions need to merge it.
+    pub(in crate::txn) fn tell(&mut self, effect: &Effect<'_>, mut reach: Reach<'_>) {
+        let (Some(crdt), Mode::Serving) = (self.keyspace.crdt(), &self.mode) else { return };
+        let stamp = self.stamp.expect("an effect belongs to a record");
+        match (effect, effect.key()) {
+            (_, Some((table, bytes))) => {
+                let key = self.keyspace.key(bytes);
+                let dot = crdt.name(stamp.hlc, crdt.shard_of(key.stripe()));
+                let is_expiry = reach.removal == Removal::Expiry && crdt.expiry.is_reversible();
+                let ends = if is_expiry
+                    || matches!(effect, Effect::Delete { cause: Cause::Expired, .. })
+                {
+                    let hasher = self.keyspace.hasher();
+                    Stored::new(self.look_up(&key), hasher).get(&Place::Deadline)
+                } else {
+                    None
+                };
+                if reach.removal == Removal::Expiry && !(is_expiry && ends.is_some()) {
+                    reach.removal = Removal::Emptied;
+                }
+                let mut keys = crdt.keys(table, key.stripe());
+                if let Some(ahead) = &keys.ahead {
+                    let note =
+                        Note::Seen { table, key: bytes, clock: &clock_to_bytes(&ahead.clock) };
+                    note.encode(self.writer.log.effects());
+                }
+                let may_wait = reach.added.is_empty() && ends.is_none();
+                let details = match may_wait && keys.try_defer(dot, effect, reach.is_narrow) {
+                    true if !reach.is_narrow => return,
+                    true => vec![(Place::string(), Scope::Place, Vec::new())],
+                    false => {
+                        catch_up(crdt, &mut keys, Some(bytes));
+                        keys.known
+                            .update(bytes, |dots| note(crdt, dots, (dot, ends), effect, reach))
+                    }
+                };
+                drop(keys);
+                self.log_details(table, bytes, &details);
+            }
+            (&Effect::Flush { table }, None) => self.tell_flush(crdt, table),
+            (_, None) => {}
+        }
+    }
+
+    fn tell_flush(&mut self, crdt: &CrdtState, table: Table) {
+        for stripe in 0..STRIPES {
+            let mut keys = crdt.keys(table, stripe);
+            catch_up(crdt, &mut keys, None);
+            if keys.known.is_empty() {
+                continue;
+            }
+            let clock = crdt.clock_within(crdt.about(stripe));
+            keys.known.retain(|key, dots| {
+                let cleared = dots.clear().into_iter();
+                let details: Vec<Detail> =
+                    cleared.map(|(place, sums)| (place, Scope::Key, sums)).collect();
+                self.log_details(table, key, &details);
+                dots.keep_until(&clock);
+                !dots.is_empty()
+            });
+        }
+    }
+
+    fn log_details(&mut self, table: Table, key: &[u8], details: &[Detail]) {
+        for (place, scope, sums) in details {
+            let (place, sums) = (&place.to_bytes()[..], &sums_to_bytes(sums)[..]);
+            let detail = Effect::Note(Note::Detail { table, key, place, scope: *scope, sums });
+            detail.encode(self.writer.log.effects());
+        }
+    }
+
+    /// Increments a numeric or missing string. In multi-leader and leaderless modes the increment is a counter update,
+    /// so concurrent increments add up. `sum` is the result without concurrent writers. Returns the text written for a
+    /// counter update, whose decimal digits may differ from `sum`, or `None` if `sum` was written.
+    pub fn increase(&mut self, key: &Key<'_>, by: Option<Amount>, sum: &[u8]) -> Option<String> {
+        let before = self.keyspace.crdt().and_then(|_| self.find(key));
+        let text = before.map(|(_, entry)| entry.value().bytes());
+        let exact = self.keyspace.crdt().and_then(|_| exact_sum(text, by));
+        let Some((by, sum)) = exact else {
+            self.put_adding(key, sum.into(), edited_item, Deadline::Keep, &[]);
+            return None;
+        };
+        let text = sum.to_text();
+        let held = before.map(|(_, entry)| item::wrap(entry.value().bytes(), entry.item()));
+        let added = [Addition { place: Place::string(), by, held }];
+        self.put_adding(key, text.as_bytes().into(), edited_item, Deadline::Keep, &added);
+        Some(text)
+    }
+}
+
+/// The increment and the new sum, if both can be represented exactly.
+fn exact_sum(held: Option<&[u8]>, by: Option<Amount>) -> Option<(Amount, Amount)> {
+    let before = held.map_or(Some(Amount::ZERO), Amount::of_text)?;
+    by.map(|by| (by, before.plus(by)))
+}
+
+/// Applies the deferred writes of one key, or of all keys, to the dot store.
+pub(super) fn catch_up(crdt: &CrdtState, keys: &mut StripeMeta, key: Option<&[u8]>) {
+    keys.catch_up(key, |dots, dot, effect, is_narrow| {
+        note(crdt, dots, (dot, None), effect, Reach { is_narrow, ..Reach::default() });
+    });
+}
+
+/// Records an effect in a key's CRDT metadata. `ends` is the key's deadline if it has expired. Returns the details that
+/// other regions need.
+pub(super) fn note(
+    crdt: &CrdtState,
+    dots: &mut DotMap,
+    (dot, ends): (Dot, PlaceValue),
+    effect: &Effect<'_>,
+    Reach { is_narrow, added, removal }: Reach<'_>,
+) -> Vec<Detail> {
+    let KeyWrite { is_whole, is_expiry, places } = KeyWrite::of(effect);
+    let is_whole = is_whole && !is_narrow;
+    let mut details = Vec::new();
+    if removal == Removal::Expiry {
+        dots.expired.advance(dot);
+        details.push((Place::Deadline, Scope::Expiry, Vec::new()));
+    } else if removal == Removal::Emptied && dots.expired.ends().len() > 0 {
+        // Another replica may be restoring elements that the client has never seen.
+        details.push((Place::Deadline, Scope::Emptied, Vec::new()));
+    }
+    if is_whole {
+        let cleared = match is_expiry || removal == Removal::Expiry {
+            true => dots.expire(ends),
+            false => dots.clear(),
+        };
+        let cleared = cleared.into_iter();
+        details.extend(cleared.map(|(place, sums)| (place, Scope::Key, sums)));
+    }
+    if let Some(kind) = places.iter().find_map(|(place, _)| place.class()).filter(|_| !is_whole) {
+        // Writing to the visible type resolves a type conflict in its favor.
+        for place in dots.hidden_by(kind) {
+            let sums = dots.hold(&place, None);
+            details.push((place, Scope::Nothing, sums));
+        }
+    }
+    for (place, held) in places {
+        if is_narrow && place == Place::Deadline {
+            continue;
+        }
+        let addition = added.iter().find(|it| it.place == place);
+        // A place that this same record already wrote can simply be overwritten.
+        if let Some(Addition { by, held, .. }) =
+            addition.filter(|_| !dots.is_written_by(&place, dot))
+        {
+            let sum = dots.add(&place, dot, &crdt.known().held, *by, held.clone());
+            details.push((place, Scope::Sum, vec![sum]));
+            continue;
+        }
+        let sums = dots.hold(&place, held.map(|value| Write::new(dot, value)));
+        // For a whole-key write, these details were added when the key was cleared.
+        if is_narrow || (!is_whole && !sums.is_empty()) {
+            details.push((place, Scope::Place, sums));
+        }
+    }
+    if is_whole && !effect.creates() {
+        // The key may have had another type.
+        dots.keep_until(&crdt.seen(Shards::COMMON.with(dot.origin.shard().into())));
+    }
+    details
+}
+
+impl Editor<'_, '_> {
+    /// Like [`Txn::increase`], for a hash field.
+    pub(in crate::txn) fn increase_field(
+        &mut self,
+        field: Field<'_>,
+        by: Option<Amount>,
+    ) -> Option<String> {
+        if !self.is_merged() {
+            self.put_field(field);
+            return None;
+        }
+        let held = self.table().get(field.name);
+        let value = held.map(|held| held.value);
+        // A field that expired here may still exist elsewhere, so overwrite it.
+        let has_ended = held.is_none() && self.table().at(0).get(field.name).is_some();
+        let Some((by, sum)) = exact_sum(value, by).filter(|_| !has_ended) else {
+            self.put_field(field);
+            return None;
+        };
+        let place = Place::In(self.kind, field.name.into());
+        let held = held.map(|held| field_to_bytes(self.kind, held.value, held.deadline));
+        let text = sum.to_text();
+        self.put_field(Field { value: text.as_bytes(), ..field });
+        self.added.push(Addition { place, by, held });
+        Some(text)
+    }
+
+    /// The exact sum from which the score at `place` was rounded, if the metadata still has it.
+    fn exact(&self, place: &Place) -> Option<Amount> {
+        let (crdt, key) = (self.txn.keyspace.crdt()?, self.key.bytes());
+        let mut keys = crdt.keys(self.txn.table, self.key.stripe());
+        catch_up(crdt, &mut keys, Some(key));
+        exact_score(keys.known.get(key)?.reading(place)?)
+    }
+
+    /// Like `increase_field`, for the score of a sorted set member.
+    pub(in crate::txn) fn increase_score(
+        &mut self,
+        member: &[u8],
+        sum: Score,
+        by: f64,
+    ) -> (Placed, Score) {
+        if !self.is_merged() {
+            return (self.put_score(member, sum), sum);
+        }
+        let held = self.sorted().score(member);
+        let place = Place::In(self.kind, member.into());
+        let before = match held {
+            Some(held) => self.exact(&place).or_else(|| Amount::of_float(held.value())),
+            None => Some(Amount::ZERO),
+        };
+        let Some((before, by)) = before.zip(Amount::of_float(by)) else {
+            return (self.put_score(member, sum), sum);
+        };
+        let sum = Score::new(before.plus(by).to_float()).unwrap_or(sum);
+        let placed = self.put_score(member, sum);
+        self.added.push(Addition { place, by, held: held.map(|held| held.to_bytes().into()) });
+        (placed, sum)
+    }
+}
