@@ -48,12 +48,6 @@ impl Clients {
         record
     }
 
-    /// The id of the next connection.
-    #[must_use]
-    pub fn next_id(&self) -> u64 {
-        self.next_id.load(Relaxed)
-    }
-
     /// Removes a connection that is closing.
     pub fn remove(&self, id: u64) -> Option<Arc<ClientRecord>> {
         self.lock().remove(&id)

@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use trefoil_commands::{Access, Command, DataHandler, Flags, KeySpec, Spec};
 use trefoil_wire::{Args, Span};
 
+pub use rename::Names;
+
 /// A command's handler and its locking.
 #[derive(Clone, Copy)]
 pub enum Run {
@@ -84,6 +86,7 @@ impl Entry {
 pub struct Table {
     /// Indexes into `entries`, or [`EMPTY`] or [`HIDDEN`].
     slots: Box<[AtomicU16; SLOTS]>,
+    /// Set only if some command has been renamed or disabled.
     renames: OnceLock<rename::Renames>,
     entries: Vec<Entry>,
     names: Vec<Name>,

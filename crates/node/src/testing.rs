@@ -12,6 +12,7 @@ use crate::session::Session;
 use crate::worker::{Flow, Worker};
 use trefoil_clock::{ClusterId, EpochTable, Hlc, Identity, Lsn, NodeId};
 use trefoil_config::settings::{Fsync, Settings};
+use trefoil_replica::replication::Role;
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 use trefoil_wire::resp::ReplyBuf;
@@ -81,6 +82,12 @@ impl TestNode {
         let record = clients.register((worker, slot), peer, local, self.now_ms);
         let session = Session::new(record, self.node.first_restrictions());
         TestClient { session, flow: Flow::Continue, out: ReplyBuf::new() }
+    }
+
+    /// Changes the role as if that happened just after each of the client's commands was admitted.
+    pub fn set_role_after_admission(&self, client: &mut TestClient, role: Role) {
+        self.node.replication.set_role(role);
+        client.session.history.checked_generation = self.node.replication.role_generation() as u16;
     }
 
     /// Advances the simulated clock.

@@ -1,11 +1,12 @@
 //! A worker's per-turn cache of replication status, which keeps shared state off the read path.
 
 use trefoil_clock::{EpochTable, Lsn, NodeId, Position};
+use trefoil_replication::single_leader::is_lost;
 
 use crate::replica::Replica;
 use crate::replication::LinkState;
 
-/// The cached status. It is refreshed only on followers.
+/// The cached status. Followers refresh it in every turn, and leaders only to check a session.
 #[derive(Default)]
 pub struct FollowerView {
     /// The version of [`crate::replication::Replication`] that the other fields were copied from.
@@ -31,6 +32,8 @@ impl FollowerView {
     /// turn ends.
     pub fn refresh(&mut self, replica: &Replica) {
         let replication = &replica.replication;
+        // An epoch is published before its records are applied, so in this order the table covers `applied`.
+        self.applied = replica.keyspace.sequencer().last_lsn();
         let version = replication.version();
         if version != self.version {
             self.version = version;
@@ -42,12 +45,10 @@ impl FollowerView {
         }
         self.is_ready = replication.is_ready();
         self.fresh_at_ms = replication.fresh_at_ms();
-        self.applied = replica.keyspace.sequencer().last_lsn();
     }
 
     /// Whether `seen` is on a diverged branch. An unknown later epoch does not count as diverged.
     pub fn has_lost(&self, seen: Position) -> bool {
-        self.epochs.last().is_some_and(|last| seen.epoch <= last.epoch)
-            && self.epochs.position(seen.lsn) != seen
+        is_lost(seen, &self.epochs)
     }
 }

@@ -51,10 +51,6 @@ pub trait Host: Send + Sync {
     }
     /// Sends `(channel, payload)` to local subscribers, including those on the Sentinel port.
     fn publish_sentinel_event(&self, _audience: Audience, _message: (&[u8], &[u8])) {}
-    /// The id that the next client will get.
-    fn next_client_id(&self) -> u64 {
-        0
-    }
     /// Calls `run` with true if no client is in MONITOR, and keeps that answer valid meanwhile.
     fn with_monitors(&self, run: &dyn Fn(bool)) {
         run(true);

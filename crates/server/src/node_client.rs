@@ -14,7 +14,7 @@ use trefoil_wire::mux::{Mux, StreamId};
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
 use crate::event_loop::Transport;
-use crate::transport::forward::{Purpose, StreamHeader, dial};
+use crate::transport::forward::{Purpose, StreamHeader, dial, stream_names};
 use crate::transport::{Connector, write_some};
 
 const READ_BYTES: usize = 64 << 10;
@@ -53,8 +53,8 @@ impl NodeClient {
         poll.registry().register(transport.stream_mut(), Token(0), interest)?;
         let (login, mut mux) = (Login::default(), Mux::dialer());
         let credential = auth::credential(node, &login, connector.trust());
-        let header =
-            StreamHeader { purpose: Purpose::Commands, user: login.name().into(), credential };
+        let (purpose, names) = (Purpose::Commands, stream_names(node));
+        let header = StreamHeader { purpose, user: login.name().into(), credential, names };
         let mut client = NodeClient {
             transport,
             poll,

@@ -3,21 +3,16 @@
 
 mod level;
 mod reads;
+mod token;
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-
-use trefoil_clock::{Lsn, NodeId, Position, RegionId, Shards};
+use trefoil_clock::{NodeId, Shards};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_u64};
 use trefoil_node::auth;
-use trefoil_node::node::Node;
-use trefoil_node::session::Session;
-use trefoil_node::worker::follower_read::ReadRoute;
-use trefoil_node::worker::{Flow, NodeCall, NodeHandler, Worker};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::replication::FollowerRow;
-use trefoil_replication::single_leader::{Token, TokenError};
 
 use super::help::{container, help, reply_help};
+use token::{RESUME, TOKEN};
 
 /// The family's commands.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[
@@ -48,8 +43,6 @@ const BASE: Spec = Spec {
     since: "7.2.0",
     ..Spec::BASE
 };
-
-const LOST: CommandError = CommandError::Other(trefoil_node::worker::LOST);
 
 const ASKING: Command<NodeHandler> = Command::new(
     Spec {
@@ -118,156 +111,6 @@ const ROUTING: Command<NodeHandler> = Command::new(
 fn ok(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     call.reply().ok();
     Ok(Flow::Continue)
-}
-
-const TOKEN: Command<NodeHandler> = Command::new(
-    Spec {
-        name: "token",
-        arity: 2,
-        // Followers send it after every forwarded write.
-        flags: BASE.flags.with(Flags::SKIP_MONITOR),
-        summary: "Returns the session's position as a token for SESSION RESUME.",
-        ..BASE
-    },
-    token,
-);
-
-fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.may_touch_data() {
-        return Ok(Flow::Retry);
-    }
-    let (worker, session) = (&mut *call.worker, &mut *call.session);
-    let node = Arc::clone(&worker.node);
-    let replication = &node.replication;
-    let position = if replication.is_leading() {
-        let last = node.keyspace.sequencer().last_lsn();
-        call.depends_on = last;
-        replication.epochs().position(last)
-    } else if let Some(flow) = worker.route_token(session, call.out) {
-        return Ok(flow);
-    } else {
-        let view = &worker.follower;
-        let seen = session.seen(&worker.node, view);
-        if view.has_lost(seen) {
-            return Err(LOST);
-        }
-        let shown = if view.is_ready { view.applied } else { replication.shown() };
-        let is_behind = seen.lsn > shown;
-        let seen = seen.max(view.epochs.position(shown));
-        // A token for other regions is built from this node's data, which must include the session's writes.
-        if node.regions.is_some() && is_behind {
-            return wait(worker, session);
-        }
-        seen
-    };
-    // The current version vector covers everything that the session has read.
-    let (region, clock) = (own_region(&node), node.keyspace.clock());
-    let shard = node.sharding.shard();
-    let token = Token { shard, region, clock, ..Token::new(replication.cluster(), position) };
-    let token = token.encode();
-    call.reply().bulk(token.as_bytes());
-    Ok(Flow::Continue)
-}
-
-const RESUME: Command<NodeHandler> = Command::new(
-    Spec {
-        name: "resume",
-        arity: 3,
-        summary: "Resumes a session from a token.",
-        args: &[Arg::required("token", ArgKind::String)],
-        ..BASE
-    },
-    resume,
-);
-
-fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    if !call.worker.may_touch_data() {
-        return Ok(Flow::Retry);
-    }
-    let token = Token::decode(call.args.get(2)).map_err(|error| {
-        CommandError::Other(match error {
-            TokenError::NotAToken => "ERR invalid session token",
-            TokenError::UnknownVersion => "ERR unsupported session token version",
-            TokenError::Damaged => "ERR the session token is damaged",
-        })
-    })?;
-    let (worker, session) = (&mut *call.worker, &mut *call.session);
-    let replication = &worker.node.replication;
-    if (token.cluster, token.region) != (replication.cluster(), own_region(&worker.node)) {
-        if worker.node.regions.is_some() && token.clock.ends().len() > 0 {
-            return resume_from_elsewhere(call, &token);
-        }
-        return Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"));
-    }
-    if token.shard != worker.node.sharding.shard() {
-        // The position is in another shard's log.
-    } else if replication.is_leading() {
-        let last = worker.node.keyspace.sequencer().last_lsn();
-        check_branch(token.position, last, &replication.epochs())?;
-    } else if worker.follower.has_lost(token.position) {
-        return Err(LOST);
-    } else {
-        session.resume(&worker.node, &worker.follower, token.position);
-    }
-    if worker.node.sharding.is_enabled() {
-        // The session may have written to this shard through any other. A probe covers those writes.
-        session.probe_again();
-    }
-    call.reply().ok();
-    Ok(Flow::Continue)
-}
-
-fn own_region(node: &Node) -> RegionId {
-    node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own())
-}
-
-/// Resumes from another region's token, once the writes that it covers have been replicated here.
-fn resume_from_elsewhere(call: &mut NodeCall<'_>, token: &Token) -> Result<Flow, CommandError> {
-    let (worker, session) = (&mut *call.worker, &mut *call.session);
-    let node = Arc::clone(&worker.node);
-    // Shards that this node does not store are read on their replicas.
-    let here = node.regions.as_ref().map_or(Shards::ALL, |regions| regions.shards());
-    if !node.keyspace.clock_within(here).includes(&token.clock.within(here)) {
-        return wait(worker, session);
-    }
-    if !node.replication.is_leading() {
-        let position = worker.follower.epochs.position(node.keyspace.sequencer().last_lsn());
-        session.resume(&node, &worker.follower, position);
-    }
-    if let Some(freshness) = &mut session.freshness {
-        freshness.waits_since_ms = None;
-    }
-    call.reply().ok();
-    Ok(Flow::Continue)
-}
-
-/// Waits a limited time for the writes that the session has observed.
-fn wait(worker: &mut Worker, session: &mut Session) -> Result<Flow, CommandError> {
-    const BEHIND: CommandError = CommandError::Other(
-        "TRYAGAIN this node has not caught up with the session yet; see REPLICATION LAG",
-    );
-    let patience_ms = worker.node.settings.freshness.region_wait_ms.load(Relaxed);
-    match worker.wait_or_forward(session, patience_ms) {
-        ReadRoute::Wait => {
-            worker.expect_change();
-            Ok(Flow::Retry)
-        }
-        _ => Err(BEHIND),
-    }
-}
-
-/// Checks that the leader's history contains the token's position.
-fn check_branch(
-    seen: Position,
-    end: Lsn,
-    epochs: &trefoil_clock::EpochTable,
-) -> Result<(), CommandError> {
-    if epochs.last().is_some_and(|last| seen.epoch > last.epoch) {
-        return Err(CommandError::Other(
-            "MASTERDOWN the session token is from an epoch that this node does not know yet",
-        ));
-    }
-    if epochs.holds(seen, end) { Ok(()) } else { Err(LOST) }
 }
 
 const ROUTE: Command<NodeHandler> = Command::new(

@@ -7,7 +7,7 @@ use trefoil_clock::Lsn;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec, parse_i64};
 use trefoil_node::clients::Wait;
 use trefoil_node::session::Waiting;
-use trefoil_node::worker::{Flow, LOST, NodeCall, NodeHandler, UNBLOCKED, UNBLOCKED_BY_CLIENT};
+use trefoil_node::worker::{Flow, NodeCall, NodeHandler, UNBLOCKED, UNBLOCKED_BY_CLIENT};
 use trefoil_replica::replication::FollowerRow;
 
 use crate::topology::is_master;
@@ -125,12 +125,8 @@ fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
         return Err(CommandError::Other(UNBLOCKED));
     }
     // A client that wrote through this node while it was a follower has a session clock.
-    if session.waiting.is_none() && session.freshness.is_some() {
-        worker.follower.refresh(&worker.node);
-        let seen = session.seen(&worker.node, &worker.follower);
-        if worker.follower.has_lost(seen) {
-            return Err(CommandError::Other(LOST));
-        }
+    if session.waiting.is_none() {
+        worker.check_session(session).map_err(CommandError::Other)?;
     }
     Ok(())
 }
@@ -244,7 +240,7 @@ mod tests {
         let mut client = node.client();
         // Only a connection's first command goes through admission here, which needs a leader.
         node.run(&mut client, "PING");
-        node.node.replication.set_role(Role::Following);
+        node.set_role_after_admission(&mut client, Role::Following);
         for (line, start) in [
             ("WAIT 0 0", "-ERR WAIT cannot be used with replica instances."),
             ("WAITAOF 0 0 0", "-ERR WAITAOF cannot be used with replica instances."),
@@ -254,7 +250,7 @@ mod tests {
         }
         node.node.replication.set_role(Role::Leading);
         node.check(&mut client, &[("WAIT 1 0", "")]);
-        node.node.replication.set_role(Role::Following);
+        node.set_role_after_admission(&mut client, Role::Following);
         let answer = node.run(&mut client, "WAIT 1 0");
         assert!(answer.starts_with("-UNBLOCKED "), "{answer}");
         assert!(client.session.waiting.is_none());

@@ -7,7 +7,6 @@ use trefoil_replica::host::{Audience, Host};
 use trefoil_replica::outbox::Kind;
 use trefoil_store::Arrival;
 
-use crate::clients::Clients;
 use crate::mail::{Mail, Post};
 use crate::monitors::Monitors;
 use crate::pubsub::Hub;
@@ -16,7 +15,6 @@ pub(super) struct NodeHost {
     pub(super) post: Arc<dyn Post>,
     pub(super) hub: Arc<Hub>,
     pub(super) sentinel_hub: Arc<Hub>,
-    pub(super) clients: Arc<Clients>,
     pub(super) monitors: Arc<Monitors>,
 }
 
@@ -53,10 +51,6 @@ impl Host for NodeHost {
         for hub in [&self.hub, &self.sentinel_hub] {
             hub.publish_to(&*self.post, audience, Kind::Plain, message, Lsn::ZERO);
         }
-    }
-
-    fn next_client_id(&self) -> u64 {
-        self.clients.next_id()
     }
 
     fn with_monitors(&self, run: &dyn Fn(bool)) {

@@ -88,13 +88,12 @@ impl Node {
         settings: Settings,
         post: Arc<dyn Post>,
     ) -> Node {
-        let (hub, clients, monitors) = (Arc::new(Hub::new()), Arc::default(), Arc::default());
+        let (hub, monitors) = (Arc::new(Hub::new()), Arc::default());
         let sentinel_hub = Arc::new(Hub::new());
         let host = Box::new(host::NodeHost {
             post: Arc::clone(&post),
             hub: Arc::clone(&hub),
             sentinel_hub: Arc::clone(&sentinel_hub),
-            clients: Arc::clone(&clients),
             monitors: Arc::clone(&monitors),
         });
         Node {
@@ -102,7 +101,7 @@ impl Node {
             acl: Acl::new(keyspace.catalog()),
             replica: Arc::new(Replica::new(keyspace, log, history, workers, settings, host)),
             client_counts: ClientCounts::new(workers),
-            clients,
+            clients: Arc::default(),
             post,
             hub,
             sentinel_hub,

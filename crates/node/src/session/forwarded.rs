@@ -7,9 +7,9 @@ use trefoil_replica::regions::Home;
 
 use crate::fan_out::ScatterGather;
 use crate::node::Relay;
-use crate::session::Session;
 use crate::session::transaction::Queue;
-use crate::table::TABLE;
+use crate::session::{Restrictions, Session};
+use crate::table::{Entry, TABLE};
 
 /// How a command goes to the leader, and what is done with its reply.
 pub struct ForwardedRequest {
@@ -38,6 +38,14 @@ impl Session {
     #[must_use]
     pub fn relay(&self) -> Option<Relay> {
         self.routes.as_ref()?.relay
+    }
+
+    /// Whether this is a stream, and the command selects the database or other context for the commands after it.
+    pub(crate) fn depends_on_success_of(&self, entry: &Entry) -> bool {
+        self.names.is_stream()
+            && entry.sets_stream_context()
+            // Inside a transaction, these commands are the client's, and are only queued.
+            && (entry.spec.name == "multi" || !self.restrictions.has(Restrictions::IN_MULTI))
     }
 
     /// Whether the current command has this name in the table, whatever the client called it.

@@ -1,16 +1,15 @@
-//! A connection's consistency settings, session clock and forwarding state.
+//! A connection's consistency settings, first-read probe and forwarding state.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Lsn, NodeId, Position, RegionId, Shards};
+use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
 use trefoil_config::settings::{QUORUMS, Quorums, Settings};
 use trefoil_replica::WriteQuorum;
-use trefoil_replica::follower_view::FollowerView;
-use trefoil_replica::sessions::{Clock, Key, ProbeState, ProbeTicket, Probes};
+use trefoil_replica::sessions::{ProbeState, ProbeTicket, Probes};
 use trefoil_replication::leaderless::Term;
 use trefoil_replication::single_leader::Consistency;
 
+use super::clock::ConnectionClock;
 use super::forwarded::ForwardedRequest;
 use super::retry::RetryBackoff;
 use crate::node::Node;
@@ -25,12 +24,8 @@ const STAYS_MS: u64 = 60_000;
 pub struct Freshness {
     /// CONSISTENCY; None: the default is in force.
     pub consistency: Option<Consistency>,
-    clock: Option<Arc<Clock>>,
-    /// The session clock under the connection's previous name.
-    former: Option<Arc<Clock>>,
+    pub(super) clock: ConnectionClock,
     probe: Probe,
-    /// The number of the node's floor that the clock was last raised to.
-    floors: u64,
     /// When the pending read began to wait, in Unix milliseconds.
     pub waits_since_ms: Option<u64>,
     /// The node that has this connection's forwarded commands and watched keys.
@@ -179,93 +174,15 @@ impl Session {
         }
     }
 
-    /// The newest position that the session has written or read through this node.
-    pub fn seen(&mut self, node: &Node, view: &FollowerView) -> Position {
-        let (id, floors) = (self.address.id, node.sessions.floors());
-        let freshness = self.freshness.get_or_insert_default();
-        let known = std::mem::replace(&mut freshness.floors, floors);
-        if known == floors {
-            return self.clock(node, view).seen();
-        }
-        let floor = node.sessions.floor();
-        if known < floor.anew {
-            (freshness.clock, freshness.former, freshness.probe) = (None, None, Probe::None);
-        }
-        let clock = self.clock(node, view);
-        if id < floor.before_client {
-            clock.raise(floor.seen);
-        }
-        clock.seen()
-    }
-
-    fn clock(&mut self, node: &Node, view: &FollowerView) -> Arc<Clock> {
-        if let Some(clock) = self.freshness.as_ref().and_then(|freshness| freshness.clock.as_ref())
-        {
-            return Arc::clone(clock);
-        }
-        let clock = match self.key(&node.settings) {
-            Some(key) => node.sessions.clock(key, |seen| view.has_lost(seen)),
-            None => Arc::default(),
-        };
-        let freshness = self.freshness.get_or_insert_default();
-        if let Some(former) = freshness.former.take() {
-            clock.raise(former.seen());
-        }
-        Arc::clone(freshness.clock.insert(clock))
-    }
-
-    /// The key under which connections share a session clock, or `None` for a private clock.
-    fn key(&self, settings: &Settings) -> Option<Key> {
-        if settings.freshness.is_scope_connection() {
-            return None;
-        }
-        let name = self.record.labels().name;
-        Some(if name.is_empty() { Key::Host(self.record.peer.ip()) } else { Key::Name(name) })
-    }
-
-    /// Merges the session clock with that of the connection's new name.
-    pub fn on_renamed(&mut self) {
-        if let Some(freshness) = &mut self.freshness
-            && let Some(clock) = freshness.clock.take()
-        {
-            freshness.former = Some(clock);
-        }
-    }
-
-    /// SESSION RESUME: continues from a token's position. A clock on a lost branch is discarded.
-    pub fn resume(&mut self, node: &Node, view: &FollowerView, at: Position) {
-        let seen = self.seen(node, view);
-        if view.has_lost(seen)
-            && let Some(freshness) = &mut self.freshness
-        {
-            freshness.clock = None;
-        }
-        self.clock(node, view).raise(at);
-        // The token covers everything that the session has observed.
-        if let Some(freshness) = &mut self.freshness {
-            freshness.probe = Probe::Done;
-        }
+    /// Notes that the session clock covers all that the first-read probe would.
+    pub(super) fn skip_probe(&mut self) {
+        self.freshness.get_or_insert_default().probe = Probe::Done;
     }
 
     /// Makes the next read wait for all that the leader has acknowledged until then.
     pub fn probe_again(&mut self) {
         if let Some(freshness) = &mut self.freshness {
             freshness.probe = Probe::None;
-        }
-    }
-
-    /// Advances the session to the leader's position after a forwarded command.
-    pub fn on_leader_position(&mut self, node: &Node, at: Position) {
-        if self.login.changes_users {
-            node.await_users(at.lsn);
-        }
-        let mut view = FollowerView::default();
-        if self.freshness.as_ref().is_none_or(|freshness| freshness.clock.is_none()) {
-            view.refresh(node);
-        }
-        self.clock(node, &view).raise(at);
-        if let Some(freshness) = &mut self.freshness {
-            freshness.probe = Probe::Done;
         }
     }
 
@@ -376,6 +293,7 @@ impl Session {
     /// Starts a new session for RESET, keeping track of commands still in flight.
     pub fn reset_freshness(&mut self) {
         self.reset_routing();
+        self.history.has_used_data = false;
         let Some(before) = self.freshness.take() else { return };
         let watched = self.needs_leader();
         self.end_watching();

@@ -3,6 +3,7 @@
 //! Idle connections must be cheap, so rarely used state is boxed.
 
 mod cancel;
+mod clock;
 mod forwarded;
 mod freshness;
 pub(crate) mod invalidation;
@@ -30,6 +31,7 @@ use crate::node::Node;
 use crate::session::subscriptions::Subscriptions;
 use crate::session::tracking::ClientTracking;
 use crate::session::transaction::Transaction;
+use crate::table::Names;
 use crate::waiters::Waiter;
 
 pub use forwarded::ForwardedRequest;
@@ -133,6 +135,9 @@ pub struct Session {
     /// Consistency settings, the session clock and forwarding state.
     pub freshness: Option<Box<Freshness>>,
     routes: Option<Box<Routes>>,
+    pub(crate) history: clock::HistoryMarks,
+    /// How its command names are looked up.
+    pub names: Names,
 }
 
 /// The state of a command that is retried until its deadline.
@@ -267,6 +272,8 @@ impl Session {
             redis_handshake: None,
             freshness: None,
             routes: None,
+            history: clock::HistoryMarks::default(),
+            names: Names::Client,
         }
     }
 

@@ -1,17 +1,83 @@
 //! `rename-command`: changes the names under which clients and scripts find commands.
 //!
-//! ACL rules, statistics and COMMAND keep the original names, as in Redis.
+//! ACL rules, statistics and COMMAND keep the original names, as in Redis. So do the commands that Trefoil sends to
+//! itself, because each node can have its own directives; see [`Names`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_commands::families::memcached_equivalents;
 use trefoil_config::settings::Directive;
+use trefoil_wire::Args;
 
 use super::{Entry, HIDDEN, Table};
 
-/// The names that were changed, in lower case, and the index of the command that each now means.
-pub(super) type Renames = BTreeMap<Vec<u8>, Option<usize>>;
+/// The effect of the directives.
+pub(super) struct Renames {
+    /// The names that were changed, in lower case, and the index of the command that each now means.
+    names: BTreeMap<Vec<u8>, Option<usize>>,
+    /// The original names of the commands that no client may run on this node, not even through another node.
+    disabled: BTreeSet<&'static str>,
+}
+
+/// The source of a connection's commands, which determines what their names mean.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Names {
+    /// A client, which uses this node's names.
+    #[default]
+    Client,
+    /// The memcached gateway. Its clients cannot supply a new name, so a renamed command is closed to them.
+    Gateway,
+    /// A forwarding stream that uses the original names.
+    Original,
+    /// A forwarding stream of release 0.2.0, which passes on its clients' names. They are taken to be this node's.
+    Verbatim,
+    /// A stream of messages that were published on another node.
+    Messages,
+}
+
+impl Names {
+    /// Whether the commands come from a node.
+    #[must_use]
+    pub fn is_stream(self) -> bool {
+        !matches!(self, Names::Client | Names::Gateway)
+    }
+
+    fn are_original(self) -> bool {
+        !matches!(self, Names::Client | Names::Verbatim)
+    }
+}
+
+impl Entry {
+    /// Whether a forwarding node sends this command to set up the stream for the commands after it.
+    pub(crate) fn sets_stream_context(&self) -> bool {
+        const NAMES: [&str; 8] = [
+            "hello",
+            "select",
+            "consistency",
+            "multi",
+            "session|resume",
+            "session|shards",
+            "session|routing",
+            "session|reads",
+        ];
+        NAMES.contains(&self.full_name.as_str())
+    }
+
+    /// Whether the command is a node's own if it arrives on a stream outside a transaction.
+    fn is_stream_protocol(&self) -> bool {
+        const NAMES: [&str; 4] =
+            ["session|token", "ping", "client|tracking", "replication|promise"];
+        // MULTI stands for the client's.
+        (self.sets_stream_context() && self.spec.name != "multi")
+            || NAMES.contains(&self.full_name.as_str())
+    }
+
+    /// Whether a follower sends this command to its leader's client port to find the peer port.
+    fn is_follower_handshake(&self) -> bool {
+        matches!(self.full_name.as_str(), "replication|peer" | "session|user")
+    }
+}
 
 impl Table {
     /// Applies the directives in order. Call it once, before the node accepts connections.
@@ -19,11 +85,12 @@ impl Table {
     /// # Errors
     /// A command does not exist, or its new name does.
     pub fn rename(&self, directives: &[Directive]) -> Result<(), String> {
-        let mut renames = Renames::new();
+        let mut names = BTreeMap::new();
+        let mut disabled = BTreeSet::new();
         for Directive { origin, words } in directives {
             let [old, new] = [0, 1].map(|at| words[at].to_ascii_lowercase());
             let index_of =
-                |name: &[u8]| renames.get(name).copied().unwrap_or_else(|| self.position(name));
+                |name: &[u8]| names.get(name).copied().unwrap_or_else(|| self.position(name));
             let Some(index) = index_of(&old) else {
                 // Hardened Redis configurations disable commands that Trefoil may not have.
                 if new.is_empty() {
@@ -38,35 +105,173 @@ impl Table {
             if new != old && index_of(&new).is_some() {
                 return Err(format!("{origin}: the new name is already a command"));
             }
-            renames.insert(old, None);
-            renames.extend((!new.is_empty()).then_some((new, Some(index))));
+            names.insert(old, None);
+            if new.is_empty() {
+                let name = self.entries[index].spec.name;
+                disabled.insert(name);
+                disabled.extend(memcached_equivalents(name.as_bytes()));
+            } else {
+                names.insert(new, Some(index));
+            }
         }
         // Otherwise MC.EXPIREALL would be a way around a disabled FLUSHDB, for example.
-        let changed = renames.iter().filter(|(name, index)| **index != self.position(name));
+        let changed = names.iter().filter(|(name, index)| **index != self.position(name));
         let equivalents: Vec<_> =
             changed.flat_map(|(name, _)| memcached_equivalents(name)).collect();
         for name in equivalents {
-            renames.entry(name.as_bytes().to_vec()).or_insert(None);
+            names.entry(name.as_bytes().to_vec()).or_insert(None);
         }
         for slot in self.slots.iter() {
             let entry = self.entries.get(usize::from(slot.load(Relaxed)));
-            if entry.is_some_and(|entry| renames.contains_key(entry.spec.name.as_bytes())) {
+            if entry.is_some_and(|entry| names.contains_key(entry.spec.name.as_bytes())) {
                 slot.store(HIDDEN, Relaxed);
             }
         }
-        self.renames.get_or_init(|| renames);
+        if !names.is_empty() {
+            self.renames.get_or_init(|| Renames { names, disabled });
+        }
         Ok(())
+    }
+
+    /// Finds the command that a connection may run under the name in `args`.
+    #[inline]
+    #[must_use]
+    pub fn find_for(&self, names: Names, args: Args<'_>) -> Option<&Entry> {
+        let found = self.find(args.name());
+        if self.has_renames() { self.find_renamed(names, args, found) } else { found }
+    }
+
+    /// Whether any command has been renamed or disabled.
+    #[inline]
+    #[must_use]
+    pub fn has_renames(&self) -> bool {
+        self.renames.get().is_some()
+    }
+
+    fn find_renamed<'t>(
+        &'t self,
+        names: Names,
+        args: Args<'_>,
+        found: Option<&'t Entry>,
+    ) -> Option<&'t Entry> {
+        let name = args.name();
+        if found.is_some() && !names.are_original() {
+            return found;
+        }
+        let unchanged = found.filter(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name));
+        let entry = unchanged.or_else(|| self.original(name))?;
+        // A transaction that cannot end would swallow the commands after it.
+        let is_enabled = !self.is_disabled(entry.spec.name)
+            && (entry.spec.name != "multi" || !self.is_disabled("exec"));
+        let call = || if entry.subcommands.is_empty() { Some(entry) } else { entry.within(args) };
+        let is_allowed = match (names, entry.spec.name) {
+            (Names::Client, _) => call().is_some_and(Entry::is_follower_handshake),
+            (Names::Messages, "publish" | "spublish") | (Names::Gateway, "quit" | "mc.noop") => {
+                true
+            }
+            (Names::Gateway, "auth") | (Names::Verbatim, "multi") => is_enabled,
+            (Names::Gateway | Names::Messages, _) => unchanged.is_some(),
+            (Names::Original, _) => is_enabled || call().is_some_and(Entry::is_stream_protocol),
+            (Names::Verbatim, _) => call().is_some_and(Entry::is_stream_protocol),
+        };
+        is_allowed.then_some(entry)
+    }
+
+    /// The command that `name` means on a connection, whether or not the connection may run it.
+    #[must_use]
+    pub fn meaning(&self, names: Names, name: &[u8]) -> Option<&Entry> {
+        let found = self.find(name);
+        let is_right = |entry: &&Entry| {
+            !names.are_original() || entry.spec.name.as_bytes().eq_ignore_ascii_case(name)
+        };
+        found.filter(is_right).or_else(|| self.original(name))
+    }
+
+    /// Translates a command's name from one kind of connection to another. Returns `None` if it stays the same.
+    #[must_use]
+    pub fn translate(&self, name: &[u8], from: Names, to: Names) -> Option<&[u8]> {
+        let renames = self.renames.get().filter(|_| from.are_original() != to.are_original())?;
+        let entry = self.meaning(from, name)?;
+        let new = if to.are_original() {
+            entry.spec.name.as_bytes()
+        } else {
+            let is_entry = |at: usize| self.entries[at].id == entry.id;
+            renames.names.iter().find(|(_, index)| index.is_some_and(is_entry))?.0
+        };
+        (!new.eq_ignore_ascii_case(name)).then_some(new)
+    }
+
+    /// Whether a directive has disabled the command with this original name, or the container of a subcommand that is
+    /// given as `container|subcommand`.
+    #[must_use]
+    pub fn is_disabled(&self, full_name: &str) -> bool {
+        self.renames.get().is_some_and(|renames| {
+            renames.disabled.contains(full_name.split_once('|').map_or(full_name, |it| it.0))
+        })
     }
 
     /// Finds a renamed command, or one whose name is too long for the hash table.
     #[cold]
     pub(super) fn find_slowly(&self, name: &[u8]) -> Option<&Entry> {
-        let mut renames = self.renames.get().into_iter().flatten();
+        let mut renames = self.renames.get().into_iter().flat_map(|renames| &renames.names);
         let renamed = renames.find(|(known, _)| known.eq_ignore_ascii_case(name));
         self.entries.get(renamed.map_or_else(|| self.position(name), |(_, index)| *index)?)
     }
 
+    fn original(&self, name: &[u8]) -> Option<&Entry> {
+        self.entries.get(self.position(name)?)
+    }
+
     fn position(&self, name: &[u8]) -> Option<usize> {
         self.entries.iter().position(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::OwnedArgs;
+
+    /// The data commands, with GET and DEL swapped, SET renamed and FLUSHDB disabled.
+    fn table() -> Table {
+        let (table, _) = Table::build::<()>(std::iter::empty(), &[]);
+        let lines = [("get", "x"), ("del", "get"), ("x", "del"), ("set", "put"), ("flushdb", "")];
+        let directive = |(old, new): (&str, &str)| Directive {
+            origin: "test".into(),
+            words: vec![old.into(), new.into()],
+        };
+        table.rename(&lines.map(directive)).expect("the directives are valid");
+        table
+    }
+
+    #[test]
+    fn a_name_means_what_the_source_of_the_command_means_by_it() {
+        let table = table();
+        let find = |name: &str| {
+            let mut call = OwnedArgs::default();
+            call.push(&[name.as_bytes()]);
+            [Names::Client, Names::Verbatim, Names::Original, Names::Gateway]
+                .map(|names| table.find_for(names, call.args()).map_or("", |it| it.spec.name))
+        };
+        assert_eq!(find("INCR"), ["incr"; 4]);
+        assert_eq!(find("DEL"), ["get", "get", "del", ""]);
+        assert_eq!(find("SET"), ["", "", "set", ""]);
+        assert_eq!(find("PUT"), ["set", "set", "", ""]);
+        assert_eq!(find("MC.SET"), ["", "", "mc.set", ""]);
+        assert_eq!(find("FLUSHDB"), [""; 4]);
+        assert_eq!(find("MC.EXPIREALL"), [""; 4]);
+    }
+
+    #[test]
+    fn names_are_translated_in_both_directions() {
+        let table = table();
+        for (local, original) in [("put", "set"), ("get", "del"), ("del", "get")] {
+            let (local, original) = (local.as_bytes(), original.as_bytes());
+            assert_eq!(table.translate(local, Names::Client, Names::Original), Some(original));
+            assert_eq!(table.translate(original, Names::Original, Names::Client), Some(local));
+            assert_eq!(table.translate(local, Names::Client, Names::Verbatim), None);
+        }
+        assert_eq!(table.translate(b"INCR", Names::Client, Names::Original), None);
+        assert_eq!(table.translate(b"INCR", Names::Original, Names::Client), None);
     }
 }

@@ -85,7 +85,8 @@ impl Worker {
         if let Some(ran) = self.admit_by_redis_source(session, entry, out) {
             return Some(ran);
         }
-        if let Some(ran) = self.route(session, entry, args, out) {
+        let refused = self.admit_by_history(session, entry, out);
+        if let Some(ran) = refused.or_else(|| self.route(session, entry, args, out)) {
             return Some(ran);
         }
         if session.restrictions.has(Restrictions::IN_MULTI)

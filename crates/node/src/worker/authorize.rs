@@ -79,7 +79,9 @@ impl Worker {
 fn is_forwarding_protocol(session: &Session, entry: &Entry) -> bool {
     match entry.full_name.as_str() {
         "session|leader" => true,
-        "session|token" | "session|shards" | "session|reads" | "multi" => session.is_peer(),
+        "session|token" | "session|resume" | "session|shards" | "session|reads" | "multi" => {
+            session.is_peer()
+        }
         "session|routing" => session.is_peer() || session.login.is_delegated,
         "select"
         | "consistency"

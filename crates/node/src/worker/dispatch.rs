@@ -31,7 +31,7 @@ impl Worker {
     /// Looks a command up and prefetches its key's stripe.
     #[inline]
     pub fn prepare(&self, session: &Session, args: Args<'_>) -> Prepared {
-        let Some(entry) = TABLE.find(args.name()) else { return Prepared::default() };
+        let Some(entry) = TABLE.find_for(session.names, args) else { return Prepared::default() };
         let mut prepared = Prepared { entry: Some(entry), hash: None, db: session.db };
         if let Run::Data(_, Locking::Single) = entry.run
             && args.len() > 1
@@ -77,7 +77,7 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Ran {
         let Some(entry) = prepared.entry else {
-            return self.refuse_mistake(session, &unknown_command(args), out);
+            return self.refuse_unknown(session, args, out);
         };
         session.command = entry.id;
         out.allow(self.reply_len_max(session));
@@ -86,11 +86,12 @@ impl Worker {
         }
         if (!session.restrictions.is_none()
             || self.node.is_special()
+            || !self.has_checked(session)
             || self.needs_routing(prepared)
             || !session.login.admits(&self.node, entry, args))
             && let Some(ran) = self.admit(session, entry, prepared, args, out)
         {
-            return ran;
+            return Ran { flow: flow_after_refusal(session, entry, ran.flow), ..ran };
         }
         if let Err(text) = self.node.feature_level.check(entry.spec.level, &entry.full_name) {
             return self.deny(entry, session, &text, out);
@@ -130,6 +131,16 @@ impl Worker {
         }
     }
 
+    #[cold]
+    fn refuse_unknown(&mut self, session: &mut Session, args: Args<'_>, out: &mut ReplyBuf) -> Ran {
+        let ran = self.refuse_mistake(session, &unknown_command(session.names, args), out);
+        let hidden = TABLE.meaning(session.names, args.name());
+        Ran {
+            flow: hidden.map_or(ran.flow, |entry| flow_after_refusal(session, entry, ran.flow)),
+            ..ran
+        }
+    }
+
     pub(super) fn run_node(
         &mut self,
         session: &mut Session,
@@ -158,7 +169,7 @@ impl Worker {
                 out.truncate_to(start);
                 self.calls[usize::from(entry.id)].failed.add(1);
                 self.on_ran(entry, session, args, begun);
-                let flow = self.flow_after(session, &error);
+                let flow = flow_after_refusal(session, entry, self.flow_after(session, &error));
                 Ran { flow, ..self.refuse(session, &error.text(), out) }
             }
         }
@@ -173,6 +184,7 @@ impl Worker {
         hash: Option<KeyHash>,
         out: &mut ReplyBuf,
     ) -> Ran {
+        session.history.has_used_data = true;
         let first_key = hash.map(|hash| Key::hashed(args.get(1), hash));
         let locks = match (locking, first_key) {
             (Locking::Single, Some(_)) => Locks::First,
@@ -247,6 +259,12 @@ impl Worker {
             self.serve_left();
         }
     }
+}
+
+/// What a connection does after a command that did not run. A stream must not continue in the wrong context.
+#[inline]
+fn flow_after_refusal(session: &Session, entry: &Entry, flow: Flow) -> Flow {
+    if flow == Flow::Continue && session.depends_on_success_of(entry) { Flow::Close } else { flow }
 }
 
 /// Estimates from the argument count whether the command is short enough to run under its key's lock. A read visits one

@@ -6,7 +6,7 @@ use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::{Ran, Worker};
 use crate::session::Session;
-use crate::table::{Entry, TABLE};
+use crate::table::{Entry, Names, TABLE};
 use crate::worker::Flow;
 
 pub(super) const MISCONF: &str = "MISCONF Errors writing to the log: the disk is full or failing. Writes are refused until \
@@ -58,9 +58,9 @@ pub(super) fn wrong_arity(name: &str) -> String {
 
 /// Redis's error text, with at most 128 bytes each of name and arguments.
 #[cold]
-pub(super) fn unknown_command(args: Args<'_>) -> String {
+pub(super) fn unknown_command(names: Names, args: Args<'_>) -> String {
     let shown = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(128)]).into_owned();
-    if TABLE.find(args.name()).is_some() && args.len() > 1 {
+    if TABLE.find_for(names, args).is_some() && args.len() > 1 {
         let (container, name) = (shown(args.name()).to_ascii_uppercase(), shown(args.get(1)));
         return format!("ERR unknown subcommand '{name}'. Try {container} HELP.");
     }

@@ -20,13 +20,14 @@ use trefoil_store::txn::Txn;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
+use super::errors::unknown_command;
 use super::memory::Room;
 use super::serve::serve;
 use super::{MISCONF, Ran, Worker};
 use crate::long_calls::PANICKED;
 use crate::session::Session;
 use crate::session::transaction::{Queue, QueuedCall, Transaction};
-use crate::table::{Entry, Run};
+use crate::table::{Entry, Names, Run, TABLE};
 use crate::worker::{Flow, NodeCall, NodeHandler};
 
 /// A transaction with more stripes takes the exclusive gate instead.
@@ -54,6 +55,10 @@ impl Worker {
         args: Args<'_>,
         out: &mut ReplyBuf,
     ) -> Ran {
+        if TABLE.is_disabled(&entry.full_name) {
+            // A stream has found it as a command that nodes send for themselves, but here it is the client's.
+            return self.reject(session, &unknown_command(Names::Client, args), out);
+        }
         if entry.spec.flags.has(Flags::NO_MULTI) {
             let name = &entry.full_name;
             let text = format!("ERR Command '{name}' not allowed inside a transaction");
@@ -288,6 +293,7 @@ impl Worker {
     ) -> Result<Flow, CommandError> {
         let allowed = self.node.feature_level.check(call.entry.spec.level, &call.entry.full_name);
         allowed.map_err(CommandError::Detailed)?;
+        session.history.has_used_data = true;
         match call.entry.run {
             Run::Data(..)
                 if call.entry.spec.flags.has(Flags::WRITE)

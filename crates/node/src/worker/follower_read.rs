@@ -99,7 +99,7 @@ impl Worker {
         self.verdict(decision)
     }
 
-    fn ask_for_probe(&self) {
+    pub(super) fn ask_for_probe(&self) {
         self.node.replication.orders.put(PeerCommand::Probe);
         self.node.post.wake_peers();
     }

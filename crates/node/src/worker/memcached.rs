@@ -6,7 +6,7 @@ use trefoil_wire::{Args, Span};
 
 use super::{Prepared, Ran, Worker};
 use crate::session::Session;
-use crate::table::TABLE;
+use crate::table::{OwnedArgs, TABLE};
 
 impl Worker {
     /// Keeps the epoch in new CAS values current, so that a new leader never repeats the value of
@@ -31,7 +31,9 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Ran {
         // `rename-command` may have disabled it.
-        let (claim, last) = (TABLE.find(b"mc.claim"), args.len() - 1);
+        let mut name = OwnedArgs::default();
+        name.push(&[b"mc.claim"]);
+        let (claim, last) = (TABLE.find_for(session.names, name.args()), args.len() - 1);
         let needs_write = args.get(last) != b"W";
         if needs_write && claim.is_none() {
             return self.reject(session, "ERR unknown command 'mc.claim'", out);

@@ -16,6 +16,7 @@ mod errors;
 pub mod exec;
 pub mod follower_read;
 mod handler;
+mod history;
 mod locks;
 mod long;
 mod memcached;
@@ -57,9 +58,9 @@ use crate::table::Entry;
 use dispatch::serve_arrived;
 use errors::MISCONF;
 pub use handler::{Flow, NodeCall, NodeHandler, install_commands};
+pub use history::{BEYOND_LOG, LOST, UNDECIDED};
 use publish::Publication;
-pub use role::NOT_DONE;
-pub use role::{LOST, UNBLOCKED};
+pub use role::{NOT_DONE, UNBLOCKED};
 pub use script::{Supervision, Supervisor};
 use serve::Served;
 pub use waits::UNBLOCKED_BY_CLIENT;
@@ -91,6 +92,8 @@ pub struct Worker {
     pub chores: tick::Chores,
     /// The node serves under a lease, so replies wait until the lease has been checked.
     leased: bool,
+    /// The low bits of the role generation at the start of this turn.
+    role_generation: u16,
     /// Since when commands have found no leader, in Unix milliseconds.
     unled_since_ms: Option<u64>,
     /// The value of [`trefoil_replica::replication::Replication::changes`] before a command decided to wait for a
@@ -125,6 +128,8 @@ pub struct Worker {
     cas_issuer_version: u64,
     /// On a follower: the replication state against which this turn's reads are checked.
     pub follower: FollowerView,
+    /// Its applied position at the start of the turn. A command may refresh the view later.
+    applied_at_start: Lsn,
     /// The routing table of a sharded cluster.
     slots: slots::SlotCache,
 }
@@ -176,6 +181,7 @@ impl Worker {
             spare: LogBatch::default(),
             chores: tick::Chores::default(),
             leased: false,
+            role_generation: 0,
             unled_since_ms: None,
             changes_seen: None,
             changes_before: 0,
@@ -193,6 +199,7 @@ impl Worker {
             next_sample_ms: 0,
             cas_issuer_version: 0,
             follower: FollowerView::default(),
+            applied_at_start: Lsn::ZERO,
             slots: slots::SlotCache::default(),
         }
     }
@@ -213,8 +220,10 @@ impl Worker {
         self.leased = self.node.control_plane.lease.is_required();
         self.gated = self.node.is_gated();
         self.writer.following_ms = self.node.following_ms();
+        self.role_generation = self.node.replication.role_generation() as u16;
         if self.writer.following_ms.is_some() {
             self.follower.refresh(&self.node);
+            self.applied_at_start = self.follower.applied;
         }
         self.refresh_cas_issuer();
         self.refresh_slots();
@@ -283,7 +292,7 @@ impl Worker {
     #[must_use]
     pub fn has_seen_less_than_applied(&self) -> bool {
         self.writer.following_ms.is_some()
-            && self.node.keyspace.sequencer().last_lsn() > self.follower.applied
+            && self.node.keyspace.sequencer().last_lsn() > self.applied_at_start
     }
 
     /// Registers a command as waiting for a replication change after the start of this turn.

@@ -23,7 +23,7 @@ use trefoil_store::slot::slot_of;
 use trefoil_wire::Args;
 use trefoil_wire::resp::ReplyBuf;
 
-use super::{Ran, Worker};
+use super::{LOST, Ran, Worker};
 use crate::session::{ForwardedRequest, Restrictions, Session};
 use crate::table::Entry;
 use crate::worker::Flow;
@@ -42,9 +42,6 @@ const NO_LEADER: &str = "MASTERDOWN this follower does not know its leader yet; 
 pub(super) const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 pub(super) const READONLY: &str = "READONLY You can't write against a read only replica.";
-/// The error for a session that has observed writes that a failover lost.
-pub const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
-     session with SESSION RESUME, RESET or a new connection";
 pub(super) const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
      node; nothing was done";
 pub(super) const LAPSED: &str =
@@ -274,17 +271,15 @@ impl Worker {
             Kind::Read | Kind::Scan if !watches => self.admit_read(session, entry, kind, out),
             Kind::Unwatch if !watches => None,
             Kind::Watch if !forwards && !watches => None,
-            Kind::Asks if entry.spec.name != "session" && self.has_lost_branch(session) => {
-                Some(self.turn_down(session, entry, LOST, out))
+            // Counting the replicas of lost writes would be meaningless.
+            Kind::Asks if entry.full_name != "session|route" => {
+                Some(match self.check_session(session) {
+                    Ok(()) => self.forward(session, entry, kind, out),
+                    Err(text) => self.turn_down(session, entry, text, out),
+                })
             }
             _ => Some(self.forward(session, entry, kind, out)),
         }
-    }
-
-    /// Whether the session has observed writes that a failover lost, which makes counting their replicas meaningless.
-    fn has_lost_branch(&mut self, session: &mut Session) -> bool {
-        let seen = session.seen(&self.node, &self.follower);
-        self.follower.has_lost(seen)
     }
 
     /// A read is answered here if it can be.
@@ -468,7 +463,7 @@ impl Worker {
 }
 
 /// Whether a command accesses data and so needs a leader. Queueing it inside MULTI does not.
-fn needs_leader(session: &Session, entry: &Entry) -> bool {
+pub(super) fn needs_leader(session: &Session, entry: &Entry) -> bool {
     let is_queued = session.restrictions.has(Restrictions::IN_MULTI)
         && !entry.spec.flags.has(Flags::NOT_QUEUED);
     match Kind::of(entry) {

@@ -52,7 +52,7 @@ impl Worker {
         }
         let keeps_caching = matches!(ran.flow, Flow::Retry | Flow::Wait)
             || session.restrictions.has(Restrictions::IN_MULTI)
-            || args.name().eq_ignore_ascii_case(b"client");
+            || prepared.entry.is_some_and(|entry| entry.full_name.starts_with("client|"));
         if !keeps_caching {
             tracking.end_command();
         }

@@ -67,7 +67,7 @@ impl Follower {
         let mut client = node.client();
         // Only a connection's first command goes through admission here, which needs a leader.
         node.run(&mut client, "PING");
-        node.node.replication.set_role(Role::Following);
+        node.set_role_after_admission(&mut client, Role::Following);
         let told = Arc::new(AtomicUsize::new(0));
         let on_applied = {
             let told = Arc::clone(&told);

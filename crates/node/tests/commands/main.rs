@@ -11,6 +11,7 @@ mod long_calls;
 mod output_limits;
 mod pubsub;
 mod roles;
+mod sessions;
 mod transactions;
 
 use trefoil_node::testing::TestNode;

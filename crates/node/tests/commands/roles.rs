@@ -13,7 +13,7 @@ use crate::test_node;
 const LEADER: NodeId = NodeId(7);
 
 /// A node with the key `k` (record 1), which then follows another one.
-fn follower() -> TestNode {
+pub(crate) fn follower() -> TestNode {
     let mut node = test_node(1);
     let mut client = node.client();
     node.check(&mut client, &[("SET k here", "+OK")]);
@@ -22,13 +22,13 @@ fn follower() -> TestNode {
     node
 }
 
-fn epochs(entries: &[(u64, u64)]) -> EpochTable {
+pub(crate) fn epochs(entries: &[(u64, u64)]) -> EpochTable {
     let entry =
         |&(epoch, first)| EpochEntry { epoch: Epoch(epoch), leader: LEADER, first_lsn: Lsn(first) };
     EpochTable::from_entries(entries.iter().map(entry).collect()).expect("they ascend")
 }
 
-fn become_one(node: &TestNode, role: Role) {
+pub(crate) fn become_one(node: &TestNode, role: Role) {
     let replication = &node.node.replication;
     replication.set_role(role);
     replication.set_leader(if role == Role::Following { leader_at(1) } else { None });
@@ -53,19 +53,19 @@ fn configure(node: &TestNode, name: &str, value: &str) {
 }
 
 /// The leader had acknowledged this much when it was asked.
-fn answer_probe(node: &TestNode, acknowledged: u64) {
+pub(crate) fn answer_probe(node: &TestNode, acknowledged: u64) {
     node.node.sessions.probes.on_sent(1);
     node.node.sessions.probes.on_answered(1, Lsn(acknowledged));
 }
 
 /// What the shell does with a command for the leader: sends it, and tells its position behind it.
-fn deliver(node: &TestNode, client: &mut TestClient, epoch: u64, lsn: u64) {
+pub(crate) fn deliver(node: &TestNode, client: &mut TestClient, epoch: u64, lsn: u64) {
     assert!(client.session.take_forwarded_request().is_some());
     let position = Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
     client.session.on_leader_position(&node.node, position);
 }
 
-fn flow(node: &mut TestNode, client: &mut TestClient, line: &str) -> Flow {
+pub(crate) fn flow(node: &mut TestNode, client: &mut TestClient, line: &str) -> Flow {
     let reply = node.run(client, line);
     assert!(reply.is_empty() || client.flow == Flow::Continue, "{line}: {reply}");
     client.flow
@@ -203,19 +203,22 @@ fn what_was_cut_off_is_said_until_the_session_begins_anew() {
         format!("SESSION RESUME {}", Token::new(ClusterId(2), position).encode())
     };
     assert!(node.run(&mut client, &token(1, 2)).starts_with("-LOSTBRANCH"));
-    node.check(&mut client, &[(&token(1, 1), "+OK"), ("GET k", "$4 here"), (&token(2, 2), "+OK")]);
+    node.check(&mut client, &[(&token(1, 1), "+OK"), ("GET k", "$4 here")]);
+    assert_eq!(flow(&mut node, &mut client, &token(2, 2)), Flow::Retry);
+    answer_probe(&node, 2);
+    node.check(&mut client, &[(&token(2, 2), "+OK")]);
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
 }
 
 #[test]
 fn data_that_was_replaced_must_not_show_less_to_those_who_saw_more() {
     let mut node = follower();
-    let (mut client, next) = (node.client(), 100);
+    let mut client = node.client();
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     answer_probe(&node, 1);
     node.check(&mut client, &[("GET k", "$4 here")]);
     let seen = Position { epoch: Epoch(1), lsn: Lsn(9) };
-    node.node.sessions.on_data_replaced(seen, next);
+    node.node.sessions.on_data_replaced(seen);
     assert_eq!(flow(&mut node, &mut client, "GET k"), Flow::Retry);
     node.node.replication.set_epochs(epochs(&[(1, 1), (2, 5)]));
     assert!(node.run(&mut client, "GET k").starts_with("-LOSTBRANCH"));

@@ -7,18 +7,21 @@
 //! The least recently used clocks are evicted. That is safe, because a connection without a clock starts a new session,
 //! which probes the leader before its first read.
 //!
-//! Invariants: a clock never decreases; a reply from the leader is relayed only once the clock covers it; a new
-//! connection's first read is at least as fresh as the connection.
+//! Invariants: a clock never decreases, and holds only records that exist or once existed; a reply from the leader is
+//! relayed only once the clock covers it; a new connection's first read is at least as fresh as the connection.
 
 mod clock;
 mod probes;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
-use trefoil_clock::Position;
+use trefoil_clock::{EpochTable, Position};
+use trefoil_replication::single_leader::is_lost;
+
+use crate::sync::lock;
 
 pub use clock::Clock;
 pub use probes::{ProbeState, ProbeTicket, Probes};
@@ -44,64 +47,66 @@ pub struct Sessions {
     questions: AtomicU64,
     /// Requests for the leader's position.
     pub probes: Probes,
-    floor: Mutex<Floor>,
-    /// How often the floor was raised.
-    floors: AtomicU64,
+    reloads: Mutex<Vec<Reload>>,
+    /// The length of `reloads`.
+    reload_count: AtomicU32,
 }
 
-/// The minimum read position for connections that predate a reload of the data.
-#[derive(Clone, Copy, Default)]
-pub struct Floor {
-    /// The applied position before the reload.
-    pub seen: Position,
-    /// The floor applies to clients with a lower id.
-    pub before_client: u64,
-    /// The value of the floor counter at the last change of cluster. Positions seen before that no longer count.
-    pub anew: u64,
+/// A replacement of the node's data while clients were connected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reload {
+    /// Clients may have observed the old data up to this position.
+    SameCluster(Position),
+    /// The node joined another cluster, in which earlier positions mean nothing.
+    OtherCluster,
 }
 
 impl Sessions {
-    /// Returns a session's clock. A clock that `is_lost` to a failover is replaced for new
+    /// Returns a session's clock. A clock that the history `epochs` has lost is replaced for new
     /// connections, while existing ones keep reporting the loss.
-    pub fn clock(&self, key: Key, is_lost: impl Fn(Position) -> bool) -> Arc<Clock> {
+    pub fn clock(&self, key: Key, epochs: &EpochTable) -> Arc<Clock> {
         let question = self.questions.fetch_add(1, Ordering::Relaxed);
-        let mut clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clocks = lock(&self.clocks);
         if clocks.len() >= SESSIONS_MAX && !clocks.contains_key(&key) {
             forget_oldest(&mut clocks);
         }
         let clock = clocks.entry(key).or_default();
-        if is_lost(clock.seen()) {
+        let position = clock.observed().check(epochs);
+        if is_lost(position, epochs) {
             *clock = Arc::default();
         }
         clock.touch(question);
         Arc::clone(clock)
     }
 
-    /// Keeps reads monotonic across a reload: clients below `next_client` must see `applied`.
-    pub fn on_data_replaced(&self, applied: Position, next_client: u64) {
-        let mut floor = self.floor.lock().unwrap_or_else(PoisonError::into_inner);
-        floor.seen = applied.max(floor.seen);
-        floor.before_client = next_client;
-        self.floors.fetch_add(1, Ordering::Release);
+    /// Keeps reads monotonic across a reload: connections that used the old data must see `shown`.
+    pub fn on_data_replaced(&self, shown: Position) {
+        self.record(Reload::SameCluster(shown));
     }
 
     /// Resets all sessions after the node has joined another cluster.
     pub fn begin_anew(&self) {
-        let mut floor = self.floor.lock().unwrap_or_else(PoisonError::into_inner);
-        let anew = self.floors.fetch_add(1, Ordering::Release) + 1;
-        *floor = Floor { anew, ..Floor::default() };
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        lock(&self.clocks).clear();
+        self.record(Reload::OtherCluster);
     }
 
-    /// A counter that changes whenever [`Self::floor`] does.
+    fn record(&self, reload: Reload) {
+        let mut reloads = lock(&self.reloads);
+        reloads.push(reload);
+        self.reload_count.store(reloads.len() as u32, Ordering::Release);
+    }
+
+    /// The number of reloads so far.
     #[inline]
-    pub fn floors(&self) -> u64 {
-        self.floors.load(Ordering::Acquire)
+    pub fn reloads(&self) -> u32 {
+        self.reload_count.load(Ordering::Acquire)
     }
 
-    /// The current minimum read position.
-    pub fn floor(&self) -> Floor {
-        *self.floor.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The reload that matters to a connection that has run no command since there were `known` of them.
+    pub fn reload_after(&self, known: u32) -> Option<Reload> {
+        let reloads = lock(&self.reloads);
+        let missed = reloads.get(known as usize..)?;
+        missed.iter().find(|it| **it == Reload::OtherCluster).or(missed.first()).copied()
     }
 }
 
@@ -114,7 +119,7 @@ fn forget_oldest(clocks: &mut HashMap<Key, Arc<Clock>>) {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_clock::{Epoch, Lsn};
+    use trefoil_clock::{Epoch, EpochEntry, Lsn, NodeId};
 
     use super::*;
 
@@ -126,30 +131,52 @@ mod tests {
         Key::Name(name.into_bytes().into())
     }
 
+    fn clock(sessions: &Sessions, name: String) -> Arc<Clock> {
+        sessions.clock(named(name), &EpochTable::default())
+    }
+
+    fn seen(clock: &Clock) -> Position {
+        clock.observed().check(&EpochTable::default())
+    }
+
     #[test]
     fn connections_of_one_name_share_a_clock_until_it_is_lost() {
         let sessions = Sessions::default();
-        let first = sessions.clock(named("a".into()), |_| false);
-        first.raise(at(1, 7));
-        first.raise(at(1, 5));
-        assert_eq!(sessions.clock(named("a".into()), |_| false).seen(), at(1, 7));
-        assert_eq!(sessions.clock(named("b".into()), |_| false).seen(), Position::default());
-        let anew = sessions.clock(named("a".into()), |seen| seen == at(1, 7));
-        assert_eq!((first.seen(), anew.seen()), (at(1, 7), Position::default()));
+        let first = clock(&sessions, "a".into());
+        first.observed().raise(at(1, 7));
+        first.observed().raise(at(1, 5));
+        assert_eq!(seen(&clock(&sessions, "a".into())), at(1, 7));
+        assert_eq!(seen(&clock(&sessions, "b".into())), Position::default());
+        let mut epochs = EpochTable::default();
+        epochs.push(EpochEntry { epoch: Epoch(2), leader: NodeId(1), first_lsn: Lsn(7) });
+        let anew = sessions.clock(named("a".into()), &epochs);
+        assert_eq!((seen(&first), seen(&anew)), (at(1, 7), Position::default()));
     }
 
     #[test]
     fn the_clocks_asked_for_longest_ago_are_forgotten() {
         let sessions = Sessions::default();
         for number in 0..SESSIONS_MAX {
-            sessions.clock(named(number.to_string()), |_| false).raise(at(1, 1));
+            clock(&sessions, number.to_string()).observed().raise(at(1, 1));
         }
-        let oldest = sessions.clock(named("0".into()), |_| false);
+        let oldest = clock(&sessions, "0".into());
         for number in 0..FORGOTTEN {
-            let _new = sessions.clock(named(format!("new-{number}")), |_| false);
+            let _new = clock(&sessions, format!("new-{number}"));
         }
         assert!(sessions.clocks.lock().expect("no panic").len() <= SESSIONS_MAX);
-        assert_eq!(sessions.clock(named("0".into()), |_| false).seen(), oldest.seen());
-        assert_eq!(sessions.clock(named("1".into()), |_| false).seen(), Position::default());
+        assert_eq!(seen(&clock(&sessions, "0".into())), seen(&oldest));
+        assert_eq!(seen(&clock(&sessions, "1".into())), Position::default());
+    }
+
+    #[test]
+    fn an_idle_connection_learns_of_the_first_reload_that_it_missed() {
+        let sessions = Sessions::default();
+        sessions.on_data_replaced(at(1, 9));
+        sessions.on_data_replaced(at(2, 20));
+        assert_eq!(sessions.reload_after(0), Some(Reload::SameCluster(at(1, 9))));
+        assert_eq!(sessions.reload_after(1), Some(Reload::SameCluster(at(2, 20))));
+        assert_eq!(sessions.reload_after(2), None);
+        sessions.begin_anew();
+        assert_eq!(sessions.reload_after(0), Some(Reload::OtherCluster));
     }
 }

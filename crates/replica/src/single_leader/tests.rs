@@ -12,6 +12,7 @@ use super::{Peers, PeersOptions};
 use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole};
 use crate::host::NoHost;
 use crate::replica::Replica;
+use crate::sessions::Reload;
 
 fn options() -> PeersOptions {
     PeersOptions {
@@ -41,7 +42,10 @@ fn seen_before_an_exchange(role: SavedRole, remote: Option<Lsn>) -> Position {
     replica.replication.set_remote(remote);
     peers.change = Some(Transition::install(None));
     peers.step(1);
-    replica.sessions.floor().seen
+    match replica.sessions.reload_after(0) {
+        Some(Reload::SameCluster(shown)) => shown,
+        _ => Position::default(),
+    }
 }
 
 #[test]

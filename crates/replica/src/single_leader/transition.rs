@@ -486,7 +486,7 @@ impl<D: Disk> Peers<D> {
                 let shown = replica.replication.take_shown();
                 if shown > Lsn::ZERO {
                     let seen = replica.replication.epochs().position(shown);
-                    replica.sessions.on_data_replaced(seen, replica.host.next_client_id());
+                    replica.sessions.on_data_replaced(seen);
                 }
                 Peers::<D>::publish_role(replica, Role::Loading);
             })

@@ -36,7 +36,8 @@ pub use policy::{AckLevel, AckPolicy, Acks, OnLost};
 pub use proposals::Proposals;
 pub use recovering::{Recovering, RecoveringAction, RecoveringOptions};
 pub use session::{
-    Consistency, Decision, Judgement, ReadView, SessionClock, Token, TokenError, decide, judge,
+    Consistency, Decision, History, Judgement, Observed, ReadView, SessionClock, Token, TokenError,
+    Verdict, decide, is_lost, judge,
 };
 pub use trefoil_wire::peer::is_slot_name;
 

@@ -3,8 +3,10 @@
 //! A session's clock is the last record that it wrote or read. The epoch table, never the LSN alone, decides whether
 //! that record is part of the follower's history (safety rule 3).
 
+mod history;
 mod token;
 
+pub use history::{History, Observed, Verdict, is_lost};
 pub use token::{Token, TokenError};
 
 use trefoil_clock::{EpochTable, Lsn, Position};

@@ -35,6 +35,7 @@ use slab::Slab;
 use trefoil_node::clients::Mark;
 use trefoil_node::mail::Mail;
 use trefoil_node::session::{Restrictions, Session};
+use trefoil_node::table::Names;
 use trefoil_node::worker::{Wake, Worker};
 use trefoil_telemetry::timing::Event as Slow;
 
@@ -500,8 +501,11 @@ impl EventLoop {
         match ends.kind {
             ListenerKind::Unix => session.record.mark(Mark::UNIX),
             ListenerKind::Sentinel => session.restrictions.set(Restrictions::SENTINEL),
-            // memcached has no redirects.
-            ListenerKind::Memcache => session.routes().forwards = Some(true),
+            ListenerKind::Memcache => {
+                session.names = Names::Gateway;
+                // memcached has no redirects.
+                session.routes().forwards = Some(true);
+            }
             ListenerKind::Resp | ListenerKind::Sql => {}
         }
         entry.insert(Connection::new(transport, session, self.timers.now_s));

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use trefoil_node::auth;
 use trefoil_node::node::Node;
+use trefoil_node::table::{Names, TABLE};
 use trefoil_replica::data_dir::{LeaderAddress, PortKind};
 use trefoil_wire::resp::client::encode_command;
 
@@ -23,6 +24,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// For all that is asked and answered at the door for clients.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const LINE_BYTES_MAX: usize = 4_096;
+const UNKNOWN_COMMAND: &str = "-ERR unknown command";
 const ONLY_REDIS_OVER_TLS: &str = "waiting for a Redis server to answer over TLS; to follow a Trefoil \
      leader, turn tls-replication off and set peer-tls-cert-file";
 
@@ -77,18 +79,33 @@ impl Dialler {
         let (user, password) = (bytes(&settings.masteruser), bytes(&settings.masterauth));
         // Without masterauth, a follower that holds the stored users can still log in.
         let login = auth::node_login(&self.node).filter(|_| password.is_empty());
-        let mut request = login.clone().unwrap_or_default();
-        if !password.is_empty() {
-            match user.is_empty() {
-                true => encode_command(&mut request, &[b"AUTH", &password]),
-                false => encode_command(&mut request, &[b"AUTH", &user, &password]),
+        let request = |auth_name: &[u8]| {
+            let mut request = login.clone().unwrap_or_default();
+            match (user.is_empty(), password.is_empty()) {
+                (_, true) => {}
+                (true, false) => encode_command(&mut request, &[auth_name, &password]),
+                (false, false) => encode_command(&mut request, &[auth_name, &user, &password]),
             }
-        }
-        encode_command(&mut request, &[b"REPLICATION", b"PEER"]);
+            encode_command(&mut request, &[b"REPLICATION", b"PEER"]);
+            request
+        };
         let mut lines = Lines::new(stream);
-        lines.send(&request).map_err(|error| error.to_string())?;
+        lines.send(&request(b"AUTH")).map_err(|error| error.to_string())?;
         if !password.is_empty() {
-            let answer = lines.next_line()?;
+            let mut answer = lines.next_line()?;
+            if answer.starts_with(UNKNOWN_COMMAND)
+                && let Some(renamed) = TABLE.translate(b"AUTH", Names::Original, Names::Client)
+            {
+                lines.next_line()?;
+                lines.send(&request(renamed)).map_err(|error| error.to_string())?;
+                answer = lines.next_line()?;
+            }
+            if answer.starts_with(UNKNOWN_COMMAND) {
+                // The reply repeats the password.
+                return Err(
+                    "it has renamed or disabled AUTH; give AUTH one name on both nodes".into()
+                );
+            }
             if !answer.starts_with("+OK") {
                 return Err(format!("it rejected masterauth: {answer}"));
             }

@@ -4,9 +4,10 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_node::auth::Credential;
 use trefoil_node::node::Node;
+use trefoil_node::table::Names;
 
 use super::{Connector, LinkKind, PeerStream};
 
@@ -30,7 +31,12 @@ pub(crate) struct StreamHeader {
     pub(crate) user: Vec<u8>,
     #[serde(with = "CredentialFormat")]
     pub(crate) credential: Credential,
+    /// [`Names::Original`] is encoded as one more byte. Release 0.2.0 neither sends nor reads it.
+    #[serde(skip)]
+    pub(crate) names: Names,
 }
+
+const ORIGINAL_NAMES: u8 = 1;
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Credential")]
@@ -42,8 +48,27 @@ enum CredentialFormat {
 
 impl StreamHeader {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::new()).expect("a vector takes any header")
+        let mut bytes = postcard::to_extend(self, Vec::new()).expect("a vector takes any header");
+        bytes.extend((self.names == Names::Original).then_some(ORIGINAL_NAMES));
+        bytes
     }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<StreamHeader> {
+        let (header, rest) = postcard::take_from_bytes::<StreamHeader>(bytes).ok()?;
+        let names = match (header.purpose, rest) {
+            (Purpose::MessagesFromFollower | Purpose::MessagesFromPeer, _) => Names::Messages,
+            (_, [ORIGINAL_NAMES, ..]) => Names::Original,
+            _ => Names::Verbatim,
+        };
+        Some(StreamHeader { names, ..header })
+    }
+}
+
+/// The names to use on new streams. Nodes of release 0.2.0 understand only their own clients' names.
+pub(crate) fn stream_names(node: &Node) -> Names {
+    // Peers that lack the required level are refused in the handshake.
+    let is_understood = node.feature_level.required() >= FeatureLevel::V0_3;
+    if is_understood { Names::Original } else { Names::Verbatim }
 }
 
 /// Connects to the peer port at which replication reaches node `to`. Blocks.

@@ -32,7 +32,7 @@ impl Worker {
         {
             queue.rewrite(|entry, args| self.attach_script(entry, args));
         }
-        self.attach_script(TABLE.find(args.name())?, args)
+        self.attach_script(TABLE.meaning(session.names, args.name())?, args)
     }
 
     fn attach_script(&mut self, entry: &Entry, args: Args<'_>) -> Option<OwnedArgs> {
@@ -128,7 +128,7 @@ pub(super) fn escape_refusal(session: &Session, error: CommandError) -> CommandE
 fn may_attach(session: &Session) -> bool {
     let mut load = OwnedArgs::default();
     ["script", "load", ""].iter().for_each(|word| load.push(&[word.as_bytes()]));
-    let may_load =
-        TABLE.resolve(load.args()).is_some_and(|entry| session.login.allows(entry, load.args()));
+    let entry = TABLE.find_for(session.names, load.args()).and_then(|it| it.within(load.args()));
+    let may_load = entry.is_some_and(|entry| session.login.allows(entry, load.args()));
     session.is_peer() && (session.login.is_delegated || may_load)
 }

@@ -6,7 +6,7 @@
 //! `t3` and the shard precedes the checksum.
 //!
 //! The checksum is the 32-bit FNV-1a (Fowler, Noll, Vo) of everything before its dot. It detects typos and truncation,
-//! not forgery, which would gain nothing.
+//! not forgery, so a decoded token is only a claim.
 
 use std::fmt;
 
@@ -117,9 +117,14 @@ impl Token {
             let position =
                 Position { epoch: Epoch(epoch.parse().ok()?), lsn: Lsn(lsn.parse().ok()?) };
             let mut held = VersionVector::default();
+            let mut previous = None;
             for end in clock.split('_').filter(|end| !end.is_empty()) {
                 let (origin, stamp) = end.split_once('-')?;
                 let origin = Origin(u32::from_str_radix(origin, 16).ok()?);
+                // Inserting origins out of order would take quadratic time.
+                if previous.replace(origin) >= Some(origin) {
+                    return None;
+                }
                 held.advance(Dot { stamp: Hlc(u64::from_str_radix(stamp, 16).ok()?), origin });
             }
             let region = RegionId(u32::from_str_radix(region, 16).ok()?);
@@ -164,6 +169,9 @@ mod tests {
         let text = token.encode();
         assert!(text.starts_with("t2.00000000000000000000000000000abc.3.1234.a.2-11_101-fff."));
         assert_eq!(Token::decode(text.as_bytes()), Ok(token));
+        let descending = format!("t2.{}.3.1234.a.101-fff_2-11", ClusterId(0xabc));
+        let descending = format!("{descending}.{:08x}", checksum(descending.as_bytes()));
+        assert_eq!(Token::decode(descending.as_bytes()), Err(TokenError::Damaged));
         assert_eq!(Token::decode(b"t2.1.2.3.4"), Err(TokenError::Damaged));
     }
 

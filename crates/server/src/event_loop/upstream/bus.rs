@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use trefoil_clock::{Lsn, NodeId};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
+use trefoil_node::table::Names;
 use trefoil_replica::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 
@@ -64,7 +65,13 @@ impl Bus {
         let (purpose, targets) = targets(node);
         for to in targets {
             let outlet = self.outlets.entry(to).or_insert_with(|| Outlet {
-                stream: links.open(node, to, purpose, &Login::default(), NO_CONNECTION),
+                stream: links.open(
+                    node,
+                    to,
+                    (purpose, Names::Messages),
+                    &Login::default(),
+                    NO_CONNECTION,
+                ),
                 backlog: VecDeque::new(),
                 unanswered_since: None,
             });

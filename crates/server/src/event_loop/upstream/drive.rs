@@ -96,6 +96,9 @@ impl EventLoop {
             }
             self.impatient |= connection.parked;
         }
+        if upstream.has_withheld_commands() && !std::mem::replace(&mut upstream.touched, true) {
+            self.upstreams.touched.push(key);
+        }
         if upstream.is_paused(connection) && !std::mem::replace(&mut upstream.readable, true) {
             self.upstreams.readable.push(key);
         }
@@ -121,14 +124,18 @@ impl EventLoop {
                 continue;
             }
             upstream.touched = false;
-            for lane in upstream.lanes.iter_mut().filter(|lane| lane.written < lane.end()) {
+            for at in 0..upstream.lanes.len() {
+                let (end, lane) = (upstream.sendable_end(at), &mut upstream.lanes[at]);
+                if lane.written >= end {
+                    continue;
+                }
                 let (to, purpose) = match lane.target {
                     Target::Rerouted => (own, Purpose::Reroute(lane.to.0)),
                     Target::Leader | Target::Replica => (lane.to, Purpose::Commands),
                 };
-                let login = &connection.session.login;
-                lane.stream.get_or_insert_with(|| self.links.open(node, to, purpose, login, key));
-                lane.write();
+                let (kind, login) = ((purpose, upstream.names), &connection.session.login);
+                lane.stream.get_or_insert_with(|| self.links.open(node, to, kind, login, key));
+                lane.write(end);
             }
             upstream.report(&mut connection.session);
             connection.cancel_forwarded(self.worker.writer.now_ms);

@@ -62,7 +62,8 @@ impl EventLoop {
     ) -> Result<(), String> {
         const INVALID: &str = "ERR invalid stream header";
         let node = &self.worker.node;
-        let header: StreamHeader = postcard::from_bytes(header).map_err(|_| INVALID)?;
+        let header = StreamHeader::decode(header).ok_or(INVALID)?;
+        session.names = header.names;
         auth::authenticate_stream(
             &self.worker,
             session,

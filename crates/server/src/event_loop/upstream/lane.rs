@@ -41,6 +41,8 @@ pub(super) struct Lane {
     /// Opened when there is something to send.
     pub(super) stream: Option<Stream>,
     pub(super) context: Context,
+    /// The leader has been asked whether it has the writes that the session has observed.
+    pub(super) has_resumed: bool,
     /// Commands from offset `base` of the stream on.
     pub(super) output: Vec<u8>,
     base: u64,
@@ -67,6 +69,7 @@ impl Lane {
             target,
             stream: None,
             context,
+            has_resumed: false,
             output: Vec::new(),
             base: 0,
             written: 0,
@@ -108,11 +111,10 @@ impl Lane {
         }
     }
 
-    /// Sends as much as the stream has credit for. A failure shows when the lane is read.
-    pub(super) fn write(&mut self) {
+    /// Sends up to offset `end`, as far as the stream has credit. A failure shows when the lane is read.
+    pub(super) fn write(&mut self, end: u64) {
         if let Some(stream) = &self.stream {
-            self.written +=
-                stream.write(self.bytes(&(self.written..self.end()))).unwrap_or(0) as u64;
+            self.written += stream.write(self.bytes(&(self.written..end))).unwrap_or(0) as u64;
         }
     }
 

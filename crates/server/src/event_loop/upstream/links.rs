@@ -15,6 +15,7 @@ use trefoil_clock::NodeId;
 use trefoil_node::auth::{self, Trust};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
+use trefoil_node::table::Names;
 use trefoil_wire::mux::{Event, Mux};
 
 use crate::event_loop::transport::{SharedMux, Stream};
@@ -97,7 +98,7 @@ impl Links {
         &mut self,
         node: &Arc<Node>,
         to: NodeId,
-        purpose: Purpose,
+        (purpose, names): (Purpose, Names),
         login: &Login,
         token: usize,
     ) -> Stream {
@@ -112,7 +113,7 @@ impl Links {
         self.current.insert(to, id);
         let trust = if is_own { Trust::SameNode } else { self.connector.trust() };
         let credential = auth::credential(node, login, trust);
-        let header = StreamHeader { purpose, user: login.name().into(), credential };
+        let header = StreamHeader { purpose, user: login.name().into(), credential, names };
         let link = self.links.get_mut(&id).expect("it was just found or added");
         link.used_at = Instant::now();
         link.silent_since.get_or_insert(link.used_at);

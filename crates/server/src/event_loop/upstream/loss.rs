@@ -6,12 +6,14 @@
 use trefoil_clock::{Position, Shards};
 use trefoil_node::node::Node;
 use trefoil_node::session::{ForwardedRequest, Session, Silence};
+use trefoil_node::table::Names;
+use trefoil_node::worker::{BEYOND_LOG, LOST};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Parser, Reply};
 
 use super::super::connection::Connection;
 use super::cancel::Cancel;
-use super::{Expected, Incoming, Split, Target, Upstream, What};
+use super::{Expected, Incoming, Split, Target, Upstream, What, naming};
 
 const UNKNOWN: &str = "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been \
      executed";
@@ -26,6 +28,9 @@ pub(in crate::event_loop) enum Loss {
     Refused(Option<Position>),
     /// The same, and to ask again is of no use either.
     Hopeless(String),
+    /// The other end answered a change of context with this error. It has run none of the later commands, and a retry
+    /// would fail in the same way.
+    Rejected(String),
 }
 
 /// How far a command has come.
@@ -77,18 +82,21 @@ impl Loss {
         } else {
             ""
         };
+        if matches!(self, Loss::Rejected(text) if text == LOST || text == BEYOND_LOG) {
+            return format!("{abort}{}", self.why());
+        }
         let whom = if forwarded.home.is_some() { "replica" } else { "leader" };
         format!("{abort}MASTERDOWN cannot forward to the {whom}: {}", self.why())
     }
 
     fn is_refusal(&self) -> bool {
-        matches!(self, Loss::Refused(_))
+        matches!(self, Loss::Refused(_) | Loss::Rejected(_))
     }
 
     /// For people.
     fn why(&self) -> &str {
         match self {
-            Loss::Gone(why) | Loss::Hopeless(why) => why,
+            Loss::Gone(why) | Loss::Hopeless(why) | Loss::Rejected(why) => why,
             Loss::Refused(_) => "it is no longer the leader",
         }
     }
@@ -128,11 +136,9 @@ impl Upstream {
             stages.into_iter().zip(self.answered.drain(..).chain(self.expected.drain(..)))
         {
             if let What::Reply(forwarded) = expected.what {
-                commands.push((
-                    stage,
-                    forwarded,
-                    self.lanes[expected.lane].bytes(&expected.range).to_vec(),
-                ));
+                let mut frame = self.lanes[expected.lane].bytes(&expected.range).to_vec();
+                naming::translate(&mut frame, 0, self.names, session.names);
+                commands.push((stage, forwarded, frame));
             }
         }
         for at in 0..self.lanes.len() {
@@ -224,6 +230,9 @@ impl Connection {
             self.session.on_leader_position(node, *position);
             upstream.settle();
         }
+        if matches!(loss, Loss::Rejected(text) if text == BEYOND_LOG) {
+            self.session.drop_claim();
+        }
         match upstream.held.as_ref().map(|held| held.start).or(upstream.reply.begun_at) {
             Some(start) if self.out.sent() > start => self.abort(),
             Some(start) => self.discard_output(start),
@@ -237,7 +246,7 @@ impl Connection {
             self.session.on_connect_failed(now_ms.saturating_sub(upstream.used_ms));
         }
         let cancel = upstream.cancelled();
-        let tries_again = !matches!(loss, Loss::Hopeless(_))
+        let tries_again = !matches!(loss, Loss::Hopeless(_) | Loss::Rejected(_))
             && !self.closing
             && cancel.is_none()
             && self.session.put_off(node, upstream.lanes[at].to, now_ms);
@@ -313,7 +322,9 @@ impl Connection {
             self.session.put_queue_back(*queue);
         }
         if !forwarded.heard && self.session.silence != Silence::Always {
+            let start = frames.len();
             encode_command(frames, &[b"CLIENT", b"REPLY", b"SKIP"]);
+            naming::translate(frames, start, Names::Original, self.session.names);
         }
         frames.extend_from_slice(frame);
     }

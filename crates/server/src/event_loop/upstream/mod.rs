@@ -8,6 +8,7 @@
 //! * Nothing is sent before the target has accepted the stream, and a command that was not sent
 //!   whole has not run.
 //! * The leader's replies are held back until a `SESSION TOKEN` after them has advanced the session.
+//! * No command runs after one that failed to set its context, such as its database.
 //! * A command is kept until its reply is released to the client.
 
 mod bus;
@@ -17,6 +18,7 @@ mod inbound;
 mod lane;
 mod links;
 mod loss;
+mod naming;
 mod relay;
 mod scan;
 
@@ -26,12 +28,16 @@ use std::sync::Arc;
 
 use trefoil_clock::{NodeId, Shards};
 use trefoil_node::fan_out::{Part, ScatterGather};
+use trefoil_node::node::Node;
 use trefoil_node::session::{ForwardedRequest, Identity, Session};
+use trefoil_node::table::Names;
 use trefoil_node::worker::Worker;
+use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Protocol, ReplyBuf};
 
+use crate::transport::forward::stream_names;
 use cancel::Blocked;
 use lane::{Context, Lane, Target};
 use scan::ReplyScan;
@@ -52,6 +58,8 @@ pub(super) struct Upstream {
     watch_lane: Option<usize>,
     /// The ACL user of all lanes.
     identity: Identity,
+    /// The command names on all lanes. It is set together with `identity`.
+    names: Names,
     split: Option<Box<Split>>,
     /// Set if the last command sent is a blocking one.
     blocked: Option<Blocked>,
@@ -116,7 +124,7 @@ enum What {
     Queued,
     /// The leader's position.
     Token,
-    /// The reply to a change of the lane's [`Context`].
+    /// The reply to a command that the later ones depend on, such as a change of the lane's [`Context`].
     Own,
     /// One node's part of a split command.
     Part,
@@ -145,14 +153,14 @@ pub(super) fn forward(
     let upstream = upstream.get_or_insert_default();
     upstream.used_ms = worker.writer.now_ms;
     if upstream.expected.is_empty() {
-        upstream.drop_stale_lanes(session, &forwarded);
+        upstream.drop_stale_lanes(session, &forwarded, stream_names(&worker.node));
     }
     if forwarded.patient {
         upstream.blocked = Some(Blocked::new(session.block_remotely(&worker.node)));
     }
     match forwarded.spread.take() {
-        Some(gather) => upstream.scatter(session, args, *gather, forwarded),
-        None => upstream.push(session, args, forwarded),
+        Some(gather) => upstream.scatter(session, args, *gather, forwarded, &worker.node),
+        None => upstream.push(session, args, forwarded, &worker.node),
     }
     upstream.report(session);
     !std::mem::replace(&mut upstream.touched, true)
@@ -179,16 +187,37 @@ impl Upstream {
     }
 
     /// Closes the streams if they belong to another user or hold abandoned watches. New credentials
-    /// of the same user wait until no key is watched.
-    fn drop_stale_lanes(&mut self, session: &mut Session, forwarded: &ForwardedRequest) {
-        let is_watching = forwarded.watched || session.needs_leader();
-        let is_current = self.identity.matches(&session.login)
+    /// of the same user, and a change of `names`, wait until no key is watched.
+    fn drop_stale_lanes(
+        &mut self,
+        session: &mut Session,
+        forwarded: &ForwardedRequest,
+        names: Names,
+    ) {
+        let is_watching = (forwarded.watched || session.needs_leader()) && !self.lanes.is_empty();
+        let is_current = (self.identity.matches(&session.login) && self.names == names)
             || (is_watching && self.identity.has_name_of(&session.login));
         if session.take_reconnect() || !is_current {
             self.lanes.clear();
             self.watch_lane = None;
-            self.identity = session.login.identity();
+            (self.identity, self.names) = (session.login.identity(), names);
         }
+    }
+
+    /// The offset up to which a lane's commands may be sent. A node of release 0.2.0 carries on after it has refused
+    /// a change of context, so the later commands wait for that reply.
+    fn sendable_end(&self, lane: usize) -> u64 {
+        let is_barrier = |it: &&Expected| it.lane == lane && matches!(it.what, What::Own);
+        let barrier = match self.names {
+            Names::Verbatim => self.expected.iter().find(is_barrier),
+            _ => None,
+        };
+        barrier.map_or(self.lanes[lane].end(), |barrier| barrier.range.end)
+    }
+
+    /// Whether a reply may have raised a lane's [`Upstream::sendable_end`].
+    fn has_withheld_commands(&self) -> bool {
+        self.names == Names::Verbatim && self.lanes.iter().any(|lane| lane.written < lane.end())
     }
 
     fn lane_to(&mut self, to: NodeId, target: Target) -> usize {
@@ -218,12 +247,14 @@ impl Upstream {
         args: Args<'_>,
         mut gather: ScatterGather,
         forwarded: ForwardedRequest,
+        node: &Node,
     ) {
         while let Some(Part { home, within, command, is_for_leader, .. }) = gather.next_part() {
             let target = if is_for_leader { Target::Leader } else { Target::Replica };
             let lane = self.lane_to(home.node, target);
             self.set_context(lane, session, within);
-            self.put(lane, What::Part, |out| out.extend_from_slice(&command));
+            self.resume_on_leader(lane, session, node);
+            self.put_relayed(lane, What::Part, session, |out| out.extend_from_slice(&command));
             if is_for_leader {
                 self.put_words(lane, What::Token, &[b"SESSION", b"TOKEN"]);
             }
@@ -236,7 +267,13 @@ impl Upstream {
         self.split = Some(Box::new(Split { gather, forwarded, frame }));
     }
 
-    fn push(&mut self, session: &mut Session, args: Args<'_>, forwarded: ForwardedRequest) {
+    fn push(
+        &mut self,
+        session: &mut Session,
+        args: Args<'_>,
+        forwarded: ForwardedRequest,
+        node: &Node,
+    ) {
         // Earlier replies must not be held back for as long as a command blocks.
         if self.unasked >= BATCH_MAX || forwarded.patient {
             self.ask_position();
@@ -247,17 +284,18 @@ impl Upstream {
             self.watch_lane = Some(lane);
         }
         self.set_context(lane, session, Shards::NONE);
+        self.resume_on_leader(lane, session, node);
         let declared = session.take_declared_reads();
         if declared.is_some() {
             self.put_words(lane, What::Own, &[b"SESSION", b"READS", b"START"]);
         }
         if let Some(queue) = &forwarded.queue {
-            self.put_words(lane, What::Queued, &[b"MULTI"]);
+            self.put_words(lane, What::Own, &[b"MULTI"]);
             for queued in queue.commands() {
-                self.put(lane, What::Queued, |out| put_command(out, queued));
+                self.put_relayed(lane, What::Queued, session, |out| put_command(out, queued));
             }
         }
-        self.put(lane, What::Reply(forwarded), |out| put_command(out, args));
+        self.put_relayed(lane, What::Reply(forwarded), session, |out| put_command(out, args));
         self.unasked += u32::from(target == Target::Leader);
         if let Some(declared) = declared {
             self.put_words(lane, What::Reads(declared), &[b"SESSION", b"READS", b"STOP"]);
@@ -270,6 +308,22 @@ impl Upstream {
             && let Some(last) = self.expected.back()
         {
             self.put_words(last.lane, What::Token, &[b"SESSION", b"TOKEN"]);
+        }
+    }
+
+    /// Has the leader refuse the commands that follow if it lacks writes that the session has observed.
+    fn resume_on_leader(&mut self, lane: usize, session: &Session, node: &Node) {
+        if self.lanes[lane].target != Target::Leader
+            // Release 0.2.0 would apply the user's ACL rules to SESSION RESUME.
+            || self.names != Names::Original
+            || session.consistency(&node.settings) != Consistency::Session
+            || session.is_running("session|route")
+        {
+            return;
+        }
+        let is_first = !std::mem::replace(&mut self.lanes[lane].has_resumed, true);
+        for token in session.tokens_for_leader(node, is_first) {
+            self.put_words(lane, What::Own, &[b"SESSION", b"RESUME", token.encode().as_bytes()]);
         }
     }
 
@@ -304,6 +358,22 @@ impl Upstream {
 
     fn put_words(&mut self, lane: usize, what: What, words: &[&[u8]]) {
         self.put(lane, what, |out| encode_command(out, words));
+    }
+
+    /// Queues one of the client's commands, under the name that it has on the stream.
+    fn put_relayed(
+        &mut self,
+        lane: usize,
+        what: What,
+        session: &Session,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let to = self.names;
+        self.put(lane, what, |out| {
+            let start = out.len();
+            encode(out);
+            naming::translate(out, start, session.names, to);
+        });
     }
 
     fn put(&mut self, lane: usize, what: What, encode: impl FnOnce(&mut Vec<u8>)) {

@@ -172,6 +172,9 @@ impl Upstream {
         match (self.expected.front().map(|expected| &expected.what), &value) {
             // EXEC says so itself.
             (Some(What::Queued), _) => {}
+            (Some(What::Own), Value::Error(text)) => {
+                return Err(Loss::Rejected(String::from_utf8_lossy(text).into_owned()));
+            }
             (_, Value::Error(text)) => return Err(hopeless(&String::from_utf8_lossy(text))),
             (Some(What::Reads(declared)), Value::Array(keys)) => {
                 let keys = keys.iter().filter_map(Value::as_bytes);

@@ -1,0 +1,257 @@
+//! SESSION TOKEN and SESSION RESUME, which carry a session to another connection.
+//!
+//! Tokens come from outside the cluster, in cookies for example, and anyone can compute their checksum.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::{RegionId, Shards};
+use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
+use trefoil_node::node::Node;
+use trefoil_node::session::Session;
+use trefoil_node::worker::follower_read::ReadRoute;
+use trefoil_node::worker::{BEYOND_LOG, Flow, LOST, NodeCall, NodeHandler, UNDECIDED, Worker};
+use trefoil_replication::single_leader::{Token, TokenError, Verdict};
+
+use super::{BASE, ok};
+
+/// The longest token, in bytes, is this plus [`BYTES_PER_ORIGIN`] for each entry of the node's own version vector.
+const TOKEN_BYTES_MAX: usize = 64 << 10;
+const BYTES_PER_ORIGIN: usize = 64;
+
+const BEHIND: CommandError = CommandError::Other(
+    "TRYAGAIN this node has not caught up with the session yet; see REPLICATION LAG",
+);
+const UNKNOWN_EPOCH: CommandError = CommandError::Other(
+    "MASTERDOWN the session token is from an epoch that this node does not know yet",
+);
+
+pub(super) const TOKEN: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "token",
+        arity: 2,
+        // Followers send it after every forwarded write.
+        flags: BASE.flags.with(Flags::SKIP_MONITOR),
+        summary: "Returns the session's position as a token for SESSION RESUME.",
+        ..BASE
+    },
+    token,
+);
+
+fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    if !call.worker.may_touch_data() {
+        return Ok(Flow::Retry);
+    }
+    let (worker, session) = (&mut *call.worker, &mut *call.session);
+    worker.check_session(session).map_err(CommandError::Other)?;
+    let node = Arc::clone(&worker.node);
+    let replication = &node.replication;
+    let position = if replication.is_leading() {
+        let last = node.keyspace.sequencer().last_lsn();
+        call.depends_on = last;
+        replication.epochs().position(last)
+    } else if let Some(flow) = worker.route_token(session, call.out) {
+        return Ok(flow);
+    } else {
+        let view = &worker.follower;
+        let seen = session.seen(&worker.node, view);
+        if view.has_lost(seen) {
+            return Err(CommandError::Other(LOST));
+        }
+        let shown = if view.is_ready { view.applied } else { replication.shown() };
+        // A token for other regions is built from this node's data, which must include the session's writes.
+        if node.regions.is_some() && seen.lsn > shown {
+            return wait_for_region(worker, session);
+        }
+        seen.max(view.epochs.position(shown))
+    };
+    // The current version vector covers everything that the session has read.
+    let (region, clock) = (own_region(&node), node.keyspace.clock());
+    let shard = node.sharding.shard();
+    let token = Token { shard, region, clock, ..Token::new(replication.cluster(), position) };
+    let token = token.encode();
+    call.reply().bulk(token.as_bytes());
+    Ok(Flow::Continue)
+}
+
+pub(super) const RESUME: Command<NodeHandler> = Command::new(
+    Spec {
+        name: "resume",
+        arity: 3,
+        // Followers send it on each new forwarding stream.
+        flags: BASE.flags.with(Flags::SKIP_MONITOR),
+        summary: "Resumes a session from a token.",
+        args: &[Arg::required("token", ArgKind::String)],
+        ..BASE
+    },
+    resume,
+);
+
+fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    if !call.worker.may_touch_data() {
+        return Ok(Flow::Retry);
+    }
+    let token = decode(&call.worker.node, call.args.get(2))?;
+    let (worker, session) = (&mut *call.worker, &mut *call.session);
+    let result = match session.names.is_stream() {
+        true => check_for_follower(worker, session, &token),
+        false => resume_from(worker, session, &token),
+    };
+    if result == Ok(Flow::Retry) {
+        return result;
+    }
+    session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
+    result?;
+    if worker.node.sharding.is_enabled() {
+        // The session may have written to this shard through any other. A probe covers those writes.
+        session.probe_again();
+    }
+    ok(call)
+}
+
+fn decode(node: &Node, text: &[u8]) -> Result<Token, CommandError> {
+    if text.len() > TOKEN_BYTES_MAX
+        && text.len() > TOKEN_BYTES_MAX + BYTES_PER_ORIGIN * node.keyspace.clock().ends().len()
+    {
+        return Err(CommandError::Other("ERR invalid session token: it is too long"));
+    }
+    Token::decode(text).map_err(|error| {
+        CommandError::Other(match error {
+            TokenError::NotAToken => "ERR invalid session token",
+            TokenError::UnknownVersion => "ERR unsupported session token version",
+            TokenError::Damaged => "ERR the session token is damaged",
+        })
+    })
+}
+
+/// Checks a position of a client whose commands a follower is about to forward.
+fn check_for_follower(
+    worker: &mut Worker,
+    session: &mut Session,
+    token: &Token,
+) -> Result<Flow, CommandError> {
+    let node = &worker.node;
+    if (token.cluster, token.shard) != (node.replication.cluster(), node.sharding.shard()) {
+        // The follower is joining this log, which resets its sessions.
+        return Ok(Flow::Continue);
+    }
+    match worker.verify_position(session, token.position) {
+        Verdict::Exists => Ok(Flow::Continue),
+        verdict => Err(refusal(&worker.node, token, verdict)),
+    }
+}
+
+fn resume_from(
+    worker: &mut Worker,
+    session: &mut Session,
+    token: &Token,
+) -> Result<Flow, CommandError> {
+    let node = Arc::clone(&worker.node);
+    let replication = &node.replication;
+    let has_vector = node.regions.is_some() && token.clock.ends().len() > 0;
+    let patience_ms = node.settings.freshness.session_wait_ms.load(Relaxed);
+    if (token.cluster, token.region) != (replication.cluster(), own_region(&node)) {
+        return if has_vector && resume_from_vector(worker, session, token) {
+            Ok(Flow::Continue)
+        } else if has_vector {
+            wait_for_region(worker, session)
+        } else if replication.is_leading() || replication.is_ready() {
+            Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"))
+        } else {
+            // A new follower has a cluster id of its own until it has joined its leader.
+            wait(worker, session, patience_ms).ok_or(BEHIND)
+        };
+    }
+    if token.shard != node.sharding.shard() {
+        // The position is in another shard's log.
+        worker.follower.refresh(&node);
+        session.restart(&node, &worker.follower);
+        return Ok(Flow::Continue);
+    }
+    let verdict = worker.verify_position(session, token.position);
+    let may_learn_more = match verdict {
+        Verdict::Unconfirmed => worker.follower.is_linked,
+        verdict => verdict == Verdict::Undecided,
+    };
+    if may_learn_more
+        && !replication.is_leading()
+        && let Some(flow) = wait(worker, session, patience_ms)
+    {
+        return Ok(flow);
+    }
+    match verdict {
+        Verdict::Exists => {
+            session.restart(&node, &worker.follower);
+            session.resume(&node, &worker.follower, token.position);
+        }
+        Verdict::Unconfirmed if !replication.is_leading() => {
+            session.restart(&node, &worker.follower);
+            session.resume_unverified(token.position);
+        }
+        // Another region had received the writes before the failover, and has sent them back.
+        Verdict::Lost if has_vector && resume_from_vector(worker, session, token) => {}
+        Verdict::Lost if has_vector && is_stored_elsewhere(&node, token) => {
+            return wait_for_region(worker, session);
+        }
+        verdict => return Err(refusal(&node, token, verdict)),
+    }
+    Ok(Flow::Continue)
+}
+
+fn refusal(node: &Node, token: &Token, verdict: Verdict) -> CommandError {
+    let replication = &node.replication;
+    match verdict {
+        Verdict::Lost => CommandError::Other(LOST),
+        Verdict::BeyondLog => CommandError::Other(BEYOND_LOG),
+        _ if replication.is_leading() && token.position.epoch > replication.epoch() => {
+            UNKNOWN_EPOCH
+        }
+        _ => CommandError::Other(UNDECIDED),
+    }
+}
+
+/// Whether other regions or replicas hold all the writes of a token that this node lacks.
+fn is_stored_elsewhere(node: &Node, token: &Token) -> bool {
+    let (region, clock) = (own_region(node), node.keyspace.clock());
+    node.regions.as_ref().is_some_and(|regions| regions.quorum.waits_for_acks())
+        || token.clock.ends().all(|end| end.origin.region() != region || clock.covers(end))
+}
+
+fn own_region(node: &Node) -> RegionId {
+    node.regions.as_ref().map_or(RegionId(0), |regions| regions.map().own())
+}
+
+/// Resumes from this node's own position if it has the writes that the token's version vector covers.
+fn resume_from_vector(worker: &mut Worker, session: &mut Session, token: &Token) -> bool {
+    let node = &worker.node;
+    // Shards that this node does not store are read on their replicas.
+    let here = node.regions.as_ref().map_or(Shards::ALL, |regions| regions.shards());
+    if !node.keyspace.clock_within(here).includes_within(&token.clock, here) {
+        return false;
+    }
+    let view = &mut worker.follower;
+    view.refresh(node);
+    session.restart(node, view);
+    let position = view.epochs.position(view.applied);
+    if view.is_ready || node.replication.is_leading() {
+        session.resume(node, view, position);
+    } else {
+        // Hidden records may still be discarded.
+        session.resume_unverified(position);
+    }
+    true
+}
+
+/// Waits a limited time for the writes that the session has observed.
+fn wait_for_region(worker: &mut Worker, session: &mut Session) -> Result<Flow, CommandError> {
+    let patience_ms = worker.node.settings.freshness.region_wait_ms.load(Relaxed);
+    wait(worker, session, patience_ms).ok_or(BEHIND)
+}
+
+/// Has the command run again after the next change. Returns `None` once it has waited for `patience_ms`.
+fn wait(worker: &mut Worker, session: &mut Session, patience_ms: u64) -> Option<Flow> {
+    (worker.wait_or_forward(session, patience_ms) == ReadRoute::Wait).then(|| {
+        worker.expect_change();
+        Flow::Retry
+    })
+}

@@ -1,0 +1,145 @@
+//! Stops a session whose writes a failover has lost, in every role, and verifies the positions in tokens.
+//!
+//! A follower checks a session before each data command. A leader's history cannot change, so it checks each
+//! connection once per role generation.
+
+use trefoil_clock::{Lsn, Position};
+use trefoil_replica::sessions::ProbeState;
+use trefoil_replication::single_leader::{Consistency, History, Verdict};
+use trefoil_wire::resp::ReplyBuf;
+
+use super::role::{Kind, needs_leader};
+use super::{Flow, Ran, Worker};
+use crate::session::{Restrictions, Session};
+use crate::table::Entry;
+
+/// The error for a session that has observed writes that a failover lost.
+pub const LOST: &str = "LOSTBRANCH writes that this session has seen are no longer part of the data; start a new \
+     session with SESSION RESUME, RESET or a new connection";
+/// The error for a token that no node can have issued.
+pub const BEYOND_LOG: &str = "ERR invalid session token: its position is beyond the end of the leader's log; the \
+     connection continues without it";
+/// The error for a position that this node's epoch table can neither confirm nor rule out.
+pub const UNDECIDED: &str = "TRYAGAIN this node cannot tell yet whether the session's writes survived the last \
+     failover; retry, or use another node";
+
+impl Worker {
+    /// Whether the session needs no check, because this leader has already made one.
+    #[inline]
+    pub(super) fn has_checked(&self, session: &Session) -> bool {
+        session.history.checked_generation == self.role_generation
+    }
+
+    /// Refuses or delays a data command if the session's history is lost or in doubt.
+    pub(super) fn admit_by_history(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        if self.has_checked(session) {
+            return None;
+        }
+        session.notice_reloads(&self.node);
+        let replication = &self.node.replication;
+        // Read before the role, so that a follower's generation is never recorded.
+        let generation = replication.role_generation();
+        let is_leading = replication.is_leading();
+        let is_guarded = Kind::of(entry) != Kind::Asks
+            && needs_leader(session, entry)
+            && session.consistency(&self.node.settings) == Consistency::Session;
+        if !is_leading && !is_guarded {
+            return None;
+        }
+        let is_in_flight = session.restrictions.has(Restrictions::IN_FLIGHT);
+        let Err(text) = self.check_session(session) else {
+            // The reply to a forwarded command can still advance the session.
+            if is_leading && !is_in_flight && self.node.replication.role_generation() == generation
+            {
+                session.history.checked_generation = generation as u16;
+            }
+            return None;
+        };
+        if !is_guarded {
+            return None;
+        }
+        let awaits_election = text == UNDECIDED && !is_leading && self.follower.leader.is_none();
+        if is_in_flight || (awaits_election && self.may_wait_for_leader()) {
+            return Some(Ran::independent(Flow::Retry));
+        }
+        if entry.spec.name == "exec" {
+            session.abandon_leader();
+        }
+        Some(self.turn_down_or_abort(session, entry, text, out))
+    }
+
+    /// Checks that this node's history includes the session's positions, as far as the node can tell.
+    ///
+    /// # Errors
+    /// [`LOST`], [`UNDECIDED`], or [`BEYOND_LOG`] for an unverified token, which is then forgotten.
+    pub fn check_session(&mut self, session: &mut Session) -> Result<(), &'static str> {
+        let is_leading = self.node.replication.is_leading();
+        session.notice_reloads(&self.node);
+        if is_leading && !session.has_clock() {
+            return Ok(());
+        }
+        if is_leading || self.writer.following_ms.is_none() {
+            self.follower.refresh(&self.node);
+        }
+        if let Some(claim) = session.claim() {
+            match self.verify_position(session, claim) {
+                Verdict::Exists => {
+                    session.drop_claim();
+                    session.resume(&self.node, &self.follower, claim);
+                }
+                Verdict::Unconfirmed => {}
+                Verdict::BeyondLog => {
+                    session.drop_claim();
+                    return Err(BEYOND_LOG);
+                }
+                Verdict::Lost => return Err(LOST),
+                Verdict::Undecided => return Err(UNDECIDED),
+            }
+        }
+        let observed = session.observed(&self.node, &self.follower);
+        // A follower that lags behind the session waits for it, or forwards.
+        if !is_leading && !self.follower.has_lost(observed) {
+            return Ok(());
+        }
+        match self.history(None).verify(observed) {
+            Verdict::Exists => Ok(()),
+            Verdict::Lost | Verdict::BeyondLog => Err(LOST),
+            Verdict::Unconfirmed | Verdict::Undecided => Err(UNDECIDED),
+        }
+    }
+
+    /// Verifies a token's position. A follower probes its leader if necessary; call this again after a wakeup.
+    pub fn verify_position(&mut self, session: &mut Session, position: Position) -> Verdict {
+        if self.node.replication.is_leading() {
+            self.follower.refresh(&self.node);
+            return self.history(None).verify(position);
+        }
+        let probe = session.verification(position, &self.node.sessions.probes);
+        // The epoch table must be at least as new as the probe's answer.
+        self.follower.refresh(&self.node);
+        let answer = if let ProbeState::Answered(end) = probe { Some(end) } else { None };
+        let verdict = self.history(answer).verify(position);
+        if verdict != Verdict::Unconfirmed {
+            session.end_verification();
+        } else if probe == ProbeState::Wanted && self.follower.is_linked {
+            self.ask_for_probe();
+        }
+        verdict
+    }
+
+    fn history(&self, probe_answer: Option<Lsn>) -> History<'_> {
+        let view = &self.follower;
+        let (epochs, visible) = (&view.epochs, view.applied);
+        if self.node.replication.is_leading() {
+            let is_current = self.node.control_plane.lease.expired_for_ms().is_none();
+            return History { epochs, visible, is_current, leader_end: Some(visible) };
+        }
+        let visible = if view.is_ready { visible } else { Lsn::ZERO };
+        History { epochs, visible, is_current: view.is_linked, leader_end: probe_answer }
+    }
+}
