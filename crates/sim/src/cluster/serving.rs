@@ -2,7 +2,7 @@
 
 use trefoil_clock::{Lsn, Position};
 use trefoil_replication::single_leader::{
-    Consistency, Decision, Judgement, ReadView, SessionClock, decide, judge,
+    Consistency, Decision, History, Judgement, ReadView, SessionClock, Verdict, decide, judge,
 };
 
 use super::agenda::{MS, Micros};
@@ -33,10 +33,8 @@ impl World {
         if self.nodes[slot].disk.identity.cluster != super::world::CLUSTER {
             return self.answer(slot, request, Answer::Refused("refused: another history"));
         }
-        if let Some((_, position)) = request.token
-            && !self.token_holds(slot, position)
-        {
-            return self.answer(slot, request, Answer::LostBranch);
+        if let Some(refusal) = request.token.and_then(|token| self.refuse_token(slot, token.1)) {
+            return self.answer(slot, request, refusal);
         }
         match request.ask {
             Ask::Write(_) if self.holds_writes(slot) => {
@@ -57,10 +55,19 @@ impl World {
         }
     }
 
-    /// Whether what a session saw is part of the leader's history.
-    fn token_holds(&mut self, slot: usize, position: Position) -> bool {
+    /// The leader's answer to a session whose position is not in its history.
+    fn refuse_token(&mut self, slot: usize, position: Position) -> Option<Answer> {
         let process = self.process(slot);
-        process.epochs.holds(position, process.end.lsn)
+        let (epochs, end) = (&process.epochs, process.end.lsn);
+        match (History { epochs, visible: end, is_current: true, leader_end: Some(end) })
+            .verify(position)
+        {
+            Verdict::Exists => None,
+            Verdict::Lost | Verdict::BeyondLog => Some(Answer::LostBranch),
+            Verdict::Unconfirmed | Verdict::Undecided => {
+                Some(Answer::Refused("refused: unknown epoch"))
+            }
+        }
     }
 
     fn serve_write(&mut self, slot: usize, request: Request, change: Change) {

@@ -1,5 +1,5 @@
 //! P7: a session reads its own writes and never goes back, across nodes and connections (by token) and
-//! through failovers; a token of a lost branch fails.
+//! through failovers; a token of a lost branch fails, and none does unless records were lost.
 //!
 //! A session that carries no token is judged only where the newest leader's history is served, and not
 //! about writes that were committed without acknowledgements: nodes can't know what it saw elsewhere.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use trefoil_replication::single_leader::Consistency;
 
-use super::{Committed, Judge};
+use super::{Committed, Judge, Known};
 use crate::cluster::{Answer, Ask, Care, Carries, KEYS, Micros, Reply};
 
 /// What a client asked and was told.
@@ -84,6 +84,7 @@ impl Judge {
             }
         }
         self.histories += seen.len() as u64;
+        self.check_reported_losses(survived);
         if let Some((at, before, shown)) = found {
             let (o, b, s) =
                 (&self.operations[at], &self.known[before as usize], &self.known[shown as usize]);
@@ -101,6 +102,23 @@ impl Judge {
                 survived[before as usize]
             );
             self.broken("P7", text);
+        }
+    }
+
+    /// A session is told about a lost branch only in a run that has lost a record that sessions can observe.
+    fn check_reported_losses(&mut self, survived: &[bool]) {
+        // Until its barrier commits, a new leader's tokens name the end of its log.
+        let is_observable = |it: &Known| it.committed != Committed::No || it.position.epoch.0 > 1;
+        let is_lost = |(known, survived): (&Known, &bool)| !survived && is_observable(known);
+        let is_told = |it: &Operation| matches!(it.answered, Some((_, Answer::LostBranch)));
+        if !self.known.iter().zip(survived).any(is_lost)
+            && let Some(at) = self.operations.iter().position(is_told)
+        {
+            let node = self.operations[at].node;
+            self.broken(
+                "P7",
+                format!("n{node} answered o{at} with LOSTBRANCH, but nothing was lost"),
+            );
         }
     }
 
