@@ -609,13 +609,16 @@ impl<D: Disk> Peers<D> {
         replica.host.wake_control();
     }
 
-    fn save_role(&mut self, role: SavedRole) {
+    /// Stores the role in which the node restarts. Returns false if that failed.
+    fn save_role(&mut self, role: SavedRole) -> bool {
         if let Err(error) = save_role(&self.disk, &role) {
             tracing::error!(
                 "cannot save this node's role; a restart would restore the previous one: {error}"
             );
+            return false;
         }
         self.role = role;
+        true
     }
 
     /// Persists the acknowledgement policy, so that a KEYSPACE ALTER survives a restart.

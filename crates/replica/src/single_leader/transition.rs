@@ -97,7 +97,9 @@ impl<D: Disk> Peers<D> {
         {
             return;
         }
-        self.save_role(SavedRole::Follower { leader: leader.clone(), adopts: true });
+        if !self.save_role(SavedRole::Follower { leader: leader.clone(), adopts: true }) {
+            return;
+        }
         self.change = Some(Transition::follow(leader, true));
         self.advance_transition();
     }
@@ -276,14 +278,25 @@ impl<D: Disk> Peers<D> {
                     Ok(())
                 }
                 Some(Outcome::Done | Outcome::Reloaded(_) | Outcome::NeedsRebuild) => {
-                    let mut epochs = self.replica.replication.epochs();
-                    epochs.push(entry);
-                    self.replica.replication.set_epochs(epochs);
-                    again(Stage::Quiet)
+                    self.on_epoch_logged(entry, next)
                 }
             },
             Stage::Asked(_, None) | Stage::Quiet => self.finish_leading(next),
         }
+    }
+
+    /// Saves the leader role before it is published, because REPLICAOF NO ONE is answered at that moment.
+    fn on_epoch_logged(&mut self, entry: EpochEntry, next: NextEpoch) -> Result<(), Transition> {
+        let mut epochs = self.replica.replication.epochs();
+        epochs.push(entry);
+        self.replica.replication.set_epochs(epochs);
+        let is_saved = self.role == SavedRole::Leader || self.save_role(SavedRole::Leader);
+        // After a restart, a cluster member gets its role from the control plane.
+        if !is_saved && !self.is_managed() {
+            self.depose(Epoch::default());
+            return Ok(());
+        }
+        Err(Transition::Lead { epoch: next, stage: Stage::Quiet })
     }
 
     /// The newest epoch known to have been used, even in a discarded history. Reusing one would give two histories the
@@ -325,7 +338,6 @@ impl<D: Disk> Peers<D> {
         let epochs = self.replica.replication.epochs();
         let epoch = self.replica.replication.epoch();
         tracing::info!("this node leads in epoch {epoch}, starting at record {barrier}");
-        self.save_role(SavedRole::Leader);
         self.begin_leading(epochs, committed, Some(barrier));
         self.end_pause();
         Ok(())
