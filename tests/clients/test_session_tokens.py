@@ -147,7 +147,9 @@ def test_a_session_stays_lost_on_the_followers_of_the_new_leader(node):  # noqa:
     old, new = replicaof(node)[:2]
     follower = node(replicaof=f"127.0.0.1 {old.port}")
     caught_up(old, new, follower)
-    with Client(follower, "SET k old") as forwarded, Client(old, "SET j old") as direct, Client(old) as idle:
+    forwarded = Client(follower, "CONSISTENCY session", "SET k old")
+    direct = Client(old, "CONSISTENCY session", "SET j old")
+    with forwarded, direct, Client(old) as idle, Client(follower, "GET k") as pooled, Client(old, "GET k") as reloaded:
         caught_up(old, new, follower)
         new.lead()
         assert forwarded("SET k new") == direct("SET j new") == "+OK"
@@ -158,6 +160,10 @@ def test_a_session_stays_lost_on_the_followers_of_the_new_leader(node):  # noqa:
             assert_lost(client, key)
             assert client("RESET", f"GET {key}") == "+RESET|$3 old"
         assert idle("GET k") == "$3 old"
+        # A client that knows nothing about sessions can't start a new one, so the node does.
+        for client in (pooled, reloaded):
+            assert client("GET k").startswith("-LOSTBRANCH")
+            assert client("GET k", "SET l v") == "$3 old|+OK"
 
 
 def test_a_follower_that_has_not_joined_yet_reports_no_loss(node):  # noqa: F811

@@ -36,6 +36,8 @@ pub(crate) struct HistoryMarks {
     pub(crate) checked_generation: u16,
     /// The connection has used this node's data, so it may have observed any record that was visible.
     pub(crate) has_used_data: bool,
+    /// The connection has asked for a token or presented one.
+    pub(super) uses_tokens: bool,
     /// The number of reloads that the connection has been told about.
     reloads: u32,
 }
@@ -136,6 +138,17 @@ impl Session {
             *self.clock() = ConnectionClock::default();
             self.history.has_used_data = false;
         }
+    }
+
+    /// Notes a SESSION TOKEN or SESSION RESUME.
+    pub fn on_token_command(&mut self) {
+        self.history.uses_tokens = true;
+    }
+
+    /// Whether the client has shown that it knows about sessions, and so can start a new one.
+    pub(crate) fn is_explicit(&self) -> bool {
+        self.history.uses_tokens
+            || self.freshness.as_ref().is_some_and(|it| it.consistency.is_some())
     }
 
     /// Continues from a position that is known to exist.

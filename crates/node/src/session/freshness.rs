@@ -293,7 +293,7 @@ impl Session {
     /// Starts a new session for RESET, keeping track of commands still in flight.
     pub fn reset_freshness(&mut self) {
         self.reset_routing();
-        self.history.has_used_data = false;
+        (self.history.has_used_data, self.history.uses_tokens) = (false, false);
         let Some(before) = self.freshness.take() else { return };
         let watched = self.needs_leader();
         self.end_watching();

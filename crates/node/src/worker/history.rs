@@ -67,6 +67,10 @@ impl Worker {
         if is_in_flight || (awaits_election && self.may_wait_for_leader()) {
             return Some(Ran::independent(Flow::Retry));
         }
+        if text == LOST && !session.is_explicit() {
+            // An unmodified client would keep this connection in its pool, and fail for ever.
+            session.restart(&self.node, &self.follower);
+        }
         if entry.spec.name == "exec" {
             session.abandon_leader();
         }

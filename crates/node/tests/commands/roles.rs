@@ -191,7 +191,7 @@ fn what_was_cut_off_is_said_until_the_session_begins_anew() {
     assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
     deliver(&node, &mut client, 1, 5);
     node.node.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
-    for line in ["GET k", "SESSION TOKEN", "GET k"] {
+    for line in ["SESSION TOKEN", "GET k", "GET k"] {
         assert!(node.run(&mut client, line).starts_with("-LOSTBRANCH"), "{line}");
     }
     node.check(&mut client, &[("RESET", "+RESET")]);

@@ -30,6 +30,7 @@ fn code(node: &mut TestNode, client: &mut TestClient, line: &str) -> String {
 }
 
 fn assert_lost(node: &mut TestNode, client: &mut TestClient) {
+    node.check(client, &[("CONSISTENCY session", "+OK")]);
     for line in ["GET k", "SET k v", "SCAN 0", "WATCH k", "EVAL return 0", "SESSION TOKEN"] {
         assert_eq!(code(node, client, line), "-LOSTBRANCH", "{line}");
     }
@@ -51,6 +52,20 @@ fn a_lost_session_runs_no_data_command_in_either_role() {
         become_one(&node, role);
         assert_lost(&mut node, &mut client);
         node.check(&mut client, &[(&resume(1, 1), "+OK"), ("GET k", "$4 here")]);
+    }
+}
+
+#[test]
+fn a_client_that_does_not_know_sessions_gets_the_error_once() {
+    for line in ["GET k", "SET k v"] {
+        let mut node = follower();
+        let mut client = node.client();
+        assert_eq!(flow(&mut node, &mut client, "SET k v"), Flow::Forward);
+        deliver(&node, &mut client, 1, 5);
+        node.node.replication.set_epochs(epochs(&[(1, 1), (2, 2)]));
+        become_one(&node, Role::Leading);
+        assert_eq!(code(&mut node, &mut client, line), "-LOSTBRANCH");
+        node.check(&mut client, &[("GET k", "$4 here")]);
     }
 }
 

@@ -43,6 +43,7 @@ fn token(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(Flow::Retry);
     }
     let (worker, session) = (&mut *call.worker, &mut *call.session);
+    session.on_token_command();
     worker.check_session(session).map_err(CommandError::Other)?;
     let node = Arc::clone(&worker.node);
     let replication = &node.replication;
@@ -102,6 +103,7 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     }
     session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
     result?;
+    session.on_token_command();
     if worker.node.sharding.is_enabled() {
         // The session may have written to this shard through any other. A probe covers those writes.
         session.probe_again();
