@@ -75,6 +75,6 @@ pub use tail::{TailError, TailRead, TailReader};
 pub use verify::{VerifyReport, verify};
 pub use voids::{Void, Voids};
 pub use writer::{
-    Allocate, Prepared, Retained, StreamFloor, SyncDone, SyncTicket, Writer, WriterOptions,
-    WrittenEnd,
+    Allocate, Prepared, Retained, StreamFloor, SyncDone, SyncTicket, Upkeep, UpkeepDone, Writer,
+    WriterOptions, WrittenEnd,
 };

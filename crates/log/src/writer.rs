@@ -18,6 +18,7 @@ mod rotate;
 mod spares;
 mod streams;
 mod sync;
+mod upkeep;
 mod waypoint;
 
 use std::collections::VecDeque;
@@ -32,6 +33,7 @@ pub use self::spares::Prepared;
 use self::spares::SparePool;
 use self::streams::StreamTable;
 pub use self::sync::{SyncDone, SyncTicket};
+pub use self::upkeep::{Upkeep, UpkeepDone};
 use self::waypoint::Place;
 pub(crate) use self::waypoint::Waypoints;
 use crate::disk::{Disk, write_all_at};
@@ -288,8 +290,23 @@ impl<D: Disk> Writer<D> {
     /// Does a slice of the work of having a segment ready before the current one is full. To be called
     /// while there is nothing else to do, until it says [`Prepared::Ready`].
     pub fn prepare(&mut self) -> Result<Prepared, WriteError> {
-        self.check_running()?;
-        self.spares.prepare(&self.options)
+        let Some(upkeep) = self.start_prepare()? else { return Ok(Prepared::Ready) };
+        self.finish_upkeep(upkeep.run())?;
+        Ok(Prepared::More)
+    }
+
+    /// Whether the allocated [room](Writer::room) is less than an eighth of a segment.
+    pub fn is_low_on_room(&self) -> bool {
+        self.room() < self.options.segment_bytes / 8
+    }
+
+    /// Whether the current segment has room for a frame of one run. If not, appending it starts a new segment.
+    pub fn fits_run(&self, payload_bytes: usize) -> bool {
+        self.fits((FRAME_HEADER_BYTES + RUN_COUNT_BYTES + RUN_PREFIX_BYTES + payload_bytes) as u64)
+    }
+
+    fn fits(&self, frame_bytes: u64) -> bool {
+        self.current.as_ref().is_some_and(|it| it.info.bytes + frame_bytes <= it.capacity)
     }
 
     fn check_running(&self) -> Result<(), WriteError> {
@@ -303,9 +320,7 @@ impl<D: Disk> Writer<D> {
             return Err(WriteError::TooLarge { bytes: body_bytes, max: FRAME_BODY_MAX });
         }
         let frame_bytes = FRAME_HEADER_BYTES as u64 + body_bytes;
-        let fits =
-            |current: &Current<D::File>| current.info.bytes + frame_bytes <= current.capacity;
-        if !self.current.as_ref().is_some_and(fits) {
+        if !self.fits(frame_bytes) {
             self.rotate(frame_bytes)?;
         }
         if self.buffer.len() >= self.options.buffer_bytes || frame_bytes >= DIRECT_BYTES {

@@ -1,6 +1,6 @@
 //! Letting go of segments that nobody needs any more.
 
-use super::Writer;
+use super::{Upkeep, Writer};
 use crate::disk::Disk;
 use crate::error::WriteError;
 use crate::position::Positions;
@@ -25,31 +25,30 @@ impl<D: Disk> Writer<D> {
     /// The segments that could not be removed stay and are tried again by the next call, except after
     /// [`WriteError::SyncFailed`], which is final.
     pub fn retain(&mut self, needed_after: &Positions) -> Result<Retained, WriteError> {
-        self.check_running()?;
         let mut retained = Retained::default();
-        while let Some(oldest) = self.sealed.front() {
-            if oldest.last_seq > self.durable || is_needed(oldest, needed_after) {
-                break;
-            }
-            let name = oldest.name();
-            let spare = self
-                .spares
-                .retire(&name, &self.options)
-                .map_err(|source| WriteError::new(&name, 0, source))?;
-            self.sealed.pop_front();
-            self.sync_names()?;
-            match spare {
-                Some(spare) => {
-                    self.spares.add(spare);
-                    retained.recycled += 1;
-                }
-                None => retained.removed += 1,
-            }
+        while let Some(upkeep) = self.start_retire(needed_after)? {
+            let Retained { removed, recycled } = self.finish_upkeep(upkeep.run())?;
+            retained.removed += removed;
+            retained.recycled += recycled;
         }
+        Ok(retained)
+    }
+
+    /// Starts the next step of [`Writer::retain`], unless the oldest segment has to stay.
+    pub fn start_retire(
+        &mut self,
+        needed_after: &Positions,
+    ) -> Result<Option<Upkeep<D>>, WriteError> {
+        self.check_running()?;
         let first_seq =
             self.segments().next().map_or(self.appended.next(), |first| first.first_seq);
         self.voids.forget_before(first_seq);
-        Ok(retained)
+        let may_go = |oldest: &&SegmentInfo| {
+            oldest.last_seq <= self.durable && !is_needed(oldest, needed_after)
+        };
+        let Some(oldest) = self.sealed.front().filter(may_go) else { return Ok(None) };
+        let step = self.spares.start_retire(oldest.name(), &self.options);
+        Ok(Some(self.upkeep(step)))
     }
 }
 

@@ -61,11 +61,6 @@ impl<D: Disk> Writer<D> {
 
     /// Makes all names durable now.
     pub(super) fn sync_names(&mut self) -> Result<(), WriteError> {
-        if let Err(source) = self.disk.sync_dir() {
-            self.stopped = true;
-            return Err(WriteError::SyncFailed { source });
-        }
-        self.name_unsynced = false;
-        Ok(())
+        self.on_names_synced(self.disk.sync_dir(), self.current_first())
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::io;
 
+use super::upkeep::Step;
 use super::{Allocate, WriterOptions};
 use crate::disk::{Disk, DiskFile, write_all_at};
 use crate::error::WriteError;
@@ -73,12 +74,10 @@ impl<D: Disk> SparePool<D> {
         number
     }
 
-    /// Removes a file that could not be allocated. Its number is free again, so that a disk that is
-    /// full for long leaves no large gap in the numbers.
-    fn give_up(&mut self, spare: &Spare<D::File>) {
-        let removed = self.disk.remove(&spare.name()).is_ok();
-        if removed && spare.number.next() == self.next_number {
-            self.next_number = spare.number;
+    /// Takes back a number that no file has, so that a disk that is full for long leaves no large gap in the numbers.
+    pub(super) fn release(&mut self, unused: Option<SegmentNo>) {
+        if let Some(number) = unused.filter(|number| number.next() == self.next_number) {
+            self.next_number = number;
         }
     }
 
@@ -86,47 +85,19 @@ impl<D: Disk> SparePool<D> {
         self.ready.iter().map(|spare| spare.size - SEGMENT_HEADER_BYTES as u64).sum()
     }
 
-    /// Does a slice of the work of having one spare ready.
-    pub(super) fn prepare(&mut self, options: &WriterOptions) -> Result<Prepared, WriteError> {
+    /// The next step towards having one spare ready, unless there is one.
+    pub(super) fn start_prepare(&mut self) -> Option<Step<D::File>> {
         if !self.ready.is_empty() {
-            return Ok(Prepared::Ready);
+            return None;
         }
-        let name = self.filling.as_ref().map_or(spare_name(self.next_number), Spare::name);
-        if let Err(source) = self.work(options) {
-            // Whatever was allocated is given back: a full disk should not be kept full.
-            if let Some(filling) = self.filling.take() {
-                self.give_up(&filling);
-            }
-            return Err(WriteError::new(&name, options.segment_bytes, source));
-        }
-        Ok(Prepared::More)
+        let filling = self.filling.take();
+        let number = filling.as_ref().map_or_else(|| self.allot(), |spare| spare.number);
+        Some(Step::Prepare(number, filling))
     }
 
-    fn work(&mut self, options: &WriterOptions) -> io::Result<()> {
-        if self.filling.is_none() {
-            let number = self.allot();
-            let file = self.disk.create(&spare_name(number))?;
-            self.filling = Some(Spare { number, file, size: 0 });
-        }
-        let spare = self.filling.as_mut().expect("a file is being filled");
-        match options.allocate {
-            Allocate::Fallocate => {
-                spare.file.preallocate(options.segment_bytes)?;
-                spare.size = options.segment_bytes;
-            }
-            Allocate::ZeroFill => {
-                let count = SLICE_BYTES.min(options.segment_bytes - spare.size);
-                let zeros = vec![0; count as usize];
-                write_all_at(&spare.file, &zeros, spare.size).map_err(|partial| partial.source)?;
-                spare.size += count;
-            }
-        }
-        // Blocks and length are settled here, so that no sync of a frame has to carry them.
-        spare.file.sync_data()?;
-        if spare.size == options.segment_bytes {
-            self.ready.extend(self.filling.take());
-        }
-        Ok(())
+    /// The step that retires a used segment. It recycles the file if the pool has room.
+    pub(super) fn start_retire(&mut self, name: String, options: &WriterOptions) -> Step<D::File> {
+        Step::Retire(name, (self.ready.len() < options.recycled_max).then(|| self.allot()))
     }
 
     /// A file of at least `needed` bytes; allocated now if none is ready.
@@ -147,7 +118,7 @@ impl<D: Disk> SparePool<D> {
         let file = self.disk.create(&name).map_err(failed)?;
         let spare = Spare { number, file, size };
         if let Err(source) = spare.file.preallocate(size) {
-            self.give_up(&spare);
+            self.release(discard(&self.disk, number));
             return Err(failed(source));
         }
         Ok(spare)
@@ -158,26 +129,67 @@ impl<D: Disk> SparePool<D> {
         self.ready.push_front(spare);
     }
 
-    /// Renames a used segment's file so that it can be used again, or removes it if it is not worth that.
-    /// It is not in the pool yet: its old name has to be gone for certain before it holds anything new.
-    pub(super) fn retire(
-        &mut self,
-        name: &str,
-        options: &WriterOptions,
-    ) -> io::Result<Option<Spare<D::File>>> {
-        let file = self.disk.open(name)?;
-        let size = file.size()?;
-        if size != options.segment_bytes || self.ready.len() >= options.recycled_max {
-            self.disk.remove(name)?;
-            return Ok(None);
+    /// Adds a file that was prepared, perhaps only in part, or a retired one whose new name is durable.
+    pub(super) fn add(&mut self, spare: Spare<D::File>, options: &WriterOptions) {
+        if spare.size == options.segment_bytes {
+            self.ready.push_back(spare);
+        } else {
+            self.filling = Some(spare);
         }
-        let number = self.allot();
-        self.disk.rename(name, &spare_name(number))?;
-        Ok(Some(Spare { number, file, size }))
     }
+}
 
-    /// Adds a retired file whose new name is durable.
-    pub(super) fn add(&mut self, spare: Spare<D::File>) {
-        self.ready.push_back(spare);
+/// Allocates and syncs a spare, or its next slice of zeros. Creates the file unless `filling` holds it.
+pub(super) fn fill<D: Disk>(
+    disk: &D,
+    number: SegmentNo,
+    filling: Option<Spare<D::File>>,
+    options: &WriterOptions,
+) -> io::Result<Spare<D::File>> {
+    let mut spare = match filling {
+        Some(spare) => spare,
+        None => Spare { number, file: disk.create(&spare_name(number))?, size: 0 },
+    };
+    match options.allocate {
+        Allocate::Fallocate => {
+            spare.file.preallocate(options.segment_bytes)?;
+            spare.size = options.segment_bytes;
+        }
+        Allocate::ZeroFill => {
+            let count = SLICE_BYTES.min(options.segment_bytes - spare.size);
+            let zeros = vec![0; count as usize];
+            write_all_at(&spare.file, &zeros, spare.size).map_err(|partial| partial.source)?;
+            spare.size += count;
+        }
     }
+    // Blocks and length are settled here, so that no sync of a frame has to carry them.
+    spare.file.sync_data()?;
+    Ok(spare)
+}
+
+/// Removes a spare that could not be allocated, so that it does not keep the disk full. Returns its number if no file
+/// has that any more.
+pub(super) fn discard<D: Disk>(disk: &D, number: SegmentNo) -> Option<SegmentNo> {
+    match disk.remove(&spare_name(number)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => None,
+        _ => Some(number),
+    }
+}
+
+/// Renames a used segment to the spare `number`, or removes it if there is no number or its size is irregular. The
+/// caller must sync the directory before the file holds anything new.
+pub(super) fn retire<D: Disk>(
+    disk: &D,
+    name: &str,
+    number: Option<SegmentNo>,
+    options: &WriterOptions,
+) -> io::Result<Option<Spare<D::File>>> {
+    let file = disk.open(name)?;
+    let size = file.size()?;
+    let Some(number) = number.filter(|_| size == options.segment_bytes) else {
+        disk.remove(name)?;
+        return Ok(None);
+    };
+    disk.rename(name, &spare_name(number))?;
+    Ok(Some(Spare { number, file, size }))
 }

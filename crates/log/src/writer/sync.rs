@@ -90,7 +90,7 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    fn current_first(&self) -> Option<FrameSeq> {
+    pub(super) fn current_first(&self) -> Option<FrameSeq> {
         self.current.as_ref().map(|current| current.info.first_seq)
     }
 }

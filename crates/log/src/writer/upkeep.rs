@@ -1,0 +1,135 @@
+//! File maintenance that waits for the disk: preparing the next segment, retiring an old one, and syncing the directory.
+//!
+//! Each step can run on another thread while the writer goes on appending. Only one step may be outstanding, and it must
+//! be finished before the log is truncated.
+
+use std::io;
+
+use super::spares::{self, Spare};
+use super::{Retained, Writer, WriterOptions};
+use crate::disk::Disk;
+use crate::error::WriteError;
+use crate::position::{FrameSeq, SegmentNo};
+use crate::segment::spare_name;
+
+/// A maintenance step that has been started. [`Upkeep::run`] may run on any thread.
+#[must_use = "a step that is started must be run and finished"]
+pub struct Upkeep<D: Disk> {
+    disk: D,
+    options: WriterOptions,
+    step: Step<D::File>,
+    /// The first frame of the segment that was current at the start.
+    current: Option<FrameSeq>,
+}
+
+pub(super) enum Step<F> {
+    /// Allocates the spare with this number, or continues a partly filled one.
+    Prepare(SegmentNo, Option<Spare<F>>),
+    /// Removes the named segment, or recycles it as the spare with this number.
+    Retire(String, Option<SegmentNo>),
+    SyncNames,
+}
+
+/// The result of an [`Upkeep`], for [`Writer::finish_upkeep`].
+#[must_use = "the writer learns the result only from finish_upkeep"]
+pub struct UpkeepDone<D: Disk> {
+    outcome: Outcome<D::File>,
+    /// A segment number that was reserved for the step and that no file has.
+    unused: Option<SegmentNo>,
+    current: Option<FrameSeq>,
+}
+
+enum Outcome<F> {
+    Prepared(Spare<F>),
+    /// The oldest segment is gone. Holds its file if that was recycled, and the result of the directory sync.
+    Retired(Option<Spare<F>>, io::Result<()>),
+    NamesSynced(io::Result<()>),
+    Failed(WriteError),
+}
+
+impl<D: Disk> Upkeep<D> {
+    /// Does the I/O.
+    pub fn run(self) -> UpkeepDone<D> {
+        let Upkeep { disk, options, step, current } = self;
+        let (outcome, unused) = match step {
+            Step::Prepare(number, filling) => {
+                match spares::fill(&disk, number, filling, &options) {
+                    Ok(spare) => (Outcome::Prepared(spare), None),
+                    Err(source) => {
+                        let name = spare_name(number);
+                        let error = WriteError::new(&name, options.segment_bytes, source);
+                        (Outcome::Failed(error), spares::discard(&disk, number))
+                    }
+                }
+            }
+            Step::Retire(name, number) => match spares::retire(&disk, &name, number, &options) {
+                Ok(spare) => {
+                    let unused = number.filter(|_| spare.is_none());
+                    (Outcome::Retired(spare, disk.sync_dir()), unused)
+                }
+                Err(source) => (Outcome::Failed(WriteError::new(&name, 0, source)), number),
+            },
+            Step::SyncNames => (Outcome::NamesSynced(disk.sync_dir()), None),
+        };
+        UpkeepDone { outcome, unused, current }
+    }
+}
+
+impl<D: Disk> Writer<D> {
+    pub(super) fn upkeep(&self, step: Step<D::File>) -> Upkeep<D> {
+        let (disk, options) = (self.disk.clone(), self.options.clone());
+        Upkeep { disk, options, step, current: self.current_first() }
+    }
+
+    /// Starts the next step of [`Writer::prepare`], unless a spare is ready.
+    pub fn start_prepare(&mut self) -> Result<Option<Upkeep<D>>, WriteError> {
+        self.check_running()?;
+        Ok(self.spares.start_prepare().map(|step| self.upkeep(step)))
+    }
+
+    /// Starts making the current segment's name durable, unless it is. The next rotation would otherwise wait for that.
+    pub fn start_sync_names(&self) -> Option<Upkeep<D>> {
+        self.name_unsynced.then(|| self.upkeep(Step::SyncNames))
+    }
+
+    /// Applies the result of a step, and reports the segment that it retired, if any.
+    ///
+    /// # Errors
+    /// The step can be started again, except after [`WriteError::SyncFailed`], which is final.
+    pub fn finish_upkeep(&mut self, done: UpkeepDone<D>) -> Result<Retained, WriteError> {
+        let UpkeepDone { outcome, unused, current } = done;
+        self.spares.release(unused);
+        let mut retained = Retained::default();
+        match outcome {
+            Outcome::Prepared(spare) => self.spares.add(spare, &self.options),
+            Outcome::Retired(spare, synced) => {
+                self.sealed.pop_front();
+                self.on_names_synced(synced, current)?;
+                match spare {
+                    Some(spare) => {
+                        self.spares.add(spare, &self.options);
+                        retained.recycled = 1;
+                    }
+                    None => retained.removed = 1,
+                }
+            }
+            Outcome::NamesSynced(synced) => self.on_names_synced(synced, current)?,
+            Outcome::Failed(error) => return Err(error),
+        }
+        Ok(retained)
+    }
+
+    /// Applies the result of a directory sync that began while the segment starting at frame `current` was in use.
+    pub(super) fn on_names_synced(
+        &mut self,
+        synced: io::Result<()>,
+        current: Option<FrameSeq>,
+    ) -> Result<(), WriteError> {
+        if let Err(source) = synced {
+            self.stopped = true;
+            return Err(WriteError::SyncFailed { source });
+        }
+        self.name_unsynced &= current != self.current_first();
+        Ok(())
+    }
+}
