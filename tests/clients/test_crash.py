@@ -5,8 +5,8 @@ to keys of its own; MSET and MULTI write two keys at once, which must never diff
 Other connections do the same with a list, a hash whose fields expire, a set and a sorted set: after a
 restart these are what some first part of the commands makes of them, and a transaction is whole.
 
-* `always`: what was acknowledged is there.
-* `everysec`, `no`: what is there is a prefix of what was sent (numbers ascend by one per key, and a
+* What was acknowledged is there.
+* What is there is a prefix of what was sent (numbers ascend by one per key, and a
   connection's keys are written in turn, so a hole would show), and no half transactions.
 
 CRASH_ROUNDS sets the number of rounds for each policy (20).
@@ -78,22 +78,21 @@ class Load(threading.Thread):
         except OSError:
             return
 
-    def check(self, client, everything_acknowledged):
+    def check(self, client):
         """Compares what is there with what was sent, and returns what it goes on from."""
         name = self.name_on_server
         left, right = (int(value or 0) for value in client.mget(f"{name}:left", f"{name}:right"))
         assert left == right, "half of a transaction survived"
-        self.check_number(left, everything_acknowledged)
+        self.check_number(left)
         for at in range(KEYS):
             expected = next((n for n in range(left, max(left - KEYS, 0), -1) if n % KEYS == at), 0)
             found = int(client.get(f"{name}:{at}") or 0)
             assert found == expected, f"a hole: {name}:{at} is {found}, should be {expected} at {left}"
         return left
 
-    def check_number(self, found, everything_acknowledged):
+    def check_number(self, found):
         assert found <= self.sent, "a number is there that was never sent"
-        if everything_acknowledged:
-            assert found >= self.acknowledged, "an acknowledged write is lost"
+        assert found >= self.acknowledged, "an acknowledged write is lost"
 
 
 class Collections:
@@ -180,13 +179,13 @@ class CollectingLoad(Load):
             return b"".join(frames), lines
         return b"".join([frame("MULTI"), *frames, frame("EXEC")]), lines + len(frames) + 2
 
-    def check(self, client, everything_acknowledged):
+    def check(self, client):
         found = Collections.read(client, self.name_on_server)
         brief = f"{self.name_on_server}:brief"
         if fields := client.hkeys(brief):
             left_ms = client.execute_command("HPTTL", brief, "FIELDS", len(fields), *fields)
             assert -1 not in left_ms, "a field that was to expire stays"
-        self.check_number(found.number, everything_acknowledged)
+        self.check_number(found.number)
         expected = self.before
         for number in range(expected.number + 1, found.number + 1):
             for _, change in expected.commands(number):
@@ -232,8 +231,7 @@ def test_kill_9_under_load(start_server, fsync):
             load.join(timeout=30)
         server.restart()
         client = server.client()
-        # Without `always` a reply may leave before the log thread has handed the record over.
-        before = [load.check(client, fsync == "always") for load in loads]
+        before = [load.check(client) for load in loads]
 
 
 class Asker(threading.Thread):

@@ -189,7 +189,7 @@ fn batch(lsn: u64) -> LogBatch {
     LogBatch { runs: vec![Run { base, count: 1, start: 0, len: 1 }], bytes: vec![1] }
 }
 
-/// Fails if `push` reads `asleep` before queueing its batch, or never notifies.
+/// Fails if `push` reads `waits` before queueing its batch, or never notifies.
 #[test]
 fn shuttle_the_log_thread_gets_every_batch() {
     let check = || {

@@ -1,24 +1,28 @@
-//! Who hands work to the next thread, and would only wait afterwards, does that work itself (docs/adr/0030).
+//! Flat combining: a thread that would hand off a few microseconds of work does that work itself, because waking another
+//! thread takes longer (docs/adr/0030).
 //!
-//! A write that waits for other replicas passes the log and the links on each of them. These take microseconds; waking a thread for each takes
-//! longer. So the state of the log thread and of the peers thread lies under a lock that they let go while they sleep, and whoever finds it free
-//! takes their turn (Hendler, Incze, Shavit, Tzafrir: Flat Combining, 2010).
+//! The log thread and the peer thread keep their state under locks that they release while they sleep. A thread that
+//! finds such a lock free takes the owner's turn (Hendler, Incze, Shavit, Tzafrir: Flat Combining, 2010).
 //!
-//! Invariants: nobody but its own thread waits for one of these locks; who finds one taken wakes that thread, so no turn is left out; a turn is
-//! taken with no other lock held; workers take none, since a disk may keep one waiting.
+//! Invariants: only its owner waits for one of these locks; a turn is taken with no other lock held; a thread that
+//! releases the log's lock then checks the queue again, so no batch is left behind.
 
 use std::sync::{Arc, Mutex};
 
+use trefoil_config::settings::Fsync;
 use trefoil_log::FsDisk;
 use trefoil_replica::wal::{LogDriver, LogQueue};
 
 use crate::peers::SharedLinks;
 use crate::threads::give_up;
 
+/// After this many consecutive writes, a thread leaves the batches that keep arriving to the log thread.
+const WRITES_MAX: usize = 3;
+
 /// The state of the log thread.
 pub(crate) type SharedDriver = Arc<Mutex<LogDriver<FsDisk>>>;
 
-/// See the module.
+/// A handle through which any thread can write the log and ship it to peers.
 #[derive(Clone)]
 pub(crate) struct Baton {
     pub(crate) queue: Arc<LogQueue>,
@@ -27,7 +31,7 @@ pub(crate) struct Baton {
 }
 
 impl Baton {
-    /// Does some work that is soon over, writes what was put into the log's queue, and tells other nodes what comes of both.
+    /// Runs `work`, which must be short, writes the queued batches, and sends the results of both to other nodes.
     pub(crate) fn carry(&self, work: impl FnOnce()) {
         self.links.tell_after(|| {
             work();
@@ -35,11 +39,19 @@ impl Baton {
         });
     }
 
-    fn write(&self) {
-        let is_awaited = self.queue.is_urgent() && self.queue.bytes() > 0;
-        match is_awaited.then(|| self.driver.try_lock().ok()).flatten() {
-            Some(mut driver) => driver.write_inline().unwrap_or_else(|error| give_up(&error)),
-            None => self.queue.pass_on(),
+    /// Writes the queued batches, or makes sure that another thread will.
+    pub(crate) fn write(&self) {
+        // During a group commit the log thread holds its lock and waits to be woken.
+        let writes_max = if self.queue.fsync() == Fsync::Always { 0 } else { WRITES_MAX };
+        for _ in 0..writes_max {
+            if !self.queue.has_batches() {
+                return;
+            }
+            let Ok(mut driver) = self.driver.try_lock() else { return };
+            if !driver.write_inline().unwrap_or_else(|error| give_up(&error)) {
+                break;
+            }
         }
+        self.queue.pass_on();
     }
 }

@@ -140,7 +140,7 @@ impl Threads {
         };
         let wal_receivers = WalReceivers::start(node, &baton, tls, parts.client_port)?;
         mailboxes.accept_links(&parts.connector, parts.client_port);
-        let workers = start_workers(node, polls, &mailboxes, &parts.connector)?;
+        let workers = start_workers(node, polls, &mailboxes, &parts.connector, Some(&baton))?;
         Ok(Threads {
             mailboxes,
             peers_mailbox,
@@ -189,12 +189,14 @@ pub(crate) fn start_workers(
     polls: Vec<Poll>,
     mailboxes: &Arc<Mailboxes>,
     connector: &Connector,
+    baton: Option<&Baton>,
 ) -> Result<Vec<JoinHandle<()>>> {
     crate::node_client::install(connector);
     let mut workers = Vec::new();
     for (index, poll) in polls.into_iter().enumerate() {
         let worker = Worker::new(Arc::clone(node), index, rand::random());
-        let event_loop = EventLoop::new(worker, poll, Arc::clone(mailboxes), connector.clone())?;
+        let (mailboxes, connector) = (Arc::clone(mailboxes), connector.clone());
+        let event_loop = EventLoop::new(worker, poll, mailboxes, connector, baton.cloned())?;
         workers.push(spawn(format!("worker-{index}"), move || or_exit(event_loop.run()))?);
     }
     Ok(workers)

@@ -77,6 +77,7 @@ fn what_happened_is_told() {
     }
     node.run(&mut client, "SET c 1");
     node.run(&mut client, "CLIENT SETNAME me");
+    node.node.log.set_progress(trefoil_clock::Lsn(3), trefoil_clock::Lsn::ZERO);
     let text = exposition(Some(&node.node), 1_700_000_000_000, Format::OpenMetrics);
     for (sample, expected) in [
         ("trefoil_ready", "1"),

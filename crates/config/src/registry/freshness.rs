@@ -12,8 +12,8 @@ pub(super) const FRESHNESS: &[Parameter] = &[
         COUNT,
         Place::Number(|s| &s.freshness.ack_timeout_ms),
         "5000",
-        "Milliseconds to wait for replica acknowledgements. The client then gets -UNKNOWN, \
-         because the write may still take effect. 0 waits forever.",
+        "Milliseconds that a reply waits for the write-ahead log and for replica acknowledgements. \
+         The client then gets -UNKNOWN, because the write may still take effect. 0 waits forever.",
     ),
     parameter(
         "follower-writes",

@@ -55,7 +55,7 @@ impl Node {
             load: self.load(),
             disk: match self.log.health() {
                 LogHealth::Writing => DiskHealth::Healthy,
-                LogHealth::Refusing => DiskHealth::Failing,
+                LogHealth::Refusing | LogHealth::Stalled => DiskHealth::Failing,
             },
             raft_leader,
         }

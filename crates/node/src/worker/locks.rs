@@ -97,6 +97,7 @@ impl Worker {
     pub(super) fn try_exclusive(&mut self) -> bool {
         let alone = self.pass.try_exclusive(&self.node.exclusive);
         if alone {
+            self.publish();
             self.alone_since = self.stopwatch.now();
         }
         if alone && self.are_slots_stale() {
@@ -110,7 +111,7 @@ impl Worker {
 
     /// Downgrades from exclusive to shared access.
     pub(super) fn leave_exclusive(&mut self) {
-        self.publish();
+        self.queue_records();
         self.node.timing.on_event(Event::Exclusive, self.stopwatch.since(self.alone_since));
         self.pass.leave_exclusive(&self.node.exclusive);
         self.notice_role();

@@ -70,6 +70,7 @@ impl Worker {
     /// published first. The result is validated and installed in the next turn.
     fn run_outside(&mut self, session: &Session, call: LongCall) -> Arc<Completion> {
         let wake = self.end_turn();
+        self.publish();
         self.node.wake(wake);
         let promised = Completion::kept(session.address, call.run());
         self.node.wake(Wake::One(self.index));

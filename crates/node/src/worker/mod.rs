@@ -5,7 +5,7 @@
 //! run yet returns [`Flow::Retry`].
 //!
 //! Invariants: data is accessed only between `begin_turn` and `end_turn`, with shared or exclusive access to the gate.
-//! A turn's records are handed to the log before any of its replies is sent.
+//! A turn's records are in the log's queue before any of its replies is sent.
 
 mod admission;
 mod authorize;
@@ -46,6 +46,7 @@ use trefoil_config::event_classes;
 use trefoil_replica::exclusive::GateHandle;
 pub use trefoil_replica::exclusive::Wake;
 use trefoil_replica::follower_view::FollowerView;
+use trefoil_replica::wal::LogHealth;
 use trefoil_store::KeyHash;
 use trefoil_store::eviction::{Policy, Pool};
 use trefoil_store::record::LogBatch;
@@ -88,6 +89,8 @@ pub struct Worker {
     served: Vec<Served>,
     scripts: script::Scripts,
     spare: LogBatch,
+    /// It has queued records, and no thread has been told to write them.
+    has_queued: bool,
     /// The progress of background work.
     pub chores: tick::Chores,
     /// The node serves under a lease, so replies wait until the lease has been checked.
@@ -147,7 +150,7 @@ pub struct Prepared {
 pub struct Ran {
     /// What the connection does next.
     pub flow: Flow,
-    /// The reply may be sent once this record is durable. It matters only while [`Worker::gated`].
+    /// The reply may be sent once this record is committed. It matters only while [`Worker::gated`].
     pub depends_on: Lsn,
 }
 
@@ -179,6 +182,7 @@ impl Worker {
             served: Vec::new(),
             scripts: script::Scripts::default(),
             spare: LogBatch::default(),
+            has_queued: false,
             chores: tick::Chores::default(),
             leased: false,
             role_generation: 0,
@@ -216,6 +220,8 @@ impl Worker {
         self.pass.begin(&self.node.exclusive);
         // Read inside the gate, where no pause can start and the role cannot change.
         self.writer.hides_expired = self.node.held(now_ms).is_some();
+        // A read that deleted an expired key would wait for the log.
+        self.writer.hides_expired |= self.node.log.health() != LogHealth::Writing;
         self.notice_redis_source();
         self.leased = self.node.control_plane.lease.is_required();
         self.gated = self.node.is_gated();
@@ -232,15 +238,20 @@ impl Worker {
         }
     }
 
-    /// Ends the turn and hands its records to the log. Returns the workers to wake.
+    /// Ends the turn and queues its records; see [`Worker::take_queued`]. Returns the workers to wake.
     pub fn end_turn(&mut self) -> Wake {
         if !self.writer.arrivals.is_empty() {
             self.serve_left();
         }
-        self.publish();
+        self.queue_records();
         self.show_monitored();
         self.tell_served();
         self.pass.end(&self.node.exclusive)
+    }
+
+    /// Whether records were queued since the last call. The caller must then write them or wake the log thread.
+    pub fn take_queued(&mut self) -> bool {
+        std::mem::take(&mut self.has_queued)
     }
 
     /// Samples rates and peaks.
@@ -265,7 +276,16 @@ impl Worker {
         }
     }
 
+    /// Hands the records so far to the log thread, because the end of the turn may be far off. Later records of other
+    /// workers cannot be written before them.
     fn publish(&mut self) {
+        self.queue_records();
+        if self.take_queued() {
+            self.node.log.pass_on();
+        }
+    }
+
+    fn queue_records(&mut self) {
         if !self.writer.log.is_empty() {
             let classes = self.node.settings.notify.load(Relaxed);
             if event_classes::is_on(classes) {
@@ -274,7 +294,8 @@ impl Worker {
             self.told_len = 0;
             let batch = self.writer.log.take(std::mem::take(&mut self.spare));
             if self.node.settings.memcache.persistence.load(Relaxed) {
-                self.spare = self.node.log.push(batch);
+                self.spare = self.node.log.put(batch);
+                self.has_queued = true;
             } else if batch.bytes.capacity() <= UNPUBLISHED_MAX {
                 self.spare = batch;
             }

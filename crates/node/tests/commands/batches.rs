@@ -1,5 +1,7 @@
 //! What a worker does in a turn that holds more than one command, and next to other workers.
 
+use std::sync::atomic::Ordering;
+
 use trefoil_clock::Lsn;
 use trefoil_node::table::TABLE;
 use trefoil_node::testing::{START_MS, TestClient};
@@ -84,16 +86,35 @@ fn a_sort_runs_alone_only_if_it_touches_keys_that_it_does_not_name() {
 }
 
 #[test]
-fn replies_behind_a_change_to_fsync_always_wait_for_the_log() {
+fn replies_wait_for_the_log_under_every_fsync_policy() {
     let mut node = test_node(1);
     let mut client = node.client();
     let worker = &mut node.workers[0];
+    for policy in ["no", "everysec", "always"] {
+        worker.begin_turn(START_MS);
+        run(worker, &mut client, &[b"CONFIG", b"SET", b"appendfsync", policy.as_bytes()]);
+        assert!(worker.gated);
+        let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on;
+        assert!(written > Lsn::ZERO);
+        assert_eq!(run(worker, &mut client, &[b"GET", b"k"]).depends_on, written);
+        let _wake = worker.end_turn();
+        assert!(worker.take_queued() && worker.node.released() < written, "{policy}");
+        worker.node.log.set_progress(written, Lsn::ZERO);
+        assert_eq!(worker.node.released() == written, policy != "always", "{policy}");
+    }
+}
+
+#[test]
+fn replies_wait_for_nothing_without_a_log() {
+    let mut node = test_node(1);
+    let mut client = node.client();
+    node.node.settings.memcache.persistence.store(false, Ordering::Relaxed);
+    let worker = &mut node.workers[0];
     worker.begin_turn(START_MS);
     assert!(!worker.gated);
-    run(worker, &mut client, &[b"CONFIG", b"SET", b"appendfsync", b"always"]);
-    assert!(worker.gated);
-    assert!(run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on > Lsn::ZERO);
+    let written = run(worker, &mut client, &[b"SET", b"k", b"v"]).depends_on;
     let _wake = worker.end_turn();
+    assert!(!worker.take_queued() && worker.node.released() >= written);
 }
 
 #[test]

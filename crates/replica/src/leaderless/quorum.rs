@@ -39,8 +39,7 @@ impl Regions {
         self.quorum.require_acks(replica.settings.replication.write_quorum.load(Relaxed));
         let last = || replica.keyspace.sequencer().last_lsn();
         let log = LocalLog {
-            // With w=1, replies don't wait for the log.
-            end: if self.quorum.waits_for_acks() { replica.acknowledged() } else { last() },
+            end: replica.acknowledged(),
             epoch: replica.replication.epoch(),
             last: &last,
             steady_ms: replica.control_plane.lease.now_ms(),

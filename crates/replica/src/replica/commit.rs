@@ -1,10 +1,13 @@
 //! The commit condition: how far the log is durable and replicated enough for replies to leave.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_clock::{Lsn, Shards};
 use trefoil_config::settings::{Fsync, Quorums};
 use trefoil_replication::leaderless::Term;
 
 use super::Replica;
+use crate::wal::LogHealth;
 
 /// The replicas that must acknowledge a record before a reply is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,15 +83,26 @@ impl Replica {
                 .map_or(remote, |term| remote.min(self.confirmed(term).unwrap_or(Lsn::ZERO)));
             remote.min(regions.quorum.released(replicas.into(), shards, || self.keyspace.written()))
         });
-        // A leader that can have followers acknowledges only records that are in its log. If its process crashes, the
-        // diverged archive then shows what the followers did not get.
-        let by_log = remote < Lsn(u64::MAX)
-            || self.control_plane.lease.is_required()
-            || regions.is_some_and(|regions| regions.quorum.waits_for_acks());
-        match self.log.fsync() {
-            Fsync::Everysec | Fsync::No if !by_log => remote,
-            _ => self.acknowledged().min(remote),
+        if self.has_log() { self.released_by_log().min(remote) } else { remote }
+    }
+
+    /// The bound that the local log puts on replies. While it is stalled, reads may show the records that were merged
+    /// after the last local write, because those are in their writers' logs.
+    #[inline]
+    fn released_by_log(&self) -> Lsn {
+        let logged = self.acknowledged();
+        let is_stalled = self.regions.is_some() && self.log.health() == LogHealth::Stalled;
+        if !is_stalled || !self.releases_on_write() {
+            return logged;
         }
+        let written = self.keyspace.written();
+        if written.last() <= logged { logged.max(written.end) } else { logged }
+    }
+
+    /// False with `persistence no`.
+    #[inline]
+    fn has_log(&self) -> bool {
+        self.settings.memcache.persistence.load(Relaxed)
     }
 
     /// Whether the local log's advance from `before` may have released any reply.
@@ -116,13 +130,22 @@ impl Replica {
         self.regions.as_ref().map_or(0, |regions| regions.quorum.releases())
     }
 
-    /// Whether replies wait for a sync, other nodes or the lease.
+    /// Whether replies wait for the log, other nodes or the lease. A follower shows only records that its leader has
+    /// already written.
     #[inline]
     #[must_use]
     pub fn is_gated(&self) -> bool {
-        self.log.fsync() == Fsync::Always
+        self.has_log() && self.replication.is_leading()
+            || self.log.fsync() == Fsync::Always
             || self.waits_for_others()
             || self.control_plane.lease.is_required()
+    }
+
+    /// Whether writing a record to the operating system is enough to release its reply.
+    #[inline]
+    #[must_use]
+    pub fn releases_on_write(&self) -> bool {
+        self.log.fsync() != Fsync::Always && !self.waits_for_others()
     }
 
     /// Whether replies wait for other nodes.

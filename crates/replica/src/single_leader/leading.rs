@@ -199,9 +199,9 @@ impl<D: Disk> Peers<D> {
     /// Answers a probe with the acknowledged position, or defers it if the lease is not held, because another leader
     /// may be acknowledging writes.
     fn answer_probe(&mut self, link: LinkId, id: u64, commit: Lsn) {
-        // If replies are not gated, an acknowledged record may not even be written yet.
-        let last = self.replica.keyspace.sequencer().last_lsn();
-        let commit = if self.replica.is_gated() { commit } else { commit.max(last) };
+        // Replies that don't wait for followers leave before the state machine learns of their records.
+        let gates = self.replica.replication.gates();
+        let commit = if gates { commit } else { commit.max(self.replica.acknowledged()) };
         // Check the lease last, to prove that no other node led when the position was read.
         if self.replica.control_plane.lease.holds() {
             self.put_as_leader(link, &Message::ProbeAnswer { id, commit });
@@ -521,7 +521,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Whether the log has yet to write records that were acknowledged asynchronously. The old rule must commit those,
+    /// Whether the log has yet to write records that were accepted under `async`. The old rule must commit those,
     /// so that they stay readable under the new one.
     pub(super) fn is_behind_old_rule(&mut self) -> bool {
         if !matches!(self.part, Part::Leading(_)) || self.acks() == Acks::Async {

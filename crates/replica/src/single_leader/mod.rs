@@ -12,6 +12,7 @@ mod following;
 mod intact;
 mod leading;
 mod link;
+mod pacing;
 mod recovering;
 mod report;
 mod snapshots;
@@ -108,13 +109,14 @@ pub struct Peers<D: Disk> {
     report_at_ms: u64,
     /// The change counter when waiters were last woken.
     changes: u64,
-    /// The last record acknowledged asynchronously. The new rule takes effect once the log has it.
+    /// The last record accepted under `async`. The new rule takes effect once the log has it.
     waits_from: Option<Lsn>,
     /// The last handshake with a leader of another cluster, whose level applies if its data is adopted.
     foreign_leader: Option<Peer>,
     agreed: ControlState,
     intact: LogIntegrity,
     subscribers: Subscribers<D>,
+    pacing: pacing::Pacing,
 }
 
 /// The state machine of the node's current role.
@@ -162,6 +164,7 @@ impl<D: Disk> Peers<D> {
             agreed: ControlState::default(),
             intact,
             subscribers: Subscribers::default(),
+            pacing: pacing::Pacing::default(),
         };
         // No client has seen any of the data yet.
         peers.replica.replication.set_ready(false);
@@ -194,7 +197,7 @@ impl<D: Disk> Peers<D> {
             self.take_orders();
         }
         self.read_links();
-        self.tell_progress();
+        self.tell_progress_when_due();
         self.ship_log();
         self.on_timeouts();
         self.advance_handover();
@@ -229,7 +232,9 @@ impl<D: Disk> Peers<D> {
         let change = changing.then_some(self.now_ms + CHANGE_POLL_MS);
         let greetings = self.inbound.values().filter(|link| link.greeting.is_some());
         let greeting = greetings.map(|link| link.since_ms + GREETING_MS_MAX).min();
-        [core, change, greeting, self.shipping_deadline(), Some(self.report_at_ms)]
+        let paced = self.pacing.deadline(self.now_ms, self.log_ends());
+        let paced = paced.filter(|_| !self.inbound.is_empty());
+        [core, change, greeting, paced, self.shipping_deadline(), Some(self.report_at_ms)]
             .into_iter()
             .flatten()
             .min()
@@ -333,7 +338,7 @@ impl<D: Disk> Peers<D> {
     /// Whether the peer thread needs to be woken when the log or the applier advances.
     #[must_use]
     pub fn is_interested(&self) -> bool {
-        self.change.is_some() || !self.inbound.is_empty()
+        self.change.is_some() || !(self.inbound.is_empty() || self.pacing.is_polling())
     }
 
     /// Whether the log or the applier lags too much to accept more records from the leader.

@@ -144,7 +144,7 @@ impl<D: Disk> Snapshot<D> {
         if log.durable() >= end.lsn {
             return self.finish(end).map(Step::Done);
         }
-        if log.health() != LogHealth::Writing {
+        if log.health() == LogHealth::Stalled {
             return Err(io::Error::other(
                 "the write-ahead log cannot be written up to the end of the snapshot",
             ));

@@ -1,8 +1,11 @@
 //! The log thread's loop: take batches, order them by LSN, write, sync and publish progress.
 //!
-//! The server or the simulator calls [`LogDriver::turn`]. Progress is published only after the I/O
-//! completes. A failed sync stops the node. On a full disk, the driver keeps its records and
-//! retries.
+//! The server or the simulator calls [`LogDriver::turn`], and other threads may call
+//! [`LogDriver::write_inline`] in between. Progress is published only after the I/O completes. A
+//! failed sync stops the node. On a full disk, new writes are refused while the log still has room
+//! for those under way. If a write fails anyway, the driver keeps its records and retries.
+
+mod segments;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,23 +13,24 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::{Epoch, EpochEntry, Lsn, Origin};
 use trefoil_config::settings::Fsync;
-use trefoil_log::{
-    Disk, EpochCause, Note, Positions, Prepared, Run as LogRun, RunHeader, WriteError, Writer,
-};
+use trefoil_log::{Disk, EpochCause, Note, Run as LogRun, RunHeader, WriteError, Writer};
 use trefoil_store::record::LogBatch;
 
+use self::segments::Segments;
 use super::group_commit::GroupCommit;
 use super::merge::ReorderBuffer;
-use super::queue::{Extent, LogHealth, LogQueue, LogWork, POLL, Stop};
+use super::queue::{Extent, LogHealth, LogQueue, LogWork, Stop};
 use super::syncer::Syncer;
 use super::task::{Task, Ticket};
 use crate::data_dir::{SHARD, stream};
 use crate::wal::Received;
 
-/// Idle polls after which the driver sleeps until it is woken.
-const POLLS_BEFORE_SLEEP: u32 = 200;
+/// With more than this queued, writing takes long enough to be left to the log thread.
+const INLINE_BYTES_MAX: usize = 1 << 20;
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// How often to try allocating a segment while writes are refused for lack of one.
+const CHECK_SPACE_EVERY: Duration = Duration::from_millis(500);
 
 /// Why the log thread stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +61,13 @@ pub enum Turn {
     Stopped,
 }
 
+/// Whether a write may start a new segment, which can wait for the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rotate {
+    AsNeeded,
+    Never,
+}
+
 /// Moves records from the log queue to disk.
 pub struct LogDriver<D: Disk> {
     queue: Arc<LogQueue>,
@@ -76,17 +87,12 @@ pub struct LogDriver<D: Disk> {
     last_sync: Duration,
     /// A requested sync is owed until records up to this one are durable.
     sync_owed: Lsn,
-    /// After a full disk, the earliest time to retry preparing the next segment.
-    prepare_after: Option<Duration>,
-    quiet_polls: u32,
-    /// The position up to which a valid snapshot covers the log. `retained_after` is how far the log was released.
-    covered: Lsn,
-    retained_after: Lsn,
+    segments: Segments,
     /// The total size of deleted segments.
     retired_bytes: u64,
     grouping: GroupCommit,
+    /// The last attempt to write failed.
     failing: bool,
-    spare_ready: bool,
     syncer: Option<Syncer<D>>,
 }
 
@@ -116,19 +122,15 @@ impl<D: Disk> LogDriver<D> {
             clock: Box::new(move || began.elapsed()),
             last_sync: Duration::ZERO,
             sync_owed: Lsn::ZERO,
-            prepare_after: None,
-            quiet_polls: 0,
-            covered: Lsn::ZERO,
-            retained_after: Lsn::ZERO,
+            segments: Segments::default(),
             retired_bytes: 0,
             grouping: GroupCommit::default(),
             failing: false,
-            spare_ready: false,
             syncer: None,
         }
     }
 
-    /// Moves background syncs to another thread.
+    /// Moves background syncs and segment maintenance to another thread.
     #[must_use]
     pub fn with_syncer(mut self, syncer: Syncer<D>) -> LogDriver<D> {
         self.syncer = Some(syncer);
@@ -143,25 +145,28 @@ impl<D: Disk> LogDriver<D> {
         self
     }
 
-    /// Writes queued batches on the calling thread, to save waking the log thread. Group commits,
-    /// disk errors and all other work are left to the log thread.
-    pub fn write_inline(&mut self) -> Result<(), LogFailure> {
-        if self.queue.fsync() == Fsync::Always || self.failing || !self.tasks.is_empty() {
-            self.queue.pass_on();
-            return Ok(());
+    /// Writes queued batches on the calling thread, to save waking the log thread. It only appends to the current
+    /// segment, and never syncs. Returns false if it left the batches in the queue; the caller must then
+    /// [pass them on](LogQueue::pass_on).
+    pub fn write_inline(&mut self) -> Result<bool, LogFailure> {
+        let is_busy = self.failing || !self.tasks.is_empty() || !self.received.is_empty();
+        if is_busy || self.queue.fsync() == Fsync::Always || self.queue.bytes() > INLINE_BYTES_MAX {
+            return Ok(false);
         }
-        let chores = |it: &Self| (it.is_dirty(), it.writer.segments().count());
-        let before = chores(self);
+        let was_dirty = self.is_dirty();
         self.queue.batches().into_iter().for_each(|batch| self.merge.add(batch));
-        match self.write() {
+        match self.write(Rotate::Never) {
             Ok(()) => self.tell(),
             Err(error) => _ = self.failed(error, false)?,
         }
-        // Wake the log thread, which sleeps indefinitely when it has nothing to sync and the next segment is ready.
-        if chores(self) != before || self.failing || self.owes_sync() {
+        self.tell_health();
+        // The log thread sleeps indefinitely when it has nothing to do.
+        let needs_sync = !was_dirty && self.is_dirty() || self.owes_sync() && !self.is_syncing();
+        let needs_room = self.merge.peek().is_some() || self.queue.health() != LogHealth::Writing;
+        if needs_sync || needs_room || self.is_upkeep_due() {
             self.queue.ring();
         }
-        Ok(())
+        Ok(true)
     }
 
     /// One iteration: takes the queued records, writes them, and syncs if that is due.
@@ -169,8 +174,8 @@ impl<D: Disk> LogDriver<D> {
         let (records, stop) = self.take()?;
         // Delete old segments first, because that makes room on a full disk.
         self.retain()?;
-        match self.write() {
-            Ok(()) => self.recovered(),
+        match self.write(Rotate::AsNeeded) {
+            Ok(()) => self.failing = false,
             Err(error) => return self.failed(error, stop.is_some()),
         }
         if self.writer.written(stream()) > self.queue.appended() {
@@ -193,8 +198,13 @@ impl<D: Disk> LogDriver<D> {
             return self.failed(error, stop.is_some());
         }
         self.tell();
-        if self.is_drained() {
+        if self.is_drained() && (!self.tasks.is_empty() || stop.is_some()) {
+            if let Some(done) = self.syncer.as_mut().and_then(|syncer| syncer.upkeep.wait()) {
+                self.finish_upkeep(done)?;
+            }
             if let Some((task, ticket)) = self.tasks.pop_front() {
+                // Segment maintenance resumes in the next turn.
+                self.queue.ring();
                 return Ok(Turn::Asked(task, ticket));
             }
             if let Some(how) = stop {
@@ -202,19 +212,21 @@ impl<D: Disk> LogDriver<D> {
             }
         }
         self.prepare()?;
+        self.tell_health();
         Ok(Turn::Continue)
     }
 
     /// Takes the queued work. Returns the number of records from workers, and any stop request.
     fn take(&mut self) -> Result<(usize, Option<Stop>), LogFailure> {
         let taken = self.queue.take();
-        if let Some(done) = self.syncer.as_mut().and_then(Syncer::ended)
+        if let Some(done) = self.syncer.as_mut().and_then(|syncer| syncer.sync.ended())
             && let Err(error) = self.writer.finish_sync(done)
         {
             return Err(self.lost(error));
         }
-        let quiet = taken.batches.is_empty() && taken.received.is_empty();
-        self.quiet_polls = if quiet { self.quiet_polls.saturating_add(1) } else { 0 };
+        if let Some(done) = self.syncer.as_mut().and_then(|syncer| syncer.upkeep.ended()) {
+            self.finish_upkeep(done)?;
+        }
         let LogWork { mut batches, received, task, sync_wanted, stop } = taken;
         self.received.extend(received);
         self.tasks.extend(task);
@@ -247,9 +259,9 @@ impl<D: Disk> LogDriver<D> {
     fn sync(&mut self, records: usize) -> Result<(), WriteError> {
         let beside = self.queue.fsync() != Fsync::Always;
         if beside && let Some(syncer) = &mut self.syncer {
-            if !syncer.is_running() {
+            if !syncer.sync.is_running() {
                 self.last_sync = (self.clock)();
-                syncer.begin(self.writer.start_sync()?);
+                syncer.begin_sync(self.writer.start_sync()?);
             }
             return Ok(());
         }
@@ -263,10 +275,14 @@ impl<D: Disk> LogDriver<D> {
 
     /// Waits for any background sync, then syncs on this thread.
     fn sync_here(&mut self) -> Result<(), WriteError> {
-        if let Some(done) = self.syncer.as_mut().and_then(Syncer::wait) {
+        if let Some(done) = self.syncer.as_mut().and_then(|syncer| syncer.sync.wait()) {
             self.writer.finish_sync(done)?;
         }
         self.writer.sync()
+    }
+
+    fn is_syncing(&self) -> bool {
+        self.syncer.as_ref().is_some_and(|syncer| syncer.sync.is_running())
     }
 
     fn is_dirty(&self) -> bool {
@@ -281,29 +297,22 @@ impl<D: Disk> LogDriver<D> {
         (self.clock)().saturating_sub(self.last_sync)
     }
 
-    /// How long to [wait](LogQueue::wait) before the next turn. A wait longer than the polling interval is ended by a
-    /// push.
+    /// How long to [wait](LogQueue::wait) before the next turn, unless work arrives or the sync thread finishes a job.
     #[must_use]
     pub fn patience(&self) -> Option<Duration> {
         if self.failing {
             return Some(RETRY_AFTER);
         }
-        // In urgent mode each push wakes this thread, so it need not poll.
-        let sleeps = self.queue.is_urgent() || self.quiet_polls > POLLS_BEFORE_SLEEP;
-        match self.queue.fsync() {
-            Fsync::Always if self.spare_ready => None,
-            Fsync::Everysec if self.is_dirty() && sleeps => {
-                Some(SYNC_EVERY.saturating_sub(self.since_sync()).max(POLL))
-            }
-            _ if sleeps && self.spare_ready => None,
-            _ => Some(POLL),
-        }
+        let syncs = self.queue.fsync() == Fsync::Everysec && self.is_dirty() && !self.is_syncing();
+        let sync = syncs.then(|| SYNC_EVERY.saturating_sub(self.since_sync()));
+        let is_refusing = self.queue.health() == LogHealth::Refusing;
+        sync.into_iter().chain(is_refusing.then_some(CHECK_SPACE_EVERY)).min()
     }
 
     /// Writes the runs that are next in LSN order, and recycles finished batches.
-    fn write(&mut self) -> Result<(), WriteError> {
+    fn write(&mut self, rotate: Rotate) -> Result<(), WriteError> {
         let mut used = Vec::new();
-        let written = self.write_runs(&mut used);
+        let written = self.write_runs(rotate, &mut used);
         if self.queue.give_back(used.into_iter()) {
             (self.on_progress)(Progress::Room);
         }
@@ -311,8 +320,11 @@ impl<D: Disk> LogDriver<D> {
     }
 
     /// Adds finished batches to `used`, even if the writer fails partway.
-    fn write_runs(&mut self, used: &mut Vec<LogBatch>) -> Result<(), WriteError> {
+    fn write_runs(&mut self, rotate: Rotate, used: &mut Vec<LogBatch>) -> Result<(), WriteError> {
         while let Some((run, payload)) = self.merge.peek() {
+            if rotate == Rotate::Never && !self.writer.fits_run(payload.len()) {
+                break;
+            }
             let header = RunHeader {
                 shard: SHARD,
                 origin: Origin::LEADER,
@@ -408,8 +420,7 @@ impl<D: Disk> LogDriver<D> {
         self.retired_bytes += self.writer.log_bytes();
         self.writer = writer;
         self.epoch = epoch;
-        (self.covered, self.retained_after) = (Lsn::ZERO, Lsn::ZERO);
-        self.spare_ready = false;
+        self.segments = Segments::default();
         self.continue_after(self.writer.appended(stream()));
     }
 
@@ -438,54 +449,30 @@ impl<D: Disk> LogDriver<D> {
         }
     }
 
-    /// Prepares the next segment ahead of time.
-    fn prepare(&mut self) -> Result<(), LogFailure> {
-        if self.prepare_after.is_some_and(|after| (self.clock)() < after) {
-            return Ok(());
-        }
-        self.prepare_after = None;
-        match self.writer.prepare() {
-            Ok(prepared) => self.spare_ready = prepared == Prepared::Ready,
-            Err(WriteError::NoSpace { .. }) => {
-                self.spare_ready = true;
-                self.prepare_after = Some((self.clock)() + RETRY_AFTER);
+    /// Publishes whether the log accepts new writes.
+    fn tell_health(&self) {
+        let health = match self.failing {
+            true => LogHealth::Stalled,
+            false if self.segments.lacks_spare() && self.writer.is_low_on_room() => {
+                LogHealth::Refusing
             }
-            Err(error) => {
-                self.failed(error, false)?;
+            false => LogHealth::Writing,
+        };
+        if health == self.queue.health() {
+            return;
+        }
+        match health {
+            LogHealth::Writing => {
+                tracing::info!("the write-ahead log is writable again: writes are accepted");
             }
+            LogHealth::Refusing => tracing::error!(
+                "writes are refused until the disk has space for the next segment of the \
+                 write-ahead log"
+            ),
+            // `failed` has logged the cause.
+            LogHealth::Stalled => {}
         }
-        Ok(())
-    }
-
-    /// Drops segments whose records are all in a valid snapshot, and that no follower needs.
-    fn retain(&mut self) -> Result<(), LogFailure> {
-        self.covered = self.queue.take_retain().unwrap_or(self.covered);
-        let needed_after = self.queue.needed_after().unwrap_or(self.covered).min(self.covered);
-        let needed_after = self.queue.backup_hold.apply(needed_after, || self.writer.segments());
-        if needed_after <= self.retained_after {
-            return Ok(());
-        }
-        let mut positions = Positions::new();
-        positions.set(stream(), needed_after);
-        let before = self.writer.log_bytes();
-        let retained = self.writer.retain(&positions);
-        self.retired_bytes += before - self.writer.log_bytes();
-        self.tell_extent();
-        match retained {
-            Ok(_) => self.retained_after = needed_after,
-            Err(error) => {
-                self.failed(error, false)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn recovered(&mut self) {
-        if self.failing {
-            self.failing = false;
-            tracing::info!("the write-ahead log is writable again: writes are accepted");
-            self.queue.set_health(LogHealth::Writing);
-        }
+        self.queue.set_health(health);
     }
 
     /// Handles a write error. A full or failing disk refuses new writes, keeps the queued records and retries. A failed
@@ -506,7 +493,7 @@ impl<D: Disk> LogDriver<D> {
             );
         }
         self.failing = true;
-        self.queue.set_health(LogHealth::Refusing);
+        self.tell_health();
         Ok(Turn::Continue)
     }
 

@@ -1,8 +1,7 @@
 //! The queue of records waiting for the log thread, from workers or from the leader.
 //!
-//! At the end of each turn, a worker swaps its batch for an empty one. It wakes the log thread only
-//! if a reply depends on the write. Otherwise that thread polls every millisecond while there is
-//! traffic, because a wakeup costs more than a write.
+//! At the end of each turn, a worker swaps its batch for an empty one. Its replies wait until the batch
+//! is written, so it either writes the batch itself or wakes the log thread at once.
 //!
 //! Backpressure: workers run no writes while more than [`BYTES_MAX`] bytes are unwritten.
 
@@ -22,9 +21,6 @@ use crate::sync::{
 use crate::wal::pin::{LogPin, Pins};
 use crate::wal::{BackupHold, Received, Task, Ticket};
 
-/// The log thread's polling interval.
-pub(super) const POLL: Duration = Duration::from_millis(1);
-
 /// Bytes that may wait for the log thread before writes have to wait.
 const BYTES_MAX: usize = 64 << 20;
 
@@ -41,8 +37,10 @@ const SPARE_CAPACITY_MAX: usize = 128 << 10;
 pub enum LogHealth {
     /// The log accepts records.
     Writing = 0,
-    /// The disk is full or fails: writes are refused until it recovers.
+    /// The log is running out of space. New writes are refused, but queued records are still written.
     Refusing = 1,
+    /// The disk is full or fails. New writes are refused, and queued records wait until it recovers.
+    Stalled = 2,
 }
 
 /// Pending work for the log thread, and the positions that it publishes.
@@ -50,9 +48,8 @@ pub struct LogQueue {
     state: Mutex<State>,
     filled: Condvar,
     bytes: AtomicUsize,
-    asleep: AtomicBool,
     fsync: AtomicU8,
-    /// Write immediately, because this node waits for acknowledgements or a leader waits for this node's.
+    /// Ship progress immediately, because this node waits for acknowledgements or a leader waits for this node's.
     urgent: AtomicBool,
     health: AtomicU8,
     appended: AtomicU64,
@@ -134,7 +131,6 @@ impl LogQueue {
             state: Mutex::default(),
             filled: Condvar::new(),
             bytes: AtomicUsize::new(0),
-            asleep: AtomicBool::new(false),
             fsync: AtomicU8::new(fsync as u8),
             urgent: AtomicBool::new(false),
             health: AtomicU8::new(LogHealth::Writing as u8),
@@ -170,20 +166,16 @@ impl LogQueue {
         self.want_sync();
     }
 
-    /// Whether records are written as soon as they come.
+    /// Whether other nodes learn of the log's progress at once, instead of in batches.
     #[inline]
     #[must_use]
     pub fn is_urgent(&self) -> bool {
         self.urgent.load(Ordering::Relaxed) || self.fsync() == Fsync::Always
     }
 
-    /// Requests immediate writes regardless of the fsync policy.
+    /// Sets [`LogQueue::is_urgent`] for every fsync policy. Called by the peer thread.
     pub fn set_urgent(&self, urgent: bool) {
-        if self.urgent.swap(urgent, Ordering::SeqCst) != urgent {
-            // The log thread may be relying on polling.
-            drop(self.lock());
-            self.filled.notify_one();
-        }
+        self.urgent.store(urgent, Ordering::Relaxed);
     }
 
     /// Retains the records after `lsn` for followers. `None` releases them.
@@ -208,10 +200,10 @@ impl LogQueue {
     /// Whether the log takes records.
     #[must_use]
     pub fn health(&self) -> LogHealth {
-        if self.health.load(Ordering::Relaxed) == 0 {
-            LogHealth::Writing
-        } else {
-            LogHealth::Refusing
+        match self.health.load(Ordering::Relaxed) {
+            0 => LogHealth::Writing,
+            1 => LogHealth::Refusing,
+            _ => LogHealth::Stalled,
         }
     }
 
@@ -314,6 +306,12 @@ impl LogQueue {
         self.add(&mut self.lock(), batch)
     }
 
+    /// Whether any batch has yet to be taken.
+    #[must_use]
+    pub fn has_batches(&self) -> bool {
+        !self.lock().batches.is_empty()
+    }
+
     /// Hands the batches queued by `put` to the log thread.
     pub fn pass_on(&self) {
         let state = self.lock();
@@ -329,12 +327,11 @@ impl LogQueue {
         state.spares.pop().unwrap_or_default()
     }
 
-    /// Wakes the log thread for the queued batches, unless its next poll is soon enough.
+    /// Wakes the log thread for the queued batches, unless it is gathering a larger group.
     fn wake(&self, mut state: MutexGuard<'_, State>) {
         let is_enough = state.records >= state.records_wanted;
-        let wakes = (self.is_urgent() && is_enough) || self.asleep.load(Ordering::SeqCst);
         // One notification per wait is enough.
-        if wakes && std::mem::take(&mut state.waits) {
+        if is_enough && std::mem::take(&mut state.waits) {
             drop(state);
             self.filled.notify_one();
         }
@@ -398,9 +395,6 @@ impl LogQueue {
     /// For the log thread: waits for work, up to `patience` if that is set.
     pub fn wait(&self, patience: Option<Duration>) {
         let mut state = self.lock();
-        // A wait longer than a poll must be ended by a push, or a record could sit here for a second.
-        let asleep = patience.is_none_or(|patience| patience > POLL);
-        self.asleep.store(asleep, Ordering::SeqCst);
         let idle = |state: &mut State| {
             state.waits = state.batches.is_empty()
                 && state.received.is_empty()
@@ -418,7 +412,6 @@ impl LogQueue {
                 waited.unwrap_or_else(PoisonError::into_inner).0
             }
         };
-        self.asleep.store(false, Ordering::SeqCst);
         state.waits = false;
     }
 

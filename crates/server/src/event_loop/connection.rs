@@ -10,6 +10,7 @@ use trefoil_clock::Lsn;
 use trefoil_node::node::Node;
 use trefoil_node::session::{Restrictions, Session};
 use trefoil_replica::WriteQuorum;
+use trefoil_replica::wal::LogHealth;
 use trefoil_wire::resp::{Parser, Reply, ReplyBuf};
 
 use super::backlog::Backlog;
@@ -117,11 +118,15 @@ struct Wait {
     holders: Option<WriteQuorum>,
     /// Replies until the next wait begins.
     replies: u32,
-    since_ms: u64,
+    /// The first timer tick that found it waiting. The time that a slow command ran does not count.
+    since_ms: Option<u64>,
 }
 
 /// What a client is told whose replies wait for too long.
 const UNKNOWN: &str = "UNKNOWN not acknowledged in time: the write may or may not take effect";
+/// The error for a reply that depends on a record that the disk has refused.
+const UNWRITTEN: &str = "UNKNOWN the reply depends on a write that cannot be logged, because the disk is full or \
+                         failing: the write may or may not take effect";
 
 /// What writing came to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -190,14 +195,9 @@ impl Connection {
     }
 
     /// The bytes from `position` on wait until these hold this record.
-    pub(super) fn wait_for(
-        &mut self,
-        position: u64,
-        lsn: Lsn,
-        (holders, since_ms): (Option<WriteQuorum>, u64),
-    ) {
+    pub(super) fn wait_for(&mut self, position: u64, lsn: Lsn, holders: Option<WriteQuorum>) {
         if self.waits.back().is_none_or(|last| last.lsn < lsn || last.holders != holders) {
-            self.waits.push_back(Wait { position, lsn, holders, replies: 0, since_ms });
+            self.waits.push_back(Wait { position, lsn, holders, replies: 0, since_ms: None });
         }
     }
 
@@ -213,9 +213,16 @@ impl Connection {
         !self.waits.is_empty()
     }
 
-    /// Gives up replies that have waited since before this time, and all behind them: the client
-    /// hears that it is unknown what became of each. How many.
-    pub(super) fn give_replies_up(&mut self, released: Released<'_>, before_ms: u64) -> u64 {
+    /// Replaces the first reply that has timed out or cannot be released, and all later ones, with -UNKNOWN. Returns
+    /// their number.
+    pub(super) fn give_replies_up(
+        &mut self,
+        released: Released<'_>,
+        now_ms: u64,
+        timeout_ms: u64,
+    ) -> u64 {
+        let unseen = self.waits.iter_mut().rev().take_while(|wait| wait.since_ms.is_none());
+        unseen.for_each(|wait| wait.since_ms = Some(now_ms));
         if self.is_forwarding() {
             return 0;
         }
@@ -223,13 +230,21 @@ impl Connection {
         let is_deposed = |wait: &Wait| {
             released.node.zip(wait.holders).is_some_and(|((node, _), it)| node.is_deposed(it))
         };
-        let is_late =
-            |wait: &Wait| wait.replies > 0 && (wait.since_ms <= before_ms || is_deposed(wait));
+        let is_unwritten = |wait: &Wait| {
+            released.node.is_some_and(|(node, _)| {
+                node.log.health() == LogHealth::Stalled && wait.lsn > node.log.appended()
+            })
+        };
+        let is_late = |wait: &Wait| {
+            let waited_ms = wait.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+            wait.replies > 0 && (waited_ms >= timeout_ms || is_deposed(wait) || is_unwritten(wait))
+        };
         let Some(first) = self.waits.iter().position(is_late) else { return 0 };
+        let error = if is_unwritten(&self.waits[first]) { UNWRITTEN } else { UNKNOWN };
         self.discard_output(self.waits[first].position);
         let unknown = self.waits.drain(first..).map(|wait| u64::from(wait.replies)).sum();
         for _ in 0..unknown {
-            Reply::new(&mut self.out, self.session.protocol).error(UNKNOWN);
+            Reply::new(&mut self.out, self.session.protocol).error(error);
         }
         unknown
     }

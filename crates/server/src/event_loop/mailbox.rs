@@ -90,6 +90,11 @@ impl Mailbox {
         std::mem::take(&mut *self.lock())
     }
 
+    /// Undoes [`Mailbox::expect_durable`] until the next flush.
+    pub(super) fn expect_nothing(&self) {
+        self.expects_durable.store(false, Ordering::Relaxed);
+    }
+
     pub(super) fn expect_durable(&self) {
         self.expects_durable.store(true, Ordering::Relaxed);
         // Before it is looked at the log once more: one of the two sees the other.
@@ -155,7 +160,8 @@ impl Mailboxes {
     fn wake_waiting(&self) {
         fence(Ordering::SeqCst);
         for mailbox in &self.workers {
-            if mailbox.expects_durable.swap(false, Ordering::Relaxed) {
+            let expects = &mailbox.expects_durable;
+            if expects.load(Ordering::Relaxed) && expects.swap(false, Ordering::Relaxed) {
                 mailbox.wake();
             }
         }

@@ -1,4 +1,4 @@
-//! A worker's loop, in phases: read every ready connection, parse, prefetch, run, publish to the log
+//! A worker's loop, in phases: read every ready connection, parse, prefetch, run, write the log
 //! once, take the mail, then write every connection that has something to say.
 //!
 //! Reads go into one scratch buffer; only a frame that is not complete is kept by its connection.
@@ -39,6 +39,7 @@ use trefoil_node::table::Names;
 use trefoil_node::worker::{Wake, Worker};
 use trefoil_telemetry::timing::Event as Slow;
 
+use crate::baton::Baton;
 use crate::clock::wall_ms;
 use crate::front::{Endpoints, ListenerKind};
 use crate::redis_links;
@@ -70,6 +71,8 @@ pub(crate) struct EventLoop {
     worker: Worker,
     poll: Poll,
     mailboxes: Arc<Mailboxes>,
+    /// `None` with `persistence no`.
+    baton: Option<Baton>,
     connections: Slab<Connection>,
     turn: Turn,
     scripts: scripts::Scripts,
@@ -117,6 +120,7 @@ impl EventLoop {
         poll: Poll,
         mailboxes: Arc<Mailboxes>,
         connector: Connector,
+        baton: Option<Baton>,
     ) -> io::Result<EventLoop> {
         Ok(EventLoop {
             timers: Timers::start(poll.registry())?,
@@ -126,6 +130,7 @@ impl EventLoop {
             worker,
             poll,
             mailboxes,
+            baton,
             connections: Slab::new(),
             turn: Turn::default(),
             ready: Vec::new(),
@@ -302,6 +307,7 @@ impl EventLoop {
                 self.impatient |= !self.parked.is_empty();
             }
         }
+        self.write_log();
         self.send_upstream();
         self.receive();
         self.flush();

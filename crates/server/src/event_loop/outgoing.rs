@@ -26,19 +26,38 @@ impl EventLoop {
         }
     }
 
+    /// Gets the turn's records written. If its replies need nothing else, this thread writes them itself, and the replies
+    /// leave in the same turn.
+    pub(super) fn write_log(&mut self) {
+        if !self.worker.take_queued() {
+            return;
+        }
+        let node = &self.worker.node;
+        let Some(baton) = self.baton.as_ref().filter(|_| node.releases_on_write()) else {
+            return node.log.pass_on();
+        };
+        if self.parked.is_empty() {
+            // The flush looks at all waiting replies anyway, so the write need not wake this thread.
+            self.mailboxes.of(self.worker.index).expect_nothing();
+        }
+        baton.write();
+        self.on_durable();
+    }
+
     pub(super) fn flush(&mut self) {
         let (node, releases) = (Arc::clone(&self.worker.node), self.worker.node.releases());
         let usual = self.released();
         let released = Released::of(&node, self.role_generation, usual);
         let mut flush = std::mem::take(&mut self.flush);
         self.take_listeners(&mut flush);
-        let mut sent_bytes = 0;
+        let (mut sent_bytes, mut has_released) = (0, false);
         for key in flush.drain(..) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             connection.in_flush_list = false;
             let before = connection.out.sent();
             let sent = connection.send(released);
             sent_bytes += connection.out.sent() - before;
+            has_released |= connection.in_waiting_list && !connection.is_waiting();
             match sent {
                 Sent::All if !connection.congested => {}
                 Sent::All | Sent::Pending => self.on_pending(key),
@@ -50,6 +69,9 @@ impl EventLoop {
         self.count_traffic(sent_bytes);
         if self.freed {
             self.forget_freed();
+        }
+        if has_released {
+            self.prune_waiting();
         }
         if !self.waiting.is_empty() || !self.parked.is_empty() || self.bus.is_waiting {
             let mailbox = self.mailboxes.of(self.worker.index);
@@ -117,6 +139,10 @@ impl EventLoop {
     /// Hands a message to those of its receivers that are still here and subscribed.
     pub(super) fn deliver(&mut self, delivery: &Delivery) {
         let gated = self.worker.node.is_gated();
+        // A lease is checked when the message leaves.
+        let is_released = gated
+            && !self.worker.node.control_plane.lease.is_required()
+            && delivery.depends_on <= self.released();
         for address in delivery.to.iter() {
             let key = address.slot as usize;
             let Some(connection) = self.connections.get_mut(key) else { continue };
@@ -127,10 +153,9 @@ impl EventLoop {
             if !connection.session.deliver(delivery, &mut connection.out) {
                 continue;
             }
-            if gated {
-                let now_ms = self.worker.writer.now_ms;
-                let holders = connection.session.write_quorum_of_all();
-                connection.wait_for(position, delivery.depends_on, (holders, now_ms));
+            let holders = connection.session.write_quorum_of_all();
+            if gated && (!is_released || holders.is_some()) {
+                connection.wait_for(position, delivery.depends_on, holders);
                 if !connection.in_waiting_list {
                     connection.in_waiting_list = true;
                     self.waiting.push(key);
@@ -156,11 +181,18 @@ impl EventLoop {
 
     /// The log may have become durable: replies that waited for it leave at the end of this turn.
     pub(super) fn on_durable(&mut self) {
+        for &key in &self.waiting {
+            if let Some(connection) = self.connections.get_mut(key) {
+                connection.enlist(key, &mut self.flush);
+            }
+        }
+    }
+
+    /// Drops the connections whose replies have all been released from the waiting list.
+    fn prune_waiting(&mut self) {
         let connections = &mut self.connections;
-        let flush = &mut self.flush;
         self.waiting.retain(|&key| {
             let Some(connection) = connections.get_mut(key) else { return false };
-            connection.enlist(key, flush);
             connection.in_waiting_list = connection.is_waiting();
             connection.in_waiting_list
         });

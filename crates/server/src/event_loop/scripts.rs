@@ -178,6 +178,7 @@ impl Supervisor for EventLoop {
         self.run_parked();
         self.run_ready();
         let _nobody = self.worker.end_turn();
+        self.write_log();
         self.receive();
         self.flush();
         self.mark_ready();

@@ -123,7 +123,7 @@ impl EventLoop {
     /// Replies that have waited for acknowledgements for too long are unknown.
     fn give_replies_up(&mut self, now_ms: u64) {
         let timeout_ms = self.worker.node.settings.freshness.ack_timeout_ms.load(Relaxed);
-        // Even without a timeout, the replies of a deposed shard primary are given up.
+        // Even without a timeout, replies are given up on a deposed shard primary or a stalled log.
         let timeout_ms = if timeout_ms == 0 { u64::MAX } else { timeout_ms };
         if self.waiting.is_empty() {
             return;
@@ -133,11 +133,11 @@ impl EventLoop {
         let released = Released::of(node, self.role_generation, released);
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            let unknown = connection.give_replies_up(released, now_ms.saturating_sub(timeout_ms));
+            let unknown = connection.give_replies_up(released, now_ms, timeout_ms);
             if unknown > 0 {
                 node.replication.unknown.fetch_add(unknown, Relaxed);
-                connection.enlist(key, &mut self.flush);
             }
+            connection.enlist(key, &mut self.flush);
         }
     }
 

@@ -121,11 +121,7 @@ impl Lists<'_> {
         // so the reply waits for the lease alone.
         let lsn =
             if lsn == Lsn(1) { lsn.min(worker.node.keyspace.sequencer().last_lsn()) } else { lsn };
-        connection.wait_for(
-            position,
-            lsn,
-            (connection.session.write_quorum(), worker.writer.now_ms),
-        );
+        connection.wait_for(position, lsn, connection.session.write_quorum());
         if !connection.in_waiting_list {
             connection.in_waiting_list = true;
             self.waiting.push(key);

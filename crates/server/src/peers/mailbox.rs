@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Mutex, PoisonError};
 
 use mio::Waker;
@@ -70,6 +70,8 @@ impl PeersMailbox {
 
     /// The log or the applier has come further.
     pub(crate) fn on_progress(&self) {
+        // With the fence in `set_interested`: either this sees the flag, or that thread sees the progress.
+        fence(Ordering::SeqCst);
         if self.interested.load(Ordering::Relaxed) {
             self.wake();
         }
@@ -83,6 +85,7 @@ impl PeersMailbox {
 
     pub(super) fn set_interested(&self, interested: bool) {
         self.interested.store(interested, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
     }
 
     /// For the thread, before it looks: rings after this wake it anew. Whether it is to end.

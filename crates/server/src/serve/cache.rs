@@ -44,7 +44,7 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let shared = Arc::clone(&node);
     let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
     let connector = Connector::new(&node.settings, identity, FeatureLevel::SUPPORTED, None, None);
-    let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector)?;
+    let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector, None)?;
     http.share_status(&node, &connector)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let accepting = open(&node, listeners, &http, &wiring.mailboxes)?;

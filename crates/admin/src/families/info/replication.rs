@@ -240,6 +240,7 @@ mod tests {
         replication
             .set_epochs(EpochTable::from_entries(vec![entry(1, 1), entry(3, 2)]).expect("ok"));
         replication.full_syncs.store(4, Relaxed);
+        node.node.log.set_progress(Lsn(1), Lsn::ZERO);
         replication.set_followers(vec![
             FollowerRow { silent_ms: 2_500, ..row(1) },
             FollowerRow { state: FollowerState::Detached, is_member: true, ..row(2) },

@@ -224,12 +224,12 @@ fn of_the_log(fsync: Fsync) -> &'static str {
              under P5 moves it to a diverged archive)"
         }
         Fsync::Everysec => {
-            "P2: at most the last second is lost in a crash or power loss; recovery leaves no gaps \
-             and no partial transactions"
+            "P2: an acknowledged write survives kill -9, and at most the last second is lost in a \
+             power loss; recovery leaves no gaps and no partial transactions"
         }
         Fsync::No => {
-            "a power loss loses the writes that the operating system had not flushed; recovery \
-             leaves no gaps and no partial transactions"
+            "P2: an acknowledged write survives kill -9, but a power loss loses the writes that the \
+             operating system had not flushed; recovery leaves no gaps and no partial transactions"
         }
     }
 }
@@ -376,10 +376,12 @@ mod tests {
                 ("REPLICATION PROMISE other", "-ERR there is no keyspace 'other'"),
             ],
         );
+        check(&mut node, &mut client, &["$33 may-be-lost-on-power-loss-records :0"]);
+        node.node.log.set_progress(Lsn(1), Lsn::ZERO);
         let parts = [
             "$4 mode $13 single-leader $4 role $6 leader",
             "$5 fsync $8 everysec $4 acks $5 async",
-            "P2: at most the last second is lost",
+            "P2: an acknowledged write survives kill -9, and at most the last second is lost",
             "P5: a failover can lose the most recent writes",
             "$33 may-be-lost-on-power-loss-records :1",
             "$28 may-be-lost-on-power-loss-ms :1000",
@@ -400,6 +402,7 @@ mod tests {
         for _ in 0..5 {
             node.run(&mut client, "SET k v");
         }
+        node.node.log.set_progress(Lsn(5), Lsn::ZERO);
         let behind = |received, records| FollowerRow {
             received: Lsn(received),
             lag_records: records,

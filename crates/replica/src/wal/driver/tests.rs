@@ -47,34 +47,105 @@ fn a_sync_is_owed_to_records_that_wait_for_their_predecessors() {
     assert_eq!((queue.appended(), queue.durable()), (Lsn(3), Lsn(2)), "nobody asked");
 }
 
+/// Queues a record, and writes it as a worker does. Returns whether the log thread was not needed.
+fn write_as_worker(driver: &mut LogDriver<FaultDisk>, lsn: u64) -> bool {
+    driver.queue.put(batch(lsn));
+    driver.write_inline().expect("no sync fails") && driver.queue.appended() == Lsn(lsn)
+}
+
+/// Writes records until `is_done`, with a turn of the log thread whenever one is needed. Returns the last.
+fn write_until(
+    driver: &mut LogDriver<FaultDisk>,
+    is_done: impl Fn(&LogDriver<FaultDisk>) -> bool,
+) -> Lsn {
+    let first = driver.queue.appended().0 + 1;
+    let last = (first..first + 10_000).find(|lsn| {
+        if !write_as_worker(driver, *lsn) {
+            driver.turn().expect("no sync fails");
+        }
+        is_done(driver)
+    });
+    Lsn(last.expect("the condition comes true"))
+}
+
 #[test]
-fn who_writes_in_passing_leaves_syncs_and_a_full_disk_to_the_log_thread() {
+fn an_inline_write_leaves_syncs_and_a_full_disk_to_the_log_thread() {
     let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::Everysec, Lsn::ZERO)));
     let mut driver = driver_on(&disk, &queue).with_clock(Box::new(|| Duration::ZERO));
-    queue.put(batch(1));
     queue.want_sync();
-    driver.write_inline().expect("a healthy disk");
+    assert!(write_as_worker(&mut driver, 1));
     assert_eq!((queue.appended(), queue.durable()), (Lsn(1), Lsn::ZERO));
     driver.turn().expect("a healthy disk");
-    assert_eq!(queue.durable(), Lsn(1), "the wish for a sync was left");
+    assert_eq!(queue.durable(), Lsn(1), "the request for a sync was left");
 
     disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
-    let refused = (2..10_000).find(|lsn| {
-        queue.put(batch(*lsn));
-        driver.write_inline().expect("a full disk ends nothing");
-        queue.health() == LogHealth::Refusing
-    });
+    let refused = write_until(&mut driver, |it| it.queue.health() == LogHealth::Stalled);
+    assert_eq!(queue.appended().next(), refused);
     disk.plan(FaultPlan::default());
     driver.turn().expect("there is room again");
-    assert_eq!((Some(queue.appended().0), queue.health()), (refused, LogHealth::Writing));
+    assert_eq!((queue.appended(), queue.health()), (refused, LogHealth::Writing));
+}
+
+#[test]
+fn a_full_disk_refuses_writes_while_those_under_way_still_fit() {
+    let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
+    let now_ms = Arc::new(AtomicU64::new(0));
+    let clock = Arc::clone(&now_ms);
+    let mut driver = driver_on(&disk, &queue)
+        .with_clock(Box::new(move || Duration::from_millis(clock.load(Ordering::Relaxed))));
+    disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
+    driver.turn().expect("a full disk ends nothing");
+    assert_eq!(queue.health(), LogHealth::Writing, "the first segment is almost empty");
+
+    let last = write_until(&mut driver, |it| it.queue.health() != LogHealth::Writing);
+    assert_eq!((queue.appended(), queue.health()), (last, LogHealth::Refusing));
+    assert!((1..=10).all(|late| write_as_worker(&mut driver, last.0 + late)));
+
+    disk.plan(FaultPlan::default());
+    let patience = driver.patience().expect("it checks for space without being woken");
+    now_ms.fetch_add(patience.as_millis() as u64, Ordering::Relaxed);
+    driver.turn().expect("there is room again");
+    assert_eq!(queue.health(), LogHealth::Writing);
+}
+
+#[test]
+fn writes_go_on_while_the_sync_thread_is_stuck() {
+    let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)));
+    let (syncer, thread) = Syncer::pair(&queue);
+    let mut driver = driver_on(&disk, &queue).with_syncer(syncer);
+    let segments = |driver: &LogDriver<FaultDisk>| driver.writer.segments().count();
+    let settle = |driver: &mut LogDriver<FaultDisk>| {
+        for _ in 0..5 {
+            driver.turn().expect("a healthy disk");
+            thread.run_pending();
+        }
+    };
+    settle(&mut driver);
+    let covered = write_until(&mut driver, |it| segments(it) == 2);
+    queue.want_sync();
+    settle(&mut driver);
+
+    // The jobs that retire a segment and sync the log are handed over, and don't run.
+    let (durable, files) = (queue.durable(), disk.list().expect("a listing"));
+    queue.retain_after(covered);
+    queue.put(batch(covered.0 + 1));
+    queue.want_sync();
+    driver.turn().expect("a healthy disk");
+    assert_eq!(disk.list().expect("a listing"), files);
+    let last = write_until(&mut driver, |it| segments(it) == 3);
+    assert_eq!((queue.appended(), queue.durable()), (last, durable));
+
+    settle(&mut driver);
+    assert_eq!((segments(&driver), queue.durable()), (2, Lsn(covered.0 + 1)));
+    assert!(driver.writer.start_sync_names().is_none(), "the next rotation needs no sync");
+    assert_eq!(driver.patience(), None);
 }
 
 #[test]
 fn nothing_is_written_in_passing_that_is_synced_in_groups() {
     let queue = Arc::new(LogQueue::new(Fsync::Always, Lsn::ZERO));
     let mut driver = driver(&queue);
-    queue.put(batch(1));
-    driver.write_inline().expect("a healthy disk");
+    assert!(!write_as_worker(&mut driver, 1));
     assert_eq!(queue.appended(), Lsn::ZERO);
     driver.turn().expect("a healthy disk");
     assert_eq!(queue.durable(), Lsn(1));

@@ -1,0 +1,119 @@
+//! Retires old segments and prepares new ones. Both wait for the disk, so they run on the sync thread if there is one.
+
+use std::time::Duration;
+
+use trefoil_clock::Lsn;
+use trefoil_log::{Disk, Positions, Upkeep, UpkeepDone, WriteError};
+
+use super::{LogDriver, LogFailure, RETRY_AFTER};
+use crate::data_dir::stream;
+
+/// The state of segment maintenance.
+#[derive(Default)]
+pub(super) struct Segments {
+    /// The position up to which a valid snapshot covers the log.
+    covered: Lsn,
+    /// The position up to which the log was released, and when that was last checked.
+    retained_after: Lsn,
+    checked_at: Duration,
+    /// Whether the latest step retires a segment.
+    is_retiring: bool,
+    /// After a failure, the earliest time to retry each kind of step.
+    retire_after: Option<Duration>,
+    prepare_after: Option<Duration>,
+}
+
+impl Segments {
+    /// Whether the last attempt to allocate the next segment failed.
+    pub(super) fn lacks_spare(&self) -> bool {
+        self.prepare_after.is_some()
+    }
+}
+
+impl<D: Disk> LogDriver<D> {
+    /// Whether to check again for disk space, or whether followers and backups have released the log that a snapshot
+    /// covers. Neither event wakes the log thread.
+    pub(super) fn is_upkeep_due(&self) -> bool {
+        let Segments { covered, retained_after, checked_at, .. } = self.segments;
+        (retained_after < covered || self.segments.lacks_spare())
+            && (self.clock)() >= checked_at + RETRY_AFTER
+    }
+
+    /// Drops segments whose records are all in a valid snapshot, and that no follower needs.
+    pub(super) fn retain(&mut self) -> Result<(), LogFailure> {
+        let covered = self.queue.take_retain().unwrap_or(self.segments.covered);
+        (self.segments.covered, self.segments.checked_at) = (covered, (self.clock)());
+        let needed_after = self.queue.needed_after().unwrap_or(covered).min(covered);
+        let needed_after = self.queue.backup_hold.apply(needed_after, || self.writer.segments());
+        while needed_after > self.segments.retained_after
+            && self.may_start(self.segments.retire_after)
+        {
+            let mut positions = Positions::new();
+            positions.set(stream(), needed_after);
+            match self.writer.start_retire(&positions).map_err(|error| self.lost(error))? {
+                Some(upkeep) => self.start(upkeep, true)?,
+                None => {
+                    (self.segments.retained_after, self.segments.retire_after) =
+                        (needed_after, None);
+                    self.tell_extent();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Does a step of the work that the next rotation would otherwise wait for.
+    pub(super) fn prepare(&mut self) -> Result<(), LogFailure> {
+        if self.syncer.is_some()
+            && self.may_start(None)
+            && let Some(upkeep) = self.writer.start_sync_names()
+        {
+            return self.start(upkeep, false);
+        }
+        if !self.may_start(self.segments.prepare_after) {
+            return Ok(());
+        }
+        match self.writer.start_prepare().map_err(|error| self.lost(error))? {
+            Some(upkeep) => self.start(upkeep, false)?,
+            None => self.segments.prepare_after = None,
+        }
+        Ok(())
+    }
+
+    fn may_start(&self, not_before: Option<Duration>) -> bool {
+        !self.syncer.as_ref().is_some_and(|syncer| syncer.upkeep.is_running())
+            && not_before.is_none_or(|at| (self.clock)() >= at)
+    }
+
+    fn start(&mut self, upkeep: Upkeep<D>, is_retiring: bool) -> Result<(), LogFailure> {
+        self.segments.is_retiring = is_retiring;
+        match &mut self.syncer {
+            Some(syncer) => syncer.begin_upkeep(upkeep),
+            None => self.finish_upkeep(upkeep.run())?,
+        }
+        Ok(())
+    }
+
+    /// Applies the result of a step. A failure is retried later, unless it was a failed directory sync.
+    pub(super) fn finish_upkeep(&mut self, done: UpkeepDone<D>) -> Result<(), LogFailure> {
+        let before = self.writer.log_bytes();
+        let finished = self.writer.finish_upkeep(done);
+        self.retired_bytes += before - self.writer.log_bytes();
+        let Segments { is_retiring, retire_after, prepare_after, .. } = &mut self.segments;
+        let retry_at = if *is_retiring { retire_after } else { prepare_after };
+        match finished {
+            Ok(_) => {}
+            Err(error @ (WriteError::NoSpace { .. } | WriteError::Io { .. })) => {
+                if retry_at.replace((self.clock)() + RETRY_AFTER).is_none() {
+                    let verb = if *is_retiring { "remove an old" } else { "allocate the next" };
+                    tracing::warn!("cannot {verb} segment of the write-ahead log: {error}");
+                }
+            }
+            Err(error) => return Err(self.lost(error)),
+        }
+        if self.segments.is_retiring {
+            self.tell_extent();
+        }
+        Ok(())
+    }
+}
