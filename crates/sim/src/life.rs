@@ -288,6 +288,16 @@ impl Life {
         self.lost |= self.drive().is_err();
     }
 
+    /// A worker writes the queued records at the end of its turn.
+    pub(crate) fn write_inline(&mut self) {
+        self.lost |= self.driver.write_inline().is_err();
+    }
+
+    /// The last record whose reply may have been sent.
+    pub(crate) fn released(&self) -> u64 {
+        self.node.released().0.min(self.last_lsn())
+    }
+
     /// Whether the process would have ended by itself.
     pub(crate) fn is_lost(&self) -> bool {
         self.lost

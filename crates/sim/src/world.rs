@@ -19,6 +19,8 @@ pub enum Sabotage {
     Nothing,
     /// Replies leave when the operating system has the record, also under `fsync always`.
     AcknowledgeWhenWritten,
+    /// Replies leave when their record is queued, before it is written.
+    ReplyBeforeWrite,
     /// A transaction of several keys loses its last change.
     HalfTransactions,
 }
@@ -290,6 +292,9 @@ impl World {
             5 | 6 => {
                 let worker = self.dice.below(WORKERS as u64) as usize;
                 self.publish(life, worker);
+                if self.dice.one_in(2) {
+                    life.write_inline();
+                }
                 Ok(false)
             }
             7 => {
@@ -328,17 +333,23 @@ impl World {
         }
         let (written, durable) = life.progress();
         let acknowledged = match self.sabotage {
-            Sabotage::AcknowledgeWhenWritten => written,
-            Sabotage::Nothing | Sabotage::HalfTransactions => durable,
+            Sabotage::AcknowledgeWhenWritten => written.0,
+            Sabotage::ReplyBeforeWrite => {
+                let queued = self.model.since.iter().take_while(|it| it.published_ms.is_some());
+                queued.last().map_or(0, |transaction| transaction.lsn)
+            }
+            Sabotage::Nothing | Sabotage::HalfTransactions => life.released(),
         };
         let floor = match end {
             End::PowerLoss | End::PowerOff => {
                 self.disk.crash(self.dice.roll());
-                acknowledged
+                // P1.
+                if self.fsync == Fsync::Always { acknowledged.max(durable.0) } else { durable.0 }
             }
-            End::Kill | End::Decay | End::Clean => written,
+            // P2: the operating system keeps what it has, synced or not.
+            End::Kill | End::Decay | End::Clean => acknowledged.max(written.0),
         };
-        Ok(Bounds { end, floor: floor.0, ceiling: life.last_lsn(), died_ms })
+        Ok(Bounds { end, floor, ceiling: life.last_lsn(), died_ms })
     }
 
     /// Flips a bit of a stored file and says which.

@@ -7,7 +7,7 @@ use super::agenda::MS;
 use super::disk::Duty;
 use super::leading::Begins;
 use super::network::Told;
-use super::process::{Process, Role};
+use super::process::{Process, Queued, Role};
 use super::sabotage::Defect;
 use super::snapshot::Building;
 use super::store::Store;
@@ -76,6 +76,13 @@ impl World {
             return;
         }
         self.trace(format_args!("n{slot} is killed"));
+        let leader =
+            self.nodes[slot].process.iter().filter(|it| matches!(it.role, Role::Leading(_)));
+        for queued in leader.flat_map(|process| &process.queue) {
+            if let Queued::Record(record) = queued {
+                self.judge.on_lost_with_process(record);
+            }
+        }
         self.crash_papers(slot);
         self.break_clients(slot);
         self.drop_links(slot, Told::Yes);

@@ -16,6 +16,8 @@ pub enum Defect {
     AckBeforeFlush,
     /// Leaders answer reads without waiting until what they show is committed.
     ReadPassesGate,
+    /// Leaders under `async` answer writes without waiting for their own log.
+    ReplyBeforeWrite,
     /// Old links stay open, and what comes over them is taken as if of the present epoch.
     OldEpochAccepted,
     /// The record before the first one of an Append is not compared.
@@ -74,9 +76,10 @@ impl Defect {
     ];
 
     /// All but none of those that show where a person sets the leader.
-    pub const ALL: [Defect; 15] = [
+    pub const ALL: [Defect; 16] = [
         Defect::AckBeforeFlush,
         Defect::ReadPassesGate,
+        Defect::ReplyBeforeWrite,
         Defect::OldEpochAccepted,
         Defect::PreviousNotChecked,
         Defect::OldEpochContinued,

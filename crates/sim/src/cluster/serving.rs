@@ -2,7 +2,7 @@
 
 use trefoil_clock::{Lsn, Position};
 use trefoil_replication::single_leader::{
-    Consistency, Decision, History, Judgement, ReadView, SessionClock, Verdict, decide, judge,
+    Acks, Consistency, Decision, History, Judgement, ReadView, SessionClock, Verdict, decide, judge,
 };
 
 use super::agenda::{MS, Micros};
@@ -91,8 +91,12 @@ impl World {
     }
 
     fn answer_when_released(&mut self, slot: usize, request: Request, lsn: Lsn, answer: Answer) {
-        let passes =
-            self.defect == Defect::ReadPassesGate && matches!(answer, Answer::Value { .. });
+        let passes = match answer {
+            Answer::Value { .. } => self.defect == Defect::ReadPassesGate,
+            _ => {
+                self.defect == Defect::ReplyBeforeWrite && self.policy_of(slot).acks == Acks::Async
+            }
+        };
         let process = self.process(slot);
         let Role::Leading(leading) = &process.role else { return };
         if (leading.released >= lsn || passes) && process.part.is_none() {

@@ -47,6 +47,8 @@ pub(crate) struct Known {
     pub(crate) committed: Committed,
     /// The leader that made it said that it is committed.
     pub(crate) by_maker: bool,
+    /// The success reply has left the leader.
+    pub(crate) answered: bool,
     /// A client was told.
     pub(crate) acknowledged: bool,
     /// The state of all keys behind it.
@@ -95,6 +97,7 @@ impl Judge {
             parent: 0,
             committed: Committed::Strictly,
             by_maker: false,
+            answered: false,
             acknowledged: false,
             state: State::default(),
         };
@@ -202,6 +205,7 @@ impl Judge {
             parent,
             committed: Committed::No,
             by_maker: false,
+            answered: false,
             acknowledged: false,
             state,
         });

@@ -7,6 +7,9 @@ use crate::cluster::{Answer, Ask};
 impl Judge {
     /// A node answers.
     pub(crate) fn on_served(&mut self, slot: usize, ask: Ask, answer: Answer) {
+        if let Answer::Written { record, .. } = answer {
+            self.known[record as usize].answered = true;
+        }
         let Answer::Value { by, .. } = answer else { return };
         let known = &self.known[by as usize];
         if known.committed == Committed::No {

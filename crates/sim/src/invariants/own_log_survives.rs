@@ -1,4 +1,5 @@
 //! P1: with `fsync always` an acknowledged write survives the power loss of its node.
+//! P2: under every policy it survives the death of the process.
 
 use trefoil_clock::NodeId;
 use trefoil_replication::single_leader::LocalRule;
@@ -7,6 +8,18 @@ use super::Judge;
 use crate::cluster::Record;
 
 impl Judge {
+    /// The leader that made this record was killed before it had written it.
+    pub(crate) fn on_lost_with_process(&mut self, record: &Record) {
+        let known = &self.known[record.id as usize];
+        if known.answered || known.by_maker {
+            let text = format!(
+                "record {} ({:?}) was acknowledged and not written",
+                record.id, known.position
+            );
+            self.broken("P2", text);
+        }
+    }
+
     /// A power loss took records from a node.
     pub(crate) fn on_power_loss(&mut self, node: NodeId, local: LocalRule, lost: &[Record]) {
         for record in lost {

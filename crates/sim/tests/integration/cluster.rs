@@ -111,6 +111,7 @@ fn known_seed(defect: Defect) -> u64 {
         Defect::LossUnbounded => 51,
         Defect::OldCopyTrusted => 35,
         Defect::OldEpochAccepted => 178,
+        Defect::ReplyBeforeWrite => 24,
         Defect::SnapshotBeforeFlush => 368,
         _ => 1,
     }
@@ -136,6 +137,11 @@ fn acknowledging_before_the_follower_flushed_is_found() {
 #[test]
 fn a_read_that_passes_the_gate_is_found() {
     is_found(Defect::ReadPassesGate, &["P3:"]);
+}
+
+#[test]
+fn replying_before_the_write_is_found() {
+    is_found(Defect::ReplyBeforeWrite, &["P2"]);
 }
 
 #[test]

@@ -29,6 +29,13 @@ fn acknowledging_before_the_sync_is_found() {
 }
 
 #[test]
+fn replying_before_the_write_is_found_by_a_process_crash() {
+    let failures = (0..100).filter_map(|seed| run(seed, Sabotage::ReplyBeforeWrite).err());
+    let mut texts = failures.map(|failure| failure.what);
+    assert!(texts.any(|text| text.starts_with("fsync everysec: after Kill")));
+}
+
+#[test]
 fn half_a_transaction_is_found() {
     assert!(finds(Sabotage::HalfTransactions));
 }
