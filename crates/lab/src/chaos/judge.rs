@@ -12,10 +12,6 @@ use super::record::{Entry, View};
 use super::terms::Term;
 use super::workload::{joined, places};
 
-/// In `async` a write is acknowledged before it is in the log's file, which is written to within
-/// milliseconds; what is older than this is never lost with the process alone.
-const LOG_DELAY_US: u64 = 1_000_000;
-
 /// What is judged.
 pub(super) struct Case<'a> {
     pub(super) entries: &'a [Entry],
@@ -144,8 +140,7 @@ fn transactions(case: &Case<'_>) -> Findings {
     findings
 }
 
-/// What is lost of each term is its end, not older than the log's delay if the same node led on, and
-/// archived if another one did.
+/// A term loses nothing if the same node led on. Otherwise it loses only a suffix, which is archived.
 fn suffixes(case: &Case<'_>) -> Findings {
     let mut findings = Findings::default();
     for term in case.terms {
@@ -158,7 +153,7 @@ fn suffixes(case: &Case<'_>) -> Findings {
             .collect();
         let kept_before_us = match (term.ended_us, term.failed_over) {
             (Some(_), true) => None,
-            (Some(ended_us), false) => Some(ended_us.saturating_sub(LOG_DELAY_US)),
+            (Some(ended_us), false) => Some(ended_us),
             (None, _) => Some(u64::MAX),
         };
         let promise = if term.failed_over { "P5" } else { "P2" };
@@ -166,9 +161,7 @@ fn suffixes(case: &Case<'_>) -> Findings {
         if term.failed_over {
             let lost: Vec<&Operation> = of_term
                 .iter()
-                .filter(|write| {
-                    !write.survived && write.operation.invoked_us + LOG_DELAY_US < ended_us
-                })
+                .filter(|write| !write.survived)
                 .map(|write| write.operation)
                 .collect();
             findings.merge(durable::check_archived(&lost, case.archived));
