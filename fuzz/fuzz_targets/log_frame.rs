@@ -27,7 +27,13 @@ fn decode(bytes: &[u8]) {
 fn as_segment(bytes: &[u8]) {
     let first_seq = trefoil_log::FrameSeq(1);
     let created = trefoil_clock::Hlc(0);
-    let header = SegmentHeader { identity: IDENTITY, number: SegmentNo(1), first_seq, created };
+    let header = SegmentHeader {
+        version: trefoil_log::FormatVersion::V2,
+        identity: IDENTITY,
+        number: SegmentNo(1),
+        first_seq,
+        created,
+    };
     let disk = FaultDisk::new();
     let file = disk.create(&trefoil_log::segment_name(first_seq)).expect("created");
     write_all_at(&file, &[&header.encode()[..], bytes].concat(), 0).expect("written");

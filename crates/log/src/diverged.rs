@@ -21,6 +21,7 @@ use crate::position::{FrameSeq, Identity, SegmentNo, Stream};
 use crate::run::Run;
 use crate::scan::SegmentScan;
 use crate::segment::{SegmentHeader, digits_at_start};
+use crate::version::FormatVersion;
 use crate::writer::put_run_prefix;
 
 const PART: &str = "diverged.part";
@@ -118,14 +119,20 @@ pub(crate) struct DivergedWriter<'a, D: Disk> {
 }
 
 impl<'a, D: Disk> DivergedWriter<'a, D> {
-    pub(crate) fn create(disk: &'a D, identity: Identity, stream: Stream) -> io::Result<Self> {
+    pub(crate) fn create(
+        disk: &'a D,
+        identity: Identity,
+        stream: Stream,
+        version: FormatVersion,
+    ) -> io::Result<Self> {
         match disk.remove(PART) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
         }
         let file = disk.create(PART)?;
         let (number, first_seq) = (SegmentNo::default(), FrameSeq(1));
-        let header = SegmentHeader { identity, number, first_seq, created: Hlc::default() };
+        let header =
+            SegmentHeader { version, identity, number, first_seq, created: Hlc::default() };
         let (buffer, mix) = (header.encode().to_vec(), header.mix());
         let (written_bytes, last_seq) = (0, FrameSeq::default());
         Ok(DivergedWriter {

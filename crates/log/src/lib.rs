@@ -36,6 +36,7 @@ mod small_file;
 mod snapshot;
 mod tail;
 mod verify;
+mod version;
 mod voids;
 mod writer;
 
@@ -73,6 +74,7 @@ pub use snapshot::{
 };
 pub use tail::{TailError, TailRead, TailReader};
 pub use verify::{VerifyReport, verify};
+pub use version::FormatVersion;
 pub use voids::{Void, Voids};
 pub use writer::{
     Allocate, Prepared, Retained, StreamFloor, SyncDone, SyncTicket, Upkeep, UpkeepDone, Writer,

@@ -9,18 +9,19 @@ use trefoil_clock::{Hlc, Lsn, NodeId};
 use crate::cursor::Cursor;
 use crate::frame::{FrameMix, crc32c};
 use crate::position::{ClusterId, FrameSeq, Identity, SegmentNo, Stream};
+use crate::version::FormatVersion;
 
 /// Bytes of a segment's header; the first frame starts here.
 pub const SEGMENT_HEADER_BYTES: usize = 72;
 
 const MAGIC: [u8; 8] = *b"TREFOILW";
-/// The version that is written. Version 1 has the same layout but fewer effects, and is still read.
-const VERSION: u32 = 2;
 const DIGITS: usize = 20;
 
 /// The first bytes of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
+    /// The effects that it may contain.
+    pub version: FormatVersion,
     /// Whose log it belongs to.
     pub identity: Identity,
     /// Its number, which every frame's checksum is mixed with.
@@ -38,7 +39,7 @@ pub enum HeaderError {
     #[error("the segment header is missing or damaged")]
     Damaged,
     /// Written by a later version.
-    #[error("the format version is {version}, this program reads versions 1 to {VERSION}")]
+    #[error("the format version is {version}, this program reads versions 1 to {}", FormatVersion::NEWEST.0)]
     Version {
         /// The version found.
         version: u32,
@@ -51,7 +52,7 @@ impl SegmentHeader {
     pub fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        bytes[8..12].copy_from_slice(&self.version.0.to_le_bytes());
         bytes[12..28].copy_from_slice(&self.identity.node.0.to_le_bytes());
         bytes[28..44].copy_from_slice(&self.identity.cluster.0.to_le_bytes());
         bytes[44..52].copy_from_slice(&self.number.0.to_le_bytes());
@@ -81,6 +82,7 @@ impl SegmentHeader {
         }
         let version = cursor.u32()?;
         let header = SegmentHeader {
+            version: FormatVersion(version),
             identity: Identity { node: NodeId(cursor.u128()?), cluster: ClusterId(cursor.u128()?) },
             number: SegmentNo(cursor.u64()?),
             first_seq: FrameSeq(cursor.u64()?),
@@ -90,7 +92,7 @@ impl SegmentHeader {
             return None;
         }
         // Only a version whose checksum holds is believed: a flipped bit is damage, not a newer format.
-        let is_known = (1..=VERSION).contains(&version);
+        let is_known = header.version.is_known();
         Some(if is_known { Ok(header) } else { Err(HeaderError::Version { version }) })
     }
 }

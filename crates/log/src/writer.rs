@@ -46,6 +46,7 @@ use crate::position::{FrameSeq, Identity, SegmentNo, Stream};
 use crate::recover::LogEnd;
 use crate::run::Run;
 use crate::segment::SegmentInfo;
+use crate::version::FormatVersion;
 use crate::voids::{Void, Voids};
 
 /// Frames from this size on are written without being copied.
@@ -102,6 +103,7 @@ pub struct Writer<D: Disk> {
     disk: D,
     identity: Identity,
     options: WriterOptions,
+    version: FormatVersion,
     /// The segment being written; `None` before the first frame.
     current: Option<Current<D::File>>,
     /// Accepted bytes that are not written yet; they belong at `current.written_bytes`.
@@ -139,6 +141,7 @@ impl<D: Disk> Writer<D> {
             disk,
             identity,
             options,
+            version: FormatVersion::V2,
             current: None,
             buffer: Vec::new(),
             sealed: end.segments.into(),
@@ -306,7 +309,9 @@ impl<D: Disk> Writer<D> {
     }
 
     fn fits(&self, frame_bytes: u64) -> bool {
-        self.current.as_ref().is_some_and(|it| it.info.bytes + frame_bytes <= it.capacity)
+        self.current.as_ref().is_some_and(|it| {
+            it.version >= self.version && it.info.bytes + frame_bytes <= it.capacity
+        })
     }
 
     fn check_running(&self) -> Result<(), WriteError> {

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use trefoil_clock::{Dot, Epoch, EpochEntry, Hlc, Identity, Lsn, Origin, RegionId, VersionVector};
 use trefoil_cluster::state::SlotSet;
-use trefoil_log::{FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
+use trefoil_log::{FormatVersion, FsDisk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter};
 use trefoil_replica::data_dir::PROGRESS_TABLE;
 use trefoil_replica::data_dir::SHARD;
 use trefoil_store::catalog::{Change, Namespace};
@@ -44,6 +44,7 @@ impl Seed {
         member: Option<&Member>,
     ) -> Result<Seed> {
         let header = SnapshotHeader {
+            version: FormatVersion::V2,
             identity,
             shard: SHARD,
             start_lsn: SEED_LSN,

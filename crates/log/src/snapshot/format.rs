@@ -6,10 +6,9 @@ use crate::cursor::Cursor;
 use crate::frame::crc32c;
 use crate::note::EpochEntry;
 use crate::position::{ClusterId, Identity};
+use crate::version::FormatVersion;
 
 const MAGIC: [u8; 8] = *b"TREFOILS";
-/// The version that is written. Version 1 has the same layout but fewer effects, and is still read.
-const VERSION: u32 = 2;
 
 /// Magic, version, length of the rest.
 pub(super) const HEADER_FIXED_BYTES: usize = 16;
@@ -29,6 +28,8 @@ const TAG_FOOTER: u8 = 2;
 /// What a snapshot says about itself at its start.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotHeader {
+    /// The effects that it may contain.
+    pub version: FormatVersion,
     /// Who wrote it.
     pub identity: Identity,
     /// Whose state it is.
@@ -83,7 +84,7 @@ impl SnapshotHeader {
         let rest = HEADER_BODY_BYTES + self.epochs.len() * EPOCH_BYTES + 4;
         let mut out = Vec::with_capacity(HEADER_FIXED_BYTES + rest);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        out.extend_from_slice(&self.version.0.to_le_bytes());
         out.extend_from_slice(&(rest as u32).to_le_bytes());
         out.extend_from_slice(&self.identity.node.0.to_le_bytes());
         out.extend_from_slice(&self.identity.cluster.0.to_le_bytes());
@@ -109,7 +110,7 @@ impl SnapshotHeader {
             return None;
         }
         let version = cursor.u32()?;
-        if !(1..=VERSION).contains(&version) {
+        if !FormatVersion(version).is_known() {
             return Some(Err(version));
         }
         let rest = cursor.u32()? as usize;
@@ -124,6 +125,7 @@ impl SnapshotHeader {
         }
         let mut cursor = Cursor::new(covered.get(HEADER_FIXED_BYTES..)?);
         let mut header = SnapshotHeader {
+            version: FormatVersion(Cursor::new(covered.get(MAGIC.len()..)?).u32()?),
             identity: Identity { node: NodeId(cursor.u128()?), cluster: ClusterId(cursor.u128()?) },
             shard: ShardId(cursor.u32()?),
             start_lsn: Lsn(cursor.u64()?),

@@ -38,8 +38,8 @@ impl<D: Disk> Writer<D> {
     ) -> Result<Option<DivergedName>, ArchiveError> {
         self.write()?;
         let failed = |source| ArchiveError::io("diverged.part", source);
-        let mut archive =
-            DivergedWriter::create(&self.disk, self.identity, stream).map_err(failed)?;
+        let mut archive = DivergedWriter::create(&self.disk, self.identity, stream, self.version)
+            .map_err(failed)?;
         let is_behind = |info: &&SegmentInfo| info.range(stream).is_some_and(|r| r.last > above);
         let mut last = None;
         for segment in self.segments().filter(is_behind) {

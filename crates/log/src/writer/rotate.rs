@@ -6,6 +6,7 @@ use super::Writer;
 use crate::disk::Disk;
 use crate::error::WriteError;
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo};
+use crate::version::FormatVersion;
 
 /// The segment being written.
 pub(super) struct Current<F> {
@@ -16,9 +17,15 @@ pub(super) struct Current<F> {
     pub(super) written_bytes: u64,
     /// Bytes that are allocated. Invariant: `written_bytes <= info.bytes <= capacity`.
     pub(super) capacity: u64,
+    pub(super) version: FormatVersion,
 }
 
 impl<D: Disk> Writer<D> {
+    /// Sets the format version that the next frames need. A segment of an older version takes no more of them.
+    pub fn set_version(&mut self, version: FormatVersion) {
+        self.version = version;
+    }
+
     /// Starts a segment with room for a frame of `frame_bytes`.
     ///
     /// The old segment's bytes need not be synced first: what is lost of them takes the new one's frames
@@ -40,6 +47,7 @@ impl<D: Disk> Writer<D> {
         }
         self.name_unsynced = true;
         let header = SegmentHeader {
+            version: self.version,
             identity: self.identity,
             number: spare.number,
             first_seq,
@@ -47,7 +55,13 @@ impl<D: Disk> Writer<D> {
         };
         self.buffer.extend_from_slice(&header.encode());
         let capacity = spare.size;
-        let next = Current { file: Arc::new(spare.file), info, written_bytes: 0, capacity };
+        let next = Current {
+            file: Arc::new(spare.file),
+            info,
+            written_bytes: 0,
+            capacity,
+            version: self.version,
+        };
         // A segment without frames had the same name: its file has just been replaced.
         let is_used = |old: &Current<D::File>| old.info.last_seq >= old.info.first_seq;
         if let Some(old) = self.current.replace(next).filter(is_used) {

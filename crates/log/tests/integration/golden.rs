@@ -6,14 +6,17 @@ use std::path::PathBuf;
 
 use trefoil_clock::{Epoch, Hlc, Lsn, NodeId, ShardId};
 use trefoil_log::{
-    Disk, DiskFile, EpochCause, EpochEntry, FaultDisk, FrameBody, LogScan, Note, PieceHead,
-    RunBuilder, SnapshotEnd, SnapshotHeader, SnapshotReader, SnapshotWriter, write_all_at,
+    Disk, DiskFile, EpochCause, EpochEntry, FaultDisk, FormatVersion, FrameBody, LogScan, Note,
+    PieceHead, RunBuilder, SnapshotEnd, SnapshotHeader, SnapshotReader, SnapshotWriter,
+    write_all_at,
 };
 
 use crate::fixture::{files, identity, options, records_of, recover_all, segments, stream};
 
 const LOG: &str = "wal-v2.log";
 const SNAPSHOT: &str = "snapshot-v2.trefoil";
+const LOG_V3: &str = "wal-v3.log";
+const SNAPSHOT_V3: &str = "snapshot-v3.trefoil";
 const LOG_V1: &str = "wal-v1.log";
 const SNAPSHOT_V1: &str = "snapshot-v1.trefoil";
 
@@ -27,11 +30,12 @@ fn epoch_start() -> Note {
 }
 
 /// Every kind of frame once, and a frame of two runs.
-fn write_log() -> Vec<u8> {
+fn write_log(version: FormatVersion) -> Vec<u8> {
     let disk = FaultDisk::new();
     let (_, recovered) = recover_all(&disk);
     let mut writer = trefoil_log::Writer::open(disk.clone(), identity(), recovered.end, options())
         .expect("opened");
+    writer.set_version(version);
     writer.append_note(&epoch_start()).expect("appended");
     let mut first = RunBuilder::new(stream(), Epoch(1), Lsn(1), Hlc(1 << 16));
     first.push(Hlc(1 << 16), b"one");
@@ -51,9 +55,10 @@ fn write_log() -> Vec<u8> {
     disk.contents(&segments(&disk)[0]).expect("there")
 }
 
-fn write_snapshot() -> Vec<u8> {
+fn write_snapshot(version: FormatVersion) -> Vec<u8> {
     let disk = FaultDisk::new();
     let header = SnapshotHeader {
+        version,
         identity: identity(),
         shard: ShardId(0),
         start_lsn: Lsn(10),
@@ -76,8 +81,28 @@ fn disk_with(name: &str, bytes: &[u8]) -> FaultDisk {
 }
 
 #[test]
-fn the_log_is_written_as_in_version_2() {
-    assert!(write_log() == std::fs::read(path(LOG)).expect("the golden file"));
+fn the_log_is_written_as_in_versions_2_and_3() {
+    for (version, name) in [(FormatVersion::V2, LOG), (FormatVersion::V3, LOG_V3)] {
+        assert!(write_log(version) == std::fs::read(path(name)).expect("the golden file"));
+    }
+}
+
+#[test]
+fn a_newer_version_starts_a_new_segment() {
+    let disk = FaultDisk::new();
+    let (_, recovered) = recover_all(&disk);
+    let mut writer = trefoil_log::Writer::open(disk.clone(), identity(), recovered.end, options())
+        .expect("opened");
+    for (lsn, version) in (1..).zip([2, 2, 3, 3]) {
+        writer.set_version(FormatVersion(version));
+        let mut run = RunBuilder::new(stream(), Epoch(1), Lsn(lsn), Hlc(lsn));
+        run.push(Hlc(lsn), b"record");
+        writer.append_runs(&[run.run()]).expect("appended");
+    }
+    writer.clean_stop().expect("stopped");
+    assert_eq!(recover_all(&disk).1.end.positions.get(stream()), Lsn(4));
+    let version_of = |name: &String| disk.contents(name).expect("there")[8];
+    assert_eq!(segments(&disk).iter().map(version_of).collect::<Vec<_>>(), [2, 3]);
 }
 
 #[test]
@@ -99,7 +124,7 @@ fn a_version_1_log_continues_in_a_new_version_2_segment() {
 
 #[test]
 fn logs_of_every_version_are_read() {
-    [LOG_V1, LOG].into_iter().for_each(check_log);
+    [LOG_V1, LOG, LOG_V3].into_iter().for_each(check_log);
 }
 
 fn check_log(name: &str) {
@@ -122,13 +147,15 @@ fn check_log(name: &str) {
 }
 
 #[test]
-fn the_snapshot_is_written_as_in_version_2() {
-    assert!(write_snapshot() == std::fs::read(path(SNAPSHOT)).expect("the golden file"));
+fn the_snapshot_is_written_as_in_versions_2_and_3() {
+    for (version, name) in [(FormatVersion::V2, SNAPSHOT), (FormatVersion::V3, SNAPSHOT_V3)] {
+        assert!(write_snapshot(version) == std::fs::read(path(name)).expect("the golden file"));
+    }
 }
 
 #[test]
 fn snapshots_of_every_version_are_read() {
-    [SNAPSHOT_V1, SNAPSHOT].into_iter().for_each(check_snapshot);
+    [SNAPSHOT_V1, SNAPSHOT, SNAPSHOT_V3].into_iter().for_each(check_snapshot);
 }
 
 fn check_snapshot(name: &str) {
@@ -143,6 +170,6 @@ fn check_snapshot(name: &str) {
 #[test]
 #[ignore = "writes the golden files; only for a new format version"]
 fn write_golden_files() {
-    std::fs::write(path(LOG), write_log()).expect("written");
-    std::fs::write(path(SNAPSHOT), write_snapshot()).expect("written");
+    std::fs::write(path(LOG_V3), write_log(FormatVersion::V3)).expect("written");
+    std::fs::write(path(SNAPSHOT_V3), write_snapshot(FormatVersion::V3)).expect("written");
 }

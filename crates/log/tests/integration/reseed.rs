@@ -27,6 +27,7 @@ fn leader() -> Identity {
 fn write_snapshot(disk: &FaultDisk, identity: Identity, start: u64, end: u64) -> String {
     let entry = |i: u64| EpochEntry { epoch: Epoch(i), leader: NodeId(7), first_lsn: Lsn(i) };
     let header = SnapshotHeader {
+        version: trefoil_log::FormatVersion::V2,
         identity,
         shard: SHARD,
         start_lsn: Lsn(start),

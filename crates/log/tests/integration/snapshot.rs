@@ -12,6 +12,7 @@ fn header(start: u64) -> SnapshotHeader {
     let entry =
         |epoch, first| EpochEntry { epoch: Epoch(epoch), leader: NodeId(7), first_lsn: Lsn(first) };
     SnapshotHeader {
+        version: trefoil_log::FormatVersion::V2,
         identity: identity(),
         shard: ShardId(0),
         start_lsn: Lsn(start),

@@ -54,8 +54,14 @@ fn snapshot(disk: &FaultDisk, start: u64, end: u64, epoch: u64) -> SnapshotWrite
     let epochs =
         vec![EpochEntry { epoch: Epoch(epoch), leader: NodeId(1), first_lsn: Lsn(start + 1) }];
     let (start_lsn, start_hlc) = (Lsn(start), Hlc(start));
-    let header =
-        SnapshotHeader { identity: identity(), shard: SHARD, start_lsn, start_hlc, epochs };
+    let header = SnapshotHeader {
+        version: trefoil_log::FormatVersion::V2,
+        identity: identity(),
+        shard: SHARD,
+        start_lsn,
+        start_hlc,
+        epochs,
+    };
     let writer = SnapshotWriter::create(disk.clone(), &header).expect("created");
     if end > 0 {
         writer.finish(SnapshotEnd { lsn: Lsn(end), hlc: Hlc(end) }).expect("finished");

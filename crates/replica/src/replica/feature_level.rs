@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_cluster::feature_level::{Holdout, Levels, Report, Survey};
+use trefoil_log::FormatVersion;
 
 use super::Replica;
 use crate::data_dir::{load_former, save_former};
@@ -149,7 +150,7 @@ impl Replica {
         lock(&state.stored_former).clone_from(&former);
         let node = self.replication.identity().node;
         *lock(&state.survey) = Survey::new(node, FeatureLevel::SUPPORTED, former);
-        state.set(manifest.levels());
+        self.adopt_levels(manifest.levels());
         Ok(())
     }
 
@@ -214,6 +215,17 @@ impl Replica {
         })
     }
 
+    /// Puts stored levels into effect, starting with the format of the files that they allow.
+    fn adopt_levels(&self, levels: Levels) {
+        let is_extended = self.keyspace.is_merged() && levels.required >= FeatureLevel::V0_3;
+        self.log.set_format_version(if is_extended {
+            FormatVersion::V3
+        } else {
+            FormatVersion::V2
+        });
+        self.feature_level.set(levels);
+    }
+
     /// Stores the result of `change`, and then puts it into effect.
     fn change_levels(&self, change: impl FnOnce(&mut Survey, Levels) -> Levels) -> io::Result<()> {
         let state = &self.feature_level;
@@ -230,7 +242,7 @@ impl Replica {
                 *stored_former = former;
             }
         }
-        state.set(levels);
+        self.adopt_levels(levels);
         if levels.agreed > before.agreed {
             tracing::info!(
                 "the feature level is now {}; releases that do not support it are refused",

@@ -91,6 +91,7 @@ impl<D: Disk> Snapshot<D> {
         let sampled = sampled.filter(|_| !replica.keyspace.is_ahead());
         let Some((start, (names, names_version), standing)) = sampled else { return Ok(None) };
         let header = SnapshotHeader {
+            version: replica.log.format_version(),
             identity: replica.replication.identity(),
             shard: SHARD,
             start_lsn: start.lsn,

@@ -321,6 +321,7 @@ impl<D: Disk> LogDriver<D> {
 
     /// Adds finished batches to `used`, even if the writer fails partway.
     fn write_runs(&mut self, rotate: Rotate, used: &mut Vec<LogBatch>) -> Result<(), WriteError> {
+        self.writer.set_version(self.queue.format_version());
         while let Some((run, payload)) = self.merge.peek() {
             if rotate == Rotate::Never && !self.writer.fits_run(payload.len()) {
                 break;
@@ -386,6 +387,7 @@ impl<D: Disk> LogDriver<D> {
         entry: EpochEntry,
         cause: EpochCause,
     ) -> Result<(), WriteError> {
+        self.writer.set_version(self.queue.format_version());
         self.writer.append_note(&Note::EpochStart { shard: SHARD, entry, cause })?;
         (self.epoch, self.noted) = (entry.epoch, Some(entry.epoch));
         Ok(())

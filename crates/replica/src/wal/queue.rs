@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use trefoil_clock::{EpochTable, Lsn};
 use trefoil_config::settings::Fsync;
-use trefoil_log::WrittenEnd;
+use trefoil_log::{FormatVersion, WrittenEnd};
 use trefoil_replication::single_leader::LogState;
 use trefoil_store::record::LogBatch;
 
@@ -49,6 +49,8 @@ pub struct LogQueue {
     filled: Condvar,
     bytes: AtomicUsize,
     fsync: AtomicU8,
+    /// The [`FormatVersion`] that queued records need.
+    format_version: AtomicU64,
     /// Ship progress immediately, because this node waits for acknowledgements or a leader waits for this node's.
     urgent: AtomicBool,
     health: AtomicU8,
@@ -132,6 +134,7 @@ impl LogQueue {
             filled: Condvar::new(),
             bytes: AtomicUsize::new(0),
             fsync: AtomicU8::new(fsync as u8),
+            format_version: AtomicU64::new(FormatVersion::V2.0.into()),
             urgent: AtomicBool::new(false),
             health: AtomicU8::new(LogHealth::Writing as u8),
             appended: AtomicU64::new(end.0),
@@ -147,6 +150,16 @@ impl LogQueue {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The format version of new segments and snapshots.
+    pub(crate) fn format_version(&self) -> FormatVersion {
+        FormatVersion(self.format_version.load(Ordering::SeqCst) as u32)
+    }
+
+    /// Call this before queueing the first record that needs `version`.
+    pub(crate) fn set_format_version(&self, version: FormatVersion) {
+        self.format_version.store(version.0.into(), Ordering::SeqCst);
     }
 
     /// The policy in force.

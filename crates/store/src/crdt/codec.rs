@@ -256,6 +256,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn expiries_and_restored_copies_keep_their_version_3_bytes() {
+        let dot = Dot { stamp: Hlc(7), origin: Origin(2) };
+        let mut dots = DotMap::default();
+        dots.hold(&Place::string(), Some(Write { dot, value: b"v"[..].into(), is_restored: true }));
+        dots.expired.advance(dot);
+        let expired = b"\x00\x01\xfd\x09\x02\x07\0\0\0\0\0\0\0";
+        let cell = b"\x01\x00\x0f\x82\x80\x80\x80\x10\x07\0\0\0\0\0\0\0\x01v\x00";
+        let bytes = [&expired[..], cell].concat();
+        assert_eq!(dots.to_bytes(), bytes);
+        assert_eq!(DotMap::of_bytes(&bytes), Ok(dots));
+    }
+
+    #[test]
     fn what_is_written_is_read_and_a_part_of_it_is_refused() {
         let dot = |stamp, origin| Dot { stamp: Hlc(stamp), origin: Origin(origin) };
         let mut clock = VersionVector::default();
