@@ -23,6 +23,16 @@ impl Hlc {
     }
 }
 
+/// The physical part of a stamp that is taken at `time_ms`.
+///
+/// Stamps can't go back, so after a fast clock they stay ahead of the time. Until `paced_until_ms`
+/// they advance at half speed, which closes the gap and still orders concurrent writes by time.
+#[inline]
+#[must_use]
+pub fn paced_ms(time_ms: u64, paced_until_ms: u64) -> u64 {
+    time_ms + paced_until_ms.saturating_sub(time_ms) / 2
+}
+
 /// Hands out stamps that strictly increase, whatever the wall clock does.
 ///
 /// `last` is the highest stamp handed out or observed; the next one is above it.

@@ -16,12 +16,14 @@ mod horizon;
 mod id;
 mod level;
 mod shards;
+mod timekeeper;
 mod vector;
 
 pub use epoch::{EpochEntry, EpochTable, Position};
-pub use hlc::{Hlc, HlcClock};
+pub use hlc::{Hlc, HlcClock, paced_ms};
 pub use horizon::Horizon;
 pub use id::{ClusterId, Epoch, Identity, Lsn, NodeId, Origin, RegionId, ShardId};
 pub use level::FeatureLevel;
 pub use shards::{SHARDS, Shards};
+pub use timekeeper::{ClockInputs, ClockReport, ClockState, ClockStatus, SavedClock, Timekeeper};
 pub use vector::{Dot, VersionVector};
