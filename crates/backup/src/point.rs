@@ -80,10 +80,10 @@ pub fn format_time(unix_ms: u64) -> String {
     format!("{:.3}", Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or(Timestamp::MAX))
 }
 
-/// The wall clock in Unix milliseconds.
+/// The node's time in Unix milliseconds; in a tool, the system clock.
 #[must_use]
 pub fn now_ms() -> u64 {
-    Timestamp::now().as_millisecond().max(0) as u64
+    trefoil_replica::clock::now_ms()
 }
 
 /// Parses an RFC 3339 time, or an age such as `10m` or `7 days ago`, into Unix milliseconds.

@@ -1,8 +1,3 @@
-//! The wall clock.
+//! The node's time, which is the system clock in a tool.
 
-use std::time::UNIX_EPOCH;
-
-/// Unix milliseconds.
-pub(crate) fn wall_ms() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
-}
+pub(crate) use trefoil_replica::clock::now_ms as wall_ms;

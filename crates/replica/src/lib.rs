@@ -9,6 +9,7 @@
 pub mod applier;
 pub mod apply_queue;
 pub mod backup_state;
+pub mod clock;
 pub mod control_plane;
 pub mod data_dir;
 pub mod diverged;

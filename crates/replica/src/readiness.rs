@@ -44,6 +44,9 @@ pub enum NotReady {
     /// Writes get MISCONF.
     #[error("the other members reject this node because it has lost data")]
     LostData,
+    /// Writes get MISCONF.
+    #[error("the log has timestamps in the future; see REPLICATION CLOCK")]
+    StampsAhead,
     /// The node's member is still copying data.
     #[error("this node is joining the cluster")]
     Joining,
@@ -71,6 +74,9 @@ pub fn readiness(replica: &Replica) -> Result<Role, NotReady> {
     };
     if replica.log.health() != LogHealth::Writing {
         return Err(NotReady::LogFailed);
+    }
+    if replica.are_stamps_ahead() {
+        return Err(NotReady::StampsAhead);
     }
     if role == Role::Leading && replica.replication.is_blocked() {
         return Err(NotReady::TooFewFollowers);

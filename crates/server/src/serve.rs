@@ -32,7 +32,7 @@ use trefoil_store::record::codec::TABLES;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 use crate::allocator::spawn_with_empty_heap;
-use crate::clock::uptime_ms;
+use crate::clock::{ClockThread, uptime_ms};
 use crate::control::ControlPlace;
 use crate::event_loop::Mailboxes;
 use crate::feature_level::LevelThread;
@@ -87,6 +87,8 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let clients: Vec<_> =
         listeners.iter().filter(|it| it.kind == ListenerKind::Resp).map(|it| it.address).collect();
     let addresses = announce::addresses(&settings, &peers, &clients)?;
+    let seeds = announce::seeds(&settings)?.into_iter().filter(|seed| *seed != addresses.peers);
+    let clock = ClockThread::start(Some(&disk), &peers, seeds.map(|it| it.to_string()).collect())?;
     let doors = Doors { clients: listeners, http, peers };
     let dir = disk.dir().to_owned();
     let _pid_files = (
@@ -124,7 +126,7 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let took = begun.elapsed();
     let start =
         Start { keyspace, loaded, place, options, disk, threads, control, manifest, admitted };
-    run(settings, doors, start, |node, report| {
+    run(settings, doors, start, &clock, |node, report| {
         startup::report(node, report, &dir, took);
     })
 }
@@ -183,6 +185,7 @@ fn run(
     settings: Settings,
     doors: Doors,
     start: Start,
+    clock: &ClockThread,
     tell: impl FnOnce(&Node, &Report),
 ) -> Result<()> {
     let Start { keyspace, loaded, place, options, disk, threads, control, manifest, admitted } =
@@ -200,21 +203,18 @@ fn run(
     trefoil_node::node::load_users(&node).map_err(Error::msg)?;
     node.control_plane.lease.set_clock(uptime_ms);
     node.control_plane.set_managed(control.is_managed());
+    clock.attach(&node.replica);
+    // Merging modes stamp records as soon as their threads run.
+    if node.regions.is_some() {
+        clock.await_first_check();
+    }
     policy::apply(&node).context("cannot write the manifest")?;
     tell(&node, &loaded.report);
     log.add_bytes_logged(loaded.report.log.bytes);
     let client_port = control.own.addresses.client_port;
     let mailboxes = Arc::clone(&wiring.mailboxes);
     let connector = doors.peers;
-    if let (Some(regions), Some(door)) = (&node.regions, doors.clients.first()) {
-        // Its own part of a command that concerns several nodes a client gets the same way.
-        let ip = match door.address.ip() {
-            ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
-            ip => ip,
-        };
-        let (node, port) = (node.replication.identity().node, door.address.port());
-        regions.set_home(regions.map().own(), Home { node, host: ip.to_string(), port });
-    }
+    set_own_home(&node, &doors.clients);
     doors.http.share_status(&node, &connector)?;
     let redis_links = crate::redis_links::start(&node, disk.clone(), client_port)?;
     let shard_links = crate::shard_links::start(&node, disk.clone(), &connector)?;
@@ -225,6 +225,7 @@ fn run(
     let feature_level = LevelThread::start(&node, &connector)?;
     let archiver = Archiver::start(&node.replica, spawn_with_empty_heap)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
+    clock.await_first_check();
     let accepting = open(&node, doors.clients, &doors.http, &mailboxes)?;
     wait_for_stop(&node, signals)?;
     redis_links.stop();
@@ -238,6 +239,17 @@ fn run(
     threads.stop(&node)?;
     tracing::info!("stopped");
     Ok(())
+}
+
+/// A node reaches its own part of a command that spans several nodes like any other part.
+fn set_own_home(node: &Node, clients: &[Listener]) {
+    let (Some(regions), Some(door)) = (&node.regions, clients.first()) else { return };
+    let ip = match door.address.ip() {
+        ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
+        ip => ip,
+    };
+    let (node, port) = (node.replication.identity().node, door.address.port());
+    regions.set_home(regions.map().own(), Home { node, host: ip.to_string(), port });
 }
 
 /// Restores the stored level. A node that is about to join a cluster takes that cluster's instead.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam_utils::CachePadded;
-use trefoil_clock::{Hlc, HlcClock, Lsn};
+use trefoil_clock::{Hlc, HlcClock, Lsn, paced_ms};
 
 use crate::record::Stamp;
 use crate::sync::{Mutex, lock};
@@ -13,6 +13,8 @@ pub struct Sequencer {
     state: CachePadded<Mutex<State>>,
     /// The highest LSN handed out; behind `state`, never ahead.
     last: CachePadded<AtomicU64>,
+    /// See [`paced_ms`].
+    paced_until_ms: AtomicU64,
 }
 
 struct State {
@@ -28,7 +30,20 @@ impl Sequencer {
         Sequencer {
             state: CachePadded::new(Mutex::new(state)),
             last: CachePadded::new(AtomicU64::new(lsn.0)),
+            paced_until_ms: AtomicU64::new(0),
         }
+    }
+
+    /// Keeps stamps ahead of the time until it reaches `unix_ms`; see [`paced_ms`].
+    pub fn pace_until(&self, unix_ms: u64) {
+        self.paced_until_ms.fetch_max(unix_ms, Ordering::Relaxed);
+    }
+
+    /// The physical part of a stamp that is taken at `wall_ms`.
+    #[inline]
+    #[must_use]
+    pub fn stamp_ms(&self, wall_ms: u64) -> u64 {
+        paced_ms(wall_ms, self.paced_until_ms.load(Ordering::Relaxed))
     }
 
     /// The next stamp.
@@ -36,7 +51,7 @@ impl Sequencer {
     pub fn next(&self, wall_ms: u64) -> Stamp {
         let mut state = lock(&self.state);
         state.lsn = state.lsn.next();
-        let hlc = state.clock.tick(wall_ms);
+        let hlc = state.clock.tick(self.stamp_ms(wall_ms));
         self.last.store(state.lsn.0, Ordering::Release);
         Stamp { lsn: state.lsn, hlc }
     }

@@ -13,6 +13,8 @@ use crate::timing::{Distribution, Histogram};
 /// Rates are computed from this many samples, taken at least this far apart.
 const SAMPLES: usize = 16;
 const SAMPLE_EVERY_MS: u64 = 100;
+/// A worker reads the time once per turn, so a sample that is less far back may just be late.
+const MOVED_BACK_MS: u64 = 10_000;
 /// Error codes that are counted, and the longest of them: `DEBUG ERROR` answers with anything.
 const ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_LENGTH_MAX: usize = 32;
@@ -183,6 +185,11 @@ impl Counters {
         let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         if samples.is_empty() {
             let _already_set = self.started_ms.compare_exchange(0, now_ms, Relaxed, Relaxed);
+        }
+        let back_ms = samples.back().map_or(0, |last| last.now_ms.saturating_sub(now_ms));
+        if back_ms >= MOVED_BACK_MS {
+            self.started_ms.store(self.started_ms().saturating_sub(back_ms), Relaxed);
+            samples.clear();
         }
         if samples.back().is_some_and(|last| now_ms < last.now_ms + SAMPLE_EVERY_MS) {
             return;

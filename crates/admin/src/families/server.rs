@@ -1,6 +1,6 @@
 //! TIME.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use trefoil_commands::{Command, CommandError, Flags, Group, Spec};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -23,7 +23,7 @@ const TIME: Command<NodeHandler> = Command::new(
 );
 
 fn time(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = Duration::from_micros(trefoil_replica::clock::now_us());
     let mut reply = call.reply();
     reply.array(2);
     reply.bulk(now.as_secs().to_string().as_bytes());

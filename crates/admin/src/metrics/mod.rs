@@ -4,6 +4,7 @@
 //! released name never changes its meaning.
 
 mod backup;
+mod clock;
 mod data;
 mod format;
 mod links;
@@ -29,6 +30,7 @@ pub use format::Format;
 /// The chapters of the documentation, in its order.
 const CHAPTERS: &[(&str, &[Metric])] = &[
     ("The process", process::METRICS),
+    ("The clock", clock::METRICS),
     ("Clients and commands", server::METRICS),
     ("Data, log and snapshots", data::METRICS),
     ("Backups (reported by a leader with `backup-to`)", backup::METRICS),

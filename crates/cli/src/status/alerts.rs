@@ -43,6 +43,7 @@ pub(super) enum Kind {
     ShardNodes,
     Rebalance,
     Migration,
+    Clock,
 }
 
 /// Something that the operator should know.
@@ -108,6 +109,7 @@ fn command(kind: Kind, address: &str) -> String {
         }
         Kind::NodeDown => redis_cli("PING"),
         Kind::NodeState => redis_cli("INFO replication"),
+        Kind::Clock => redis_cli("REPLICATION CLOCK"),
         Kind::Hints => redis_cli("HINTS"),
         Kind::Backup => redis_cli("INFO persistence"),
     }

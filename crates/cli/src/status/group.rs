@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::answer::Answer;
 use super::backup::Backup;
+use super::clock::Clock;
 use super::members::{absent, members, regions};
 use super::upgrade::Release;
 use crate::record::Record;
@@ -128,6 +129,8 @@ pub(super) struct Member {
     /// A leader's lag behind the other groups.
     #[serde(skip)]
     pub(super) majority_lag_ms: Option<u64>,
+    #[serde(skip)]
+    pub(super) clock: Clock,
 }
 
 /// How far a follower is, as its leader sees it.

@@ -27,6 +27,7 @@ pub(super) fn about_group(group: &Group, found: &mut Found) {
         lag(member, found.at(&group.address));
         about_member(group, member, found.at(&member.address));
         diverged(member, found);
+        member.clock.alert(&member.node, member.leads, found);
     }
 }
 
@@ -98,7 +99,9 @@ fn writes(group: &Group, found: &mut Found) {
             "",
         );
     }
-    if promise.writes.starts_with("refused") {
+    // A clock problem has its own alert and advice.
+    let is_clock = leader.is_some_and(|leader| leader.clock.refuses_writes());
+    if promise.writes.starts_with("refused") && !is_clock {
         let advice = match group.regions.is_empty() {
             true => {
                 "reconnect the followers listed below, or change the policy with trefoil \

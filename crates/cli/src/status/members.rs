@@ -2,6 +2,7 @@
 
 use super::super::record::{Record, rows};
 use super::answer::Answer;
+use super::clock::Clock;
 use super::group::{Lag, Leader, Member, Region};
 use super::upgrade::Release;
 
@@ -142,6 +143,7 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     member.diverged = answer.diverged;
     member.keys = answer.keyspace.as_ref().and_then(|it| Record::new(it).number("keys"));
     let report = answer.report();
+    member.clock = Clock::of(report);
     (member.not_ready, member.http) = (report.said("not-ready"), report.said("http"));
     member.majority_lag_ms = match answer.info("region") {
         Some(_) => report.number("majority-lag-ms"),

@@ -6,6 +6,7 @@
 mod alerts;
 mod answer;
 mod backup;
+mod clock;
 mod cluster_alerts;
 mod discovery;
 mod gather;

@@ -214,12 +214,13 @@ impl Worker {
         (self.writer.now_ms, self.writer.confirmed_ms) = (now_ms, u64::MAX);
         self.others_bytes = None;
         self.tracks_latency = self.node.settings.timing.tracks_latency.load(Relaxed);
-        if now_ms >= self.next_sample_ms {
+        // The second case is a time that has moved back.
+        if now_ms >= self.next_sample_ms || now_ms + SAMPLE_EVERY_MS < self.next_sample_ms {
             self.sample(now_ms);
         }
         self.pass.begin(&self.node.exclusive);
         // Read inside the gate, where no pause can start and the role cannot change.
-        self.writer.hides_expired = self.node.held(now_ms).is_some();
+        self.writer.hides_expired = self.node.held(now_ms).is_some() || self.node.holds_expiry();
         // A read that deleted an expired key would wait for the log.
         self.writer.hides_expired |= self.node.log.health() != LogHealth::Writing;
         self.notice_redis_source();

@@ -5,7 +5,7 @@
 //! same messages separately.
 //!
 //! Invariants: only committed data is visible; the replicated clock is never older than an applied
-//! record.
+//! record, unless that record's stamp is in the future.
 
 #[cfg(all(test, shuttle))]
 mod interleavings;
@@ -186,7 +186,7 @@ impl Applier {
         Ok(Slice::Done)
     }
 
-    /// Advances the expiry clock, which follows the newest applied record or a later heartbeat.
+    /// Advances the expiry clock, which follows the newest applied record until a leader sends its time.
     fn note_time(&self, last: Option<&Record<'_>>) {
         if let Some(last) = last {
             self.replica.replication.observe_stream_ms(last.stamp.hlc.millis());

@@ -50,8 +50,8 @@ fn refusal_in_transit(replica: &Replica, regions: &Regions, spec: &Spec) -> Opti
 
 /// Returns the error reply if the command can't run now.
 pub fn refusal(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<&'static str> {
-    const CLOCK: &str = "MISCONF this node's clock is ahead of most of its peers, so writes are refused until \
-         it is corrected; REPLICATION LAG shows the offset";
+    const CLOCK: &str = "MISCONF this node's log has timestamps in the future, so its writes cannot \
+         replicate; REPLICATION CLOCK shows what to do";
     const LOST: &str = "MISCONF this node has lost data, so its writes cannot replicate; restore its \
          disk, or add it again under a new name";
     const SWAP: &str = "ERR databases cannot be swapped in multi-leader or leaderless mode";
@@ -67,7 +67,7 @@ pub fn refusal(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<&'st
             Some(text)
         }
         _ if writes && regions.has_lost_data() => Some(LOST),
-        _ if writes && regions.is_fenced.load(Relaxed) => Some(CLOCK),
+        _ if writes && replica.are_stamps_ahead() => Some(CLOCK),
         _ => None,
     }
 }

@@ -162,7 +162,7 @@ impl Merger {
     ) -> Option<Delivery> {
         let verdict = decide(&ReceiverView {
             sender,
-            wall_ms: self.writer.now_ms,
+            wall_ms: keyspace.sequencer().stamp_ms(self.writer.now_ms),
             clock: &|shards| keyspace.clock_within(shards),
             acknowledged: &|shards| keyspace.held_by_all(shards),
             own_shards: &|| keyspace.holdings(),

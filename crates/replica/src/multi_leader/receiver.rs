@@ -1,12 +1,9 @@
 //! The life of an inbound link: subscribing, receiving messages and disconnecting.
 
 use std::mem::take;
-use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::{RegionId, Shards};
-use trefoil_replication::multi_leader::{
-    CausalDelivery, ClockSkew, SkewAction, Subscription, mask_bit,
-};
+use trefoil_replication::multi_leader::{CausalDelivery, Subscription, mask_bit};
 use trefoil_store::crdt::Conflict;
 use trefoil_store::record::DecodeError;
 use trefoil_wire::peer::Tell;
@@ -62,21 +59,9 @@ impl Regions {
 
     /// A message arrived. Called before [`Regions::deliver`].
     pub fn on_message(&self, replica: &Replica, peer: RegionId, message: &Tell<'_>, wall_ms: u64) {
-        self.drive_clock_skew(|skew| skew.on_message(wall_ms, peer, message));
+        lock(&self.clock_skew).on_message(wall_ms, peer, message);
         lock(&self.links).entry(peer).or_default().on_heard(message.sent_ms, wall_ms);
         self.on_header(replica, peer, message);
-    }
-
-    fn drive_clock_skew(&self, event: impl FnOnce(&mut ClockSkew)) {
-        let mut skew = lock(&self.clock_skew);
-        event(&mut skew);
-        let Some(action) = skew.poll(self.map().others().count() + 1) else { return };
-        self.is_fenced.store(action == SkewAction::Fence, Relaxed);
-        if action == SkewAction::Fence {
-            tracing::error!("this node's clock is ahead of most peers: writes are refused");
-        } else {
-            tracing::info!("this node's clock agrees with its peers again: writes are accepted");
-        }
     }
 
     /// Merges a slice of `records` and advances past it. The caller must then have the log queue
@@ -161,7 +146,7 @@ impl Regions {
 
     /// The link from `peer` closed.
     pub fn on_disconnect(&self, replica: &Replica, peer: RegionId) {
-        self.drive_clock_skew(|skew| skew.on_disconnect(peer));
+        lock(&self.clock_skew).on_disconnect(peer);
         self.quorum_core().on_disconnect(peer);
         lock(&self.verify).iter_mut().for_each(|verify| verify.on_disconnect(peer));
         let mut merger = self.merger();

@@ -12,7 +12,7 @@ mod unowned_keys;
 pub(crate) mod verify;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use trefoil_clock::{Lsn, NodeId, RegionId, Shards};
@@ -56,8 +56,6 @@ pub struct Regions {
     pub(crate) expiry_gate: Mutex<ExpiryGate>,
     pub(crate) clock_skew: Mutex<ClockSkew>,
     pub(crate) verify: Mutex<Option<Verify>>,
-    /// Writes are refused because this node's clock is ahead.
-    pub(crate) is_fenced: AtomicBool,
     /// A bit for each peer that has found this node to have lost data.
     rejected_by: AtomicU64,
 }
@@ -99,7 +97,6 @@ impl Regions {
             expiry_gate: Mutex::default(),
             clock_skew: Mutex::default(),
             verify: Mutex::default(),
-            is_fenced: AtomicBool::new(false),
             rejected_by: AtomicU64::new(0),
         }
     }
@@ -185,7 +182,7 @@ impl Regions {
 
     pub(crate) fn is_away(&self, peer: RegionId, wall_ms: u64) -> bool {
         let timeout_ms = if self.quorum.waits_for_acks() { QUORUM_AWAY_MS } else { AWAY_MS };
-        self.link(peer).is_down_since(wall_ms.saturating_sub(timeout_ms))
+        self.link(peer).is_down_for(timeout_ms, wall_ms)
     }
 
     /// A lower bound on how far this node's clock is ahead of the peer's.

@@ -130,7 +130,7 @@ impl Verify {
     }
 
     pub(crate) fn has_expired(&self, wall_ms: u64) -> bool {
-        self.ended_ms.is_some_and(|ended| wall_ms > ended + KEPT_MS)
+        self.ended_ms.is_some_and(|ended| wall_ms.abs_diff(ended) > KEPT_MS)
     }
 
     /// Returns true once, when the results become complete.

@@ -3,6 +3,7 @@
 mod admission;
 mod announce;
 mod client_ports;
+mod clock;
 mod commit;
 mod control_plane;
 mod feature_level;
@@ -22,6 +23,7 @@ use trefoil_telemetry::timing::Timing;
 
 use crate::apply_queue::ApplyQueue;
 use crate::backup_state::BackupState;
+use crate::clock::NodeClock;
 use crate::control_plane::ControlPlane;
 use crate::exclusive::{ExclusiveGate, Wake};
 use crate::host::Host;
@@ -84,6 +86,8 @@ pub struct Replica {
     pub host: Box<dyn Host>,
     /// The data directory's manifest. Simulated replicas have none.
     pub manifest: OnceLock<ManifestFile>,
+    /// The clock of the process. Simulated replicas have none.
+    pub clock: OnceLock<Arc<NodeClock>>,
     /// The version of the catalog's policies that is in force.
     pub(crate) applied_policies: Mutex<Option<u64>>,
     pause: pause::Pause,
@@ -139,6 +143,7 @@ impl Replica {
             workers,
             host,
             manifest: OnceLock::new(),
+            clock: OnceLock::new(),
             applied_policies: Mutex::default(),
             pause: Mutex::default(),
         };

@@ -42,6 +42,14 @@ impl Replica {
         self.special.fetch_or(Replica::PAUSED, SeqCst);
     }
 
+    /// Keeps the length of a pause when the node's time moves.
+    pub(super) fn shift_pause(&self, moved_ms: i64) {
+        let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(pausing) = &mut *pause {
+            pausing.until_ms = pausing.until_ms.saturating_add_signed(moved_ms);
+        }
+    }
+
     /// Ends the pause and wakes the workers.
     pub fn unpause(&self) {
         let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering, fe
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Identity, Lsn, NodeId};
+use trefoil_replication::multi_leader::SKEW_MS_MAX;
 
 use crate::wal::Stop;
 
@@ -86,6 +87,8 @@ pub struct Replication {
     commit: AtomicU64,
     /// The leader's clock as this follower knows it, in Unix milliseconds. It decides when keys expire.
     stream_ms: AtomicU64,
+    /// A leader has sent its time, so stamps, which can be in the future, no longer count.
+    has_leader_time: AtomicBool,
     /// The send time of the newest probe whose answer is applied, in local Unix milliseconds. Used for `bounded` reads.
     fresh_at_ms: AtomicU64,
     /// Replies abandoned because their outcome is unknown.
@@ -141,6 +144,7 @@ impl Replication {
             remote: AtomicU64::new(u64::MAX),
             commit: AtomicU64::new(0),
             stream_ms: AtomicU64::new(0),
+            has_leader_time: AtomicBool::new(false),
             fresh_at_ms: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             degraded_acks: AtomicU64::new(0),
@@ -304,9 +308,23 @@ impl Replication {
         self.stream_ms.load(Ordering::Relaxed)
     }
 
-    /// Advances `stream_ms` to at least `ms`.
+    /// Advances `stream_ms` to a record's stamp, until a leader has sent its time.
     pub fn observe_stream_ms(&self, ms: u64) {
-        self.stream_ms.fetch_max(ms, Ordering::Relaxed);
+        if !self.has_leader_time.load(Ordering::Relaxed) {
+            self.stream_ms.fetch_max(ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Takes the leader's time. It goes back only for a correction, not for the skew between leaders.
+    pub(crate) fn set_leader_ms(&self, ms: u64) {
+        // A recovering leader sends no time.
+        if ms == 0 {
+            return;
+        }
+        self.has_leader_time.store(true, Ordering::Relaxed);
+        if !(ms..=ms + SKEW_MS_MAX).contains(&self.stream_ms()) {
+            self.stream_ms.store(ms, Ordering::Relaxed);
+        }
     }
 
     /// The send time of the newest probe whose answer is applied, in local Unix milliseconds.

@@ -197,7 +197,7 @@ impl<D: Disk> Peers<D> {
                 self.replica.applier.set_commit(lsn);
             }
             FollowerAction::Clock(clock) => {
-                self.replica.replication.observe_stream_ms(clock.millis());
+                self.replica.replication.set_leader_ms(clock.millis());
             }
             FollowerAction::Deliver { after } => {
                 if let Some(Message::Publish(publish)) = current {

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{EpochTable, Hlc, Identity, Lsn, NodeId, Position};
 use trefoil_config::settings::Fsync;
 use trefoil_log::{Disk, TailError, TailReader, put_run};
+use trefoil_replication::multi_leader::SKEW_MS_MAX;
 use trefoil_replication::single_leader::{
     AckLevel, AckPolicy, Acks, CloseReason, Leader, LeaderAction, LeaderEvent, LeaderOptions,
     LeaderStart, LinkId, LocalRule, LogState,
@@ -310,10 +311,11 @@ impl<D: Disk> Peers<D> {
             || self.replica.sharding.wants_flush.load(Relaxed)
     }
 
-    /// The clock that decides expiry. Never earlier than the last record's timestamp.
+    /// The clock that decides expiry. It covers the last record's stamp, unless that is in the future.
     pub(super) fn clock(&self) -> Hlc {
         let last = self.replica.keyspace.sequencer().last().hlc;
-        last.max(Hlc::from_millis((self.options.wall_ms)()))
+        let now = Hlc::from_millis((self.options.wall_ms)());
+        if last.millis() > now.millis() + SKEW_MS_MAX { now } else { last.max(now) }
     }
 
     fn persist_members(&mut self, members: Vec<NodeId>, more: &mut Vec<LeaderAction>) {

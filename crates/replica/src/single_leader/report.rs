@@ -153,7 +153,11 @@ impl<D: Disk> Peers<D> {
             state,
             node: following.leader_node,
             end: following.core.leader_end().max(Lsn::ZERO),
-            heard_ms: following.heard_ms,
+            // This thread's clock does not move with the node's time.
+            heard_ms: match following.heard_ms {
+                0 => 0,
+                at_ms => (self.options.wall_ms)().saturating_sub(self.now_ms.saturating_sub(at_ms)),
+            },
             trouble: following.trouble.clone(),
         }));
         if is_news {

@@ -32,12 +32,13 @@ pub fn changes_since(replica: &Replica) -> u64 {
 #[must_use]
 pub fn due(replica: &Replica, now_ms: u64) -> Option<Due> {
     let status = &replica.snapshots;
-    let rests = now_ms < status.last_attempt_ms().saturating_add(AGAIN_AFTER_MS);
+    // The time may have moved back since the last snapshot.
+    let rests = now_ms.abs_diff(status.last_attempt_ms()) < AGAIN_AFTER_MS;
     if !replica.settings.snapshots.load(Relaxed) || status.in_progress() || rests {
         return None;
     }
     let changes = changes_since(replica);
-    let seconds = (now_ms / 1_000).saturating_sub(status.last_success_s());
+    let seconds = (now_ms / 1_000).abs_diff(status.last_success_s());
     let points = status.save_points.read().unwrap_or_else(PoisonError::into_inner);
     let reached =
         points.iter().find(|point| seconds >= point.seconds && changes >= point.changes.max(1));

@@ -124,7 +124,7 @@ impl CausalDelivery {
             let record = theirs.ends().find(|end| !local.covers(*end))?;
             Some(Gap { record, local: local.end(record.origin), since_ms: wall_ms })
         });
-        self.gap.is_some_and(|gap| wall_ms > gap.since_ms + STALL_MS)
+        self.gap.is_some_and(|gap| wall_ms.abs_diff(gap.since_ms) > STALL_MS)
     }
 
     /// Panics if an invariant does not hold; for tests and simulations.
@@ -139,7 +139,7 @@ impl CausalDelivery {
 pub struct ReceiverView<'v> {
     /// The link's sender.
     pub sender: RegionId,
-    /// Unix time.
+    /// The physical part of a stamp that the receiver would take now.
     pub wall_ms: u64,
     /// The local version vector within some shards.
     pub clock: &'v dyn Fn(Shards) -> VersionVector,

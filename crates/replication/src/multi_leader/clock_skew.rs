@@ -1,36 +1,24 @@
-//! Detects that this node's wall clock is ahead of its peers'.
+//! Measures the offsets between peers' times on their replication links.
 //!
-//! A fast clock makes its writes beat later ones and delays their merging, so such a node fences
-//! itself. A slow clock harms only its own writes. Each message carries its send time, which gives
-//! the receiver a lower bound on the sender's lead whatever the network delay. The receiver returns
-//! that bound in its own messages.
+//! Each message carries its send time, which gives the receiver a lower bound on the sender's lead
+//! whatever the network delay. The receiver returns that bound in its own messages. It is shown to
+//! operators, and a 0.2.0 node refuses writes while it leads a majority.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use trefoil_clock::RegionId;
 use trefoil_wire::peer::Tell;
 
-/// The largest tolerated difference between clocks. A node fences itself at 80% of it.
+/// The largest tolerated difference between clocks.
 pub const SKEW_MS_MAX: u64 = 500;
-const FENCED_FROM_MS: i64 = SKEW_MS_MAX as i64 * 4 / 5;
 /// The sample window. Its fastest message gives the tightest bound.
 const MESSAGES: usize = 8;
 const UNKNOWN: i64 = i64::MIN;
-
-/// A change in write admission.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SkewAction {
-    /// Refuse writes.
-    Fence,
-    /// Accept writes again.
-    Unfence,
-}
 
 /// Lower bounds on the clock offsets to connected peers.
 #[derive(Default)]
 pub struct ClockSkew {
     peers: BTreeMap<RegionId, Offsets>,
-    was_fenced: bool,
 }
 
 #[derive(Default)]
@@ -57,13 +45,6 @@ impl ClockSkew {
         self.peers.remove(&peer);
     }
 
-    /// Returns the action that the latest events call for in a cluster of `members`.
-    pub fn poll(&mut self, members: usize) -> Option<SkewAction> {
-        let is_fenced = self.is_fenced(members);
-        let action = if is_fenced { SkewAction::Fence } else { SkewAction::Unfence };
-        (std::mem::replace(&mut self.was_fenced, is_fenced) != is_fenced).then_some(action)
-    }
-
     /// The value of [`Tell::ahead_ms`] for the next message to `peer`.
     #[must_use]
     pub fn peer_ahead_ms(&self, peer: RegionId) -> i64 {
@@ -74,10 +55,6 @@ impl ClockSkew {
     #[must_use]
     pub fn ahead_ms(&self, peer: RegionId) -> Option<i64> {
         self.peers.get(&peer)?.own_ms
-    }
-
-    fn is_fenced(&self, members: usize) -> bool {
-        self.peers.values().filter(|it| it.own_ms > Some(FENCED_FROM_MS)).count() * 2 > members
     }
 }
 
@@ -107,15 +84,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clock_ahead_of_a_majority_is_fenced() {
+    fn the_reported_lead_is_kept_until_the_link_closes() {
         let mut clocks = ClockSkew::default();
         clocks.on_message(0, A, &message(0, 920));
-        assert!(!clocks.is_fenced(2), "either of two clocks may be wrong");
         clocks.on_message(0, B, &message(0, 100));
-        assert!(!clocks.is_fenced(3));
-        clocks.on_message(0, B, &message(0, 900));
-        assert!(clocks.is_fenced(3));
+        assert_eq!((clocks.ahead_ms(A), clocks.ahead_ms(B)), (Some(920), Some(100)));
         clocks.on_disconnect(A);
-        assert!(!clocks.is_fenced(3) && clocks.ahead_ms(A).is_none());
+        assert_eq!((clocks.ahead_ms(A), clocks.ahead_ms(B)), (None, Some(100)));
     }
 }

@@ -144,9 +144,9 @@ impl LinkStatus {
         self.last_error = error;
     }
 
-    /// Whether the link has been down since before `wall_ms`.
+    /// Whether the link has been down for more than `limit_ms`, or since before the time moved back.
     #[must_use]
-    pub fn is_down_since(&self, wall_ms: u64) -> bool {
-        !self.is_up && (1..wall_ms).contains(&self.down_since_ms)
+    pub fn is_down_for(&self, limit_ms: u64, wall_ms: u64) -> bool {
+        !self.is_up && self.down_since_ms > 0 && wall_ms.abs_diff(self.down_since_ms) > limit_ms
     }
 }

@@ -22,7 +22,7 @@ mod subscription;
 mod throttle;
 
 pub use causal_delivery::{CausalDelivery, ReceiverView, Verdict};
-pub use clock_skew::{ClockSkew, SKEW_MS_MAX, SkewAction};
+pub use clock_skew::{ClockSkew, SKEW_MS_MAX};
 pub use link::{LinkError, LinkStatus, Refusal};
 pub use log_filter::LogFilter;
 pub use members::{IDS_MAX, MEMBERS_MAX, Members, mask_bit};

@@ -66,7 +66,8 @@ impl Orphans {
         }
         let delay_ms =
             members.others().filter(|peer| *peer < members.own()).count() as u64 * TURN_MS;
-        (wall_ms >= *self.orphaned_since_ms.get_or_insert(wall_ms) + delay_ms).then_some(orphans)
+        let since_ms = *self.orphaned_since_ms.get_or_insert(wall_ms);
+        (wall_ms.abs_diff(since_ms) >= delay_ms).then_some(orphans)
     }
 
     fn lacks(&self, peer: RegionId, record: Dot) -> bool {

@@ -14,7 +14,7 @@ use trefoil_replica::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 use super::{open, wait_for_stop, worker_count};
-use crate::clock::uptime_ms;
+use crate::clock::{ClockThread, uptime_ms};
 use crate::front::Listener;
 use crate::http::Http;
 use crate::threads::{Wiring, join, run_long_calls, spawn, start_workers};
@@ -44,6 +44,8 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let shared = Arc::clone(&node);
     let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
     let connector = Connector::new(&node.settings, identity, FeatureLevel::SUPPORTED, None, None);
+    let clock = ClockThread::start(None, &connector, Vec::new())?;
+    clock.attach(&node.replica);
     let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector, None)?;
     http.share_status(&node, &connector)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;

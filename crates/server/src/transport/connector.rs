@@ -81,7 +81,8 @@ impl Connector {
         self.0.replica.get_or_init(|| Arc::clone(replica));
     }
 
-    fn required_level(&self) -> FeatureLevel {
+    /// The level below which peers are refused.
+    pub(crate) fn required_level(&self) -> FeatureLevel {
         self.0.replica.get().map_or(self.0.stored_level, |replica| replica.feature_level.required())
     }
 
@@ -92,7 +93,7 @@ impl Connector {
             LinkKind::Status | LinkKind::Level | LinkKind::Control | LinkKind::Membership => {
                 PEER_VERSIONS
             }
-            LinkKind::Replication | LinkKind::Forward | LinkKind::Shard => {
+            LinkKind::Replication | LinkKind::Forward | LinkKind::Shard | LinkKind::Clock => {
                 VersionRange::since(self.required_level())
             }
         }

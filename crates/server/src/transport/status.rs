@@ -1,5 +1,5 @@
 //! Status links: after the handshake, the listener sends one RESP3 value and closes the connection.
-//! Level links carry one value in each direction, the dialer's first.
+//! Level links carry one value in each direction, the dialer's first. Clock links carry many.
 
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
@@ -50,7 +50,8 @@ pub(crate) fn receive(PeerStream { transport, unread, .. }: &mut PeerStream) -> 
     let mut buffer = vec![0; 64 << 10];
     retry(transport, Interest::READABLE, READ_TIMEOUT, |transport| {
         loop {
-            if let Some((report, _)) = decode(unread).map_err(io::Error::other)? {
+            if let Some((report, used)) = decode(unread).map_err(io::Error::other)? {
+                unread.drain(..used);
                 return Ok(report);
             }
             match transport.read(&mut buffer)? {

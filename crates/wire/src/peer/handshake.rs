@@ -87,12 +87,14 @@ pub enum LinkKind {
     Shard = 5,
     /// One exchange of feature level reports. From version 3.
     Level = 6,
+    /// Repeated exchanges of clock reports. From version 3.
+    Clock = 7,
 }
 
 impl LinkKind {
     fn from_byte(byte: u8) -> Option<LinkKind> {
-        use LinkKind::{Control, Forward, Level, Membership, Replication, Shard, Status};
-        [Replication, Control, Membership, Forward, Status, Shard, Level]
+        use LinkKind::{Clock, Control, Forward, Level, Membership, Replication, Shard, Status};
+        [Replication, Control, Membership, Forward, Status, Shard, Level, Clock]
             .into_iter()
             .find(|&kind| kind as u8 == byte)
     }

@@ -84,6 +84,10 @@ fn server(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("run_id", &seen.node.run_id);
     lines.field("tcp_port", settings.port.load(Relaxed));
     lines.field("server_time_usec", seen.now_ms * 1_000);
+    let clock = seen.node.clock_status();
+    lines.field("clock_state", clock.state.name());
+    lines.field("clock_system_ahead_ms", clock.system_ahead_ms);
+    lines.field("clock_stamps_ahead_ms", clock.stamps_ahead_ms);
     lines.field("uptime_in_seconds", uptime_s);
     lines.field("uptime_in_days", uptime_s / 86_400);
     lines.field("hz", settings.hz.load(Relaxed));

@@ -1,6 +1,7 @@
 //! REPLICATION: inspects guarantees, lag, members and diverged archives.
 
 mod backup;
+mod clock;
 mod copy;
 mod diff;
 mod diverged;
@@ -32,7 +33,9 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
     },
     run: container,
     subcommands: &[
+        clock::ACCEPT_CLOCK,
         backup::BACKUP,
+        clock::CLOCK,
         diverged::DIVERGED,
         members::FORGET,
         HELP,
@@ -70,6 +73,10 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    The replication lag of each follower and region.",
             "STATUS",
             "    This node's part of `trefoil status` and the web console.",
+            "CLOCK",
+            "    This node's time, compared with the system clock and the peers.",
+            "ACCEPT-CLOCK <unix-time-seconds>",
+            "    Make this node's system clock the cluster's time. The argument confirms it.",
             "MEMBERS",
             "    The followers whose acknowledgements count.",
             "FORGET <node>",

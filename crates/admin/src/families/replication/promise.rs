@@ -109,6 +109,7 @@ fn writes(node: &Node) -> &'static str {
         Role::Leading if !node.control_plane.lease.holds() => {
             "refused: the leader has lost contact with the majority of the cluster"
         }
+        Role::Leading if node.are_stamps_ahead() => "refused: the log has timestamps in the future",
         Role::Leading if node.replication.is_blocked() => "refused: too few followers are attached",
         Role::Leading if lacks_replicas(node) => {
             "refused: fewer replicas are reachable than r and w require"

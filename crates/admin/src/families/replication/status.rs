@@ -21,7 +21,7 @@ use trefoil_replica::regions::Regions;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
 
 use super::diverged::of_receipt;
-use super::{ABOUT, lag, promise};
+use super::{ABOUT, clock, lag, promise};
 use crate::families::fields::Fields;
 use crate::families::{cluster, conflict, hints, info, keyspace, member};
 
@@ -68,6 +68,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     // A cache guarantees nothing, and has no data directory.
     let is_persistent = node.settings.memcache.persistence.load(Relaxed);
     fields.map("promise", is_persistent.then(|| promise::describe(node, now_ms)));
+    fields.map("clock", Some(clock::describe(node, now_ms)));
     fields.maps("lag", lag::rows(node, now_ms));
     fields.map("keyspace", Some(keyspace::describe(node)));
     fields.text("info", info::status_sections(node, now_ms));

@@ -1,0 +1,163 @@
+//! The node's time: drives the [`Timekeeper`] and publishes its results.
+//!
+//! A process is one node, so its time is global. A replica without a [`NodeClock`], as in the
+//! simulator, trusts the time that its caller passes in.
+
+mod file;
+mod source;
+
+use std::io;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use trefoil_clock::{
+    ClockInputs, ClockReport, ClockState, ClockStatus, FeatureLevel, NodeId, Timekeeper,
+};
+use trefoil_log::FsDisk;
+
+use crate::sync::lock;
+use file::ClockFile;
+pub use source::{now_ms, now_us, system_us, uptime_us};
+
+/// Shorter moves of the time are not logged.
+const LOGGED_MOVE_MS: i64 = 200;
+
+/// The clock of the running node. It exists before the data is loaded, so that it can answer peers.
+pub struct NodeClock {
+    keeper: Mutex<Timekeeper>,
+    /// Locked before `keeper`. A cache has no file.
+    file: Option<Mutex<ClockFile>>,
+    holds_expiry: AtomicBool,
+    are_stamps_ahead: AtomicBool,
+}
+
+impl NodeClock {
+    /// Takes over the process's time.
+    ///
+    /// # Errors
+    /// The file `node.clock` is unreadable.
+    pub fn open(disk: Option<FsDisk>) -> io::Result<NodeClock> {
+        let file = disk.map(|disk| ClockFile::open(disk, source::boot_name())).transpose()?;
+        let (now_us, system_us) = source::read_clocks();
+        let keeper = Timekeeper::new(now_us, system_us, file.as_ref().and_then(|it| it.stored));
+        source::set_offset(keeper.report(now_us).time_us - now_us);
+        Ok(NodeClock {
+            holds_expiry: AtomicBool::new(!keeper.is_checked()),
+            are_stamps_ahead: AtomicBool::new(false),
+            keeper: Mutex::new(keeper),
+            file: file.map(Mutex::new),
+        })
+    }
+
+    /// The report for a peer.
+    pub fn report(&self) -> ClockReport {
+        lock(&self.keeper).report(uptime_us())
+    }
+
+    /// Takes a peer's answer to a message that was sent at `asked_us` on [`uptime_us`].
+    pub fn on_report(&self, asked_us: i64, peer: NodeId, report: ClockReport) {
+        lock(&self.keeper).on_report(uptime_us(), asked_us, peer, report);
+    }
+
+    /// Evaluates the clocks and moves the time. Returns the status, and the move in milliseconds.
+    pub fn step(&self, inputs: ClockInputs) -> (ClockStatus, i64) {
+        let mut keeper = lock(&self.keeper);
+        let (now_us, system_us) = source::read_clocks();
+        let status = keeper.step(now_us, system_us, inputs);
+        // Expiry must be held before the time moves forward, and released only after it moves back.
+        self.holds_expiry.fetch_or(status.holds_expiry, Relaxed);
+        let moved_ms = source::set_offset(status.offset_us) / 1_000;
+        self.holds_expiry.store(status.holds_expiry, Relaxed);
+        self.are_stamps_ahead.store(status.state == ClockState::StampsAhead, Relaxed);
+        drop(keeper);
+        if moved_ms.abs() > LOGGED_MOVE_MS {
+            let direction = if moved_ms > 0 { "forward" } else { "back" };
+            tracing::warn!("this node's time moved {direction} by {}", span(moved_ms));
+        }
+        (status, moved_ms)
+    }
+
+    /// Makes this node's system clock the cluster's time from the next step on.
+    ///
+    /// # Errors
+    /// The decision is in force, but could not be stored.
+    pub fn accept(&self) -> io::Result<()> {
+        let (now_us, system_us) = source::read_clocks();
+        lock(&self.keeper).accept(now_us, system_us);
+        tracing::warn!("an operator has made this node's system clock the cluster's time");
+        self.save()
+    }
+
+    /// Stores a checked time, if it has changed.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save(&self) -> io::Result<()> {
+        let Some(mut file) = self.file.as_ref().map(lock) else { return Ok(()) };
+        let keeper = lock(&self.keeper);
+        let saved = keeper.is_checked().then(|| keeper.saved(uptime_us()));
+        drop(keeper);
+        saved.map_or(Ok(()), |saved| file.store(saved))
+    }
+
+    /// The result of the last step.
+    pub fn status(&self) -> ClockStatus {
+        lock(&self.keeper).status()
+    }
+
+    /// See [`Timekeeper::is_checked`].
+    pub fn is_checked(&self) -> bool {
+        lock(&self.keeper).is_checked()
+    }
+
+    pub(crate) fn holds_expiry(&self) -> bool {
+        self.holds_expiry.load(Relaxed)
+    }
+
+    pub(crate) fn are_stamps_ahead(&self) -> bool {
+        self.are_stamps_ahead.load(Relaxed)
+    }
+}
+
+/// What is wrong with the clock and what to do about it, for the log and `trefoil status`.
+#[must_use]
+pub fn problem(status: ClockStatus, level: FeatureLevel) -> Option<(String, &'static str)> {
+    Some(match status.state {
+        ClockState::Ok => return None,
+        ClockState::SystemClockOff => {
+            let side = if status.system_ahead_ms > 0 { "ahead of" } else { "behind" };
+            let lead = span(status.system_ahead_ms);
+            (
+                format!("the system clock is {lead} {side} the time in use, and is ignored"),
+                "correct it, or if it is right, run REPLICATION ACCEPT-CLOCK on this node",
+            )
+        }
+        ClockState::Unchecked | ClockState::Disputed => {
+            let cause = match status.state {
+                ClockState::Unchecked => "too few peers have confirmed the time",
+                _ => "a peer runs on a different time",
+            };
+            let effect = if status.holds_expiry { ", so expired keys are not freed" } else { "" };
+            (
+                format!("{cause}{effect}"),
+                "start the missing nodes and correct the clocks, or run REPLICATION ACCEPT-CLOCK \
+                 on a node whose clock is right",
+            )
+        }
+        ClockState::StampsAhead => {
+            let lead = span(status.stamps_ahead_ms.cast_signed());
+            let advice = match level < FeatureLevel::V0_3 {
+                true => "finish the upgrade; `trefoil status` lists the nodes that it waits for",
+                false => "run REPLICATION ACCEPT-CLOCK on a node whose clock is right",
+            };
+            (
+                format!("the log's timestamps are {lead} in the future, so writes are refused"),
+                advice,
+            )
+        }
+    })
+}
+
+fn span(ms: i64) -> String {
+    format!("{:.1} s", ms.unsigned_abs() as f64 / 1_000.0)
+}

@@ -1,0 +1,71 @@
+//! Connects a replica to the node's clock.
+
+use std::collections::BTreeSet;
+
+use trefoil_clock::{ClockInputs, ClockStatus, FeatureLevel};
+
+use super::Replica;
+use crate::replication::Role;
+
+impl Replica {
+    /// Whether expired keys must be hidden instead of deleted, because the time may be fast.
+    #[inline]
+    #[must_use]
+    pub fn holds_expiry(&self) -> bool {
+        self.clock.get().is_some_and(|clock| clock.holds_expiry())
+    }
+
+    /// Whether writes are refused because peers would not merge their future timestamps.
+    #[inline]
+    #[must_use]
+    pub fn are_stamps_ahead(&self) -> bool {
+        self.clock.get().is_some_and(|clock| clock.are_stamps_ahead())
+    }
+
+    /// The state of the node's clock.
+    #[must_use]
+    pub fn clock_status(&self) -> ClockStatus {
+        self.clock.get().map(|clock| clock.status()).unwrap_or_default()
+    }
+
+    /// Whether the replica has yet to learn who its peers are.
+    #[must_use]
+    pub fn awaits_members(&self) -> bool {
+        let control = &self.control_plane;
+        // The last node of a cluster still leads it.
+        let is_member = self.replication.is_leading()
+            || control.view().is_some_and(|view| view.state.is_managed());
+        (control.is_managed() && !is_member)
+            || (self.regions.is_none() && self.replication.role() == Role::Loading)
+    }
+
+    /// Steps the node's clock. The caller polls the clocks of `polled` peers.
+    pub fn step_clock(&self, polled: usize) {
+        let Some(clock) = self.clock.get() else { return };
+        let sequencer = self.keyspace.sequencer();
+        let follows = self.replication.leader().is_some();
+        let peers = polled + self.manual_followers(follows);
+        let (status, moved_ms) = clock.step(ClockInputs {
+            peers: peers.max(usize::from(follows || self.awaits_members())),
+            follows,
+            newest_stamp_ms: self.regions.as_ref().map(|_| sequencer.last().hlc.millis()),
+            may_pace: self.feature_level.allows(FeatureLevel::V0_3),
+        });
+        sequencer.pace_until(status.paced_until_ms);
+        if moved_ms != 0 {
+            self.shift_pause(moved_ms);
+        }
+    }
+
+    /// The REPLICAOF followers. They poll their leader, which does not know their peer addresses.
+    fn manual_followers(&self, follows: bool) -> usize {
+        if follows || self.control_plane.is_managed() {
+            return 0;
+        }
+        let rows = self.replication.followers();
+        let attached = rows.iter().filter(|row| row.state.is_attached()).map(|row| row.node);
+        let mut followers: BTreeSet<_> = attached.chain(self.replication.members()).collect();
+        followers.remove(&self.replication.identity().node);
+        followers.len()
+    }
+}

@@ -1,0 +1,112 @@
+//! Clock links. Each exchange has three reports, so that both ends can measure a round trip.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
+
+use trefoil_cli::{Answer, Contact};
+use trefoil_clock::{ClockReport, FeatureLevel};
+use trefoil_replica::clock::{NodeClock, uptime_us};
+use trefoil_wire::resp::client::Value;
+
+use crate::transport::{Connector, LinkKind, PeerStream, status as link};
+
+/// The pause between exchanges, and between attempts to connect.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Further clock links are closed while this many are open.
+const ANSWERING_MAX: usize = 256;
+
+/// Polls the clock at one peer address until it is dropped.
+pub(super) struct Poller {
+    has_tried: Arc<AtomicBool>,
+}
+
+impl Poller {
+    /// Each poller has a thread, so that an unreachable peer delays no other.
+    pub(super) fn start(
+        clock: &Arc<NodeClock>,
+        connector: &Connector,
+        address: &str,
+    ) -> Option<Poller> {
+        let has_tried = Arc::new(AtomicBool::new(false));
+        let (clock, connector, owner) =
+            (Arc::clone(clock), connector.clone(), Arc::downgrade(&has_tried));
+        let address = address.to_owned();
+        let run = move || poll(&clock, &connector, &address, &owner);
+        thread::Builder::new().name("clock-poll".into()).spawn(run).ok()?;
+        Some(Poller { has_tried })
+    }
+
+    /// Whether the peer has answered or failed at least once.
+    pub(super) fn has_tried(&self) -> bool {
+        self.has_tried.load(Relaxed)
+    }
+}
+
+fn poll(clock: &NodeClock, connector: &Connector, address: &str, owner: &Weak<AtomicBool>) {
+    let (mut stream, mut is_old) = (None, false);
+    while owner.strong_count() > 0 {
+        if stream.is_none() && !is_old {
+            stream = link::dial(connector, address, LinkKind::Clock).ok();
+        }
+        stream = stream.and_then(|mut stream| {
+            exchange(clock, &mut stream)?;
+            send(clock, &mut stream).map(|()| stream)
+        });
+        let may_be_old = connector.required_level() < FeatureLevel::V0_3;
+        is_old = stream.is_none() && may_be_old && ask_old(clock, connector, address).is_some();
+        owner.upgrade().inspect(|has_tried| has_tried.store(true, Relaxed));
+        thread::sleep(INTERVAL);
+    }
+}
+
+/// Reads the system clock of a 0.2.0 node, which has no clock links, from its status report.
+fn ask_old(clock: &NodeClock, connector: &Connector, address: &str) -> Option<()> {
+    let asked_us = uptime_us();
+    let mut stream = link::dial(connector, address, LinkKind::Status).ok()?;
+    let status = link::receive(&mut stream).ok()?;
+    if FeatureLevel(stream.peer.version) >= FeatureLevel::V0_3 {
+        return None;
+    }
+    let time_us = Answer::new(Contact::default(), status).info("server_time_usec")?.parse().ok()?;
+    let report = ClockReport::from_numbers(&[time_us, time_us, 0, 0, 0])?;
+    clock.on_report(asked_us, stream.peer.node, report);
+    Some(())
+}
+
+/// Answers the pollers of other nodes.
+pub(super) fn answer(clock: &Arc<NodeClock>, connector: &Connector) {
+    let (clock, answering) = (Arc::clone(clock), Arc::new(AtomicUsize::new(0)));
+    connector.on_accept(LinkKind::Clock, move |mut stream| {
+        let (clock, count) = (Arc::clone(&clock), Arc::clone(&answering));
+        let run = move || {
+            while receive(&mut stream).and_then(|_| exchange(&clock, &mut stream)).is_some() {}
+            count.fetch_sub(1, Relaxed);
+        };
+        let has_room = answering.fetch_add(1, Relaxed) < ANSWERING_MAX;
+        if !has_room || thread::Builder::new().name("clock-answer".into()).spawn(run).is_err() {
+            answering.fetch_sub(1, Relaxed);
+        }
+    });
+}
+
+/// Sends a report, and passes the peer's answer to the clock.
+fn exchange(clock: &NodeClock, stream: &mut PeerStream) -> Option<()> {
+    let asked_us = uptime_us();
+    send(clock, stream)?;
+    let report = receive(stream)?;
+    clock.on_report(asked_us, stream.peer.node, report);
+    Some(())
+}
+
+fn send(clock: &NodeClock, stream: &mut PeerStream) -> Option<()> {
+    let numbers = clock.report().to_numbers().map(|number| format!(":{number}\r\n"));
+    link::write(stream, format!("*{}\r\n{}", numbers.len(), numbers.concat()).as_bytes()).ok()
+}
+
+fn receive(stream: &mut PeerStream) -> Option<ClockReport> {
+    let report = link::receive(stream).ok()?;
+    let numbers: Vec<i64> = report.as_elements()?.iter().map_while(Value::as_integer).collect();
+    ClockReport::from_numbers(&numbers)
+}
