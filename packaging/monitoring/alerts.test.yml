@@ -20,6 +20,22 @@ tests:
               action: Run `trefoil status` against another node, then restart or replace this one.
       - { eval_time: 3m, alertname: TrefoilNodeDown, exp_alerts: [] }
 
+  - name: a lasting clock problem
+    interval: 1m
+    input_series:
+      - series: trefoil_clock_ok{instance="a"}
+        values: 1 0 0 1
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilClock, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilClock
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: Node a has a clock problem.
+              action: Run `REPLICATION CLOCK` on the node, and check its time synchronization.
+      - { eval_time: 3m, alertname: TrefoilClock, exp_alerts: [] }
+
   - name: no leader, but not during a short failover
     interval: 1m
     input_series:

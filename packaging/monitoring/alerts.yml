@@ -12,6 +12,15 @@ groups:
           summary: Prometheus cannot scrape {{ $labels.instance }}.
           action: Run `trefoil status` against another node, then restart or replace this one.
 
+      - alert: TrefoilClock
+        expr: trefoil_clock_ok == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} has a clock problem.
+          action: Run `REPLICATION CLOCK` on the node, and check its time synchronization.
+
       - alert: TrefoilNoLeader
         expr: trefoil_replication_has_leader == 0
         for: 30s

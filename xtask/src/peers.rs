@@ -27,6 +27,7 @@ const DEBIAN_PACKAGES: &[(&str, &str)] = &[
     ("psql", "postgresql-client"),
     ("sidekiq", "ruby-sidekiq"),
     ("chromium", "chromium"),
+    ("faketime", "faketime"),
 ];
 
 /// The newest kevy that our toolchain builds.
