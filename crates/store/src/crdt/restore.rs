@@ -84,15 +84,17 @@ impl DotMap {
     }
 
     /// If `delta` carries a new expiry that the key's deadline here outlasts, returns which parts
-    /// of the key are expired all the same.
+    /// of the key are expired all the same. Timestamps run `stamp_lead_ms` ahead of the time.
     pub(crate) fn outlasts(
         &self,
         delta: &Delta,
         clocks: Clocks<'_>,
         now_ms: u64,
+        stamp_lead_ms: u64,
     ) -> Option<Expired> {
         let new = delta.expired.ends().filter(|end| !clocks.own.covers(*end));
-        let passed_ms = new.map(|end| end.stamp.millis()).max()?.max(now_ms);
+        let expired_ms = new.map(|end| end.stamp.millis()).max()?.saturating_sub(stamp_lead_ms);
+        let passed_ms = expired_ms.max(now_ms);
         let deadline = self.cells.get(&Place::Deadline)?.originals().last()?;
         // An empty value is a PERSIST.
         let deadline_ms = (*deadline.value).try_into().map_or(u64::MAX, u64::from_le_bytes);

@@ -200,7 +200,7 @@ impl Txn<'_> {
         // Advance before assigning the LSN, so that a snapshot that starts after this record covers its dot.
         crdt.known().merged.advance(dot);
         let lsn = self.begin(2 * effects.len() + 64).lsn;
-        if dot.stamp.millis() + LATE_MS < self.writer.now_ms {
+        if dot.stamp.millis() + LATE_MS < self.keyspace.sequencer().stamp_ms(self.writer.now_ms) {
             crdt.expiry.on_late_merge(lsn, self.writer.now_ms);
         }
         let Writer { clock: bytes, log, .. } = &mut *self.writer;

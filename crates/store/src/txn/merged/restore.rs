@@ -57,9 +57,11 @@ impl Txn<'_> {
         }
         let own = crdt.keys(self.table, key.stripe()).clock(clocks.own);
         let (clocks, now_ms) = (Clocks { own: &own, ..clocks }, self.writer.now_ms);
+        let lead_ms = self.keyspace.sequencer().stamp_ms(now_ms) - now_ms;
         loop {
-            let renewed =
-                |dots: &DotMap| Some((dots.outlasts(delta, clocks, now_ms)?, dots.clone()));
+            let renewed = |dots: &DotMap| {
+                Some((dots.outlasts(delta, clocks, now_ms, lead_ms)?, dots.clone()))
+            };
             let Some((expired, dots)) = self.with_dots(crdt, key, renewed).flatten() else {
                 return;
             };

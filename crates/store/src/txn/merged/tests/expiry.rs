@@ -86,6 +86,16 @@ fn every_type_survives_whole_by_log_and_by_state_transfer() {
 }
 
 #[test]
+fn timestamps_that_run_ahead_do_not_make_a_renewal_look_expired() {
+    let mut regions = holding(&[Set(5)], true);
+    regions.iter().for_each(|region| region.keyspace.sequencer().pace_until(9_000_000));
+    regions[0].run(b"k", &[Expire(Some(LONG))]);
+    pass_first_deadline(&mut regions);
+    regions[2].run(b"k", &[Sweep]);
+    assert_eq!(show(&converged(&mut regions)), "5");
+}
+
+#[test]
 fn a_key_that_nobody_renewed_stays_expired() {
     for by_state in [false, true] {
         let mut regions = holding(&[AddMember(0)], false);
