@@ -71,8 +71,7 @@ impl Schedule {
             status.base_ms = self.last.as_ref().map(|base| base.started_ms);
         });
         let interval_ms = replica.settings.backup.interval_s.load(Relaxed) * 1_000;
-        let is_due =
-            usable.is_none_or(|base| now_ms() >= base.started_ms.saturating_add(interval_ms));
+        let is_due = usable.is_none_or(|base| now_ms().abs_diff(base.started_ms) >= interval_ms);
         if is_due && self.running.is_none() && Instant::now() >= self.not_before {
             let context = Arc::clone(&self.context);
             let builder = thread::Builder::new().name("base backup".into());

@@ -25,8 +25,10 @@ const FOLLOW_US: i64 = 200_000;
 const SETTLE_US: i64 = 5 * SECOND_US;
 /// Larger errors are corrected only by an operator, because the effects are hard to undo.
 const AUTOMATIC_MS_MAX: u64 = 24 * 3_600_000;
-/// An unchecked node keeps expired keys for at most this long, so that its memory is bounded.
+/// A node keeps expired keys for at most this long while its time is in doubt, to bound its memory.
 const HOLD_US_MAX: i64 = 3_600 * SECOND_US;
+/// A time that leads a rival's by less than this is no reason to keep expired keys.
+const HOLD_LEAD_US_MIN: i64 = 2 * SECOND_US;
 /// Stamps can lead by this much while all clocks are within their tolerance.
 const STAMP_LEAD_MS_MAX: u64 = 1_000;
 /// Commands that read the time before it moved get this long to take their stamps.
@@ -148,6 +150,7 @@ pub struct Timekeeper {
     alone_from_us: i64,
     stepped_at_us: i64,
     moved_at_us: i64,
+    undisputed_at_us: i64,
     /// Since when all system clocks have shown the same time.
     unanimous_since_us: Option<i64>,
     /// The system clock was wrong by the cluster's standard. Losing the peers does not make it right.
@@ -175,6 +178,7 @@ impl Timekeeper {
             alone_from_us: now_us + if saved.is_some() { SETTLE_US } else { 0 },
             stepped_at_us: now_us,
             moved_at_us: now_us - IN_FLIGHT_US,
+            undisputed_at_us: now_us,
             unanimous_since_us: None,
             is_system_refuted: offset_us.is_some(),
             accepts_stamps: false,
@@ -219,13 +223,16 @@ impl Timekeeper {
         self.update_trust(now_us, inputs.follows);
         self.follow_operator(now_us);
         if self.is_checked() {
-            self.follow_system_clocks(now_us);
+            self.follow_system_clocks(now_us, inputs.follows);
             self.follow_majority(now_us);
         } else {
             self.check(now_us);
         }
         let are_stamps_ahead = self.pace(now_us, inputs);
         self.status = self.judge(now_us, inputs, are_stamps_ahead);
+        if self.status.state != ClockState::Disputed {
+            self.undisputed_at_us = now_us;
+        }
         self.status
     }
 
@@ -292,7 +299,7 @@ impl Timekeeper {
     }
 
     /// Adopts a lasting step that every reachable system clock has made.
-    fn follow_system_clocks(&mut self, now_us: i64) {
+    fn follow_system_clocks(&mut self, now_us: i64, follows: bool) {
         let system_us = self.system_offset_us;
         if !self.is_system_off() || !self.are_system_clocks_at(system_us) {
             self.unanimous_since_us = None;
@@ -309,7 +316,8 @@ impl Timekeeper {
                     && peer.time.agrees_with(system_us)
                     && !peer.time.agrees_with(self.offset_us)
             };
-            (has_lasted && is_small) || self.equals().any(has_moved)
+            // A follower may hear only its leader, so it lets the leader decide.
+            (has_lasted && is_small && !follows) || self.equals().any(has_moved)
         };
         if is_due {
             self.move_to(now_us, system_us);
@@ -318,8 +326,8 @@ impl Timekeeper {
 
     /// Takes the time on which a majority runs, unless that majority is about to take this node's.
     fn follow_majority(&mut self, now_us: i64) {
-        let others =
-            || self.equals().map(|peer| peer.time).filter(|it| !it.agrees_with(self.offset_us));
+        let checked = || self.equals().filter(|peer| peer.is_checked).map(|peer| peer.time);
+        let others = || checked().filter(|it| !it.agrees_with(self.offset_us));
         if let Some((time, count)) = samples::most_common(others)
             && count * 2 > self.members
             && (self.is_system_off() || !self.are_system_clocks_at(self.offset_us))
@@ -383,7 +391,9 @@ impl Timekeeper {
                 (ClockState::Unchecked, now_us - since_us < HOLD_US_MAX)
             }
             _ if rivals().next().is_some() => {
-                (ClockState::Disputed, rivals().any(|peer| peer.time.offset_us < self.offset_us))
+                let is_later =
+                    rivals().any(|it| self.offset_us - it.time.offset_us > HOLD_LEAD_US_MIN);
+                (ClockState::Disputed, is_later && now_us - self.undisputed_at_us < HOLD_US_MAX)
             }
             _ if self.is_system_off() => (ClockState::SystemClockOff, false),
             _ => (ClockState::Ok, false),

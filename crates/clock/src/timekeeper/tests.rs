@@ -349,6 +349,44 @@ fn a_promoted_follower_does_not_return_to_the_clock_that_its_leader_refuted() {
 }
 
 #[test]
+fn a_follower_adopts_a_step_only_after_its_leader() {
+    let mut keeper = Timekeeper::new(0, START_US, None);
+    let inputs = ClockInputs { peers: 1, follows: true, ..Default::default() };
+    // Another follower, which this one does not hear, holds the leader back until second 20.
+    for second in 0..=20 {
+        let now_us = second * SECOND_US;
+        let [system_us, time_us] =
+            [1, 20].map(|from| START_US + now_us + i64::from(second >= from) * HOUR_US);
+        let leader = ClockReport { time_us, system_us, is_checked: true, ..Default::default() };
+        keeper.on_report(now_us, now_us, NodeId(9), leader);
+        assert_eq!(now_us + keeper.step(now_us, system_us, inputs).offset_us, time_us);
+    }
+}
+
+#[test]
+fn nodes_that_reboot_with_one_wrong_clock_do_not_outvote_a_checked_one() {
+    let mut world = World::settled(3);
+    world.set_clocks(1..3, 2 * HOUR_US);
+    (1..3).for_each(|at| world.restart(at, true));
+    world.run(20);
+    world.assert_time(0);
+    world.assert_no_early_expiry();
+}
+
+#[test]
+fn a_dispute_holds_expiry_only_for_a_large_lead_and_for_an_hour() {
+    for (lead_us, seconds, holds_expiry) in
+        [(SECOND_US, 10, false), (HOUR_US, 3_500, true), (HOUR_US, 3_700, false)]
+    {
+        let mut world = World::settled(2);
+        world.nodes[0].uptime_us -= lead_us;
+        world.set_clocks([0], -lead_us);
+        world.run(seconds);
+        assert_eq!((world.states()[1], world.status(1).holds_expiry), ("disputed", holds_expiry));
+    }
+}
+
+#[test]
 fn reports_that_are_short_or_out_of_range_are_refused() {
     let report = ClockReport {
         time_us: 1,

@@ -118,9 +118,10 @@ impl Regions {
         merger.tick_at_ms =
             wall_ms + if merger.rebalancer.is_busy() { MOVING_TICK_MS } else { TICK_MS };
         *lock(&self.retention) = retention(&merger.stability, keyspace);
+        let stamp_ms = keyspace.sequencer().stamp_ms(wall_ms);
         self.pressure
             .lagging
-            .store(merger.stability.lagging(map, &keyspace.clock(), wall_ms), Relaxed);
+            .store(merger.stability.lagging(map, &keyspace.clock(), stamp_ms), Relaxed);
         self.publish_acked(&merger.stability, keyspace);
     }
 

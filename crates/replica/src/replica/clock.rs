@@ -39,6 +39,13 @@ impl Replica {
             || (self.regions.is_none() && self.replication.role() == Role::Loading)
     }
 
+    /// Whether this is, or may turn out to be, a REPLICAOF leader whose followers will report their clocks.
+    #[must_use]
+    pub fn awaits_followers(&self) -> bool {
+        let follows = self.replication.leader().is_some();
+        self.manual_followers(follows) > 0 || (!follows && self.awaits_members())
+    }
+
     /// Steps the node's clock. The caller polls the clocks of `polled` peers.
     pub fn step_clock(&self, polled: usize) {
         let Some(clock) = self.clock.get() else { return };

@@ -52,11 +52,11 @@ impl<D: Disk> Peers<D> {
              resuming as leader (REPLICAOF NO ONE resumes at once with only the local data)",
             self.members.nodes.len()
         );
+        self.replica.replication.set_members(self.members.nodes.clone());
         Peers::<D>::publish_role(&self.replica, Role::Recovering);
         self.replica.log.set_needed_after(Some(self.log_state().floor));
         self.replica.log.set_epochs(epochs.clone());
         self.replica.log.set_urgent(true);
-        self.replica.replication.set_members(self.members.nodes.clone());
         self.replica.applier.resume();
         let mut out = Vec::new();
         let core = Recovering::new(options, end, epochs, self.now_ms, &mut out);

@@ -159,9 +159,11 @@ impl Driver {
     }
 
     fn has_tried_all(&self) -> bool {
-        let awaits_addresses =
-            |replica: &Arc<Replica>| replica.control_plane.is_managed() && self.pollers.is_empty();
-        !self.replica.iter().any(awaits_addresses) && self.pollers.values().all(Poller::has_tried)
+        let awaits_peers = |replica: &Arc<Replica>| {
+            self.pollers.is_empty()
+                && (replica.control_plane.is_managed() || replica.awaits_followers())
+        };
+        !self.replica.iter().any(awaits_peers) && self.pollers.values().all(Poller::has_tried)
     }
 
     fn log_changes(&mut self, replica: &Replica) {

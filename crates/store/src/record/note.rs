@@ -217,8 +217,7 @@ impl<'a> Note<'a> {
                 put_all(out, &[key, place, sums]);
             }
             Note::Seen { table, key, clock } => {
-                out.extend_from_slice(&[SEEN, table]);
-                put_all(out, &[key, clock]);
+                put_all(start(out, SEEN, table), &[key, clock]);
             }
             Note::Merged { dot, clock, effects } | Note::Kept { dot, clock, effects } => {
                 let is_kept = matches!(self, Note::Kept { .. });
@@ -268,16 +267,13 @@ impl<'a> Note<'a> {
                 put_all(out, &[name, source]);
             }
             Note::Conflict { table, key, name, kept, lost } => {
-                out.extend_from_slice(&[CONFLICT, table]);
-                put_all(out, &[key, name, kept, lost]);
+                put_all(start(out, CONFLICT, table), &[key, name, kept, lost]);
             }
             Note::Remembered { table, key, dots } => {
-                out.extend_from_slice(&[REMEMBERED, table]);
-                put_all(out, &[key, dots]);
+                put_all(start(out, REMEMBERED, table), &[key, dots]);
             }
             Note::Restored { table, key, cells } => {
-                out.extend_from_slice(&[RESTORED, table]);
-                put_all(out, &[key, cells]);
+                put_all(start(out, RESTORED, table), &[key, cells]);
             }
         }
     }
@@ -342,6 +338,12 @@ impl<'a> Note<'a> {
             unknown => return Err(DecodeError::UnknownOpcode(unknown)),
         })
     }
+}
+
+/// Appends an opcode and a table, and returns `out` for the fields.
+fn start(out: &mut Vec<u8>, opcode: u8, table: Table) -> &mut Vec<u8> {
+    out.extend_from_slice(&[opcode, table]);
+    out
 }
 
 fn take_stripe(input: &mut &[u8]) -> Result<u16, DecodeError> {

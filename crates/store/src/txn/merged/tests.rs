@@ -253,6 +253,8 @@ fn number(text: &[u8]) -> Option<i64> {
 }
 
 fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), WrongType> {
+    let now_ms = txn.now_ms();
+    let deadline_in = |ms: u8| now_ms + u64::from(ms);
     match command {
         Command::Set(value) => drop(txn.put(key, (&text(value)[..]).into(), Deadline::None)),
         Command::SetKeepingDeadline(value) => {
@@ -271,13 +273,10 @@ fn carry_out(txn: &mut Txn<'_>, key: &Key<'_>, command: Command) -> Result<(), W
             txn.increase(key, Some(i64::from(by).into()), sum.as_bytes());
         }
         Command::Delete => drop(txn.delete(key)),
-        Command::Expire(after) => {
-            let now_ms = txn.now_ms();
-            txn.set_deadline(key, after.map(|after| now_ms + u64::from(after)));
-        }
+        Command::Expire(after) => drop(txn.set_deadline(key, after.map(deadline_in))),
         Command::Sweep => drop(txn.delete_expired(key)),
         Command::ExpireField(name, after) => {
-            let deadline = Some(txn.now_ms() + u64::from(after));
+            let deadline = Some(deadline_in(after));
             txn.edit_hash(key)?.put(Field { name: &[name], value: b"5", deadline });
         }
         Command::SetField(name, value) => drop(txn.edit_hash(key)?.set(&[name], &text(value))),
