@@ -39,7 +39,8 @@ impl<D: Disk> Writer<D> {
         let needed = SEGMENT_HEADER_BYTES as u64 + frame_bytes;
         let spare = self.spares.take(needed, &self.options)?;
         let first_seq = self.appended.next();
-        let info = SegmentInfo::empty(spare.number, first_seq);
+        let number = self.spares.number_for(&spare);
+        let info = SegmentInfo::empty(number, first_seq);
         if let Err(source) = self.disk.rename(&spare.name(), &info.name()) {
             let failed = WriteError::new(&info.name(), 0, source);
             self.spares.put_back(spare);
@@ -49,7 +50,7 @@ impl<D: Disk> Writer<D> {
         let header = SegmentHeader {
             version: self.version,
             identity: self.identity,
-            number: spare.number,
+            number,
             first_seq,
             created: self.last_hlc,
         };

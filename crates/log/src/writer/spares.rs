@@ -48,6 +48,8 @@ pub(super) struct SparePool<D: Disk> {
     /// Being filled with zeros; `size` is how far.
     filling: Option<Spare<D::File>>,
     next_number: SegmentNo,
+    /// The number of the newest segment that came from this pool.
+    last_used: SegmentNo,
 }
 
 impl<D: Disk> SparePool<D> {
@@ -65,7 +67,13 @@ impl<D: Disk> SparePool<D> {
         if removed > 0 {
             disk.sync_dir().map_err(failed)?;
         }
-        Ok(SparePool { disk, ready: VecDeque::new(), filling: None, next_number })
+        Ok(SparePool {
+            disk,
+            ready: VecDeque::new(),
+            filling: None,
+            next_number,
+            last_used: SegmentNo::default(),
+        })
     }
 
     fn allot(&mut self) -> SegmentNo {
@@ -122,6 +130,13 @@ impl<D: Disk> SparePool<D> {
             return Err(failed(source));
         }
         Ok(spare)
+    }
+
+    /// The number of the segment that `spare` becomes. Numbers must ascend, because recovery searches upwards for that
+    /// of a damaged header. A spare that was overtaken while it was prepared therefore gets a new one.
+    pub(super) fn number_for(&mut self, spare: &Spare<D::File>) -> SegmentNo {
+        self.last_used = if spare.number >= self.last_used { spare.number } else { self.allot() };
+        self.last_used
     }
 
     /// Returns a spare that could not be used after all.

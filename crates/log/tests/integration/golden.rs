@@ -106,6 +106,21 @@ fn a_newer_version_starts_a_new_segment() {
 }
 
 #[test]
+fn segment_numbers_ascend_even_if_a_spare_is_prepared_late() {
+    let disk = FaultDisk::new();
+    let (_, recovered) = recover_all(&disk);
+    let mut writer = trefoil_log::Writer::open(disk.clone(), identity(), recovered.end, options())
+        .expect("opened");
+    let late = writer.start_prepare().expect("running").expect("there is no spare yet");
+    writer.append_note(&epoch_start()).expect("appended");
+    writer.finish_upkeep(late.run()).expect("prepared");
+    writer.set_version(FormatVersion::V3);
+    writer.clean_stop().expect("stopped");
+    let numbers: Vec<u64> = writer.segments().map(|segment| segment.number.0).collect();
+    assert_eq!(numbers, [2, 3]);
+}
+
+#[test]
 fn a_version_1_log_continues_in_a_new_version_2_segment() {
     let old = std::fs::read(path(LOG_V1)).expect("the golden file");
     let disk = disk_with("wal-00000000000000000001.log", &old);

@@ -70,6 +70,8 @@ impl Worker {
         if text == LOST && !session.is_explicit() {
             // An unmodified client would keep this connection in its pool, and fail for ever.
             session.restart(&self.node, &self.follower);
+            // Like a new connection, it must still see its writes that survived.
+            session.probe_again();
         }
         if entry.spec.name == "exec" {
             session.abandon_leader();
