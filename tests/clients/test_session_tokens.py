@@ -149,8 +149,9 @@ def test_a_session_stays_lost_on_the_followers_of_the_new_leader(node):  # noqa:
     caught_up(old, new, follower)
     forwarded = Client(follower, "CONSISTENCY session", "SET k old")
     direct = Client(old, "CONSISTENCY session", "SET j old")
-    with forwarded, direct, Client(old) as idle, Client(follower, "GET k") as pooled, Client(old, "GET k") as reloaded:
+    with forwarded, direct, Client(old) as idle, Client(follower) as pooled, Client(old) as reloaded:
         caught_up(old, new, follower)
+        assert pooled("GET k") == reloaded("GET k") == "$3 old"
         new.lead()
         assert forwarded("SET k new") == direct("SET j new") == "+OK"
         for one in (follower, old):
