@@ -198,6 +198,8 @@ impl RecordDelta {
                     told.keys.entry((table, key.into())).or_default().seen.join(&seen);
                 }
                 (Effect::Note(Note::Restored { cells, .. }), Some((table, key))) => {
+                    // The cells contain the dot, but replay learns of the record through `name`.
+                    name(key);
                     let places = DotMap::of_bytes(cells)?.whole(Vec::new()).places;
                     told.keys.entry((table, key.into())).or_default().delta.places = places;
                     // The remaining effects are the result of merging the note at its origin.
