@@ -10,6 +10,7 @@ use trefoil_clock::{ClockReport, FeatureLevel};
 use trefoil_replica::clock::{NodeClock, uptime_us};
 use trefoil_wire::resp::client::Value;
 
+use crate::allocator::spawn_with_empty_heap;
 use crate::transport::{Connector, LinkKind, PeerStream, status as link};
 
 /// The pause between exchanges, and between attempts to connect.
@@ -34,7 +35,7 @@ impl Poller {
             (Arc::clone(clock), connector.clone(), Arc::downgrade(&has_tried));
         let address = address.to_owned();
         let run = move || poll(&clock, &connector, &address, &owner);
-        thread::Builder::new().name("clock-poll".into()).spawn(run).ok()?;
+        spawn_with_empty_heap(thread::Builder::new().name("clock-poll".into()), run).ok()?;
         Some(Poller { has_tried })
     }
 
@@ -85,7 +86,10 @@ pub(super) fn answer(clock: &Arc<NodeClock>, connector: &Connector) {
             count.fetch_sub(1, Relaxed);
         };
         let has_room = answering.fetch_add(1, Relaxed) < ANSWERING_MAX;
-        if !has_room || thread::Builder::new().name("clock-answer".into()).spawn(run).is_err() {
+        if !has_room
+            || spawn_with_empty_heap(thread::Builder::new().name("clock-answer".into()), run)
+                .is_err()
+        {
             answering.fetch_sub(1, Relaxed);
         }
     });
