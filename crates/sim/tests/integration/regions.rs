@@ -41,12 +41,16 @@ fn raced_locks_and_pops_are_linearizable() {
 /// A seed that exposes a rare defect. The test's output names a new one if it no longer does.
 fn known_seed(defect: Defect) -> u64 {
     match defect {
-        Defect::AnswersUnasked => 391,
-        Defect::CountsOneSet => 9,
+        Defect::AnswersUnasked => 126,
+        Defect::CountsOneSet => 82,
+        Defect::ExpiryIsFinal | Defect::Overtakes | Defect::SeesNothing => 3,
+        Defect::HintsCount => 7,
         Defect::HoldsInMemory => 8,
-        Defect::HoldsUnheard => 20,
+        Defect::HoldsUnheard => 48,
         Defect::LeasesUnpromised => 25,
-        Defect::MergedUnowed | Defect::OriginReused => 21,
+        Defect::MergedUnowed => 21,
+        Defect::OriginReused => 15,
+        Defect::ReadsBlindly => 2,
         Defect::UnfencedPrimary => 22,
         Defect::WritesBlindly => 10,
         _ => 0,
