@@ -109,8 +109,8 @@ fn a_newer_version_starts_a_new_segment() {
 fn segment_numbers_ascend_even_if_a_spare_is_prepared_late() {
     let disk = FaultDisk::new();
     let (_, recovered) = recover_all(&disk);
-    let mut writer = trefoil_log::Writer::open(disk.clone(), identity(), recovered.end, options())
-        .expect("opened");
+    let mut writer =
+        trefoil_log::Writer::open(disk, identity(), recovered.end, options()).expect("opened");
     let late = writer.start_prepare().expect("running").expect("there is no spare yet");
     writer.append_note(&epoch_start()).expect("appended");
     writer.finish_upkeep(late.run()).expect("prepared");
