@@ -23,6 +23,7 @@ class Group(NamedTuple):
     follower: Node
     key: str = "k"
     is_managed: bool = False
+    other_region: Node | None = None
 
     def connect(self, to: Node, *lines: str) -> Client:
         return Client(to, "SESSION ROUTING FORWARD", *lines)
@@ -46,8 +47,8 @@ def replicaof(start: Callable[..., Node], **options: str) -> Group:
 
 def region(start: Callable[..., Node]) -> Group:
     us, eu = (f"127.0.0.1:{free_port()}" for _ in range(2))
-    start(region="eu", regions=f"us={us},eu={eu}", peer=eu)
-    return replicaof(start, region="us", regions=f"us={us},eu={eu}", peer=us)
+    other = start(region="eu", regions=f"us={us},eu={eu}", peer=eu)
+    return replicaof(start, region="us", regions=f"us={us},eu={eu}", peer=us)._replace(other_region=other)
 
 
 def managed(start: Callable[..., Node]) -> Group:
@@ -129,6 +130,9 @@ def test_a_promoted_follower_reports_the_writes_that_it_lacks(node, topology):  
     group = topology(node)
     kept, get = write_old_value(group), f"GET {group.key}"
     assert group.follower.terminate() == 0
+    if group.other_region:
+        # It would send the write back to the promoted follower, and then nothing is lost.
+        group.other_region.kill()
     with group.connect(group.leader) as client:
         until(lambda: client(f"SET {group.key} new") == "+OK", "a write")
         lost = token_of(client)
