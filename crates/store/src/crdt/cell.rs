@@ -75,11 +75,11 @@ impl CounterRun {
         (self.reset_to, self.seen) = (self.last, self.total);
     }
 
-    pub(super) fn counts(&self) -> bool {
+    fn counts(&self) -> bool {
         self.reset_to < self.last
     }
 
-    pub(super) fn last_dot(&self) -> Dot {
+    fn last_dot(&self) -> Dot {
         Dot { stamp: self.last, origin: self.first.origin }
     }
 }
@@ -264,13 +264,13 @@ impl Cell {
 
     /// The latest dot that contributes to the visible value. A restored copy counts as oldest.
     pub(super) fn newest(&self) -> Option<Dot> {
-        let counting = self.sums.iter().filter(|sum| sum.counts());
-        self.writes
-            .last()
-            .map(|write| if write.is_restored { Dot::STABLE } else { write.dot })
-            .into_iter()
-            .chain(counting.map(CounterRun::last_dot))
-            .max()
+        let write = self.writes.last().map(|it| if it.is_restored { Dot::STABLE } else { it.dot });
+        write.into_iter().chain(self.increments()).max()
+    }
+
+    /// The last dot of each counter run that still counts.
+    pub(super) fn increments(&self) -> impl Iterator<Item = Dot> {
+        self.sums.iter().filter(|sum| sum.counts()).map(CounterRun::last_dot)
     }
 
     /// Drops stable counter runs that were fully reset. Returns whether the rest is stable.

@@ -1,4 +1,4 @@
-//! Which expired keys a replica may delete in the background.
+//! Which expired keys a replica may delete in a read or in the background scan.
 //!
 //! A deadline that has passed here may have been extended elsewhere. The replication layer finds out
 //! up to which time that can't be so, and publishes it here for the workers. Until then, an expired
@@ -13,7 +13,7 @@ use crate::sync::{Mutex, lock};
 /// Bounds the expired keys that a replica keeps while its links lag for good.
 const LATE_PERIOD_MS: u64 = 10_000;
 
-/// The limit on background expiry in one shard.
+/// The limit on expiry in one shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExpiryLimit {
     /// This replica has every acknowledged renewal from before this time, in Unix milliseconds.

@@ -74,9 +74,8 @@ impl DotMap {
         }
         let was_here = |dot| clocks.own.covers(dot) || !clocks.theirs.covers(dot);
         let survivors = self.cells.iter().filter(|(place, cell)| {
-            let runs = cell.sums().iter().filter(|run| run.counts()).map(CounterRun::last_dot);
-            place.class().is_some()
-                && cell.writes().iter().map(|it| it.dot).chain(runs).any(was_here)
+            let writes = cell.writes().iter().map(|it| it.dot);
+            place.class().is_some() && writes.chain(cell.increments()).any(was_here)
         });
         if shown.kind().is_none() || !shown.has_only(&mut survivors.map(|(place, _)| place)) {
             self.expired.join(&delta.expired);

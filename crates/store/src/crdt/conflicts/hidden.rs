@@ -182,8 +182,7 @@ fn hidden_values(place: &Place, cell: &Cell, winner: Option<Class>) -> Vec<Write
 fn ignored_increments(place: &Place, cell: &Cell) -> Option<Write> {
     let reading = cell.reading().filter(|_| place.kind() != Some(Kind::SortedSet))?;
     let (added, base) = (reading.added?, client_form(place, cell.writes().last()?));
-    let runs = cell.sums().iter().filter(|run| run.reset_to < run.last);
-    let dot = runs.map(|run| Dot { stamp: run.last, origin: run.first.origin }).max()?;
+    let dot = cell.increments().max()?;
     let is_ignored = Amount::of_text(&base.value).is_none();
     is_ignored.then(|| Write::new(dot, added.to_text().into_bytes().into()))
 }
