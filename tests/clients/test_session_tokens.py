@@ -125,6 +125,18 @@ def test_a_forged_token_harms_nobody(node, topology, version):  # noqa: F811
     check_forged_tokens(group, token)
 
 
+def test_a_token_is_verified_before_the_feature_level_rises(node):  # noqa: F811
+    # The level stays low, because the other region never starts.
+    us, eu = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    group = replicaof(node, region="us", regions=f"us={us},eu={eu}", peer=us)
+    beyond = forge(write_old_value(group), lsn=FAR)
+    with group.connect(group.follower, "CONFIG SET session-wait 0") as forger:
+        # In a pipeline, the command runs before the leader can have answered the probe.
+        for line in ("GET k", "SET k forged"):
+            assert forger(f"SESSION RESUME {beyond}", line).startswith("+OK|-ERR invalid session token")
+            assert forger("GET k") == "$3 old"
+
+
 @pytest.mark.parametrize("topology", [topology for topology, _ in TOPOLOGIES])
 def test_a_promoted_follower_reports_the_writes_that_it_lacks(node, topology):  # noqa: F811
     group = topology(node)

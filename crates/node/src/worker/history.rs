@@ -3,7 +3,7 @@
 //! A follower checks a session before each data command. A leader's history cannot change, so it checks each
 //! connection once per role generation.
 
-use trefoil_clock::{Lsn, Position};
+use trefoil_clock::{FeatureLevel, Lsn, Position};
 use trefoil_replica::sessions::ProbeState;
 use trefoil_replication::single_leader::{Consistency, History, Verdict};
 use trefoil_wire::resp::ReplyBuf;
@@ -52,7 +52,8 @@ impl Worker {
             return None;
         }
         let is_in_flight = session.restrictions.has(Restrictions::IN_FLIGHT);
-        let Err(text) = self.check_session(session) else {
+        let checked = self.check_session(session).and_then(|()| self.check_claim(session));
+        let Err(text) = checked else {
             // The reply to a forwarded command can still advance the session.
             if is_leading && !is_in_flight && self.node.replication.role_generation() == generation
             {
@@ -62,6 +63,10 @@ impl Worker {
         };
         if !is_guarded {
             return None;
+        }
+        if text == UNDECIDED && !is_leading && self.is_probing_for(session) {
+            self.expect_change();
+            return Some(Ran::independent(Flow::Retry));
         }
         let awaits_election = text == UNDECIDED && !is_leading && self.follower.leader.is_none();
         if is_in_flight || (awaits_election && self.may_wait_for_leader()) {
@@ -77,6 +82,20 @@ impl Worker {
             session.abandon_leader();
         }
         Some(self.turn_down_or_abort(session, entry, text, out))
+    }
+
+    /// Refuses an unverified token that the leader would not verify either. Below feature level 3, forwarded commands
+    /// carry no tokens.
+    fn check_claim(&self, session: &Session) -> Result<(), &'static str> {
+        let is_checked_by_leader = self.node.replication.is_leading()
+            || self.node.feature_level.required() >= FeatureLevel::V0_3;
+        if session.claim().is_some() && !is_checked_by_leader { Err(UNDECIDED) } else { Ok(()) }
+    }
+
+    /// Whether the answer to a probe will decide on the session's unverified token.
+    fn is_probing_for(&self, session: &Session) -> bool {
+        let is_unconfirmed = |claim| self.history(None).verify(claim) == Verdict::Unconfirmed;
+        self.follower.is_linked && session.claim().is_some_and(is_unconfirmed)
     }
 
     /// Checks that this node's history includes the session's positions, as far as the node can tell.
