@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::defect::{Defect, is_planted};
 use crate::id::{Epoch, Lsn, NodeId};
 
 /// A record of a single-leader shard, or (LSN 0) the beginning. Ordered by epoch, then LSN: of two
@@ -105,6 +106,9 @@ impl EpochTable {
     /// `other_end`. Histories agree as far as their tables say so, because an epoch has one leader.
     #[must_use]
     pub fn fork(&self, end: Lsn, other: &EpochTable, other_end: Lsn) -> Lsn {
+        if is_planted(Defect::PreviousNotChecked) {
+            return end.min(other_end);
+        }
         let mut common = Lsn::ZERO;
         for (at, (own, theirs)) in self.entries.iter().zip(&other.entries).enumerate() {
             if own != theirs {

@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod defect;
 mod epoch;
 mod hlc;
 mod horizon;

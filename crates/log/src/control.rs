@@ -23,6 +23,7 @@ mod rewrite;
 use std::io;
 
 use trefoil_clock::NodeId;
+use trefoil_clock::defect::{Defect, is_planted};
 
 use self::batch::Kind;
 use self::contents::Contents;
@@ -220,6 +221,9 @@ impl<D: Disk> ControlLog<D> {
             // If this fails, too, the next batch tries again before it is written.
             let _ = self.cut_back();
             return Err(ControlLogError::io(partial.source));
+        }
+        if is_planted(Defect::VoteNotSynced) {
+            return Ok(());
         }
         let synced = self.file.file.sync_data().map_err(ControlLogError::sync);
         self.stop_if_final(synced)

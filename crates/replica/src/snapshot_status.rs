@@ -14,17 +14,6 @@ use trefoil_config::SavePoint;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Busy;
 
-/// The snapshot thread's next action.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SnapshotWork {
-    /// Take a snapshot.
-    Take,
-    /// Check whether an automatic snapshot is due.
-    Nothing,
-    /// Exit.
-    Stop,
-}
-
 /// The requested, running and last completed snapshots.
 #[derive(Default)]
 pub struct SnapshotStatus {
@@ -105,18 +94,18 @@ impl SnapshotStatus {
         }
     }
 
-    /// For the snapshot thread: waits up to `patience` for a request.
-    pub fn wait(&self, patience: Duration) -> SnapshotWork {
+    /// Whether a snapshot has been requested and may begin.
+    #[must_use]
+    pub fn is_requested(&self) -> bool {
+        let state = self.lock();
+        state.wanted && !state.held
+    }
+
+    /// For the snapshot thread: waits up to `patience` for a request. Returns false if the thread must exit.
+    pub fn wait(&self, patience: Duration) -> bool {
         let idle = |state: &mut State| (!state.wanted || state.held) && !state.stop;
         let waited = self.asked.wait_timeout_while(self.lock(), patience, idle);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        if state.stop {
-            SnapshotWork::Stop
-        } else if !state.held && std::mem::take(&mut state.wanted) {
-            SnapshotWork::Take
-        } else {
-            SnapshotWork::Nothing
-        }
+        !waited.unwrap_or_else(PoisonError::into_inner).0.stop
     }
 
     /// For the snapshot thread: records a start at `now_ms` (Unix milliseconds). Returns false if snapshots are
@@ -243,32 +232,30 @@ impl SnapshotStatus {
 mod tests {
     use super::*;
 
-    const NOW: Duration = Duration::ZERO;
-
     #[test]
     fn who_waits_for_a_snapshot_gets_the_result_of_its_own() {
         let status = SnapshotStatus::default();
         assert_eq!(status.result_for(7), Ok(None));
         assert_eq!(status.result_for(8), Err(Busy));
-        assert_eq!(status.wait(NOW), SnapshotWork::Take);
+        assert!(status.is_requested());
         assert!(status.on_begun(5_000));
         assert_eq!(status.ask(), Err(Busy));
         assert_eq!(status.result_for(7), Ok(None));
         status.on_finished(6_500, Some((Lsn(3), 0)));
         assert_eq!(status.result_for(7), Ok(Some(true)));
         assert_eq!((status.last_success_s(), status.last_duration_ms()), (6, Some(1_500)));
-        assert_eq!(status.wait(NOW), SnapshotWork::Nothing);
+        assert!(!status.is_requested());
     }
 
     #[test]
     fn a_scheduled_snapshot_follows_the_one_in_progress() {
         let status = SnapshotStatus::default();
         assert!(!status.ask_or_schedule());
-        assert_eq!(status.wait(NOW), SnapshotWork::Take);
+        assert!(status.is_requested());
         assert!(status.on_begun(1));
         assert!(status.ask_or_schedule());
         status.on_finished(2, None);
         assert!(status.in_progress() && status.last_failed());
-        assert_eq!(status.wait(NOW), SnapshotWork::Take);
+        assert!(status.is_requested());
     }
 }

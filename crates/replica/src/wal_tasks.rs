@@ -2,24 +2,80 @@
 //!
 //! A task changes the log writer, the keyspace and the files in an order that is safe to crash in.
 
+use std::cell::Cell;
 use std::io;
+use std::sync::Arc;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn};
-use trefoil_log::{ArchiveError, Disk, OldData, Replacement, Reseed, WriteError, is_reseeding};
+use trefoil_log::{
+    ArchiveError, Disk, OldData, Replacement, Reseed, WriteError, Writer, is_reseeding,
+};
 use trefoil_store::record::codec::TABLES;
 
 use crate::data_dir::{INCOMING, SHARD, save_identity, stream};
 use crate::diverged::{Cut, file_receipt};
 use crate::recovery::{StartOptions, load_into};
 use crate::replica::Replica;
-use crate::wal::{LogDriver, LogFailure, Outcome, Task};
+use crate::wal::{LogDriver, LogFailure, Outcome, Progress, Task, Turn};
+
+/// With this many bytes in the log's queue, writes may be waiting for room.
+const CROWDED_BYTES: usize = 16 << 20;
+
+/// What the log thread needs besides its driver.
+pub struct LogTasks<D: Disk> {
+    /// The replica whose log it writes.
+    pub replica: Arc<Replica>,
+    /// The replica's directory.
+    pub disk: D,
+    /// How the data is loaded again.
+    pub options: StartOptions,
+}
+
+impl<D: Disk> LogTasks<D> {
+    /// Creates the log's driver. `on_progress` is told about each advance, and whether all replies still wait for
+    /// other nodes.
+    pub fn driver(
+        &self,
+        writer: Writer<D>,
+        epoch: Epoch,
+        on_progress: impl Fn(Progress, bool) + Send + 'static,
+    ) -> LogDriver<D> {
+        let (replica, acknowledged) = (Arc::clone(&self.replica), Cell::new(Lsn::ZERO));
+        let on_progress = move |progress| {
+            let before = acknowledged.replace(replica.acknowledged());
+            on_progress(progress, replica.waits_for_others() && !replica.lets_go(before));
+        };
+        LogDriver::new(Arc::clone(&self.replica.log), writer, epoch, Box::new(on_progress))
+    }
+
+    /// Runs one turn of the log thread, including any task that is due. Returns false once the log has stopped.
+    ///
+    /// # Errors
+    ///
+    /// The log can no longer be written, and the process must stop.
+    pub fn turn(&mut self, driver: &mut LogDriver<D>) -> Result<bool, LogFailure> {
+        let was_crowded = self.replica.log.bytes() > CROWDED_BYTES;
+        match driver.turn()? {
+            Turn::Continue if was_crowded => self.replica.host.wake_waiting(),
+            Turn::Continue => {}
+            Turn::Asked(task, ticket) => {
+                ticket.tell(carry_out(
+                    task,
+                    driver,
+                    (&self.replica, &self.disk),
+                    &mut self.options,
+                )?);
+                self.replica.host.wake_peers();
+            }
+            Turn::Stopped => return Ok(false),
+        }
+        Ok(true)
+    }
+}
 
 /// Runs a task that the log driver returned in `Turn::Asked`.
-///
-/// # Errors
-///
-/// The log can no longer be written, and the process must stop.
-pub fn carry_out<D: Disk>(
+fn carry_out<D: Disk>(
     task: Task,
     driver: &mut LogDriver<D>,
     (replica, disk): (&Replica, &D),
@@ -84,6 +140,9 @@ fn archive<D: Disk>(
     driver: &mut LogDriver<D>,
     (replica, disk): (&Replica, &D),
 ) -> Result<(), ArchiveError> {
+    if is_planted(Defect::CutWithoutArchive) {
+        return Ok(());
+    }
     let Some(archive) = driver.writer_mut().archive_tail(stream(), to)? else { return Ok(()) };
     tracing::warn!(
         "archived diverged records {} to {} in {}",
@@ -165,8 +224,6 @@ fn reload<D: Disk>(
 
 #[cfg(all(test, not(shuttle)))]
 mod tests {
-    use std::sync::Arc;
-
     use trefoil_clock::{ClusterId, Identity, NodeId};
     use trefoil_log::{FaultDisk, FaultPlan, WriterOptions};
     use trefoil_store::KeyHasher;

@@ -3,36 +3,31 @@
 //! They end in the order of who gives work to whom, so that nothing that was begun is left undone.
 
 use std::cell::RefCell;
-use std::ops::ControlFlow::{self, Break, Continue};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use mio::Poll;
-use trefoil_clock::Lsn;
 use trefoil_log::{EpochCause, FsDisk, Writer};
 use trefoil_node::node::Node;
 use trefoil_node::worker::Worker;
 use trefoil_replica::applier::Applier;
 use trefoil_replica::data_dir::{SavedMembers, SavedRole};
 use trefoil_replica::recovery::{Loaded, Report, StartOptions};
-use trefoil_replica::wal::{LogDriver, LogFailure, Progress, Syncer, Turn};
-use trefoil_replica::wal_tasks::carry_out;
+use trefoil_replica::snapshot::Snapshotter;
+use trefoil_replica::wal::{LogFailure, Syncer};
+use trefoil_replica::wal_tasks::LogTasks;
 
 use crate::allocator::{BurstWatch, MetadataWatch, spawn_with_empty_heap};
 use crate::background::make_room_for_others;
 use crate::baton::{Baton, SharedDriver};
+use crate::clock::wall_ms;
 use crate::control::{ControlMailbox, ControlPlace, ControlThread};
 use crate::event_loop::{EventLoop, Mailbox, Mailboxes};
 use crate::peers::{PeersMailbox, PeersParts, PeersThread};
-use crate::snapshots::Snapshots;
 use crate::transport::Connector;
 use crate::wal_receiver::WalReceivers;
-
-/// With so much in the log's queue writes may be waiting for it, bytes.
-const CROWDED_BYTES: usize = 16 << 20;
 
 /// How long a leader that stops waits for its followers, and how often it looks.
 const LAST_RECORDS_MAX: Duration = Duration::from_secs(3);
@@ -102,23 +97,23 @@ impl Threads {
         let Parts { loaded: Loaded { writer, report }, place, options, disk, .. } = parts;
         let control_mailbox = Arc::clone(&control.1);
         let control = ControlThread::start(node, parts.control, control)?;
-        let (driver, sync) = log_driver(node, writer, &report, &mailboxes)?;
+        let tasks = LogTasks { replica: Arc::clone(&node.replica), disk: disk.clone(), options };
+        let (driver, sync) = log_driver(&tasks, writer, &report, &mailboxes)?;
         let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
         let baton = Baton { queue: Arc::clone(&node.log), driver, links: thread.shared() };
         let snapshots = {
-            let (node, disk) = (Arc::clone(node), disk.clone());
-            let thread = Snapshots { node, disk, workers: polls.len() };
-            spawn("snapshots".into(), move || thread.run(report.snapshot_lsn))?
+            let replica = Arc::clone(&node.replica);
+            let driver =
+                Snapshotter::new(Arc::clone(&replica), disk.clone(), report.snapshot_lsn, wall_ms);
+            spawn("snapshots".into(), move || crate::snapshots::run(&replica, driver))?
         };
         let long_calls = {
             let node = Arc::clone(node);
             spawn("long-calls".into(), move || run_long_calls(&node))?
         };
         let log = {
-            let (node, disk) = (Arc::clone(node), disk.clone());
-            let mailboxes = Arc::clone(&mailboxes);
-            let keeper = LogKeeper { baton: baton.clone(), node, disk, options, mailboxes };
-            spawn("log".into(), move || keeper.run())?
+            let baton = baton.clone();
+            spawn("log".into(), move || run_log(tasks, &baton))?
         };
         let applier = {
             let mut applier = new_applier(node, &mailboxes);
@@ -229,63 +224,34 @@ fn wait_for_followers(node: &Node) {
     }
 }
 
-/// The log's driver, and the thread that syncs for it.
+/// Creates the log's driver, and starts the thread that syncs for it.
 fn log_driver(
-    node: &Arc<Node>,
+    tasks: &LogTasks<FsDisk>,
     writer: Writer<FsDisk>,
     report: &Report,
     mailboxes: &Arc<Mailboxes>,
 ) -> Result<(SharedDriver, JoinHandle<()>)> {
-    let wake = Arc::clone(mailboxes);
-    let log = &node.log;
-    let watched = Arc::clone(node);
-    let acknowledged = AtomicU64::new(0);
-    let tell = move |progress| {
-        let before = Lsn(acknowledged.swap(watched.acknowledged().0, Relaxed));
-        wake.on_log(progress, watched.waits_for_others() && !watched.lets_go(before));
-    };
-    let driver = LogDriver::new(Arc::clone(log), writer, report.epoch, Box::new(tell));
-    let (syncer, sync) = Syncer::pair(log);
+    let mailboxes = Arc::clone(mailboxes);
+    let wake = move |progress, waits| mailboxes.on_log(progress, waits);
+    let driver = tasks.driver(writer, report.epoch, wake);
+    let (syncer, sync) = Syncer::pair(&tasks.replica.log);
     let sync = spawn("sync".into(), move || sync.run())?;
     Ok((Arc::new(Mutex::new(driver.with_syncer(syncer))), sync))
 }
 
 /// The log thread.
-struct LogKeeper {
-    baton: Baton,
-    node: Arc<Node>,
-    disk: FsDisk,
-    options: StartOptions,
-    mailboxes: Arc<Mailboxes>,
-}
-
-impl LogKeeper {
-    fn run(mut self) {
-        let mut heap = BurstWatch::default();
-        while let Continue(patience) = self.turn() {
-            self.node.log.wait(heap.before_sleep(patience));
-            // Before a turn, which may wait for the disk.
-            self.baton.carry(|| ());
+fn run_log(mut tasks: LogTasks<FsDisk>, baton: &Baton) {
+    let mut heap = BurstWatch::default();
+    loop {
+        let mut driver = baton.driver.lock().unwrap_or_else(PoisonError::into_inner);
+        if !tasks.turn(&mut driver).unwrap_or_else(|error| give_up(&error)) {
+            return;
         }
-    }
-
-    /// How long the next one may wait, if there is one.
-    fn turn(&mut self) -> ControlFlow<(), Option<Duration>> {
-        let mut driver = self.baton.driver.lock().unwrap_or_else(PoisonError::into_inner);
-        let crowded = self.node.log.bytes() > CROWDED_BYTES;
-        match driver.turn().unwrap_or_else(|error| give_up(&error)) {
-            // Writes may have waited until less is queued.
-            Turn::Continue if crowded => self.mailboxes.on_log(Progress::Room, false),
-            Turn::Continue => {}
-            Turn::Asked(task, ticket) => {
-                let place = (&*self.node.replica, &self.disk);
-                let outcome = carry_out(task, &mut driver, place, &mut self.options);
-                ticket.tell(outcome.unwrap_or_else(|error| give_up(&error)));
-                self.node.post.wake_peers();
-            }
-            Turn::Stopped => return Break(()),
-        }
-        Continue(driver.patience())
+        let patience = driver.patience();
+        drop(driver);
+        baton.queue.wait(heap.before_sleep(patience));
+        // Before the next turn, which may wait for the disk.
+        baton.carry(|| ());
     }
 }
 

@@ -23,6 +23,7 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{NodeId, ShardId};
 
 use crate::control::RequestError;
@@ -84,6 +85,7 @@ impl Controller {
         now_ms: u64,
         transferred_ms: Option<u64>,
     ) -> Controller {
+        let lease_ms = if is_planted(Defect::GrantWithoutWait) { 0 } else { lease_ms };
         Controller {
             options,
             own,

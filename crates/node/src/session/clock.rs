@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Position};
 use trefoil_config::settings::Settings;
 use trefoil_replica::follower_view::FollowerView;
@@ -157,7 +158,9 @@ impl Session {
             // A leader's replies reflect the position for as long as it keeps its data.
             self.history.has_used_data = true;
         } else {
-            self.shared_clock(node, view).observed().raise(at);
+            if !is_planted(Defect::SessionForgotten) {
+                self.shared_clock(node, view).observed().raise(at);
+            }
             // The token covers everything that the session has observed.
             self.skip_probe();
         }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crossbeam_epoch::Guard;
 use trefoil_clock::Lsn;
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::CommandError::{NeedsRecacheToken, NeedsTransfer, TakesLong};
 use trefoil_commands::{Call, CommandError, DataHandler, Events, Flags, Hold};
 use trefoil_config::event_classes;
@@ -227,7 +228,10 @@ impl Worker {
             flow = Flow::Wait;
         }
         let own_len = serve_arrived(node, &mut txn, &mut self.served);
-        let Outcome { depends_on, written } = txn.commit();
+        let Outcome { mut depends_on, written } = txn.commit();
+        if written.is_none() && is_planted(Defect::ReadPassesGate) {
+            depends_on = Lsn::ZERO;
+        }
         self.settle(entry.spec.events(args), written, own_len);
         if locks == Locks::Everything {
             self.leave_exclusive();

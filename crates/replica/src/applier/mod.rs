@@ -7,13 +7,14 @@
 //! Invariants: only committed data is visible; the replicated clock is never older than an applied
 //! record, unless that record's stamp is in the future.
 
+mod defects;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{Lsn, defect};
 use trefoil_store::apply::{Record, Stop, apply_alone, apply_live};
 use trefoil_store::txn::Writer;
 use trefoil_telemetry::timing::Event;
@@ -52,6 +53,7 @@ pub struct Applier {
     /// Called when the applied position advances. Cheap if there are no waiters.
     on_applied: Box<dyn Fn() + Send>,
     slices_untold: u32,
+    patience: IdleWait,
 }
 
 impl Applier {
@@ -66,6 +68,7 @@ impl Applier {
             needs_alone: false,
             on_applied,
             slices_untold: 0,
+            patience: IdleWait::Ready,
         }
     }
 
@@ -75,15 +78,17 @@ impl Applier {
     ///
     /// A record can't be applied. No record is applied in part.
     pub fn run(&mut self) -> Result<(), ApplyFailure> {
-        let mut patience = IdleWait::Ready;
-        while self.replica.applier.wait(patience) {
-            patience = match self.step()? {
-                Step::Idle => IdleWait::Ready,
-                Step::Blocked => IdleWait::Blocked,
-            };
+        while self.replica.applier.wait(self.patience) {
+            self.step()?;
         }
         self.end();
         Ok(())
+    }
+
+    /// For a caller without a thread: whether [`Applier::run`] would wake up now. This consumes the wake-up.
+    #[must_use]
+    pub fn take_wakeup(&self) -> bool {
+        self.replica.applier.try_wait(self.patience)
     }
 
     /// Applies the committed records a slice at a time, leaving the gate between slices.
@@ -92,6 +97,7 @@ impl Applier {
     ///
     /// A record can't be applied.
     pub fn step(&mut self) -> Result<Step, ApplyFailure> {
+        self.patience = IdleWait::Ready;
         while let Some(mut share) = self.replica.applier.share() {
             let slice = self.slice(&mut share);
             let drained = self.replica.applier.advance(&share);
@@ -102,6 +108,7 @@ impl Applier {
                     if !self.needs_alone {
                         self.replica.applier.disengage();
                     }
+                    self.patience = IdleWait::Blocked;
                     return Ok(Step::Blocked);
                 }
                 Err(lost) => {
@@ -140,7 +147,11 @@ impl Applier {
     }
 
     fn apply(&mut self, share: &mut ApplyBatch) -> Result<Slice, ApplyFailure> {
-        let (records, mut cursor) = share.gather(usize::MAX)?;
+        let (mut records, mut cursor) = share.gather(usize::MAX)?;
+        let spoiled = defect::planted().map(|defect| defects::spoil(defect, &records));
+        for (record, effects) in records.iter_mut().zip(spoiled.iter().flatten()) {
+            record.effects = effects;
+        }
         let progress = apply_live(&self.replica.keyspace, &mut self.writer, &records);
         let Some(stop) = progress.stop else {
             self.note_time(records.last());

@@ -65,6 +65,11 @@ pub(super) enum IdleWait {
 }
 
 impl State {
+    fn has_work(&self, patience: IdleWait) -> bool {
+        let must_release_gate = self.engaged && !self.has_share();
+        must_release_gate || (patience == IdleWait::Ready && self.has_share())
+    }
+
     /// Whether the applier has work and is not paused.
     fn has_share(&self) -> bool {
         !self.paused && self.is_committed()
@@ -224,17 +229,20 @@ impl ApplyQueue {
     pub(super) fn wait(&self, patience: IdleWait) -> bool {
         let mut state = self.lock();
         loop {
-            let ready = patience == IdleWait::Ready && state.has_share();
-            // The applier must release its claim or its batch.
-            let called_off = state.engaged && (state.paused || !state.has_share());
             if state.stopped {
                 return false;
             }
-            if ready || called_off || std::mem::take(&mut state.rung) {
+            if state.has_work(patience) || std::mem::take(&mut state.rung) {
                 return true;
             }
             state = self.bell.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
+    }
+
+    /// Like [`ApplyQueue::wait`], but returns false instead of blocking.
+    pub(super) fn try_wait(&self, patience: IdleWait) -> bool {
+        let mut state = self.lock();
+        state.has_work(patience) || std::mem::take(&mut state.rung)
     }
 
     /// The next batch of committed records, if any.

@@ -7,6 +7,8 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use trefoil_clock::defect::{Defect, is_planted};
+
 /// The value of `until_ms` while no lease is required.
 const FREE: u64 = u64::MAX;
 
@@ -51,7 +53,13 @@ impl Lease {
     #[must_use]
     pub fn holds(&self) -> bool {
         let until_ms = self.until_ms.load(Ordering::Acquire);
-        until_ms == FREE || self.now_ms() < until_ms
+        until_ms == FREE || self.now_ms() < until_ms || is_planted(Defect::LeaseNotChecked)
+    }
+
+    /// Whether the lease is required and has not expired at `now_ms`.
+    #[must_use]
+    pub fn is_valid_at(&self, now_ms: u64) -> bool {
+        (now_ms + 1..FREE).contains(&self.until_ms.load(Ordering::Acquire))
     }
 
     /// Makes the lease required and not yet held.

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Lsn, Shards};
 use trefoil_config::settings::{Fsync, Quorums};
 use trefoil_replication::leaderless::Term;
@@ -90,6 +91,9 @@ impl Replica {
     /// after the last local write, because those are in their writers' logs.
     #[inline]
     fn released_by_log(&self) -> Lsn {
+        if is_planted(Defect::ReplyBeforeWrite) {
+            return Lsn(u64::MAX);
+        }
         let logged = self.acknowledged();
         let is_stalled = self.regions.is_some() && self.log.health() == LogHealth::Stalled;
         if !is_stalled || !self.releases_on_write() {

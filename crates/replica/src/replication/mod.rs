@@ -115,6 +115,8 @@ pub struct Replication {
     state: Mutex<State>,
     /// The peer port, or 0 if there is none.
     pub peer_port: AtomicU16,
+    /// Divides the sizes of replication windows and messages by this power of two. Only the simulator sets it.
+    pub transfer_shift: AtomicU8,
     /// Commands for the peer thread.
     pub orders: PeerCommands,
 }
@@ -166,6 +168,7 @@ impl Replication {
                 leader: None,
             }),
             peer_port: AtomicU16::new(0),
+            transfer_shift: AtomicU8::new(0),
             orders: PeerCommands::default(),
         }
     }

@@ -3,6 +3,7 @@
 //! Invariants: a managed node leads only in epochs granted to it; after reporting an epoch as
 //! fenced it accepts no record of that epoch; after resigning it acknowledges nothing.
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClusterId, Epoch, NodeId, Position};
 use trefoil_cluster::state::{Addresses, Directive, FIRST_SHARD, ResignReason};
 use trefoil_log::Disk;
@@ -71,6 +72,9 @@ impl<D: Disk> Peers<D> {
         match directive {
             Directive::Nothing => {}
             Directive::Fence { epoch } => self.fence(epoch),
+            Directive::Decline { epoch } if is_planted(Defect::EpochMinted) => {
+                self.begin_lead(epoch.next());
+            }
             Directive::Decline { epoch } => self.refuse_grant(epoch),
             Directive::Lead { epoch, members, acks } => {
                 self.agreed.fenced = None;
@@ -205,6 +209,9 @@ impl<D: Disk> Peers<D> {
             nodes: saved.nodes.iter().copied().chain([own]).collect(),
             acks: saved.acks,
         };
+        if is_planted(Defect::ElectableEarly) {
+            self.replica.replication.orders.put(PeerCommand::Published(electable.clone()));
+        }
         self.agreed.asked.add(saved);
         self.replica.control_plane.proposals.publish(electable);
         self.replica.host.wake_control();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClusterId, Identity, Lsn, NodeId, Origin};
 use trefoil_log::{Disk, RunList};
 use trefoil_replication::single_leader::{
@@ -130,6 +131,9 @@ impl<D: Disk> Peers<D> {
         replica.log.set_urgent(true);
         replica.outbox.set_wanted(false);
         replica.hide();
+        if is_planted(Defect::ServesBeforeReady) {
+            replica.replication.set_ready(true);
+        }
         replica.replication.set_remote(None);
         replica.replication.set_followers(Vec::new());
         self.part = Part::Following(Box::new(Following {
@@ -375,7 +379,9 @@ impl<D: Disk> Peers<D> {
             self.replica.log.set_needed_after(self.needed_by_regions());
         }
         let log = &self.replica.log;
-        let now = (log.appended(), log.durable(), self.replica.applier.applied());
+        let flushed =
+            || if is_planted(Defect::AckBeforeFlush) { log.appended() } else { log.durable() };
+        let now = (log.appended(), flushed(), self.replica.applier.applied());
         let Part::Following(following) = &mut self.part else { return };
         let told = std::mem::replace(&mut following.told, now);
         if (told.0, told.1) != (now.0, now.1) {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{EpochTable, Hlc, Identity, Lsn, NodeId, Position};
 use trefoil_config::settings::Fsync;
 use trefoil_log::{Disk, TailError, TailReader, put_run};
@@ -54,12 +55,17 @@ impl<D: Disk> Leading<D> {
 /// Builds the leader's options from the configuration.
 pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOptions {
     let settings = &replica.settings.replication;
+    let defaults = LeaderOptions::new(identity.node, identity.cluster, replica.sharding.shard());
+    let scale = 1 << replica.replication.transfer_shift.load(Relaxed);
     LeaderOptions {
         link_timeout_ms: settings.repl_timeout_seconds.load(Relaxed).max(1) * 1_000,
         retained_bytes_max: settings.max_retained_log.load(Relaxed),
         absent_after_ms: replica.control_plane.is_managed().then_some(ABSENT_AFTER_MS),
         max_loss: replica.control_plane.max_loss(),
-        ..LeaderOptions::new(identity.node, identity.cluster, replica.sharding.shard())
+        window_bytes: defaults.window_bytes / scale,
+        stream_bytes_max: defaults.stream_bytes_max / scale,
+        chunk_bytes_max: defaults.chunk_bytes_max / scale,
+        ..defaults
     }
 }
 
@@ -94,7 +100,7 @@ impl<D: Disk> Peers<D> {
         };
         let policy = self.first_policy();
         let mut core = Leader::new(options, start, policy, self.local_rule(), self.now_ms);
-        if let Some(barrier) = barrier {
+        if let Some(barrier) = barrier.filter(|_| !is_planted(Defect::NoBarrier)) {
             core.begin_epoch(barrier);
             // The previous leader's followers have not connected yet.
             self.keeps_log = (self.now_ms + KEEPS_LOG_MS, self.log_state().floor);
@@ -327,7 +333,9 @@ impl<D: Disk> Peers<D> {
         if self.is_managed() {
             return self.publish(saved);
         }
-        if let Err(error) = save_members(&self.disk, &saved) {
+        if !is_planted(Defect::NonMemberCounts)
+            && let Err(error) = save_members(&self.disk, &saved)
+        {
             tracing::error!("cannot save the set of electable followers, retrying: {error}");
             self.unsaved_members = Some(saved.nodes);
             return;
@@ -563,7 +571,8 @@ impl<D: Disk> Peers<D> {
 
     /// Applies the current cluster-wide `max-loss`.
     pub(super) fn keep_max_loss(&mut self) {
-        let wanted = self.replica.control_plane.max_loss();
+        let max_loss = self.replica.control_plane.max_loss();
+        let wanted = max_loss.filter(|_| !is_planted(Defect::LossUnbounded));
         if matches!(&self.part, Part::Leading(leading) if leading.core.max_loss() != wanted) {
             self.lead(|core, now_ms, out| core.set_max_loss(now_ms, wanted, out));
             self.publish_watermarks();

@@ -26,9 +26,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Identity, Lsn, NodeId};
 use trefoil_log::Disk;
-use trefoil_replication::single_leader::{AckPolicy, Acks, LinkId};
+use trefoil_replication::single_leader::{AckPolicy, Acks, Leader, LinkId};
 use trefoil_wire::peer::{
     ClusterSecret, Fence, Hello, Message, Peer, Refuse, RefuseReason, SecretState, VersionRange,
 };
@@ -171,13 +172,14 @@ impl<D: Disk> Peers<D> {
         if peers.replica.log.appended() < peers.options.ready_after {
             peers.hold_snapshots();
         }
+        let continues_epoch = peers.options.clean || is_planted(Defect::OldEpochContinued);
         match role {
             _ if peers.is_managed() => peers.await_directive(),
             SavedRole::Follower { leader, adopts } => {
                 peers.remember_last_leader();
                 peers.begin_as_follower(leader, adopts);
             }
-            SavedRole::Leader if peers.members.nodes.is_empty() || peers.options.clean => {
+            SavedRole::Leader if peers.members.nodes.is_empty() || continues_epoch => {
                 let known = peers.members.nodes.is_empty();
                 peers.resume_leading(if known { peers.log_end() } else { Lsn::ZERO });
             }
@@ -339,6 +341,18 @@ impl<D: Disk> Peers<D> {
     #[must_use]
     pub fn is_interested(&self) -> bool {
         self.change.is_some() || !(self.inbound.is_empty() || self.pacing.is_polling())
+    }
+
+    /// The leader state machine, if this node leads.
+    #[must_use]
+    pub fn leader(&self) -> Option<&Leader> {
+        if let Part::Leading(leading) = &self.part { Some(&leading.core) } else { None }
+    }
+
+    /// Whether the role or the data is changing. The log, the epochs and the keyspace may disagree meanwhile.
+    #[must_use]
+    pub fn is_in_transition(&self) -> bool {
+        self.change.is_some()
     }
 
     /// Whether the log or the applier lags too much to accept more records from the leader.

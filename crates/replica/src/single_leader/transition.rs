@@ -3,6 +3,7 @@
 //! Messages and commands wait during a transition. Data and role change only while the workers and
 //! the applier are paused.
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, Identity, Lsn};
 use trefoil_log::{Disk, EpochCause, keep_used_epoch, list_diverged, used_epoch};
 use trefoil_replication::single_leader::{Acks, FollowerAction, Installed};
@@ -95,6 +96,12 @@ impl<D: Disk> Peers<D> {
             && following.leader == leader
             && following.trouble.is_none()
         {
+            return;
+        }
+        if let Part::Following(following) = &mut self.part
+            && is_planted(Defect::OldEpochAccepted)
+        {
+            following.leader = leader;
             return;
         }
         if !self.save_role(SavedRole::Follower { leader: leader.clone(), adopts: true }) {
@@ -202,7 +209,9 @@ impl<D: Disk> Peers<D> {
         }
         if taken_in.is_none() {
             // A leader's own records were applied as they were written.
-            self.replica.applier.pause();
+            if !self.replica.applier.try_pause() {
+                return Err(Transition::Follow { leader, adopts, stage: Stage::Quiet });
+            }
             self.replica.applier.clear(last);
         }
         if !matches!(self.part, Part::Following(_)) {
@@ -360,8 +369,7 @@ impl<D: Disk> Peers<D> {
         let again = |stage| Err(Transition::Cut { to, rebuild, stage });
         match stage {
             Stage::Begun | Stage::Quiet => {
-                self.replica.applier.pause();
-                if rebuild && !self.stand_still() {
+                if !self.replica.applier.try_pause() || (rebuild && !self.stand_still()) {
                     return again(Stage::Begun);
                 }
                 if rebuild {
@@ -408,8 +416,7 @@ impl<D: Disk> Peers<D> {
         let again = |stage| Err(Transition::Install { adopting, stage });
         match stage {
             Stage::Begun | Stage::Quiet => {
-                self.replica.applier.pause();
-                if !self.stand_still() {
+                if !self.replica.applier.try_pause() || !self.stand_still() {
                     return again(Stage::Begun);
                 }
                 // The apply queue is cleared only once the data is replaced. If the install fails, it is still needed.
@@ -457,8 +464,7 @@ impl<D: Disk> Peers<D> {
         let again = |stage| Err(Transition::Adopt { cluster, stage });
         match stage {
             Stage::Begun | Stage::Quiet => {
-                self.replica.applier.pause();
-                if !self.stand_still() {
+                if !self.replica.applier.try_pause() || !self.stand_still() {
                     return again(Stage::Begun);
                 }
                 self.replica.applier.clear(self.replica.applier.applied());

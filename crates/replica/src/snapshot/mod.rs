@@ -10,6 +10,7 @@
 //! instead of copied; the file gets its final name only when the log is durable up to its end
 //! (safety rule 13); older snapshots and log segments are deleted only after that.
 
+mod driver;
 mod policy;
 
 use std::io;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use trefoil_clock::Lsn;
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_log::{Disk, PieceHead, SnapshotEnd, SnapshotHeader, SnapshotWriter, list_snapshots};
 use trefoil_store::key::STRIPES;
 use trefoil_store::record::codec::TABLES;
@@ -24,6 +26,7 @@ use trefoil_store::walk::{self, LargeEntry};
 
 use crate::data_dir::{NAMES_TABLE, PROGRESS_TABLE};
 
+pub use driver::{CHECK_INTERVAL, Pace, Snapshotter};
 pub use policy::{Due, changes_since, due};
 use trefoil_telemetry::timing::Event;
 
@@ -142,7 +145,7 @@ impl<D: Disk> Snapshot<D> {
             self.end = Some(SnapshotEnd { lsn: last.lsn, hlc: last.hlc });
         }
         let (log, end) = (&self.replica.log, self.end.expect("it was just taken"));
-        if log.durable() >= end.lsn {
+        if log.durable() >= end.lsn || is_planted(Defect::SnapshotBeforeFlush) {
             return self.finish(end).map(Step::Done);
         }
         if log.health() == LogHealth::Stalled {

@@ -199,7 +199,7 @@ impl<D: Disk> LogDriver<D> {
         }
         self.tell();
         if self.is_drained() && (!self.tasks.is_empty() || stop.is_some()) {
-            if let Some(done) = self.syncer.as_mut().and_then(|syncer| syncer.upkeep.wait()) {
+            if let Some(done) = self.syncer.as_mut().and_then(Syncer::wait_for_upkeep) {
                 self.finish_upkeep(done)?;
             }
             if let Some((task, ticket)) = self.tasks.pop_front() {
@@ -275,10 +275,16 @@ impl<D: Disk> LogDriver<D> {
 
     /// Waits for any background sync, then syncs on this thread.
     fn sync_here(&mut self) -> Result<(), WriteError> {
-        if let Some(done) = self.syncer.as_mut().and_then(|syncer| syncer.sync.wait()) {
+        if let Some(done) = self.syncer.as_mut().and_then(Syncer::wait_for_sync) {
             self.writer.finish_sync(done)?;
         }
         self.writer.sync()
+    }
+
+    /// Whether the sync thread has been given a job whose result has not been collected.
+    #[must_use]
+    pub fn has_background_job(&self) -> bool {
+        self.is_syncing() || self.syncer.as_ref().is_some_and(|syncer| syncer.upkeep.is_running())
     }
 
     fn is_syncing(&self) -> bool {

@@ -125,6 +125,16 @@ pub struct LogWork {
     pub stop: Option<Stop>,
 }
 
+impl State {
+    fn has_work(&self) -> bool {
+        !(self.batches.is_empty() && self.received.is_empty() && self.tasks.is_empty())
+            || self.sync_wanted
+            || self.stop.is_some()
+            || self.rung
+            || self.retain_after.is_some()
+    }
+}
+
 impl LogQueue {
     /// An empty queue for a log that ends at `end`.
     #[must_use]
@@ -405,17 +415,24 @@ impl LogQueue {
         self.filled.notify_one();
     }
 
+    /// Whether [`LogQueue::wait`] would return at once.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.lock().has_work()
+    }
+
+    /// Whether the log thread's next turn has to wait for a sync.
+    #[must_use]
+    pub fn needs_blocking_sync(&self) -> bool {
+        let state = self.lock();
+        self.fsync() == Fsync::Always || !state.tasks.is_empty() || state.stop.is_some()
+    }
+
     /// For the log thread: waits for work, up to `patience` if that is set.
     pub fn wait(&self, patience: Option<Duration>) {
         let mut state = self.lock();
         let idle = |state: &mut State| {
-            state.waits = state.batches.is_empty()
-                && state.received.is_empty()
-                && state.tasks.is_empty()
-                && !state.sync_wanted
-                && state.stop.is_none()
-                && !state.rung
-                && state.retain_after.is_none();
+            state.waits = !state.has_work();
             state.waits
         };
         state = match patience {

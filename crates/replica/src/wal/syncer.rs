@@ -22,6 +22,7 @@ pub struct Syncer<D: Disk> {
     jobs: Sender<Job<D>>,
     pub(super) sync: Pending<SyncDone>,
     pub(super) upkeep: Pending<UpkeepDone<D>>,
+    before_wait: Box<dyn Fn() + Send>,
 }
 
 /// Receives the results of one kind of job.
@@ -45,7 +46,23 @@ impl<D: Disk> Syncer<D> {
         let (jobs, to_run) = channel();
         let ((synced, sync), (maintained, upkeep)) = (Pending::new(), Pending::new());
         let thread = SyncThread { jobs: to_run, synced, maintained, queue: Arc::clone(queue) };
-        (Syncer { jobs, sync, upkeep }, thread)
+        (Syncer { jobs, sync, upkeep, before_wait: Box::new(|| {}) }, thread)
+    }
+
+    /// For a caller without a sync thread: `run_jobs` is called before the log waits for a job.
+    #[must_use]
+    pub fn before_waiting(self, run_jobs: Box<dyn Fn() + Send>) -> Syncer<D> {
+        Syncer { before_wait: run_jobs, ..self }
+    }
+
+    /// Waits for the running sync, if there is one.
+    pub(super) fn wait_for_sync(&mut self) -> Option<SyncDone> {
+        self.sync.wait(&*self.before_wait)
+    }
+
+    /// Waits for the running maintenance step, if there is one.
+    pub(super) fn wait_for_upkeep(&mut self) -> Option<UpkeepDone<D>> {
+        self.upkeep.wait(&*self.before_wait)
     }
 
     pub(super) fn begin_sync(&mut self, ticket: SyncTicket<D>) {
@@ -89,9 +106,11 @@ impl<T> Pending<T> {
         done
     }
 
-    /// Waits for the running job, if there is one.
-    pub(super) fn wait(&mut self) -> Option<T> {
-        std::mem::take(&mut self.is_running).then(|| self.done.recv().expect(OUTLIVES))
+    fn wait(&mut self, before_wait: &dyn Fn()) -> Option<T> {
+        std::mem::take(&mut self.is_running).then(|| {
+            before_wait();
+            self.done.recv().expect(OUTLIVES)
+        })
     }
 }
 
@@ -104,8 +123,7 @@ impl<D: Disk> SyncThread<D> {
     }
 
     /// Runs the jobs that have begun so far.
-    #[cfg(all(test, not(shuttle)))]
-    pub(super) fn run_pending(&self) {
+    pub fn run_pending(&self) {
         self.jobs.try_iter().for_each(|job| self.run_job(job));
     }
 

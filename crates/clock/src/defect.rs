@@ -1,0 +1,86 @@
+//! Defects that the simulator's tests plant in production code, to show that its checkers detect them.
+//!
+//! A defect applies to one thread, and only in builds with debug assertions. In a release build [`is_planted`] is the
+//! constant `false`, so the defects are not compiled.
+
+use std::cell::Cell;
+
+/// A deliberate bug.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Defect {
+    /// A follower reports received records as synced.
+    AckBeforeFlush,
+    /// A leader answers a read before the data that it saw is committed.
+    ReadPassesGate,
+    /// A leader replies before its own log has the record.
+    ReplyBeforeWrite,
+    /// A follower that is given another leader keeps accepting the old leader's records.
+    OldEpochAccepted,
+    /// Two logs are matched by LSN alone, without their epochs.
+    PreviousNotChecked,
+    /// A leader continues its epoch after a crash.
+    OldEpochContinued,
+    /// A snapshot becomes valid before the log is durable up to its end.
+    SnapshotBeforeFlush,
+    /// SESSION RESUME ignores the token's position.
+    SessionForgotten,
+    /// A follower's acknowledgements count before it is saved as a member.
+    NonMemberCounts,
+    /// A follower serves reads before it knows that its data is committed.
+    ServesBeforeReady,
+    /// Diverged records are truncated without being archived.
+    CutWithoutArchive,
+    /// A follower skips removals from lists.
+    ListRemovalLost,
+    /// A follower applies removals from lists twice.
+    ListRemovalTwice,
+    /// A follower skips writes of hash fields with a deadline.
+    FieldDeadlineLost,
+    /// A follower skips removals from sets.
+    SetRemovalLost,
+    /// A follower skips changes of scores.
+    ScoreLost,
+    /// A leader replies without checking its lease.
+    LeaseNotChecked,
+    /// A node that cannot use its granted epoch starts the next one by itself.
+    EpochMinted,
+    /// A new electable set applies before Raft has committed it.
+    ElectableEarly,
+    /// The next epoch is granted before the old lease has expired.
+    GrantWithoutWait,
+    /// A new leader commits inherited records before its barrier.
+    NoBarrier,
+    /// Writes to the control log are not synced.
+    VoteNotSynced,
+    /// A node that was restored from an old copy of its directory keeps its vote.
+    OldCopyTrusted,
+    /// An asynchronous leader ignores `max-loss`.
+    LossUnbounded,
+}
+
+thread_local! {
+    static PLANTED: Cell<Option<Defect>> = const { Cell::new(None) };
+}
+
+/// Sets this thread's defect.
+///
+/// # Panics
+/// If this build cannot contain defects.
+pub fn plant(defect: Option<Defect>) {
+    assert!(defect.is_none() || cfg!(debug_assertions), "defects need debug assertions");
+    PLANTED.set(defect);
+}
+
+/// This thread's defect.
+#[inline]
+#[must_use]
+pub fn planted() -> Option<Defect> {
+    if cfg!(debug_assertions) { PLANTED.get() } else { None }
+}
+
+/// Whether the calling code must misbehave.
+#[inline]
+#[must_use]
+pub fn is_planted(defect: Defect) -> bool {
+    planted() == Some(defect)
+}
