@@ -1,11 +1,12 @@
 //! Serves clients from a replica: workers, sessions, routing, pub/sub and blocked clients.
 //!
-//! The server owns the sockets and threads, and calls a [`worker::Worker`] with parsed commands.
+//! The server owns the sockets and threads, and drives one [`event_loop::EventLoop`] on each worker thread.
 
 pub mod acl;
 pub mod auth;
 pub mod cache_mode;
 pub mod clients;
+pub mod event_loop;
 pub mod fan_out;
 #[cfg(all(test, shuttle))]
 mod interleavings;

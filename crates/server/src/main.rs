@@ -9,7 +9,6 @@ mod cluster;
 mod configuration;
 mod control;
 mod convert;
-mod event_loop;
 mod feature_level;
 mod front;
 mod generate;
@@ -29,6 +28,7 @@ mod runtime_file;
 mod serve;
 mod shard_links;
 mod snapshots;
+mod socket;
 mod sql;
 mod startup;
 mod status;
@@ -37,6 +37,7 @@ mod threads;
 mod transport;
 mod wal_receiver;
 mod witness;
+mod worker_thread;
 
 use std::process::ExitCode;
 

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use mio::{Events, Interest, Poll, Token};
 use trefoil_clock::NodeId;
 use trefoil_node::auth;
+use trefoil_node::event_loop::forward::{Purpose, StreamHeader, stream_names};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
 use trefoil_wire::mux::{Mux, StreamId};
 use trefoil_wire::resp::client::{Value, decode, encode_command};
 
-use crate::event_loop::Transport;
-use crate::transport::forward::{Purpose, StreamHeader, dial, stream_names};
+use crate::socket::Transport;
+use crate::transport::forward::dial;
 use crate::transport::{Connector, write_some};
 
 const READ_BYTES: usize = 64 << 10;

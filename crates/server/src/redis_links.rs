@@ -19,7 +19,7 @@ use trefoil_replica::recovery::Loaded;
 use trefoil_store::Keyspace;
 
 use crate::allocator::spawn_with_empty_heap;
-use crate::event_loop::Transport;
+use crate::socket::Transport;
 
 static PRIMARY: OnceLock<Primary> = OnceLock::new();
 
@@ -81,12 +81,7 @@ fn tls_client(settings: &Settings, socket: TcpStream, host: &str) -> Result<Box<
     Ok(Box::new(StreamOwned::new(session, socket)))
 }
 
-/// Whether the session has sent SYNC or PSYNC.
-pub(crate) fn is_replica(session: &Session) -> bool {
-    session.redis_handshake.as_ref().is_some_and(|handshake| handshake.request.is_some())
-}
-
-/// Moves such a connection to a thread of its own.
+/// Moves a connection that has sent SYNC or PSYNC to a thread of its own.
 pub(crate) fn serve(
     node: &Arc<Node>,
     session: Session,

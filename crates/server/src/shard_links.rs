@@ -13,7 +13,7 @@ use trefoil_sharding::{Context, Link};
 
 use crate::allocator::spawn_with_empty_heap;
 use crate::clock::wall_ms;
-use crate::event_loop::Transport;
+use crate::socket::Transport;
 use crate::threads::{or_exit, spawn};
 use crate::transport::forward::dial_for;
 use crate::transport::{Connector, LinkKind, PeerStream};

@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use mio::Poll;
 use trefoil_log::{EpochCause, FsDisk, Writer};
+use trefoil_node::event_loop::{Mailboxes, ProcessHooks};
+use trefoil_node::mail::transfer::Transfer;
 use trefoil_node::node::Node;
-use trefoil_node::worker::Worker;
 use trefoil_replica::applier::Applier;
 use trefoil_replica::data_dir::{SavedMembers, SavedRole};
 use trefoil_replica::recovery::{Loaded, Report, StartOptions};
@@ -24,10 +25,10 @@ use crate::background::make_room_for_others;
 use crate::baton::{Baton, SharedDriver};
 use crate::clock::wall_ms;
 use crate::control::{ControlMailbox, ControlPlace, ControlThread};
-use crate::event_loop::{EventLoop, Mailbox, Mailboxes};
 use crate::peers::{PeersMailbox, PeersParts, PeersThread};
 use crate::transport::Connector;
 use crate::wal_receiver::WalReceivers;
+use crate::worker_thread::{Poller, WorkerThread, accept_links};
 
 /// How long a leader that stops waits for its followers, and how often it looks.
 const LAST_RECORDS_MAX: Duration = Duration::from_secs(3);
@@ -36,7 +37,7 @@ const LAST_RECORDS_POLL: Duration = Duration::from_millis(5);
 /// How threads are woken. There before the node is, which wakes them.
 pub(crate) struct Wiring {
     pub(crate) mailboxes: Arc<Mailboxes>,
-    pub(crate) polls: Vec<Poll>,
+    pub(crate) polls: Vec<Poller>,
     peers: (Poll, Arc<PeersMailbox>),
     control: (Poll, Arc<ControlMailbox>),
 }
@@ -48,17 +49,43 @@ impl Wiring {
         let peers_mailbox = Arc::new(peers_mailbox);
         let (control_poll, control_mailbox) = ControlThread::poll()?;
         let control_mailbox = Arc::new(control_mailbox);
-        let mut polls = Vec::new();
-        let mut mailboxes = Vec::new();
-        for _ in 0..workers {
-            let (poll, waker) = EventLoop::poll()?;
-            mailboxes.push(Arc::new(Mailbox::new(waker)));
-            polls.push(poll);
-        }
-        let others = (Arc::clone(&peers_mailbox), Arc::clone(&control_mailbox));
-        let mailboxes = Arc::new(Mailboxes::new(mailboxes, others.0, others.1));
+        let (polls, wakers) = (0..workers).map(|_| Poller::new()).collect::<Result<_, _>>()?;
+        let hooks =
+            Hooks { peers: Arc::clone(&peers_mailbox), control: Arc::clone(&control_mailbox) };
+        let mailboxes = Arc::new(Mailboxes::new(wakers, Box::new(hooks)));
         let peers = (peers_poll, peers_mailbox);
         Ok(Wiring { mailboxes, polls, peers, control: (control_poll, control_mailbox) })
+    }
+}
+
+/// Lets the node reach the threads that are not workers.
+struct Hooks {
+    peers: Arc<PeersMailbox>,
+    control: Arc<ControlMailbox>,
+}
+
+impl ProcessHooks for Hooks {
+    fn wake_peers(&self) {
+        self.peers.wake();
+    }
+
+    fn on_progress(&self) {
+        self.peers.on_progress();
+    }
+
+    fn wake_control(&self) {
+        self.control.wake();
+    }
+
+    fn start_transfer(&self, transfer: Box<Transfer>) {
+        crate::migration::start(transfer);
+    }
+
+    fn stop_process(&self) {
+        let this = rustix::process::getpid();
+        if let Err(error) = rustix::process::kill_process(this, rustix::process::Signal::TERM) {
+            tracing::error!("SHUTDOWN cannot signal the process: {error}");
+        }
     }
 }
 
@@ -134,7 +161,7 @@ impl Threads {
             spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
         let wal_receivers = WalReceivers::start(node, &baton, tls, parts.client_port)?;
-        mailboxes.accept_links(&parts.connector, parts.client_port);
+        accept_links(node, &parts.connector, &mailboxes, parts.client_port);
         let workers = start_workers(node, polls, &mailboxes, &parts.connector, Some(&baton))?;
         Ok(Threads {
             mailboxes,
@@ -181,18 +208,22 @@ impl Threads {
 /// Starts one worker thread for each poll.
 pub(crate) fn start_workers(
     node: &Arc<Node>,
-    polls: Vec<Poll>,
+    polls: Vec<Poller>,
     mailboxes: &Arc<Mailboxes>,
     connector: &Connector,
     baton: Option<&Baton>,
 ) -> Result<Vec<JoinHandle<()>>> {
     crate::node_client::install(connector);
     let mut workers = Vec::new();
-    for (index, poll) in polls.into_iter().enumerate() {
-        let worker = Worker::new(Arc::clone(node), index, rand::random());
-        let (mailboxes, connector) = (Arc::clone(mailboxes), connector.clone());
-        let event_loop = EventLoop::new(worker, poll, mailboxes, connector, baton.cloned())?;
-        workers.push(spawn(format!("worker-{index}"), move || or_exit(event_loop.run()))?);
+    for (index, poller) in polls.into_iter().enumerate() {
+        let thread = WorkerThread {
+            node: Arc::clone(node),
+            index,
+            mailboxes: Arc::clone(mailboxes),
+            connector: connector.clone(),
+            baton: baton.cloned(),
+        };
+        workers.push(spawn(format!("worker-{index}"), move || or_exit(thread.run(poller)))?);
     }
     Ok(workers)
 }

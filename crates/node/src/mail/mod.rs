@@ -1,4 +1,4 @@
-//! Messages between workers. The server implements their transport and the wake-up of sleeping workers.
+//! Messages between workers. The mailboxes of the event loops deliver them.
 
 pub mod delivery;
 pub mod transfer;
@@ -12,6 +12,8 @@ use trefoil_wire::resp::SharedBytes;
 
 use crate::mail::delivery::Delivery;
 use crate::mail::transfer::Transfer;
+
+pub(crate) const NO_NETWORK: &str = "ERR MIGRATE needs a network, and this node has none";
 
 /// A message to a worker from another thread.
 pub enum Mail {
@@ -60,7 +62,7 @@ pub trait Post: Send + Sync {
 
     /// Runs a transfer of MIGRATE on another thread.
     fn start_transfer(&self, transfer: Box<Transfer>) {
-        transfer.refuse("ERR MIGRATE needs a network, and this node has none".into());
+        transfer.refuse(NO_NETWORK.into());
     }
 
     /// Asks the process to stop cleanly, soon (SHUTDOWN).

@@ -93,6 +93,8 @@ pub struct Worker {
     has_queued: bool,
     /// The progress of background work.
     pub chores: tick::Chores,
+    /// See [`Worker::make_deterministic`].
+    is_deterministic: bool,
     /// The node serves under a lease, so replies wait until the lease has been checked.
     leased: bool,
     /// The low bits of the role generation at the start of this turn.
@@ -184,6 +186,7 @@ impl Worker {
             spare: LogBatch::default(),
             has_queued: false,
             chores: tick::Chores::default(),
+            is_deterministic: false,
             leased: false,
             role_generation: 0,
             unled_since_ms: None,

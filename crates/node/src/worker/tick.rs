@@ -29,6 +29,28 @@ const WORTH_ONE_IN: usize = 10;
 const KEYS_MIN: usize = 64;
 const STEPS_MIN: usize = 512;
 
+/// The time that a deterministic worker charges for the work between two clock reads.
+const NOMINAL_LOOK: Duration = Duration::from_micros(25);
+
+/// Measures a slice of background work.
+enum SliceTimer {
+    Real(Instant),
+    /// The nominal time that has been charged.
+    Nominal(Duration),
+}
+
+impl SliceTimer {
+    fn elapsed(&mut self) -> Duration {
+        match self {
+            SliceTimer::Real(start) => start.elapsed(),
+            SliceTimer::Nominal(spent) => {
+                *spent += NOMINAL_LOOK;
+                *spent
+            }
+        }
+    }
+}
+
 /// The remaining background work of this tick.
 #[derive(Default)]
 pub struct Chores {
@@ -50,6 +72,18 @@ impl Chores {
 }
 
 impl Worker {
+    /// Budgets background work by its amount instead of real time, so that a simulation repeats exactly.
+    pub fn make_deterministic(&mut self) {
+        self.is_deterministic = true;
+    }
+
+    fn start_slice(&self) -> SliceTimer {
+        match self.is_deterministic {
+            true => SliceTimer::Nominal(Duration::ZERO),
+            false => SliceTimer::Real(Instant::now()),
+        }
+    }
+
     /// A tick, about ten times a second.
     pub fn on_tick(&mut self) {
         self.reroute_blocked_clients();
@@ -86,8 +120,8 @@ impl Worker {
 
     fn do_slice(&mut self) {
         if self.clears_away() {
-            let start = Instant::now();
-            while start.elapsed() < CLEARING_SLICE && self.node.keyspace.clear_away(ROWS_PER_LOOK) {
+            let mut timer = self.start_slice();
+            while timer.elapsed() < CLEARING_SLICE && self.node.keyspace.clear_away(ROWS_PER_LOOK) {
             }
         }
         if self.chores.allowance.is_zero() {
@@ -99,7 +133,7 @@ impl Worker {
             self.chores.allowance = Duration::ZERO;
             return;
         }
-        let start = Instant::now();
+        let mut timer = self.start_slice();
         let shares = self.node.workers;
         let chores = &mut self.chores;
         loop {
@@ -120,7 +154,7 @@ impl Worker {
                     return;
                 }
             }
-            let spent = start.elapsed();
+            let spent = timer.elapsed();
             if spent >= SLICE || spent >= chores.allowance {
                 chores.allowance = chores.allowance.saturating_sub(spent);
                 return;

@@ -17,11 +17,12 @@ use rustls::{ServerConfig, ServerConnection};
 use socket2::{SockRef, Socket, TcpKeepalive};
 use trefoil_config::settings::Settings;
 use trefoil_memcache::{Gateway, Login, Service};
+use trefoil_node::event_loop::{Endpoints, Mailboxes, Message};
 use trefoil_node::node::Node;
 
 use super::{Listener, ListenerKind};
 use crate::certificates::Reloadable;
-use crate::event_loop::{Mailboxes, Message, Transport};
+use crate::socket::Transport;
 
 const STOP: Token = Token(usize::MAX);
 /// How long to wait for descriptors or memory to be freed.
@@ -49,14 +50,6 @@ pub(crate) struct Acceptor {
 pub(crate) struct Layers {
     pub(crate) tls: Option<Reloadable<ServerConfig>>,
     pub(crate) memcache: Option<Arc<Service>>,
-}
-
-/// Where an accepted connection came from.
-pub(crate) struct Endpoints {
-    pub(crate) kind: ListenerKind,
-    pub(crate) peer: SocketAddr,
-    /// The address that CLUSTER and SENTINEL replies give this client for this node's data.
-    pub(crate) local: SocketAddr,
 }
 
 struct Door {
@@ -186,7 +179,9 @@ fn admit(
         Ok(transport.with_gateway(Gateway::new(Arc::clone(service), worker, login)))
     });
     match tuned {
-        Ok(transport) => mailboxes.of(worker).send(Message::Accepted(transport, Box::new(ends))),
+        Ok(transport) => {
+            mailboxes.of(worker).send(Message::Accepted(Box::new(transport), Box::new(ends)));
+        }
         Err(_) => node.client_counts.on_close(worker),
     }
 }

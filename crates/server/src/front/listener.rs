@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use anyhow::{Context, Result, bail, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 use trefoil_config::settings::Settings;
+use trefoil_node::event_loop::ListenerKind;
 
 use crate::runtime_file::RuntimeFile;
 
@@ -26,16 +27,6 @@ pub(crate) struct Listener {
     pub(crate) socket: Socket,
     /// The file of a Unix socket.
     file: Option<RuntimeFile>,
-}
-
-/// What a listener offers to its clients.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ListenerKind {
-    Resp,
-    Unix,
-    Sentinel,
-    Memcache,
-    Sql,
 }
 
 /// An address of `bind`.

@@ -29,8 +29,8 @@ use trefoil_replica::single_leader::{Peers, PeersOptions};
 use trefoil_replication::single_leader::LinkId;
 
 use crate::clock::wall_ms;
-use crate::event_loop::Transport;
 use crate::node_link;
+use crate::socket::Transport;
 pub(crate) use crate::transport::PeerTls;
 use crate::transport::{Arrival, Connector};
 use dial::Dialler;

@@ -9,7 +9,7 @@ use trefoil_log::FsDisk;
 use trefoil_replica::single_leader::{Outbound, Peers};
 use trefoil_replication::single_leader::LinkId;
 
-use crate::event_loop::Transport;
+use crate::socket::Transport;
 use crate::transport::TLS_ALERT;
 
 /// Bytes read from one link before the others have their turn.

@@ -20,8 +20,8 @@ use trefoil_wire::peer::{
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
 use super::seal::Sealer;
 use super::{Arrival, PeerStream, PeerTls};
-use crate::event_loop::Transport;
 use crate::node_link;
+use crate::socket::Transport;
 
 /// Long enough for one retransmitted SYN. A new attempt is faster than the kernel's backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -8,9 +8,9 @@ use mio::{Interest, Registry, Token};
 use socket2::SockRef;
 
 use super::PeerStream;
-use super::handshake::write_some;
 use super::seal::{SEALED_BYTES_MAX, Sealer};
-use crate::event_loop::Transport;
+use super::write_some;
+use crate::socket::Transport;
 
 /// Further messages are dropped while this much is waiting to be sent.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;

@@ -5,9 +5,10 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use trefoil_node::event_loop::write_some;
 use trefoil_wire::peer::{Greeting, GreetingError, LinkKind, Peer, VersionRange};
 
-use crate::event_loop::Transport;
+use crate::socket::Transport;
 
 /// The time allowed for both handshakes.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -166,21 +167,4 @@ impl Handshake {
         self.unread.extend_from_slice(bytes);
         Ok(true)
     }
-}
-
-/// Writes until the socket would block, and returns the number of bytes written.
-pub(crate) fn write_some(transport: &mut Transport, bytes: &[u8]) -> io::Result<usize> {
-    // Frees room in the TLS buffer, which otherwise refuses bytes although the socket is writable.
-    transport.push()?;
-    let mut written = 0;
-    while written < bytes.len() {
-        match transport.write(&bytes[written..]) {
-            Ok(0) => return Err(ErrorKind::WriteZero.into()),
-            Ok(count) => written += count,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(written)
 }

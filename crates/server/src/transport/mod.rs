@@ -22,11 +22,12 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use trefoil_clock::NodeId;
+pub(crate) use trefoil_node::event_loop::write_some;
 pub(crate) use trefoil_wire::peer::LinkKind;
 
 pub(crate) use connector::{Connector, secret};
 pub(crate) use discovery::Discovery;
-pub(crate) use handshake::{Arrival, PeerStream, TLS_ALERT, write_some};
+pub(crate) use handshake::{Arrival, PeerStream, TLS_ALERT};
 pub(crate) use links::{Introduction, Received, Rejection};
 pub(crate) use listener::PeerListener;
 pub(crate) use network::Network;

@@ -10,7 +10,7 @@ use trefoil_wire::resp::client::{Value, decode};
 
 use super::dialer::resolve;
 use super::{Connector, LinkKind, PeerStream, write_some};
-use crate::event_loop::Transport;
+use crate::socket::Transport;
 
 /// Far above the report of a cluster with the most members.
 const REPORT_BYTES_MAX: usize = 4 << 20;

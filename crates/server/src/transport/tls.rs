@@ -17,7 +17,7 @@ use trefoil_config::settings::Settings;
 use webpki::EndEntityCert;
 
 use crate::certificates::Reloadable;
-use crate::event_loop::Transport;
+use crate::socket::Transport;
 
 type TlsStream = rustls::StreamOwned<ClientConnection, std::net::TcpStream>;
 

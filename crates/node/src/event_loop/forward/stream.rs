@@ -5,57 +5,61 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use trefoil_wire::mux::{Mux, StreamId};
 
+use crate::event_loop::Socket;
+
 /// A link's multiplexer. Only one worker uses it, so the lock is never contended.
 #[derive(Clone)]
-pub(crate) struct SharedMux(Arc<Mutex<Mux>>);
+pub(super) struct SharedMux(Arc<Mutex<Mux>>);
 
 impl SharedMux {
-    pub(crate) fn new(mux: Mux) -> SharedMux {
+    pub(super) fn new(mux: Mux) -> SharedMux {
         SharedMux(Arc::new(Mutex::new(mux)))
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Mux> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Mux> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn stream(&self, id: StreamId) -> Stream {
+    pub(super) fn stream(&self, id: StreamId) -> Stream {
         Stream { mux: self.clone(), id }
     }
 }
 
 /// Behaves like a nonblocking socket; see [`Mux`] for the methods. Dropping it closes the stream.
-pub(crate) struct Stream {
+pub(super) struct Stream {
     mux: SharedMux,
     id: StreamId,
 }
 
 impl Stream {
-    pub(crate) fn accept(&self, token: usize) {
+    pub(super) fn accept(&self, token: usize) {
         self.mux.lock().accept(self.id, token);
     }
 
-    pub(crate) fn refuse(self, reason: &str) {
+    pub(super) fn refuse(self, reason: &str) {
         self.mux.lock().close(self.id, reason);
     }
 
-    pub(crate) fn read(&self, room: &mut [u8]) -> io::Result<usize> {
-        self.mux.lock().read(self.id, room)
-    }
-
-    pub(crate) fn take(&self) -> io::Result<Vec<u8>> {
+    pub(super) fn take(&self) -> io::Result<Vec<u8>> {
         self.mux.lock().take(self.id)
     }
 
-    pub(crate) fn write(&self, bytes: &[u8]) -> io::Result<usize> {
-        self.mux.lock().write(self.id, bytes)
-    }
-
-    pub(crate) fn finish(&self) {
+    pub(super) fn finish(&self) {
         self.mux.lock().finish(self.id);
     }
 
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(super) fn is_quiet(&self) -> bool {
         self.mux.lock().is_quiet(self.id)
+    }
+}
+
+impl Socket for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.mux.lock().read(self.id, buffer)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.mux.lock().write(self.id, bytes)
     }
 }
 

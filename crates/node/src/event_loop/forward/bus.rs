@@ -7,32 +7,31 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use trefoil_clock::{Lsn, NodeId};
-use trefoil_node::node::Node;
-use trefoil_node::session::Login;
-use trefoil_node::table::Names;
 use trefoil_replica::outbox::Kind;
 use trefoil_wire::resp::client::encode_command;
 
-use super::Links;
-use crate::event_loop::transport::Stream;
-use crate::transport::forward::Purpose;
+use super::header::Purpose;
+use super::links::{Links, StreamRequest};
+use super::stream::Stream;
+use crate::event_loop::{Environment, Socket as _};
+use crate::node::Node;
+use crate::session::Login;
+use crate::table::Names;
 
 const BACKLOG_BYTES_MAX: usize = 32 << 20;
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL_MS: u64 = 10_000;
 /// A stream that leaves messages unanswered for this long is replaced.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT_MS: u64 = 10_000;
 /// The bus checks its streams in every turn, so their events go to no connection.
 const NO_CONNECTION: usize = usize::MAX;
 
-/// The outgoing message streams of a node.
+/// The outgoing message streams of a node. Times are on the monotonic clock.
 #[derive(Default)]
 pub(in crate::event_loop) struct Bus {
     outlets: BTreeMap<NodeId, Outlet>,
-    warned_at: Option<Instant>,
+    warned_ms: Option<u64>,
     /// Messages are waiting for earlier writes to commit.
     pub(in crate::event_loop) is_waiting: bool,
 }
@@ -40,13 +39,18 @@ pub(in crate::event_loop) struct Bus {
 struct Outlet {
     stream: Stream,
     backlog: VecDeque<u8>,
-    unanswered_since: Option<Instant>,
+    unanswered_since_ms: Option<u64>,
 }
 
 impl Bus {
-    pub(in crate::event_loop) fn send(&mut self, node: &Arc<Node>, links: &mut Links) {
+    pub(in crate::event_loop) fn send(
+        &mut self,
+        node: &Node,
+        links: &mut Links,
+        environment: &mut dyn Environment,
+    ) {
         // Broken streams go first, so that new messages get new ones.
-        self.flush();
+        self.flush(environment);
         self.is_waiting = !node.broadcasts.is_empty();
         if !self.is_waiting {
             return;
@@ -63,30 +67,27 @@ impl Bus {
             return;
         }
         let (purpose, targets) = targets(node);
+        let (names, login) = (Names::Messages, &Login::default());
         for to in targets {
+            let request = StreamRequest { to, purpose, names, login, token: NO_CONNECTION };
             let outlet = self.outlets.entry(to).or_insert_with(|| Outlet {
-                stream: links.open(
-                    node,
-                    to,
-                    (purpose, Names::Messages),
-                    &Login::default(),
-                    NO_CONNECTION,
-                ),
+                stream: links.open(node, &request, environment),
                 backlog: VecDeque::new(),
-                unanswered_since: None,
+                unanswered_since_ms: None,
             });
             outlet.backlog.extend(&commands);
-            outlet.unanswered_since.get_or_insert_with(Instant::now);
+            outlet.unanswered_since_ms.get_or_insert_with(|| environment.monotonic_ms());
         }
-        self.flush();
+        self.flush(environment);
     }
 
-    fn flush(&mut self) {
+    fn flush(&mut self, environment: &dyn Environment) {
         self.outlets.retain(|to, outlet| {
-            let Err(error) = outlet.flush() else { return true };
-            let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
-            if is_due && outlet.unanswered_since.is_some() {
-                self.warned_at = Some(Instant::now());
+            let Err(error) = outlet.flush(environment) else { return true };
+            let now_ms = environment.monotonic_ms();
+            let is_due = self.warned_ms.is_none_or(|at| now_ms >= at + WARNING_INTERVAL_MS);
+            if is_due && outlet.unanswered_since_ms.is_some() {
+                self.warned_ms = Some(now_ms);
                 tracing::warn!("Published messages may not have reached node {to}: {error}");
             }
             false
@@ -95,11 +96,11 @@ impl Bus {
 }
 
 impl Outlet {
-    fn flush(&mut self) -> io::Result<()> {
+    fn flush(&mut self, environment: &dyn Environment) -> io::Result<()> {
         loop {
             match self.stream.take() {
                 Ok(replies) if replies.is_empty() => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(_) => self.unanswered_since = None,
+                Ok(_) => self.unanswered_since_ms = None,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
@@ -112,7 +113,9 @@ impl Outlet {
         if self.backlog.is_empty() {
             self.backlog = VecDeque::new();
         }
-        let is_late = self.unanswered_since.is_some_and(|at| at.elapsed() > REPLY_TIMEOUT);
+        let is_late = self
+            .unanswered_since_ms
+            .is_some_and(|at| environment.monotonic_ms() > at + REPLY_TIMEOUT_MS);
         if is_late || self.backlog.len() > BACKLOG_BYTES_MAX {
             return Err(io::Error::other("it is not keeping up"));
         }

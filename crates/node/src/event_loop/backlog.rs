@@ -9,9 +9,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_config::settings::Settings;
-use trefoil_node::session::{Restrictions, Session};
 
 use super::connection::{CONGESTED_BYTES, Connection};
+use crate::session::{Restrictions, Session};
 
 /// Replies that a peer may leave unread before it has authenticated: refusals, all of them.
 const STRANGERS_BYTES: u64 = 64 << 10;

@@ -7,7 +7,8 @@ use trefoil_clock::{NodeId, Shards};
 use trefoil_wire::resp::Protocol;
 
 use super::loss::Loss;
-use crate::event_loop::transport::Stream;
+use super::stream::Stream;
+use crate::event_loop::Socket as _;
 
 /// Settled bytes are removed from the buffer once there are this many.
 const COMPACT_BYTES: usize = 64 << 10;
@@ -113,8 +114,9 @@ impl Lane {
 
     /// Sends up to offset `end`, as far as the stream has credit. A failure shows when the lane is read.
     pub(super) fn write(&mut self, end: u64) {
-        if let Some(stream) = &self.stream {
-            self.written += stream.write(self.bytes(&(self.written..end))).unwrap_or(0) as u64;
+        if let Some(stream) = &mut self.stream {
+            let unsent = (self.written - self.base) as usize..(end - self.base) as usize;
+            self.written += stream.write(&self.output[unsent]).unwrap_or(0) as u64;
         }
     }
 

@@ -1,4 +1,4 @@
-//! A connection: a transport, a session, and the bytes in between.
+//! A connection: a socket, a session, and the bytes in between.
 //!
 //! Invariants: `input` begins at the start of a frame; replies leave in order, and none before the
 //! record it depends on is durable; an idle connection holds no buffers.
@@ -7,15 +7,15 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
 
 use trefoil_clock::Lsn;
-use trefoil_node::node::Node;
-use trefoil_node::session::{Restrictions, Session};
 use trefoil_replica::WriteQuorum;
 use trefoil_replica::wal::LogHealth;
 use trefoil_wire::resp::{Parser, Reply, ReplyBuf};
 
 use super::backlog::Backlog;
-use super::transport::Transport;
-use super::upstream::Upstream;
+use super::forward::Upstream;
+use super::socket::Socket;
+use crate::node::Node;
+use crate::session::{Restrictions, Session};
 
 /// Pieces written by one system call at most.
 const SLICES_MAX: usize = 32;
@@ -25,7 +25,9 @@ pub(super) const CONGESTED_BYTES: u32 = 1 << 20;
 
 /// See the module.
 pub(super) struct Connection {
-    pub(super) transport: Transport,
+    pub(super) socket: Box<dyn Socket>,
+    /// The socket is a stream of a forwarding link, which the environment does not know.
+    pub(super) is_forwarded: bool,
     pub(super) session: Session,
     pub(super) parser: Parser,
     /// Bytes of a frame that is not complete, or that has to be run again.
@@ -140,11 +142,12 @@ pub(super) enum Sent {
 }
 
 impl Connection {
-    pub(super) fn new(transport: Transport, session: Session, now_s: u32) -> Connection {
+    pub(super) fn new(socket: Box<dyn Socket>, session: Session, now_s: u32) -> Connection {
         Connection {
             peer_ended: false,
-            reads_on: transport.reads_in_pieces(),
-            transport,
+            reads_on: socket.reads_in_pieces(),
+            socket,
+            is_forwarded: false,
             session,
             parser: Parser::new(),
             input: Vec::new(),
@@ -291,7 +294,7 @@ impl Connection {
 
     /// The socket can be written to again. Whether that was waited for.
     pub(super) fn on_writable(&mut self) -> bool {
-        std::mem::take(&mut self.write_blocked) || self.transport.holds_back()
+        std::mem::take(&mut self.write_blocked) || self.socket.has_unsent()
     }
 
     /// Whether the peer's buffer is full.
@@ -313,7 +316,7 @@ impl Connection {
         if self.write_blocked {
             return Sent::Pending;
         }
-        if self.transport.holds_back() && self.transport.push().is_err() {
+        if self.socket.has_unsent() && self.socket.send_unsent().is_err() {
             return Sent::Closed;
         }
         let upto = self.sendable(released);
@@ -329,7 +332,7 @@ impl Connection {
                 Err(_) => return Sent::Closed,
             }
         }
-        if !self.out.is_empty() || self.transport.holds_back() {
+        if !self.out.is_empty() || self.socket.has_unsent() {
             Sent::Pending
         } else if self.closing && !self.is_forwarding() {
             Sent::Closed
@@ -341,16 +344,16 @@ impl Connection {
     fn write_some(&mut self, upto: u64) -> io::Result<usize> {
         let first = self.out.next_slice(upto);
         if first.len() as u64 == upto - self.out.sent() {
-            return self.transport.write(first);
+            return self.socket.write(first);
         }
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let count = self.out.io_slices(upto, &mut slices);
-        self.transport.write_vectored(&slices[..count])
+        self.socket.write_vectored(&slices[..count])
     }
 
     /// Gives back buffers that nothing is in.
     pub(super) fn release_buffers(&mut self) {
-        self.transport.release_buffers();
+        self.socket.release_buffers();
         if self.out.is_empty() {
             if self.out.memory() > 0 {
                 self.out.shrink();

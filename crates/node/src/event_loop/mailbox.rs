@@ -1,37 +1,43 @@
-//! How a worker's loop is reached: by other threads, and by what it runs itself.
+//! The mailboxes through which other threads, and a loop's own commands, reach an event loop.
 //!
-//! A loop that is awake looks into its mailbox at the end of each turn, so only one that sleeps is woken: a
-//! system call less for each message, and what a turn brings to its own connections leaves with its replies.
+//! A loop that is awake checks its mailbox at the end of each turn, so only a sleeping loop is woken.
+//! This saves a system call per message, and mail to a turn's own connections leaves with its replies.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use mio::Waker;
-use trefoil_node::mail::transfer::Transfer;
-use trefoil_node::mail::{Mail, Post};
+use crossbeam_utils::CachePadded;
 use trefoil_replica::wal::Progress;
 
-use super::Transport;
-use crate::control::ControlMailbox;
-use crate::peers::PeersMailbox;
-use crate::transport::{Connector, LinkKind, PeerStream};
+use super::message::Message;
+use crate::mail::transfer::Transfer;
+use crate::mail::{Mail, NO_NETWORK, Post};
 
-/// What a loop is told.
-pub(crate) enum Message {
-    /// A new connection is yours; it is counted already.
-    Accepted(Transport, Box<crate::front::Endpoints>),
-    /// From another worker.
-    Mail(Mail),
-    /// The outcome of dialing the forwarding link with this id.
-    Dialed(usize, Result<Box<PeerStream>, String>),
-    /// Another node has opened a forwarding link. `client_port` is this node's.
-    Linked { stream: Box<PeerStream>, client_port: u16 },
-    /// Stop.
-    Stop,
+/// Causes an [`Event::Wake`](super::Event::Wake) and another turn, even if it is called during a turn.
+pub type Waker = Box<dyn Fn() + Send + Sync>;
+
+/// The parts of the process, other than event loops, that a node wakes or starts.
+pub trait ProcessHooks: Send + Sync {
+    /// See [`Post::wake_peers`].
+    fn wake_peers(&self) {}
+
+    /// Tells the replication driver that more of the log is written, durable or applied.
+    fn on_progress(&self) {}
+
+    /// See [`Post::wake_control`].
+    fn wake_control(&self) {}
+
+    /// See [`Post::start_transfer`].
+    fn start_transfer(&self, transfer: Box<Transfer>) {
+        transfer.refuse(NO_NETWORK.into());
+    }
+
+    /// See [`Post::stop_process`].
+    fn stop_process(&self) {}
 }
 
 /// The mailbox of one loop.
-pub(crate) struct Mailbox {
+pub struct Mailbox {
     messages: Mutex<Vec<Message>>,
     waker: Waker,
     /// The loop does not look before it is woken. Set while `messages` are locked, and there are none.
@@ -41,7 +47,7 @@ pub(crate) struct Mailbox {
 }
 
 impl Mailbox {
-    pub(crate) fn new(waker: Waker) -> Mailbox {
+    fn new(waker: Waker) -> Mailbox {
         Mailbox {
             messages: Mutex::default(),
             waker,
@@ -51,7 +57,7 @@ impl Mailbox {
     }
 
     /// Puts a message in, and wakes the loop if it sleeps.
-    pub(crate) fn send(&self, message: Message) {
+    pub fn send(&self, message: Message) {
         let mut messages = self.lock();
         messages.push(message);
         let was_asleep = self.asleep.swap(false, Ordering::Relaxed);
@@ -79,11 +85,8 @@ impl Mailbox {
     }
 
     /// Makes the loop take a turn.
-    pub(crate) fn wake(&self) {
-        if let Err(error) = self.waker.wake() {
-            // A loop that can't be woken would hang its clients: better to be restarted.
-            panic!("a worker's loop can't be woken: {error}");
-        }
+    pub(super) fn wake(&self) {
+        (self.waker)();
     }
 
     pub(super) fn take(&self) -> Vec<Message> {
@@ -103,35 +106,27 @@ impl Mailbox {
 }
 
 /// The mailboxes of all loops.
-pub(crate) struct Mailboxes {
-    workers: Vec<Arc<Mailbox>>,
-    peers: Arc<PeersMailbox>,
-    control: Arc<ControlMailbox>,
+pub struct Mailboxes {
+    /// Padded, because each mailbox is written by its own loop in every turn.
+    workers: Vec<CachePadded<Mailbox>>,
+    hooks: Box<dyn ProcessHooks>,
 }
 
 impl Mailboxes {
-    pub(crate) fn new(
-        workers: Vec<Arc<Mailbox>>,
-        peers: Arc<PeersMailbox>,
-        control: Arc<ControlMailbox>,
-    ) -> Mailboxes {
-        Mailboxes { workers, peers, control }
+    /// Creates one mailbox for each waker, in the order of the workers.
+    #[must_use]
+    pub fn new(wakers: Vec<Waker>, hooks: Box<dyn ProcessHooks>) -> Mailboxes {
+        let workers = wakers.into_iter().map(Mailbox::new).map(CachePadded::new).collect();
+        Mailboxes { workers, hooks }
     }
 
-    pub(crate) fn of(&self, worker: usize) -> &Arc<Mailbox> {
+    /// The mailbox of the worker with this index.
+    #[must_use]
+    pub fn of(&self, worker: usize) -> &Mailbox {
         &self.workers[worker]
     }
 
-    /// Distributes incoming forwarding links over the workers.
-    pub(crate) fn accept_links(&self, connector: &Connector, client_port: u16) {
-        let (workers, accepted) = (self.workers.clone(), AtomicUsize::new(0));
-        connector.on_accept(LinkKind::Forward, move |stream| {
-            let worker = accepted.fetch_add(1, Ordering::Relaxed) % workers.len();
-            workers[worker].send(Message::Linked { stream: Box::new(stream), client_port });
-        });
-    }
-
-    pub(crate) fn wake_all_but(&self, worker: usize) {
+    pub(super) fn wake_all_but(&self, worker: usize) {
         for (index, mailbox) in self.workers.iter().enumerate() {
             if index != worker {
                 mailbox.wake();
@@ -141,19 +136,19 @@ impl Mailboxes {
 
     /// The log has come further. While replies wait for followers, the peers thread says when they may
     /// leave: nobody else is woken for what is only written.
-    pub(crate) fn on_log(&self, progress: Progress, waits_for_followers: bool) {
+    pub fn on_log(&self, progress: Progress, waits_for_followers: bool) {
         if progress != Progress::Written || !waits_for_followers {
             self.wake_waiting();
         }
         if progress != Progress::Room {
-            self.peers.on_progress();
+            self.hooks.on_progress();
         }
     }
 
     /// More is applied.
-    pub(crate) fn on_applied(&self) {
+    pub fn on_applied(&self) {
         self.wake_waiting();
-        self.peers.on_progress();
+        self.hooks.on_progress();
     }
 
     /// Replies may leave, or records are visible, that somebody waits for.
@@ -167,7 +162,8 @@ impl Mailboxes {
         }
     }
 
-    pub(crate) fn stop_all(&self) {
+    /// Tells every loop to stop.
+    pub fn stop_all(&self) {
         for mailbox in &self.workers {
             mailbox.send(Message::Stop);
         }
@@ -180,7 +176,7 @@ impl Post for Mailboxes {
     }
 
     fn wake_peers(&self) {
-        self.peers.wake();
+        self.hooks.wake_peers();
     }
 
     fn wake_waiting(&self) {
@@ -188,26 +184,22 @@ impl Post for Mailboxes {
     }
 
     fn wake_control(&self) {
-        self.control.wake();
+        self.hooks.wake_control();
     }
 
     fn start_transfer(&self, transfer: Box<Transfer>) {
-        crate::migration::start(transfer);
+        self.hooks.start_transfer(transfer);
     }
 
     fn stop_process(&self) {
-        let this = rustix::process::getpid();
-        if let Err(error) = rustix::process::kill_process(this, rustix::process::Signal::TERM) {
-            tracing::error!("SHUTDOWN cannot signal the process: {error}");
-        }
+        self.hooks.stop_process();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
     use std::time::Duration;
-
-    use mio::{Events, Poll, Token};
 
     use super::*;
 
@@ -216,10 +208,8 @@ mod tests {
 
     #[test]
     fn a_loop_that_sleeps_is_woken_for_each_message() {
-        let mut poll = Poll::new().expect("a poll");
-        let waker = Waker::new(poll.registry(), Token(0)).expect("a waker");
-        let mailbox = Mailbox::new(waker);
-        let mut events = Events::with_capacity(8);
+        let (wake, woken) = mpsc::channel();
+        let mailbox = Mailbox::new(Box::new(move || wake.send(()).expect("the loop listens")));
         let mut received = 0;
         std::thread::scope(|scope| {
             for _ in 0..SENDERS {
@@ -227,8 +217,9 @@ mod tests {
             }
             while received < SENDERS * MESSAGES {
                 if mailbox.fall_asleep() {
-                    poll.poll(&mut events, Some(Duration::from_secs(30))).expect("it polls");
-                    assert!(!events.is_empty(), "it slept beside {received} messages");
+                    let is_woken = woken.recv_timeout(Duration::from_secs(30)).is_ok();
+                    assert!(is_woken, "no wake-up came after {received} messages");
+                    woken.try_iter().for_each(drop);
                 }
                 mailbox.stay_awake();
                 received += mailbox.take().len();

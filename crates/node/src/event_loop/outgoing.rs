@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
-use trefoil_node::mail::Lines;
-use trefoil_node::mail::delivery::Delivery;
 
 use super::EventLoop;
 use super::backlog::OutputLimits;
 use super::connection::{Released, Sent};
+use crate::mail::Lines;
+use crate::mail::delivery::Delivery;
 
 /// How many connections get their messages in a turn at least: about 50 us.
 const LISTENERS_PER_TURN: usize = 16;
@@ -33,14 +33,14 @@ impl EventLoop {
             return;
         }
         let node = &self.worker.node;
-        let Some(baton) = self.baton.as_ref().filter(|_| node.releases_on_write()) else {
+        if !(self.environment.can_write_log() && node.releases_on_write()) {
             return node.log.pass_on();
-        };
+        }
         if self.parked.is_empty() {
             // The flush looks at all waiting replies anyway, so the write need not wake this thread.
             self.mailboxes.of(self.worker.index).expect_nothing();
         }
-        baton.write();
+        self.environment.write_log();
         self.on_durable();
     }
 
@@ -89,7 +89,7 @@ impl EventLoop {
 
     /// Adds those who get their messages in this turn to those who are written to.
     fn take_listeners(&mut self, flush: &mut Vec<usize>) {
-        let count = match self.stopping {
+        let count = match self.is_stopping() {
             true => self.listeners.len(),
             false => LISTENERS_PER_TURN.max(self.listeners.len() / TURNS_OF_LISTENERS),
         };
@@ -104,7 +104,7 @@ impl EventLoop {
     fn count_traffic(&mut self, sent_bytes: u64) {
         let received_bytes = std::mem::take(&mut self.turn.received);
         if received_bytes > 0 {
-            self.heap.used_s = self.timers.now_s;
+            self.timers.last_input_s = self.timers.now_s;
         }
         let traffic = self.worker.node.counters.traffic(self.worker.index);
         traffic.turns.add(1);

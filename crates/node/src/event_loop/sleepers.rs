@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use trefoil_node::session::Session;
-
 use super::EventLoop;
+use crate::session::Session;
 
 /// Keys of connections, by the time at which they wait no more, Unix milliseconds.
 #[derive(Default)]

@@ -3,17 +3,16 @@
 //! Such connections use no descriptor and don't count against `maxclients`.
 
 use trefoil_clock::NodeId;
-use trefoil_node::auth::{self, Trust};
-use trefoil_node::node::Relay;
-use trefoil_node::session::{Restrictions, Session};
 use trefoil_wire::mux::Event;
 
-use super::links::{Activity, Origin};
-use crate::clock::wall_ms;
+use super::header::{Purpose, StreamHeader};
+use super::links::Activity;
+use super::stream::Stream;
+use crate::auth::{self, Trust};
 use crate::event_loop::connection::Connection;
-use crate::event_loop::transport::Stream;
-use crate::event_loop::{EventLoop, Transport};
-use crate::transport::forward::{Purpose, StreamHeader};
+use crate::event_loop::{EventLoop, Origin};
+use crate::node::Relay;
+use crate::session::{Restrictions, Session};
 
 impl EventLoop {
     /// Reads the links, and treats their streams' events like those of sockets.
@@ -43,15 +42,16 @@ impl EventLoop {
         }
         let (key, clients) = (self.connections.vacant_key(), &self.worker.node.clients);
         let place = (self.worker.index as u32, key as u32);
-        let record = clients.register(place, origin.peer, origin.local, wall_ms());
+        let record = clients.register(place, origin.peer, origin.local, self.environment.wall_ms());
         let mut session = Session::new(record, Restrictions::default());
         if let Err(reason) = self.start_session(&mut session, origin, header) {
             clients.remove(session.address.id);
             return stream.refuse(&reason);
         }
         stream.accept(key);
-        let transport = Transport::Forwarded(Box::new(stream));
-        self.connections.insert(Connection::new(transport, session, self.timers.now_s));
+        let mut connection = Connection::new(Box::new(stream), session, self.timers.now_s);
+        connection.is_forwarded = true;
+        self.connections.insert(connection);
     }
 
     fn start_session(
@@ -72,7 +72,7 @@ impl EventLoop {
             origin.trust,
         )
         .map_err(|error| error.text().to_string())?;
-        if self.stopping {
+        if self.is_stopping() {
             return Err("it is shutting down".into());
         }
         let role_generation = node.replication.role_generation();
@@ -89,7 +89,7 @@ impl EventLoop {
             Purpose::MessagesFromPeer => session.routes().relay = Some(Relay::Peer),
             Purpose::Reroute(failed) if origin.trust == Trust::SameNode => {
                 session.routes().is_sequential = true;
-                session.put_off(node, NodeId(failed), wall_ms());
+                session.put_off(node, NodeId(failed), self.environment.wall_ms());
             }
             Purpose::Reroute(_) => return Err(INVALID.into()),
         }

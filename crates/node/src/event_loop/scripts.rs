@@ -7,23 +7,16 @@
 //! Invariant: the script's connection is neither read from nor closed until its session is back.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use mio::Events;
 use trefoil_clock::Lsn;
-use trefoil_node::mail::Mail;
-use trefoil_node::session::{Restrictions, Session};
-use trefoil_node::worker::{Flow, Ran, Supervision, Supervisor, Worker};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Parsed, Parser, ReplyBuf};
 
 use super::turn::Lists;
-use super::upstream::forward;
-use super::{EVENTS_MAX, EventLoop};
-use crate::clock::wall_ms;
-
-/// How long a forced exit waits for earlier records to become durable.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+use super::{EventLoop, forward};
+use crate::mail::Mail;
+use crate::session::{Restrictions, Session};
+use crate::worker::{Flow, Ran, Supervision, Supervisor, Worker};
 
 pub(super) struct Scripts {
     standby: Option<Box<Worker>>,
@@ -100,7 +93,12 @@ impl EventLoop {
                 Flow::Continue => {}
                 Flow::Close => connection.closing = true,
                 Flow::Forward => {
-                    if forward(&mut connection.session, &mut connection.upstream, args, worker) {
+                    if forward::enqueue(
+                        &mut connection.session,
+                        &mut connection.upstream,
+                        args,
+                        worker,
+                    ) {
                         self.upstreams.touched.push(key);
                     }
                 }
@@ -135,7 +133,7 @@ impl EventLoop {
         let ran = worker.run_supervised(&mut session, args, reply, self);
         self.scripts.running = None;
         // After a slow script, the time at which the turn began would make new keys expire early.
-        worker.writer.now_ms = wall_ms();
+        worker.writer.now_ms = self.environment.wall_ms();
         self.connections[key].session = session;
         ran
     }
@@ -172,9 +170,11 @@ impl EventLoop {
 
 impl Supervisor for EventLoop {
     fn serve_clients(&mut self) -> Supervision {
-        // The main loop meets a lasting error again, and reports it.
-        let _ = self.wait(&mut Events::with_capacity(EVENTS_MAX), Some(Duration::ZERO));
-        self.worker.begin_turn(wall_ms());
+        for event in self.environment.poll() {
+            self.on_event(event);
+        }
+        self.read_links();
+        self.worker.begin_turn(self.environment.wall_ms());
         self.run_parked();
         self.run_ready();
         let _nobody = self.worker.end_turn();
@@ -182,16 +182,11 @@ impl Supervisor for EventLoop {
         self.receive();
         self.flush();
         self.mark_ready();
-        if self.stopping { Supervision::Stop } else { Supervision::Continue }
+        if self.is_stopping() { Supervision::Stop } else { Supervision::Continue }
     }
 
     fn exit(&mut self) -> ! {
         tracing::warn!("exiting while a script is running; all of its writes are discarded");
-        let (log, started) = (&self.worker.node.log, Instant::now());
-        while log.durable() < log.appended() && started.elapsed() < SYNC_TIMEOUT {
-            log.want_sync();
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        std::process::exit(0)
+        self.environment.exit()
     }
 }

@@ -14,6 +14,7 @@
 mod bus;
 mod cancel;
 mod drive;
+mod header;
 mod inbound;
 mod lane;
 mod links;
@@ -21,30 +22,31 @@ mod loss;
 mod naming;
 mod relay;
 mod scan;
+mod stream;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use trefoil_clock::{NodeId, Shards};
-use trefoil_node::fan_out::{Part, ScatterGather};
-use trefoil_node::node::Node;
-use trefoil_node::session::{ForwardedRequest, Identity, Session};
-use trefoil_node::table::Names;
-use trefoil_node::worker::Worker;
 use trefoil_replication::single_leader::Consistency;
 use trefoil_wire::Args;
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Protocol, ReplyBuf};
 
-use crate::transport::forward::stream_names;
+use crate::fan_out::{Part, ScatterGather};
+use crate::node::Node;
+use crate::session::{ForwardedRequest, Identity, Session};
+use crate::table::Names;
+use crate::worker::Worker;
 use cancel::Blocked;
 use lane::{Context, Lane, Target};
 use scan::ReplyScan;
 
 pub(super) use bus::Bus;
 pub(super) use drive::Upstreams;
-pub(super) use links::{LINK, Links};
+pub use header::{Purpose, StreamHeader, stream_names};
+pub(super) use links::Links;
 
 /// The most commands between two requests for the leader's position.
 const BATCH_MAX: u32 = 64;
@@ -141,7 +143,7 @@ struct Held {
 
 /// Queues a command to be sent at the end of the turn. Returns true if the client must be added to
 /// [`Upstreams::touched`].
-pub(super) fn forward(
+pub(super) fn enqueue(
     session: &mut Session,
     upstream: &mut Option<Box<Upstream>>,
     args: Args<'_>,

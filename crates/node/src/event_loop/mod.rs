@@ -1,78 +1,77 @@
-//! A worker's loop, in phases: read every ready connection, parse, prefetch, run, write the log
-//! once, take the mail, then write every connection that has something to say.
+//! A worker's event loop, without I/O of its own. The server and the simulator both run it.
 //!
-//! Reads go into one scratch buffer; only a frame that is not complete is kept by its connection.
-//! The order of the phases is worth a quarter of the time at deep pipelines (docs/adr/0002).
+//! A turn has phases: read every ready connection, parse, prefetch, run, write the log once, take
+//! the mail, and write the replies. Reads go into one scratch buffer, and a connection keeps only an
+//! incomplete frame. This order saves a quarter of the time at deep pipelines (docs/adr/0002).
 //!
-//! Invariants: a reply is written after its turn was published; a parked connection is not read
-//! from; a connection that stops in the middle of a read is read again next turn, since the socket
-//! (edge-triggered) will not tell twice; a slot that was freed is in no list when it is taken again.
+//! The caller supplies an [`Environment`] and drives the loop:
+//!
+//! ```text
+//! while !event_loop.is_stopped() {
+//!     let timeout = event_loop.prepare_to_sleep();
+//!     for event in wait_for_events(timeout) {
+//!         event_loop.on_event(event);
+//!     }
+//!     event_loop.step();
+//! }
+//! ```
+//!
+//! Invariants:
+//! * A reply is written only after its turn's records were published.
+//! * A parked connection is not read.
+//! * A connection that was not read to its end is read again in the next turn, because readiness is
+//!   reported only once.
+//! * A freed slot is in no list when it is reused.
 
 mod backlog;
 mod connection;
-mod feeds;
-mod heap;
+mod environment;
+pub mod forward;
 mod invalidations;
 mod mailbox;
+mod message;
 mod outgoing;
 mod revoke;
 mod scripts;
+mod shutdown;
 mod sleepers;
+mod socket;
 mod timers;
-mod transport;
 mod turn;
-mod upstream;
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use mio::event::Event;
-use mio::{Events, Interest, Poll, Token};
+use forward::{Bus, Links, Upstreams};
 use slab::Slab;
-use trefoil_node::clients::Mark;
-use trefoil_node::mail::Mail;
-use trefoil_node::session::{Restrictions, Session};
-use trefoil_node::table::Names;
-use trefoil_node::worker::{Wake, Worker};
 use trefoil_telemetry::timing::Event as Slow;
 
-use crate::baton::Baton;
-use crate::clock::wall_ms;
-use crate::front::{Endpoints, ListenerKind};
-use crate::redis_links;
-use crate::transport::Connector;
+use crate::clients::Mark;
+use crate::mail::Mail;
+use crate::session::{Restrictions, Session};
+use crate::table::Names;
+use crate::worker::{Wake, Worker};
 use connection::Connection;
-use feeds::Feeds;
-use heap::Heap;
-pub(crate) use mailbox::{Mailbox, Mailboxes, Message};
+use shutdown::{DRAIN_INTERVAL, Phase};
 use sleepers::Sleepers;
 use timers::Timers;
-pub(crate) use transport::Transport;
 use turn::Turn;
-use upstream::{Bus, LINK, Links, Upstreams};
 
-/// The mailbox's token; connections have their slab keys.
-const MAILBOX: Token = Token(usize::MAX);
-/// The token of the periodic timer.
-const TICKER: Token = Token(usize::MAX - 1);
+pub use environment::{Environment, Event, LinkId, Readiness, Token};
+pub use mailbox::{Mailbox, Mailboxes, ProcessHooks, Waker};
+pub use message::{Endpoints, ListenerKind, Message, Origin, PeerSocket};
+pub use socket::{Socket, write_some};
 
-const EVENTS_MAX: usize = 1_024;
-/// How often timers are looked at.
-const TICK: Duration = Duration::from_millis(100);
-/// How long a loop that is told to stop waits for its last replies.
-const LAST_REPLIES_MAX: Duration = Duration::from_secs(1);
-const LAST_REPLIES_TICK: Duration = Duration::from_millis(10);
+/// The interval at which the caller must deliver [`Event::Tick`].
+pub const TICK: Duration = Duration::from_millis(100);
 
-/// See the module.
-pub(crate) struct EventLoop {
+/// Serves the connections and forwarding links of one worker.
+pub struct EventLoop {
     worker: Worker,
-    poll: Poll,
+    environment: Box<dyn Environment>,
     mailboxes: Arc<Mailboxes>,
-    /// `None` with `persistence no`.
-    baton: Option<Baton>,
     connections: Slab<Connection>,
     turn: Turn,
     scripts: scripts::Scripts,
@@ -92,7 +91,6 @@ pub(crate) struct EventLoop {
     /// Connections whose peers are slow to read.
     slow: Vec<usize>,
     timers: Timers,
-    heap: Heap,
     /// The reign in which what waits was done.
     role_generation: u64,
     /// Clients with forwarded commands.
@@ -100,8 +98,6 @@ pub(crate) struct EventLoop {
     links: Links,
     /// Used by the first worker only.
     bus: Bus,
-    /// Used by the first worker only.
-    feeds: Feeds,
     /// A parked connection can go on without being woken.
     impatient: bool,
     /// The version of the ACL users that all connections were last checked against.
@@ -110,27 +106,27 @@ pub(crate) struct EventLoop {
     slots_version: u64,
     /// Slots were freed that may still be in lists.
     freed: bool,
-    stopping: bool,
+    /// The mailbox is marked as asleep.
+    is_asleep: bool,
+    phase: Phase,
 }
 
 impl EventLoop {
-    /// A loop for a worker; `poll` has its mailbox's waker registered.
-    pub(crate) fn new(
+    /// Creates the loop of a worker. `mailboxes` must be the [`Post`](crate::mail::Post) of its node.
+    #[must_use]
+    pub fn new(
         mut worker: Worker,
-        poll: Poll,
         mailboxes: Arc<Mailboxes>,
-        connector: Connector,
-        baton: Option<Baton>,
-    ) -> io::Result<EventLoop> {
-        Ok(EventLoop {
-            timers: Timers::start(poll.registry())?,
-            links: Links::new(connector, Arc::clone(mailboxes.of(worker.index))),
+        environment: Box<dyn Environment>,
+    ) -> EventLoop {
+        EventLoop {
+            timers: Timers::new(),
+            links: Links::default(),
             bus: Bus::default(),
             scripts: scripts::Scripts::new(&mut worker),
             worker,
-            poll,
+            environment,
             mailboxes,
-            baton,
             connections: Slab::new(),
             turn: Turn::default(),
             ready: Vec::new(),
@@ -140,115 +136,83 @@ impl EventLoop {
             sleepers: Sleepers::default(),
             waiting: Vec::new(),
             slow: Vec::new(),
-            heap: Heap::default(),
             role_generation: 0,
             upstreams: Upstreams::default(),
-            feeds: Feeds::default(),
             impatient: false,
             users_version: 0,
             slots_version: 0,
             freed: false,
-            stopping: false,
-        })
-    }
-
-    /// A poll with a mailbox's waker.
-    pub(crate) fn poll() -> io::Result<(Poll, mio::Waker)> {
-        let poll = Poll::new()?;
-        let waker = mio::Waker::new(poll.registry(), MAILBOX)?;
-        Ok((poll, waker))
-    }
-
-    /// Runs until it is told to stop.
-    pub(crate) fn run(mut self) -> io::Result<()> {
-        let mut events = Events::with_capacity(EVENTS_MAX);
-        while !self.stopping {
-            let busy = !(self.ready.is_empty() && self.listeners.is_empty())
-                || self.impatient
-                || self.worker.has_chores();
-            let timeout = match busy {
-                true => Some(Duration::ZERO),
-                false => {
-                    let sleep = self.sleepers.patience(self.worker.writer.now_ms);
-                    let puts_off = self.worker.has_put_off() || self.bus.is_waiting;
-                    let timeouts = sleep.into_iter().chain(self.upstreams.patience(puts_off));
-                    timeouts.min().filter(|timeout| *timeout < TICK)
-                }
-            };
-            self.wait(&mut events, timeout)?;
-            self.run_turn();
+            is_asleep: false,
+            phase: Phase::Serving,
         }
-        self.send_last_replies(&mut events)
     }
 
-    /// Waits for events, unless there is mail, and notes them. The next tick ends any wait.
-    fn wait(&mut self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
-        let mailbox = self.mailboxes.of(self.worker.index);
-        let may_sleep = !self.links.has_input() && mailbox.fall_asleep();
-        let polled = self.poll.poll(events, if may_sleep { timeout } else { Some(Duration::ZERO) });
-        mailbox.stay_awake();
-        match polled {
-            Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
-            other => other?,
-        }
-        for event in &*events {
-            self.on_event(event);
-        }
-        self.read_links();
-        Ok(())
+    /// Returns how long the caller may wait for events before the next [`EventLoop::step`]; `None`
+    /// means until the next event. From now on, a message to the loop calls its waker.
+    pub fn prepare_to_sleep(&mut self) -> Option<Duration> {
+        let timeout = self.timeout();
+        self.is_asleep =
+            !self.links.has_input() && self.mailboxes.of(self.worker.index).fall_asleep();
+        if self.is_asleep { timeout } else { Some(Duration::ZERO) }
     }
 
-    /// What has come before the stop is answered: once the log has it, or once the next leader has done
-    /// it. Nothing more is read.
-    fn send_last_replies(&mut self, events: &mut Events) -> io::Result<()> {
-        let begun = Instant::now();
-        let managed = self.worker.node.control_plane.is_managed();
-        let is_owed = |it: &Connection| it.is_waiting() || (managed && it.is_at_work());
-        self.dismiss_peers();
-        let owes = |(_, it): (usize, &Connection)| is_owed(it) && !it.is_write_blocked();
-        while (self.connections.iter().any(owes) || self.links.has_output())
-            && begun.elapsed() < LAST_REPLIES_MAX
-        {
-            self.wait(events, Some(LAST_REPLIES_TICK))?;
-            self.on_durable();
-            self.run_turn();
+    fn timeout(&mut self) -> Option<Duration> {
+        if self.is_stopping() {
+            return Some(DRAIN_INTERVAL);
         }
-        Ok(())
+        let has_connections = !(self.ready.is_empty() && self.listeners.is_empty());
+        if has_connections || self.impatient || self.worker.has_chores() {
+            return Some(Duration::ZERO);
+        }
+        let blocked = self.sleepers.patience(self.worker.writer.now_ms);
+        let has_retries = self.worker.has_put_off() || self.bus.is_waiting;
+        let timeouts = blocked.into_iter().chain(self.upstreams.patience(has_retries));
+        timeouts.min().filter(|timeout| *timeout < TICK)
     }
 
-    /// What other nodes send is not read any more; they are told, and ask whoever leads next.
-    fn dismiss_peers(&mut self) {
-        for (key, connection) in &mut self.connections {
-            let Connection { session, out, closing, .. } = connection;
-            if *closing || !self.worker.dismiss_peer(session, out) {
-                continue;
+    /// Records an event. The next [`EventLoop::step`] acts on it.
+    pub fn on_event(&mut self, event: Event) {
+        self.wake_up();
+        match event {
+            Event::Wake => {
+                self.receive();
+                self.on_durable();
             }
-            *closing = true;
-            connection.count_reply();
-            connection.enlist(key, &mut self.flush);
+            Event::Tick => self.timers.on_tick(),
+            Event::Ready(token, readiness) => match LinkId::from_token(token) {
+                Some(link) => self.links.on_ready(link, readiness),
+                None => self.on_ready(token.0, readiness),
+            },
         }
-        self.flush();
     }
 
-    fn on_event(&mut self, event: &Event) {
-        if event.token() == MAILBOX {
-            self.receive();
+    /// Takes one turn.
+    pub fn step(&mut self) {
+        self.wake_up();
+        self.read_links();
+        if matches!(self.phase, Phase::Draining { .. }) {
             self.on_durable();
-            return;
         }
-        if event.token() == TICKER {
-            return self.timers.on_expired();
+        self.run_turn();
+        if self.is_stopping() {
+            self.advance_shutdown();
         }
-        let key = event.token().0;
-        if key & LINK != 0 {
-            return self.links.on_event(key & !LINK, event);
+    }
+
+    /// Spares senders the call of the waker until the loop sleeps again.
+    fn wake_up(&mut self) {
+        if std::mem::take(&mut self.is_asleep) {
+            self.mailboxes.of(self.worker.index).stay_awake();
         }
-        if event.is_writable() {
+    }
+
+    fn on_ready(&mut self, key: usize, readiness: Readiness) {
+        if readiness.writable {
             self.on_writable(key);
         }
-        if event.is_read_closed() || event.is_error() {
+        if readiness.closed {
             self.on_ended(key);
-        } else if event.is_readable() {
+        } else if readiness.readable {
             self.on_readable(key);
         }
     }
@@ -276,14 +240,14 @@ impl EventLoop {
         (connection.peer_ended, connection.reads_on) = (true, true);
         // Before any command of this turn can hand it an element.
         connection.session.interrupt_wait();
-        connection.cancel_forwarded(wall_ms());
+        connection.cancel_forwarded(self.environment.wall_ms());
         self.on_readable(key);
         self.rouse(key);
     }
 
     fn run_turn(&mut self) {
         let begun = self.worker.node.timing.is_on().then(Instant::now);
-        let now_ms = wall_ms();
+        let now_ms = self.environment.wall_ms();
         self.worker.begin_turn(now_ms);
         self.notice_reign();
         self.close_revoked();
@@ -329,7 +293,7 @@ impl EventLoop {
 
     /// Reads, parses and runs, a scratch buffer's worth of connections at a time.
     fn run_ready(&mut self) {
-        if self.stopping {
+        if self.is_stopping() {
             return;
         }
         let mut ready = std::mem::take(&mut self.ready);
@@ -413,20 +377,13 @@ impl EventLoop {
         self.freed = true;
         self.sleepers.remove(key, &connection.session);
         self.worker.close(&mut connection.session);
-        let is_replica = !connection.aborted && redis_links::is_replica(&connection.session);
-        if !is_replica {
-            connection.transport.say_goodbye();
-        }
         self.worker.node.clients.remove(connection.session.address.id);
-        if !connection.transport.is_forwarded() {
-            let _ = self.poll.registry().deregister(connection.transport.stream_mut());
+        if !connection.is_forwarded {
             self.worker.node.client_counts.on_close(self.worker.index);
-            if is_replica
-                && let Err(error) =
-                    redis_links::serve(&self.worker.node, connection.session, connection.transport)
-            {
-                tracing::warn!("cannot serve a Redis replica: {error}");
-            }
+            let handshake = connection.session.redis_handshake.as_ref();
+            let is_replica =
+                !connection.aborted && handshake.is_some_and(|it| it.request.is_some());
+            self.environment.on_close(connection.socket, is_replica.then_some(connection.session));
         }
     }
 
@@ -445,14 +402,15 @@ impl EventLoop {
         for message in self.mailboxes.of(self.worker.index).take() {
             self.impatient |= !matches!(message, Message::Mail(Mail::Deliver(_)));
             match message {
-                Message::Accepted(transport, ends) => self.accept(transport, &ends),
-                Message::Stop => self.stopping = true,
+                Message::Accepted(socket, endpoints) => self.accept(socket, &endpoints),
+                Message::Stop if self.is_stopping() => {}
+                Message::Stop => self.phase = Phase::StopRequested,
                 Message::Mail(mail) => self.on_mail(mail),
-                Message::Dialed(id, result) => {
-                    self.links.on_connected(id, result, self.poll.registry());
+                Message::Dialed(link, result) => {
+                    self.links.on_connected(link, result, &mut *self.environment);
                 }
-                Message::Linked { stream, client_port } => {
-                    self.links.on_accepted(stream, client_port, self.poll.registry());
+                Message::Linked(socket, origin) => {
+                    self.links.on_accepted(socket, *origin, &mut *self.environment);
                 }
             }
         }
@@ -492,12 +450,11 @@ impl EventLoop {
         connection.enlist(key, &mut self.flush);
     }
 
-    fn accept(&mut self, mut transport: Transport, ends: &Endpoints) {
+    fn accept(&mut self, mut socket: Box<dyn Socket>, ends: &Endpoints) {
         let node = &self.worker.node;
         let entry = self.connections.vacant_entry();
         let token = Token(entry.key());
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        if self.poll.registry().register(transport.stream_mut(), token, interest).is_err() {
+        if self.environment.register(token, &mut *socket).is_err() {
             node.client_counts.on_close(self.worker.index);
             return;
         }
@@ -514,6 +471,6 @@ impl EventLoop {
             }
             ListenerKind::Resp | ListenerKind::Sql => {}
         }
-        entry.insert(Connection::new(transport, session, self.timers.now_s));
+        entry.insert(Connection::new(socket, session, self.timers.now_s));
     }
 }

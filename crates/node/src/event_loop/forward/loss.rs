@@ -4,16 +4,16 @@
 //! never run again; neither is an earlier command of its lane, which could then see that change.
 
 use trefoil_clock::{Position, Shards};
-use trefoil_node::node::Node;
-use trefoil_node::session::{ForwardedRequest, Session, Silence};
-use trefoil_node::table::Names;
-use trefoil_node::worker::{BEYOND_LOG, LOST};
 use trefoil_wire::resp::client::encode_command;
 use trefoil_wire::resp::{Parser, Reply};
 
 use super::super::connection::Connection;
 use super::cancel::Cancel;
 use super::{Expected, Incoming, Split, Target, Upstream, What, naming};
+use crate::node::Node;
+use crate::session::{ForwardedRequest, Session, Silence};
+use crate::table::Names;
+use crate::worker::{BEYOND_LOG, LOST};
 
 const UNKNOWN: &str = "UNKNOWN the reply to the forwarded command was lost; the command may or may not have been \
      executed";

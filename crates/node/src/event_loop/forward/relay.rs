@@ -2,9 +2,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_node::clients::Mark;
-use trefoil_node::node::Node;
-use trefoil_node::worker::NOT_DONE;
 use trefoil_replication::single_leader::Token;
 use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, decode};
@@ -13,6 +10,9 @@ use super::super::connection::Connection;
 use super::loss::Loss;
 use super::scan::Outcome;
 use super::{Expected, Held, Split, Target, Upstream, What};
+use crate::clients::Mark;
+use crate::node::Node;
+use crate::worker::NOT_DONE;
 
 /// The longest reply to a command that this node sends for itself.
 const OWN_BYTES_MAX: usize = 64 << 10;

@@ -4,13 +4,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use trefoil_clock::NodeId;
-use trefoil_node::node::Node;
 use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;
 use super::Target;
+use super::header::Purpose;
+use super::links::StreamRequest;
 use super::loss::Loss;
-use crate::transport::forward::Purpose;
+use crate::node::Node;
 
 /// A client's streams are closed after this long without a command.
 const IDLE_MS_MAX: u64 = 60_000;
@@ -108,7 +109,7 @@ impl EventLoop {
 
     /// Sends the commands and messages of this turn to all their targets.
     pub(in crate::event_loop) fn send_upstream(&mut self) {
-        let (node, own) = (&self.worker.node, self.links.connector.node());
+        let (node, environment) = (&self.worker.node, &mut *self.environment);
         for key in std::mem::take(&mut self.upstreams.touched) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let is_uncommitted = connection.is_waiting();
@@ -130,20 +131,21 @@ impl EventLoop {
                     continue;
                 }
                 let (to, purpose) = match lane.target {
-                    Target::Rerouted => (own, Purpose::Reroute(lane.to.0)),
+                    Target::Rerouted => (node.id, Purpose::Reroute(lane.to.0)),
                     Target::Leader | Target::Replica => (lane.to, Purpose::Commands),
                 };
-                let (kind, login) = ((purpose, upstream.names), &connection.session.login);
-                lane.stream.get_or_insert_with(|| self.links.open(node, to, kind, login, key));
+                let (names, login) = (upstream.names, &connection.session.login);
+                let request = StreamRequest { to, purpose, names, login, token: key };
+                lane.stream.get_or_insert_with(|| self.links.open(node, &request, environment));
                 lane.write(end);
             }
             upstream.report(&mut connection.session);
             connection.cancel_forwarded(self.worker.writer.now_ms);
         }
         if self.worker.index == 0 {
-            self.bus.send(node, &mut self.links);
+            self.bus.send(node, &mut self.links, environment);
         }
-        self.links.close_unused(self.timers.now_s);
+        self.links.close_unused(self.timers.now_s, environment);
         self.links.write();
     }
 

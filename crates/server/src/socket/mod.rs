@@ -1,27 +1,27 @@
-//! What carries a connection's bytes: a socket, or TLS over one.
+//! The layers of a connection: a TCP socket, optionally TLS, and optionally the memcached gateway.
 //!
-//! TLS is rustls without I/O of its own: records are moved between it and the socket here, as far as
-//! the socket takes or gives them, so that a connection under TLS obeys the same loop as a plain one.
+//! rustls does no I/O of its own. Records move between it and the socket here, until the socket
+//! would block, so a TLS connection behaves like a plain one.
 //!
-//! Invariant: when reading says "would block", everything the peer has sent so far was handed out;
-//! when writing does, the socket will tell when it takes more.
+//! Invariants: a read returns `WouldBlock` only after all received bytes were handed out; after a
+//! write returns it, the socket will report when it is writable.
 
 mod memcache;
-mod stream;
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
 use mio::net::TcpStream;
+use rustix::buffer::spare_capacity;
 use rustls::Connection;
 use trefoil_memcache::Gateway;
+use trefoil_node::event_loop::Socket;
 
 use memcache::Memcache;
-pub(super) use stream::{SharedMux, Stream};
 
 /// Plain bytes that TLS may hold back while the socket takes nothing.
 const TLS_BUFFER_BYTES: usize = 64 << 10;
 
-/// See the module.
+/// A nonblocking connection to a client or another node.
 pub(crate) enum Transport {
     /// The socket as it is.
     Plain(TcpStream),
@@ -29,8 +29,6 @@ pub(crate) enum Transport {
     Tls(Box<Tls>),
     /// memcached's protocols over one of the others.
     Memcache(Box<Memcache>),
-    /// A stream of a forwarding link. It has no socket of its own.
-    Forwarded(Box<Stream>),
 }
 
 /// TLS over a socket.
@@ -51,23 +49,11 @@ impl Transport {
         Transport::Memcache(Box::new(Memcache { inner: self, gateway }))
     }
 
-    /// Frees the buffers that an idle connection does not need.
-    pub(super) fn release_buffers(&mut self) {
-        if let Transport::Memcache(memcache) = self {
-            memcache.gateway.release_buffers();
-        }
-    }
-
-    pub(super) fn is_forwarded(&self) -> bool {
-        matches!(self, Transport::Forwarded(_))
-    }
-
     pub(crate) fn stream_mut(&mut self) -> &mut TcpStream {
         match self {
             Transport::Plain(stream) => stream,
             Transport::Tls(tls) => &mut tls.stream,
             Transport::Memcache(memcache) => memcache.inner.stream_mut(),
-            Transport::Forwarded(_) => unreachable!("a forwarded stream has no socket"),
         }
     }
 
@@ -77,23 +63,13 @@ impl Transport {
             Transport::Plain(stream) => stream,
             Transport::Tls(tls) => tls.stream,
             Transport::Memcache(memcache) => memcache.inner.into_stream(),
-            Transport::Forwarded(_) => unreachable!("a forwarded stream has no socket"),
-        }
-    }
-
-    /// Whether a read that got less than it asked for says nothing about what is left.
-    pub(super) fn reads_in_pieces(&self) -> bool {
-        match self {
-            Transport::Plain(_) | Transport::Forwarded(_) => false,
-            Transport::Tls(_) => true,
-            Transport::Memcache(memcache) => memcache.inner.reads_in_pieces(),
         }
     }
 
     /// Whether the peer has still to prove that it speaks TLS.
     pub(crate) fn is_handshaking(&self) -> bool {
         match self {
-            Transport::Plain(_) | Transport::Forwarded(_) => false,
+            Transport::Plain(_) => false,
             Transport::Tls(tls) => tls.session.is_handshaking(),
             Transport::Memcache(memcache) => memcache.inner.is_handshaking(),
         }
@@ -102,7 +78,7 @@ impl Transport {
     /// Whether something was written that the socket has not taken.
     pub(crate) fn holds_back(&self) -> bool {
         match self {
-            Transport::Plain(_) | Transport::Forwarded(_) => false,
+            Transport::Plain(_) => false,
             Transport::Tls(tls) => tls.session.wants_write(),
             Transport::Memcache(memcache) => memcache.holds_back(),
         }
@@ -111,7 +87,7 @@ impl Transport {
     /// Hands the socket what is held back, as far as it takes it.
     pub(crate) fn push(&mut self) -> io::Result<()> {
         match self {
-            Transport::Plain(_) | Transport::Forwarded(_) => Ok(()),
+            Transport::Plain(_) => Ok(()),
             Transport::Tls(tls) => tls.push(),
             Transport::Memcache(memcache) => memcache.push(),
         }
@@ -134,7 +110,6 @@ impl Transport {
             Transport::Plain(stream) => stream.read(room),
             Transport::Tls(tls) => tls.read(room),
             Transport::Memcache(memcache) => memcache.read(room),
-            Transport::Forwarded(stream) => stream.read(room),
         }
     }
 
@@ -144,18 +119,62 @@ impl Transport {
             Transport::Plain(stream) => stream.write(bytes),
             Transport::Tls(tls) => tls.write(bytes),
             Transport::Memcache(memcache) => memcache.write(&[IoSlice::new(bytes)]),
-            Transport::Forwarded(stream) => stream.write(bytes),
         }
     }
+}
 
-    pub(super) fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+impl Socket for Transport {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        Transport::read(self, buffer)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Transport::write(self, bytes)
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Transport::Plain(stream) => stream.write_vectored(slices),
             Transport::Memcache(memcache) => memcache.write(slices),
-            Transport::Tls(_) | Transport::Forwarded(_) => {
+            Transport::Tls(tls) => {
                 let first = slices.iter().find(|slice| !slice.is_empty());
-                first.map_or(Ok(0), |slice| self.write(slice))
+                first.map_or(Ok(0), |slice| tls.write(slice))
             }
+        }
+    }
+
+    fn can_read_into_spare(&self) -> bool {
+        matches!(self, Transport::Plain(_))
+    }
+
+    fn read_into_spare(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        let Transport::Plain(stream) = self else { return Err(ErrorKind::Unsupported.into()) };
+        Ok(rustix::io::read(stream, spare_capacity(buffer))?)
+    }
+
+    fn reads_in_pieces(&self) -> bool {
+        match self {
+            Transport::Plain(_) => false,
+            Transport::Tls(_) => true,
+            Transport::Memcache(memcache) => memcache.inner.reads_in_pieces(),
+        }
+    }
+
+    fn is_handshaking(&self) -> bool {
+        Transport::is_handshaking(self)
+    }
+
+    fn has_unsent(&self) -> bool {
+        self.holds_back()
+    }
+
+    fn send_unsent(&mut self) -> io::Result<()> {
+        self.push()
+    }
+
+    fn release_buffers(&mut self) {
+        if let Transport::Memcache(memcache) = self {
+            memcache.gateway.release_buffers();
         }
     }
 }

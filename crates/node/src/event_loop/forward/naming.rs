@@ -1,7 +1,8 @@
 //! Translates command names between a client and its forwarding streams, for `rename-command`.
 
 use memchr::memchr_iter;
-use trefoil_node::table::{Names, TABLE};
+
+use crate::table::{Names, TABLE};
 
 /// Translates the name of the encoded command that starts at `start` and ends `out`.
 pub(super) fn translate(out: &mut Vec<u8>, start: usize, from: Names, to: Names) {

@@ -5,12 +5,11 @@
 //! Invariants: a message never lands inside a reply; if buffered output is discarded together with
 //! a message, a full invalidation replaces it.
 
-use trefoil_node::clients::Mark;
-use trefoil_node::mail::{Address, Invalidation};
-use trefoil_node::node::Node;
-
 use super::EventLoop;
 use super::connection::Connection;
+use crate::clients::Mark;
+use crate::mail::{Address, Invalidation};
+use crate::node::Node;
 
 impl EventLoop {
     /// Sends a connection its queued invalidations, and those `redirected` to it by another.

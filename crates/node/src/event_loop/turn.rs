@@ -4,19 +4,17 @@ use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crossbeam_epoch as epoch;
-use rustix::buffer::spare_capacity;
 use slab::Slab;
 use trefoil_clock::Lsn;
 use trefoil_config::settings::Settings;
-use trefoil_node::session::Restrictions;
-use trefoil_node::worker::{Flow, Prepared, Worker};
 use trefoil_wire::resp::{Limits, Parsed, Parser, Reply};
 use trefoil_wire::{Args, Span};
 
 use super::connection::Connection;
+use super::forward;
 use super::sleepers::Sleepers;
-use super::transport::Transport;
-use super::upstream::forward;
+use crate::session::Restrictions;
+use crate::worker::{Flow, Prepared, Worker};
 
 /// Bytes read before they are run, about: enough to fill a pipeline, not the cache.
 const SCRATCH_BYTES: usize = 128 << 10;
@@ -174,7 +172,7 @@ impl Turn {
             return self.read_more(key, connection);
         }
         let room = &mut self.scratch[self.used..self.used + READ_BYTES];
-        match connection.transport.read(room) {
+        match connection.socket.read(room) {
             Ok(0) => hang_up(connection),
             Ok(len) => {
                 connection.session.on_received();
@@ -191,23 +189,18 @@ impl Turn {
 
     /// Reads the rest of a frame that has begun.
     fn read_more(&mut self, key: usize, connection: &mut Connection) -> bool {
-        let read = match &mut connection.transport {
-            Transport::Plain(stream) if connection.input.len() >= READ_BYTES => {
-                make_room(&mut connection.input, connection.want as usize);
-                let room = connection.input.capacity() - connection.input.len();
-                rustix::io::read(stream, spare_capacity(&mut connection.input))
-                    .map(|len| (len, len == room))
-                    .map_err(Into::into)
-            }
-            // By way of the scratch buffer: half a frame costs no more than itself.
-            transport => {
-                let room = &mut self.scratch[self.used..self.used + READ_BYTES];
-                let read = transport.read(room);
-                if let Ok(len) = read {
-                    connection.input.extend_from_slice(&room[..len]);
-                }
-                read.map(|len| (len, len == READ_BYTES))
-            }
+        let Connection { socket, input, want, .. } = connection;
+        let read = if input.len() >= READ_BYTES && socket.can_read_into_spare() {
+            make_room(input, *want as usize);
+            let room = input.capacity() - input.len();
+            socket.read_into_spare(input).map(|len| (len, len == room))
+        } else {
+            // Through the scratch buffer, so that a partial frame allocates only its own length.
+            let room = &mut self.scratch[self.used..self.used + READ_BYTES];
+            socket.read(room).map(|len| {
+                input.extend_from_slice(&room[..len]);
+                (len, len == READ_BYTES)
+            })
         };
         match read {
             Ok((0, _)) => hang_up(connection),
@@ -323,7 +316,7 @@ impl Turn {
                     Flow::Continue => {}
                     Flow::Close => connection.closing = true,
                     Flow::Forward => {
-                        if forward(session, upstream, args, worker) {
+                        if forward::enqueue(session, upstream, args, worker) {
                             lists.forwards.push(source.connection);
                         }
                     }

@@ -5,13 +5,13 @@
 //!
 //! Invariant: no command is forwarded after a blocking one until that one has been answered.
 
-use trefoil_node::clients::Wait;
-use trefoil_node::session::{ForwardedRequest, Session, Waiting};
 use trefoil_wire::resp::Reply;
 
 use super::super::connection::Connection;
 use super::scan::Outcome;
 use super::{Upstream, What};
+use crate::clients::Wait;
+use crate::session::{ForwardedRequest, Session, Waiting};
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 

@@ -3,19 +3,10 @@
 //!
 //! Coarse on purpose: ten ticks a second, and each looks at a tenth of the connections.
 
-use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::atomic::Ordering::Relaxed;
 
-use mio::unix::SourceFd;
-use mio::{Interest, Registry};
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
-};
-
+use super::EventLoop;
 use super::connection::{Connection, Released};
-use super::{EventLoop, TICK, TICKER};
 
 /// Ticks until every connection was looked at.
 const PHASES: usize = 10;
@@ -26,32 +17,24 @@ const FAREWELL_MAX_S: u32 = 60;
 
 /// Where a worker's clock stands.
 pub(super) struct Timers {
-    /// Expires once per tick. With a timeout on each poll instead, the kernel would start and cancel
-    /// a timer for every request that finds the worker asleep.
-    ticker: OwnedFd,
     /// Unix time of its first turn, seconds: the worker's clock starts there.
     origin_s: u64,
     /// Seconds since, as of the last turn.
     pub(super) now_s: u32,
+    /// When a client last sent a request, on the same clock.
+    pub(super) last_input_s: u32,
     is_tick_due: bool,
     phase: usize,
 }
 
 impl Timers {
-    /// Starts the ticks, which are reported as events for [`TICKER`].
-    pub(super) fn start(registry: &Registry) -> io::Result<Timers> {
-        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        let ticker = timerfd_create(TimerfdClockId::Monotonic, flags)?;
-        let tick = Timespec::try_from(TICK).map_err(io::Error::other)?;
-        let period = Itimerspec { it_interval: tick, it_value: tick };
-        timerfd_settime(&ticker, TimerfdTimerFlags::empty(), &period)?;
-        registry.register(&mut SourceFd(&ticker.as_raw_fd()), TICKER, Interest::READABLE)?;
-        Ok(Timers { ticker, origin_s: 0, now_s: 0, is_tick_due: true, phase: 0 })
+    /// The first turn counts as a tick.
+    pub(super) fn new() -> Timers {
+        Timers { origin_s: 0, now_s: 0, last_input_s: 0, is_tick_due: true, phase: 0 }
     }
 
-    /// Handles an event for [`TICKER`]. The kernel restarts the timer only when it is read.
-    pub(super) fn on_expired(&mut self) {
-        self.is_tick_due |= rustix::io::read(&self.ticker, &mut [0u8; 8]).is_ok();
+    pub(super) fn on_tick(&mut self) {
+        self.is_tick_due = true;
     }
 
     /// Seconds of the worker's clock. It does not go back when the system's clock does.
@@ -81,10 +64,9 @@ impl EventLoop {
             self.worker.on_tick();
             if self.worker.index == 0 {
                 self.worker.node.tracking.on_tick(&self.worker.node);
-                self.feeds.on_tick(&self.worker.node);
             }
             self.sweep(now_ms);
-            self.heap.on_tick(&self.worker.node.keyspace, self.timers.now_s);
+            self.environment.on_tick(self.timers.now_s, self.timers.last_input_s);
             self.look_at_slow();
             self.give_replies_up(now_ms);
         }
@@ -157,7 +139,7 @@ fn is_over(connection: &Connection, idle_s: u32, timeout_s: u64) -> bool {
     if connection.closing {
         return idle_s > FAREWELL_MAX_S;
     }
-    if connection.transport.is_handshaking() && idle_s > HANDSHAKE_MAX_S {
+    if connection.socket.is_handshaking() && idle_s > HANDSHAKE_MAX_S {
         return true;
     }
     timeout_s != 0

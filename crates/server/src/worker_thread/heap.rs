@@ -1,5 +1,7 @@
-//! Memory that a worker has allocated and another thread has freed goes back only when that worker allocates again. One that has nothing to do would
-//! keep it for ever: so it looks for it, once data has shrunk to half and its clients are silent.
+//! Returns an idle worker's free memory to the operating system.
+//!
+//! Memory that a worker allocated and another thread freed is reclaimed only when that worker allocates again. So an
+//! idle worker collects it explicitly, once the data has shrunk to half and its clients are silent.
 
 use trefoil_store::Keyspace;
 
@@ -12,33 +14,31 @@ const SETTLED_AFTER_S: u32 = 5;
 /// For so long no client has sent anything, seconds: it takes the longer the more was freed.
 const SILENT_FOR_S: u32 = 2;
 
-/// See the module. Times are seconds of the worker's clock.
+/// Decides when to collect. Times are seconds of the worker's clock.
 #[derive(Default)]
 pub(super) struct Heap {
     /// The most data that there was since memory was given back.
     peak_bytes: u64,
     /// When there was last more than half of that.
     full_s: u32,
-    /// When a client has last sent something.
-    pub(super) used_s: u32,
     metadata: MetadataWatch,
 }
 
 impl Heap {
     /// Releases free pages if data or metadata has shrunk. Runs on the worker's own thread.
-    pub(super) fn on_tick(&mut self, keyspace: &Keyspace, now_s: u32) {
+    pub(super) fn on_tick(&mut self, keyspace: &Keyspace, now_s: u32, last_input_s: u32) {
         self.metadata.poll(keyspace);
-        if self.is_due(keyspace.memory(), now_s) {
+        if self.is_due(keyspace.memory(), now_s, last_input_s) {
             collect();
         }
     }
 
-    fn is_due(&mut self, bytes: u64, now_s: u32) -> bool {
+    fn is_due(&mut self, bytes: u64, now_s: u32, last_input_s: u32) -> bool {
         self.peak_bytes = self.peak_bytes.max(bytes);
         if self.peak_bytes < PEAK_BYTES_MIN || bytes > self.peak_bytes / 2 {
             self.full_s = now_s;
         }
-        let is_due = now_s - self.full_s >= SETTLED_AFTER_S && now_s - self.used_s > SILENT_FOR_S;
+        let is_due = now_s - self.full_s >= SETTLED_AFTER_S && now_s - last_input_s > SILENT_FOR_S;
         if is_due {
             self.peak_bytes = bytes;
         }
@@ -57,8 +57,8 @@ mod tests {
         {
             let mut heap = Heap::default();
             let due = (0..100).filter(|&now_s| {
-                heap.used_s = u32::min(now_s, used_until_s);
-                heap.is_due(if now_s < 10 { 100 << 20 } else { left_mb << 20 }, now_s)
+                let bytes = if now_s < 10 { 100 << 20 } else { left_mb << 20 };
+                heap.is_due(bytes, now_s, now_s.min(used_until_s))
             });
             assert_eq!(due.collect::<Vec<u32>>(), expected);
         }

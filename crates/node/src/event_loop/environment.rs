@@ -1,0 +1,87 @@
+//! The interface between an event loop and its caller: the events that go in, and the services
+//! that the loop calls. The server implements it with epoll and threads, the simulator in memory.
+
+use std::io;
+
+use trefoil_clock::NodeId;
+
+use super::socket::Socket;
+use crate::auth::Trust;
+use crate::session::Session;
+
+/// Identifies a registered socket. It is reused after the socket has been closed, and its highest
+/// bit is never set.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Token(pub usize);
+
+/// Identifies a forwarding link within one event loop. It is never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct LinkId(pub(super) usize);
+
+/// A change in the state of a socket. Each change is reported once (edge-triggered).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Readiness {
+    /// Bytes have arrived.
+    pub readable: bool,
+    /// The send buffer has room again.
+    pub writable: bool,
+    /// The peer has closed its sending side, or the connection has failed.
+    pub closed: bool,
+}
+
+/// A reason for an event loop to take a turn.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// The waker of the loop's mailbox was called.
+    Wake,
+    /// Another [`TICK`](super::TICK) has passed.
+    Tick,
+    /// A registered socket has changed state.
+    Ready(Token, Readiness),
+}
+
+/// The clocks, the network and the process, for one event loop. Only `exit` and `write_log` may block.
+pub trait Environment {
+    /// The node's time, in Unix milliseconds.
+    fn wall_ms(&self) -> u64;
+
+    /// Milliseconds on a clock that never goes back.
+    fn monotonic_ms(&self) -> u64;
+
+    /// Starts reporting events for a socket, beginning with its current readiness.
+    fn register(&mut self, token: Token, socket: &mut dyn Socket) -> io::Result<()>;
+
+    /// Starts opening a forwarding link. Its outcome must arrive in the loop's mailbox as
+    /// [`Message::Dialed`](super::Message::Dialed).
+    fn dial(&mut self, to: NodeId, link: LinkId);
+
+    /// How far the handshake of a dialed link authenticates this node.
+    fn trust(&self) -> Trust {
+        Trust::Member
+    }
+
+    /// Whether [`Environment::write_log`] is implemented. Otherwise the loop wakes the log's writer.
+    fn can_write_log(&self) -> bool {
+        false
+    }
+
+    /// Writes the queued log batches on this thread, or makes sure that another thread will.
+    fn write_log(&mut self) {}
+
+    /// Takes the socket of a client that the loop has finished with. `replica` is the client's
+    /// session if it has sent SYNC or PSYNC, and expects a replication stream on this socket.
+    fn on_close(&mut self, _socket: Box<dyn Socket>, _replica: Option<Session>) {}
+
+    /// Runs periodic work on the loop's thread. The times are seconds since the loop's first turn.
+    fn on_tick(&mut self, _now_s: u32, _last_input_s: u32) {}
+
+    /// Returns the pending events. The loop calls it while a busy script keeps a turn from ending.
+    fn poll(&mut self) -> Vec<Event> {
+        Vec::new()
+    }
+
+    /// Ends the process in the middle of a busy script.
+    fn exit(&mut self) -> ! {
+        panic!("this environment cannot stop a node while a script is running")
+    }
+}

@@ -1,0 +1,73 @@
+//! The header that opens a stream of a forwarding link (docs/formats/forward.md).
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::FeatureLevel;
+
+use crate::auth::Credential;
+use crate::node::Node;
+use crate::table::Names;
+
+/// The kind of session that a stream starts on the target node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Purpose {
+    /// Runs commands on the target, or refuses them with NOTDONE.
+    Commands,
+    /// Carries messages that were published on a follower of the target.
+    MessagesFromFollower,
+    /// Carries messages that were published on another leaderless node or in another region.
+    MessagesFromPeer,
+    /// Routes commands again that the node with this id did not run. Loopback only.
+    Reroute(u128),
+}
+
+/// The first frame of a stream.
+#[derive(Serialize, Deserialize)]
+pub struct StreamHeader {
+    /// The kind of session to start.
+    pub purpose: Purpose,
+    /// The ACL user that the session runs as.
+    pub user: Vec<u8>,
+    /// Authenticates `user`.
+    #[serde(with = "CredentialFormat")]
+    pub credential: Credential,
+    /// [`Names::Original`] is encoded as one more byte. Release 0.2.0 neither sends nor reads it.
+    #[serde(skip)]
+    pub names: Names,
+}
+
+const ORIGINAL_NAMES: u8 = 1;
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Credential")]
+enum CredentialFormat {
+    Link,
+    Proof(Vec<u8>),
+    Password(Vec<u8>),
+}
+
+impl StreamHeader {
+    /// Encodes the header.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = postcard::to_extend(self, Vec::new()).expect("a vector takes any header");
+        bytes.extend((self.names == Names::Original).then_some(ORIGINAL_NAMES));
+        bytes
+    }
+
+    /// Returns `None` if the bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Option<StreamHeader> {
+        let (header, rest) = postcard::take_from_bytes::<StreamHeader>(bytes).ok()?;
+        let names = match (header.purpose, rest) {
+            (Purpose::MessagesFromFollower | Purpose::MessagesFromPeer, _) => Names::Messages,
+            (_, [ORIGINAL_NAMES, ..]) => Names::Original,
+            _ => Names::Verbatim,
+        };
+        Some(StreamHeader { names, ..header })
+    }
+}
+
+/// The names to use on new streams. Nodes of release 0.2.0 understand only their own clients' names.
+pub fn stream_names(node: &Node) -> Names {
+    // Peers that lack the required level are refused in the handshake.
+    let is_understood = node.feature_level.required() >= FeatureLevel::V0_3;
+    if is_understood { Names::Original } else { Names::Verbatim }
+}

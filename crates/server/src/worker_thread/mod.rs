@@ -1,0 +1,163 @@
+//! A worker thread: it drives an [`EventLoop`], and gives it the real clocks, sockets and log.
+//!
+//! All decisions about clients and forwarding are in `trefoil_node::event_loop`.
+
+mod feeds;
+mod heap;
+mod links;
+mod poller;
+
+use std::any::Any;
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use mio::Interest;
+use trefoil_clock::NodeId;
+use trefoil_node::auth::Trust;
+use trefoil_node::event_loop::{
+    Environment, Event, EventLoop, LinkId, Mailboxes, Message, Socket, Token,
+};
+use trefoil_node::node::Node;
+use trefoil_node::session::Session;
+use trefoil_node::worker::Worker;
+
+use crate::baton::Baton;
+use crate::redis_links;
+use crate::socket::Transport;
+use crate::transport::Connector;
+use feeds::Feeds;
+use heap::Heap;
+
+pub(crate) use links::accept_links;
+pub(crate) use poller::Poller;
+
+/// How long a forced exit waits for earlier records to become durable.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+const ONLY_TRANSPORTS: &str = "every socket that the server gives a loop is a Transport";
+
+/// The shared resources of a worker thread.
+pub(crate) struct WorkerThread {
+    pub(crate) node: Arc<Node>,
+    pub(crate) index: usize,
+    pub(crate) mailboxes: Arc<Mailboxes>,
+    pub(crate) connector: Connector,
+    /// `None` with `persistence no`.
+    pub(crate) baton: Option<Baton>,
+}
+
+impl WorkerThread {
+    /// Runs the event loop until it has stopped.
+    pub(crate) fn run(self, poller: Poller) -> io::Result<()> {
+        let worker = Worker::new(Arc::clone(&self.node), self.index, rand::random());
+        let mailboxes = Arc::clone(&self.mailboxes);
+        let poller = Rc::new(RefCell::new(poller));
+        let environment = SystemEnvironment {
+            thread: self,
+            poller: Rc::clone(&poller),
+            started: Instant::now(),
+            heap: Heap::default(),
+            feeds: Feeds::default(),
+        };
+        let mut event_loop = EventLoop::new(worker, mailboxes, Box::new(environment));
+        let mut events = Vec::new();
+        while !event_loop.is_stopped() {
+            let timeout = event_loop.prepare_to_sleep();
+            poller.borrow_mut().wait(timeout, &mut events)?;
+            events.drain(..).for_each(|event| event_loop.on_event(event));
+            event_loop.step();
+        }
+        Ok(())
+    }
+}
+
+struct SystemEnvironment {
+    thread: WorkerThread,
+    poller: Rc<RefCell<Poller>>,
+    /// The origin of the monotonic clock.
+    started: Instant,
+    heap: Heap,
+    /// Used by the first worker only.
+    feeds: Feeds,
+}
+
+impl Environment for SystemEnvironment {
+    fn wall_ms(&self) -> u64 {
+        crate::clock::wall_ms()
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    fn register(&mut self, token: Token, socket: &mut dyn Socket) -> io::Result<()> {
+        let transport: &mut Transport =
+            (socket as &mut dyn Any).downcast_mut().expect(ONLY_TRANSPORTS);
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.poller.borrow().registry().register(
+            transport.stream_mut(),
+            mio::Token(token.0),
+            interest,
+        )
+    }
+
+    fn dial(&mut self, to: NodeId, link: LinkId) {
+        let (node, connector) = (Arc::clone(&self.thread.node), self.thread.connector.clone());
+        let (mailboxes, index) = (Arc::clone(&self.thread.mailboxes), self.thread.index);
+        let run = move || {
+            mailboxes.of(index).send(Message::Dialed(link, links::dial(&connector, &node, to)));
+        };
+        if let Err(error) = thread::Builder::new().name("forward-dial".into()).spawn(run) {
+            self.thread.mailboxes.of(index).send(Message::Dialed(link, Err(error.to_string())));
+        }
+    }
+
+    fn trust(&self) -> Trust {
+        self.thread.connector.trust()
+    }
+
+    fn can_write_log(&self) -> bool {
+        self.thread.baton.is_some()
+    }
+
+    fn write_log(&mut self) {
+        if let Some(baton) = &self.thread.baton {
+            baton.write();
+        }
+    }
+
+    fn on_close(&mut self, socket: Box<dyn Socket>, replica: Option<Session>) {
+        let mut transport: Transport = *(socket as Box<dyn Any>).downcast().expect(ONLY_TRANSPORTS);
+        let _ = self.poller.borrow().registry().deregister(transport.stream_mut());
+        let Some(session) = replica else { return transport.say_goodbye() };
+        if let Err(error) = redis_links::serve(&self.thread.node, session, transport) {
+            tracing::warn!("cannot serve a Redis replica: {error}");
+        }
+    }
+
+    fn on_tick(&mut self, now_s: u32, last_input_s: u32) {
+        if self.thread.index == 0 {
+            self.feeds.on_tick(&self.thread.node);
+        }
+        self.heap.on_tick(&self.thread.node.keyspace, now_s, last_input_s);
+    }
+
+    fn poll(&mut self) -> Vec<Event> {
+        let mut events = Vec::new();
+        // The thread's own wait meets a lasting error again, and reports it.
+        let _ = self.poller.borrow_mut().wait(Some(Duration::ZERO), &mut events);
+        events
+    }
+
+    fn exit(&mut self) -> ! {
+        let (log, started) = (&self.thread.node.log, Instant::now());
+        while log.durable() < log.appended() && started.elapsed() < SYNC_TIMEOUT {
+            log.want_sync();
+            thread::sleep(Duration::from_millis(1));
+        }
+        std::process::exit(0)
+    }
+}

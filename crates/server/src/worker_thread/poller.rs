@@ -1,0 +1,73 @@
+//! A worker thread's epoll instance and periodic timer.
+
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::time::Duration;
+
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Registry};
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+use trefoil_node::event_loop::{Event, Readiness, TICK, Token, Waker};
+
+const MAILBOX: mio::Token = mio::Token(usize::MAX);
+const TICKER: mio::Token = mio::Token(usize::MAX - 1);
+const EVENTS_MAX: usize = 1_024;
+
+/// The source of one event loop's events.
+pub(crate) struct Poller {
+    poll: Poll,
+    events: Events,
+    /// Expires once per tick. With a timeout on each poll instead, the kernel would start and cancel
+    /// a timer for every request that finds the worker asleep.
+    ticker: OwnedFd,
+}
+
+impl Poller {
+    /// Returns a poller, and the waker that makes it report [`Event::Wake`].
+    pub(crate) fn new() -> io::Result<(Poller, Waker)> {
+        let poll = Poll::new()?;
+        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
+        let ticker = timerfd_create(TimerfdClockId::Monotonic, flags)?;
+        let tick = Timespec::try_from(TICK).map_err(io::Error::other)?;
+        let period = Itimerspec { it_interval: tick, it_value: tick };
+        timerfd_settime(&ticker, TimerfdTimerFlags::empty(), &period)?;
+        poll.registry().register(&mut SourceFd(&ticker.as_raw_fd()), TICKER, Interest::READABLE)?;
+        let waker = mio::Waker::new(poll.registry(), MAILBOX)?;
+        // A loop that can't be woken would hang its clients, so the process is better restarted.
+        let wake = move || waker.wake().expect("a worker's loop can be woken");
+        Ok((Poller { poll, events: Events::with_capacity(EVENTS_MAX), ticker }, Box::new(wake)))
+    }
+
+    pub(super) fn registry(&self) -> &Registry {
+        self.poll.registry()
+    }
+
+    /// Waits for events and appends them to `out`. A signal ends the wait early.
+    pub(super) fn wait(
+        &mut self,
+        timeout: Option<Duration>,
+        out: &mut Vec<Event>,
+    ) -> io::Result<()> {
+        match self.poll.poll(&mut self.events, timeout) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
+            other => other?,
+        }
+        out.extend(self.events.iter().filter_map(|event| match event.token() {
+            MAILBOX => Some(Event::Wake),
+            // The kernel restarts the timer only when it is read.
+            TICKER => rustix::io::read(&self.ticker, &mut [0u8; 8]).is_ok().then_some(Event::Tick),
+            mio::Token(token) => {
+                let readiness = Readiness {
+                    readable: event.is_readable(),
+                    writable: event.is_writable(),
+                    closed: event.is_read_closed() || event.is_error(),
+                };
+                Some(Event::Ready(Token(token), readiness))
+            }
+        }));
+        Ok(())
+    }
+}
