@@ -1,9 +1,9 @@
-//! Peers that are slow to read: when their requests wait, when they are closed.
+//! Backpressure and output limits for peers that read slowly.
 //!
-//! A peer that leaves replies unread first has its requests wait: from 1 MiB of replies on nothing
-//! more is read or run for it. Some clients send a whole pipeline before they read the first reply;
-//! those would wait for ever, so the bound doubles whenever a peer has taken nothing for a tick.
-//! Whoever exceeds `client-output-buffer-limit` is closed.
+//! Once a peer has 1 MiB of unread replies, its requests are neither read nor run. Some clients send
+//! a whole pipeline before they read the first reply and would deadlock, so this bound doubles
+//! whenever a peer has read nothing for a tick. A peer that exceeds `client-output-buffer-limit` is
+//! disconnected.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,21 +13,21 @@ use trefoil_config::settings::Settings;
 use super::connection::{CONGESTED_BYTES, Connection};
 use crate::session::{Restrictions, Session};
 
-/// Replies that a peer may leave unread before it has authenticated: refusals, all of them.
-const STRANGERS_BYTES: u64 = 64 << 10;
+/// The output limit before authentication, when every reply is an error.
+const UNAUTHENTICATED_BYTES_MAX: u64 = 64 << 10;
 
-/// What is known of a peer that is slow to read.
+/// The state of a peer that reads slowly.
 pub(super) struct Backlog {
-    /// What it had taken at the last tick, a position.
+    /// The output position that had been sent at the last tick.
     taken: u64,
     /// Since when it has been above the soft limit, seconds of the worker's clock.
     soft_since_s: Option<u32>,
 }
 
-/// Why a slow peer is closed.
+/// The output limit that a peer has exceeded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Overrun {
-    /// At once.
+    /// The hard limit.
     Hard,
     /// It was above the soft limit for too long.
     Soft,
@@ -42,7 +42,7 @@ impl std::fmt::Display for Overrun {
     }
 }
 
-/// Limits of `client-output-buffer-limit` for one class of clients; 0: none.
+/// The `client-output-buffer-limit` of one class of clients. 0 means no limit.
 pub(super) struct OutputLimits {
     hard_bytes: u64,
     soft_bytes: u64,
@@ -50,10 +50,14 @@ pub(super) struct OutputLimits {
 }
 
 impl OutputLimits {
-    /// Those in force for a session.
+    /// Returns the limits that apply to a session.
     pub(super) fn of(session: &Session, settings: &Settings) -> OutputLimits {
         if session.restrictions.has(Restrictions::UNAUTHENTICATED) {
-            return OutputLimits { hard_bytes: STRANGERS_BYTES, soft_bytes: 0, soft_s: 0 };
+            return OutputLimits {
+                hard_bytes: UNAUTHENTICATED_BYTES_MAX,
+                soft_bytes: 0,
+                soft_s: 0,
+            };
         }
         let value = |values: &[AtomicU64; 3]| values[session.output_class()].load(Relaxed);
         OutputLimits {
@@ -65,7 +69,7 @@ impl OutputLimits {
 }
 
 impl Connection {
-    /// Looks at what is left after writing. Why it has to be closed, if it has.
+    /// Checks the unsent output after a write. Returns the exceeded limit, if any.
     pub(super) fn on_pending(&mut self, limits: &OutputLimits, now_s: u32) -> Option<Overrun> {
         let pending = self.out.len() as u64;
         self.congested |= self.is_behind();
@@ -87,8 +91,8 @@ impl Connection {
         (u64::from(now_s.saturating_sub(since)) > limits.soft_s).then_some(Overrun::Soft)
     }
 
-    /// A tick went by: a peer that takes nothing may send a little more. Whether there still is a
-    /// backlog.
+    /// Raises the congestion bound of a peer that has read nothing since the last tick. Returns
+    /// whether a backlog remains.
     pub(super) fn on_backlog_tick(&mut self) -> bool {
         self.session.record.output_bytes.store(self.out.len() as u64, Relaxed);
         if self.out.is_empty() {
@@ -105,7 +109,7 @@ impl Connection {
         true
     }
 
-    /// Whether it was congested and is not any more: what it sent meanwhile can be run.
+    /// Clears the congestion if the peer has caught up. Returns true if its requests can run again.
     pub(super) fn relieve(&mut self) -> bool {
         if self.congested && !self.is_behind() {
             self.congested = false;

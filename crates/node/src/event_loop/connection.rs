@@ -17,13 +17,13 @@ use super::socket::Socket;
 use crate::node::Node;
 use crate::session::{Restrictions, Session};
 
-/// Pieces written by one system call at most.
+/// The most slices in one vectored write.
 const SLICES_MAX: usize = 32;
 
 /// Replies that a peer may leave unread before its requests wait too, bytes.
 pub(super) const CONGESTED_BYTES: u32 = 1 << 20;
 
-/// See the module.
+/// A client, or a stream that another node has forwarded.
 pub(super) struct Connection {
     pub(super) socket: Box<dyn Socket>,
     /// The socket is a stream of a forwarding link, which the environment does not know.
@@ -33,22 +33,22 @@ pub(super) struct Connection {
     /// Bytes of a frame that is not complete, or that has to be run again.
     pub(super) input: Vec<u8>,
     pub(super) out: ReplyBuf,
-    /// What in `out` waits for records, in order.
+    /// The parts of `out` that wait for records, in order.
     waits: VecDeque<Wait>,
-    /// To the leader, if it was needed.
+    /// The forwarding state, once a command has been forwarded.
     pub(super) upstream: Option<Box<Upstream>>,
-    /// What is known of a peer that is slow to read.
+    /// Set while the peer reads slowly.
     pub(super) backlog: Option<Box<Backlog>>,
-    /// How long the frame at the start of `input` is at least, as far as is known, bytes.
+    /// The known minimum length of the frame at the start of `input`, in bytes.
     pub(super) want: u32,
     /// From this many bytes of replies on, requests wait.
     pub(super) congested_from: u32,
-    /// When something last came, seconds of the worker's clock.
+    /// When input last arrived, in seconds of the worker's clock.
     pub(super) active_s: u32,
     /// In the list of connections to be written to.
     pub(super) in_flush_list: bool,
-    /// It is to be written to in one of the next turns, because there are messages for it.
-    pub(super) is_listener: bool,
+    /// In the queue of subscribers with pending messages.
+    pub(super) in_subscriber_list: bool,
     /// In the list of connections to be read from.
     pub(super) in_ready_list: bool,
     /// In the list of connections whose replies wait for the log.
@@ -57,27 +57,27 @@ pub(super) struct Connection {
     pub(super) parked: bool,
     /// Nothing is read or run until the peer has read more of its replies.
     pub(super) congested: bool,
-    /// The peer has closed its end: nobody waits for what takes long.
+    /// The peer has closed its sending side, so its commands must not block.
     pub(super) peer_ended: bool,
     /// A short read does not mean that nothing is left.
-    pub(super) reads_on: bool,
-    /// The peer's buffer is full; the socket will say when it is not.
+    pub(super) reads_until_blocked: bool,
+    /// The send buffer is full. An event will report when it has room.
     write_blocked: bool,
     /// To be closed once `out` is sent.
     pub(super) closing: bool,
-    /// To be closed whatever `out` holds.
+    /// To be closed without sending `out`.
     pub(super) aborted: bool,
 }
 
 const _: () = assert!(size_of::<Connection>() <= 512, "an idle connection must be cheap");
 
-/// Up to which record replies may leave.
+/// The log position up to which replies may be sent.
 #[derive(Clone, Copy)]
 pub(super) struct Released<'n> {
     usual: Lsn,
     /// The leader's lease holds, or none is needed. Replies that depend on no record wait for this.
     has_lease: bool,
-    /// Who tells it for other numbers of replicas, in this reign.
+    /// The node and role generation from which the position for other write quorums is read.
     node: Option<(&'n Node, u64)>,
 }
 
@@ -99,10 +99,10 @@ impl<'n> Released<'n> {
         if wait.lsn == Lsn::ZERO { self.has_lease } else { wait.lsn <= self.by(wait.holders) }
     }
 
-    /// The same where others have to hold it, see [`Session::write_quorum`].
+    /// The position for a session's own write quorum; see [`Session::write_quorum`].
     fn by(self, holders: Option<WriteQuorum>) -> Lsn {
         match (holders, self.node) {
-            // In another reign nothing leaves before that was noticed.
+            // After a role change, nothing is sent until the loop has handled that change.
             (Some(_), Some((node, role_generation))) => {
                 node.released_in(role_generation, holders).unwrap_or(Lsn::ZERO)
             }
@@ -111,12 +111,12 @@ impl<'n> Released<'n> {
     }
 }
 
-/// Bytes that wait for a record, and all behind them.
+/// Output that waits for a record. All later output waits with it.
 struct Wait {
-    /// From here on.
+    /// The position of its first byte.
     position: u64,
     lsn: Lsn,
-    /// What [`Session::write_quorum`] said when the command ran.
+    /// The value of [`Session::write_quorum`] when the command ran.
     holders: Option<WriteQuorum>,
     /// Replies until the next wait begins.
     replies: u32,
@@ -124,20 +124,20 @@ struct Wait {
     since_ms: Option<u64>,
 }
 
-/// What a client is told whose replies wait for too long.
+/// The error for a reply that has waited too long.
 const UNKNOWN: &str = "UNKNOWN not acknowledged in time: the write may or may not take effect";
 /// The error for a reply that depends on a record that the disk has refused.
 const UNWRITTEN: &str = "UNKNOWN the reply depends on a write that cannot be logged, because the disk is full or \
                          failing: the write may or may not take effect";
 
-/// What writing came to.
+/// The outcome of writing a connection's output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Sent {
     /// Everything has left.
     All,
-    /// The peer is slow, or the log.
+    /// Output remains, which waits for the peer or for the log.
     Pending,
-    /// The connection is done with.
+    /// The connection must be closed.
     Closed,
 }
 
@@ -145,7 +145,7 @@ impl Connection {
     pub(super) fn new(socket: Box<dyn Socket>, session: Session, now_s: u32) -> Connection {
         Connection {
             peer_ended: false,
-            reads_on: socket.reads_in_pieces(),
+            reads_until_blocked: socket.reads_in_pieces(),
             socket,
             is_forwarded: false,
             session,
@@ -159,7 +159,7 @@ impl Connection {
             congested_from: CONGESTED_BYTES,
             active_s: now_s,
             in_flush_list: false,
-            is_listener: false,
+            in_subscriber_list: false,
             in_ready_list: false,
             in_waiting_list: false,
             parked: false,
@@ -170,7 +170,7 @@ impl Connection {
         }
     }
 
-    /// Puts it into the list of connections to be written to, once; `key` is its own.
+    /// Adds the connection's `key` to the flush list, unless it is there already.
     #[inline]
     pub(super) fn enlist(&mut self, key: usize, flush: &mut Vec<usize>) {
         if !self.in_flush_list {
@@ -191,20 +191,20 @@ impl Connection {
         self.out.len() > self.congested_from as usize
     }
 
-    /// Whether a reply may have to wait for this record, if others need not up to `released`.
+    /// Whether a reply may have to wait for record `lsn`. `released` holds for the default write quorum.
     pub(super) fn waits(&self, lsn: Lsn, released: Lsn) -> bool {
         let has_own = self.session.write_quorum().is_some();
         lsn > if has_own { Lsn::ZERO } else { released }
     }
 
-    /// The bytes from `position` on wait until these hold this record.
+    /// Holds the output from `position` on until `holders` have record `lsn`.
     pub(super) fn wait_for(&mut self, position: u64, lsn: Lsn, holders: Option<WriteQuorum>) {
         if self.waits.back().is_none_or(|last| last.lsn < lsn || last.holders != holders) {
             self.waits.push_back(Wait { position, lsn, holders, replies: 0, since_ms: None });
         }
     }
 
-    /// A reply was added; it waits if those before it do.
+    /// Counts a new reply, which waits if the earlier ones do.
     pub(super) fn count_reply(&mut self) {
         if let Some(last) = self.waits.back_mut() {
             last.replies += 1;
@@ -218,7 +218,7 @@ impl Connection {
 
     /// Replaces the first reply that has timed out or cannot be released, and all later ones, with -UNKNOWN. Returns
     /// their number.
-    pub(super) fn give_replies_up(
+    pub(super) fn fail_overdue_replies(
         &mut self,
         released: Released<'_>,
         now_ms: u64,
@@ -252,9 +252,9 @@ impl Connection {
         unknown
     }
 
-    /// The same for all that waits, however short, for what was not committed when the reign ended: it
-    /// will not come.
-    pub(super) fn give_replies_of_reign_up(&mut self, committed: Lsn) -> u64 {
+    /// Replaces the waiting replies with -UNKNOWN, unless their records were committed before the role
+    /// changed. Returns their number.
+    pub(super) fn fail_uncommitted_replies(&mut self, committed: Lsn) -> u64 {
         let has_lease = committed > Lsn::ZERO;
         self.forget_released(Released { usual: committed, has_lease, node: None });
         let Some(first) = self.waits.front() else { return 0 };
@@ -272,7 +272,7 @@ impl Connection {
         }
     }
 
-    /// Up to which position bytes may leave when records up to `released` are.
+    /// The position up to which output may be sent.
     fn sendable(&mut self, released: Released<'_>) -> u64 {
         self.forget_released(released);
         let upto = self.waits.front().map_or(self.out.position(), |wait| wait.position);
@@ -282,17 +282,17 @@ impl Connection {
         }
     }
 
-    /// Whether replies of the leader are to come.
+    /// Whether replies to forwarded commands are outstanding.
     pub(super) fn is_forwarding(&self) -> bool {
         self.session.restrictions.has(Restrictions::IN_FLIGHT)
     }
 
-    /// Whether commands of it are under way that will not take long: at the leader, or about to be run.
-    pub(super) fn is_at_work(&self) -> bool {
+    /// Whether it has commands that will finish soon: forwarded ones, or parked ones that don't block.
+    pub(super) fn has_commands_in_progress(&self) -> bool {
         self.is_forwarding() || (self.parked && self.session.waiting.is_none())
     }
 
-    /// The socket can be written to again. Whether that was waited for.
+    /// Records that the socket is writable. Returns whether output was waiting for that.
     pub(super) fn on_writable(&mut self) -> bool {
         std::mem::take(&mut self.write_blocked) || self.socket.has_unsent()
     }
@@ -302,13 +302,13 @@ impl Connection {
         self.write_blocked
     }
 
-    /// Closes it with the next flush, whatever was to be sent.
+    /// Closes the connection in the next flush, and discards its unsent output.
     pub(super) fn abort(&mut self) {
         self.closing = true;
         self.aborted = true;
     }
 
-    /// Writes what may leave.
+    /// Writes the output that has been released.
     pub(super) fn send(&mut self, released: Released<'_>) -> Sent {
         if self.aborted {
             return Sent::Closed;
@@ -351,7 +351,7 @@ impl Connection {
         self.socket.write_vectored(&slices[..count])
     }
 
-    /// Gives back buffers that nothing is in.
+    /// Frees unused buffers.
     pub(super) fn release_buffers(&mut self) {
         self.socket.release_buffers();
         if self.out.is_empty() {

@@ -40,7 +40,7 @@ pub trait ProcessHooks: Send + Sync {
 pub struct Mailbox {
     messages: Mutex<Vec<Message>>,
     waker: Waker,
-    /// The loop does not look before it is woken. Set while `messages` are locked, and there are none.
+    /// The loop won't check for messages until it is woken. It is set while `messages` is locked and empty.
     asleep: AtomicBool,
     /// Replies wait until more of the log is durable.
     expects_durable: AtomicBool,
@@ -67,7 +67,7 @@ impl Mailbox {
         }
     }
 
-    /// The loop is about to wait for events. Whether it may: there is no message.
+    /// Marks the loop as asleep, unless there is a message. Returns whether it may sleep.
     pub(super) fn fall_asleep(&self) -> bool {
         let messages = self.lock();
         let may_sleep = messages.is_empty();
@@ -75,7 +75,7 @@ impl Mailbox {
         may_sleep
     }
 
-    /// The loop is awake, whatever woke it, and will look for messages before it sleeps.
+    /// Marks the loop as awake. It will check for messages before it sleeps again.
     pub(super) fn stay_awake(&self) {
         self.asleep.store(false, Ordering::Relaxed);
     }
@@ -100,7 +100,7 @@ impl Mailbox {
 
     pub(super) fn expect_durable(&self) {
         self.expects_durable.store(true, Ordering::Relaxed);
-        // Before it is looked at the log once more: one of the two sees the other.
+        // Pairs with the fence in `wake_waiting`: either the loop sees the log's progress, or the log sees this flag.
         fence(Ordering::SeqCst);
     }
 }
@@ -134,8 +134,8 @@ impl Mailboxes {
         }
     }
 
-    /// The log has come further. While replies wait for followers, the peers thread says when they may
-    /// leave: nobody else is woken for what is only written.
+    /// Reports the log's progress. If replies wait for followers, a mere write wakes no worker, because
+    /// the replication driver will when the followers have acknowledged it.
     pub fn on_log(&self, progress: Progress, waits_for_followers: bool) {
         if progress != Progress::Written || !waits_for_followers {
             self.wake_waiting();
@@ -145,13 +145,13 @@ impl Mailboxes {
         }
     }
 
-    /// More is applied.
+    /// Reports that the applier has made more records visible.
     pub fn on_applied(&self) {
         self.wake_waiting();
         self.hooks.on_progress();
     }
 
-    /// Replies may leave, or records are visible, that somebody waits for.
+    /// Wakes the loops that wait for a record to be released or applied.
     fn wake_waiting(&self) {
         fence(Ordering::SeqCst);
         for mailbox in &self.workers {

@@ -24,6 +24,7 @@
 //! * A freed slot is in no list when it is reused.
 
 mod backlog;
+mod blocked;
 mod connection;
 mod environment;
 pub mod forward;
@@ -34,7 +35,6 @@ mod outgoing;
 mod revoke;
 mod scripts;
 mod shutdown;
-mod sleepers;
 mod socket;
 mod timers;
 mod turn;
@@ -53,9 +53,9 @@ use crate::mail::Mail;
 use crate::session::{Restrictions, Session};
 use crate::table::Names;
 use crate::worker::{Wake, Worker};
+use blocked::BlockedClients;
 use connection::Connection;
 use shutdown::{DRAIN_INTERVAL, Phase};
-use sleepers::Sleepers;
 use timers::Timers;
 use turn::Turn;
 
@@ -79,27 +79,27 @@ pub struct EventLoop {
     ready: Vec<usize>,
     /// Connections to be written to at the end of the turn.
     flush: Vec<usize>,
-    /// Connections that have messages to get, a few in each turn: whoever waits for a reply does not wait for all of
-    /// them, and what is published meanwhile leaves in the same write.
-    listeners: VecDeque<usize>,
+    /// Subscribers with pending messages. Only some are written in each turn, so that replies don't wait for all of
+    /// them, and messages that are published meanwhile leave in the same write.
+    subscribers: VecDeque<usize>,
     /// Connections whose next command could not run.
     parked: Vec<usize>,
     /// Connections whose command waits for data.
-    sleepers: Sleepers,
+    blocked: BlockedClients,
     /// Connections whose replies wait for the log.
     waiting: Vec<usize>,
     /// Connections whose peers are slow to read.
     slow: Vec<usize>,
     timers: Timers,
-    /// The reign in which what waits was done.
+    /// The role generation in which the waiting replies were produced.
     role_generation: u64,
     /// Clients with forwarded commands.
     upstreams: Upstreams,
     links: Links,
     /// Used by the first worker only.
     bus: Bus,
-    /// A parked connection can go on without being woken.
-    impatient: bool,
+    /// The loop must take another turn without waiting for an event.
+    needs_turn: bool,
     /// The version of the ACL users that all connections were last checked against.
     users_version: u64,
     /// The version of the routing table that all subscriptions were last checked against.
@@ -119,6 +119,7 @@ impl EventLoop {
         mailboxes: Arc<Mailboxes>,
         environment: Box<dyn Environment>,
     ) -> EventLoop {
+        assert!(worker.index < worker.node.workers, "the worker belongs to its node");
         EventLoop {
             timers: Timers::new(),
             links: Links::default(),
@@ -131,14 +132,14 @@ impl EventLoop {
             turn: Turn::default(),
             ready: Vec::new(),
             flush: Vec::new(),
-            listeners: VecDeque::new(),
+            subscribers: VecDeque::new(),
             parked: Vec::new(),
-            sleepers: Sleepers::default(),
+            blocked: BlockedClients::default(),
             waiting: Vec::new(),
             slow: Vec::new(),
             role_generation: 0,
             upstreams: Upstreams::default(),
-            impatient: false,
+            needs_turn: false,
             users_version: 0,
             slots_version: 0,
             freed: false,
@@ -160,13 +161,13 @@ impl EventLoop {
         if self.is_stopping() {
             return Some(DRAIN_INTERVAL);
         }
-        let has_connections = !(self.ready.is_empty() && self.listeners.is_empty());
-        if has_connections || self.impatient || self.worker.has_chores() {
+        let has_connections = !(self.ready.is_empty() && self.subscribers.is_empty());
+        if has_connections || self.needs_turn || self.worker.has_chores() {
             return Some(Duration::ZERO);
         }
-        let blocked = self.sleepers.patience(self.worker.writer.now_ms);
+        let blocked = self.blocked.timeout(self.worker.writer.now_ms);
         let has_retries = self.worker.has_put_off() || self.bus.is_waiting;
-        let timeouts = blocked.into_iter().chain(self.upstreams.patience(has_retries));
+        let timeouts = blocked.into_iter().chain(self.upstreams.timeout(has_retries));
         timeouts.min().filter(|timeout| *timeout < TICK)
     }
 
@@ -188,6 +189,7 @@ impl EventLoop {
 
     /// Takes one turn.
     pub fn step(&mut self) {
+        assert!(self.scripts.running.is_none(), "turns do not nest");
         self.wake_up();
         self.read_links();
         if matches!(self.phase, Phase::Draining { .. }) {
@@ -233,28 +235,28 @@ impl EventLoop {
         }
     }
 
-    /// The peer will send nothing more.
+    /// Handles the end of the peer's input.
     fn on_ended(&mut self, key: usize) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         // No further event will come, so the connection is read to its end.
-        (connection.peer_ended, connection.reads_on) = (true, true);
-        // Before any command of this turn can hand it an element.
+        (connection.peer_ended, connection.reads_until_blocked) = (true, true);
+        // This must happen before a command of this turn can hand the client an element.
         connection.session.interrupt_wait();
         connection.cancel_forwarded(self.environment.wall_ms());
         self.on_readable(key);
-        self.rouse(key);
+        self.retry_blocked(key);
     }
 
     fn run_turn(&mut self) {
         let begun = self.worker.node.timing.is_on().then(Instant::now);
         let now_ms = self.environment.wall_ms();
         self.worker.begin_turn(now_ms);
-        self.notice_reign();
+        self.check_role_generation();
         self.close_revoked();
         self.leave_moved_channels();
         self.turn.begin(&self.worker.node.settings, self.timers.now_s(now_ms));
         self.relay();
-        self.rouse_late(now_ms);
+        self.retry_timed_out(now_ms);
         self.run_parked();
         self.run_ready();
         self.run_deferred_scripts();
@@ -267,22 +269,22 @@ impl EventLoop {
                 self.worker.node.applier.wake();
                 self.worker.node.post.wake_peers();
                 self.mailboxes.wake_all_but(self.worker.index);
-                // Connections that came before the one that was alone may go on as well.
-                self.impatient |= !self.parked.is_empty();
+                // Connections that were parked while another held the exclusive gate can continue too.
+                self.needs_turn |= !self.parked.is_empty();
             }
         }
         self.write_log();
         self.send_upstream();
         self.receive();
         self.flush();
-        self.impatient |= self.can_relay();
+        self.needs_turn |= self.can_relay();
         self.mark_ready();
         if let Some(begun) = begun {
             self.worker.node.timing.on_event(Slow::EventLoop, begun.elapsed());
         }
     }
 
-    /// Keeps events from listing a connection twice that still has more to read.
+    /// Marks the connections that have more to read, so that an event does not list them twice.
     fn mark_ready(&mut self) {
         for &key in &self.ready {
             if let Some(connection) = self.connections.get_mut(key) {
@@ -305,13 +307,13 @@ impl EventLoop {
             self.run_read();
         }
         ready.clear();
-        // What is in `self.ready` now has more to read.
+        // The connections that are now in `self.ready` have more to read.
         ready.append(&mut self.ready);
         self.ready = ready;
     }
 
     fn run_parked(&mut self) {
-        self.impatient = false;
+        self.needs_turn = false;
         if self.parked.is_empty() {
             return;
         }
@@ -319,7 +321,7 @@ impl EventLoop {
             if let Some(connection) = self.connections.get_mut(key) {
                 connection.parked = false;
                 if connection.congested {
-                    // What it sent is run when its peer has read, see `on_pending`.
+                    // Its requests run once the peer has read its replies; see `on_pending`.
                     continue;
                 }
                 // A forwarding node half-closes to cancel a wait, and still reads the reply.
@@ -343,39 +345,39 @@ impl EventLoop {
         let lists = turn::Lists {
             flush: &mut self.flush,
             parked: &mut self.parked,
-            sleepers: &mut self.sleepers,
+            blocked: &mut self.blocked,
             waiting: &mut self.waiting,
             forwards: &mut self.upstreams.touched,
-            impatient: &mut self.impatient,
+            needs_turn: &mut self.needs_turn,
         };
         self.turn.run(&mut self.worker, &mut self.connections, lists);
     }
 
-    /// If the role has changed, it is unknown what becomes of what was not acknowledged before.
-    fn notice_reign(&mut self) {
+    /// After a role change, answers the writes that were not committed with -UNKNOWN.
+    fn check_role_generation(&mut self) {
         let role_generation = self.worker.node.replication.role_generation();
         if role_generation == self.role_generation {
             return;
         }
         let final_commit = self.worker.node.replication.final_commit(self.role_generation);
         self.role_generation = role_generation;
-        self.rouse_all();
+        self.retry_all_blocked();
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            let unknown = connection.give_replies_of_reign_up(final_commit);
+            let unknown = connection.fail_uncommitted_replies(final_commit);
             self.worker.node.replication.unknown.fetch_add(unknown, Relaxed);
             connection.enlist(key, &mut self.flush);
         }
     }
 
-    /// Ends a connection. Everything that anybody keeps about it goes here.
+    /// Closes a connection and removes it from every registry.
     fn close(&mut self, key: usize) {
         if self.scripts.running == Some(key) {
             return self.connections[key].abort();
         }
         let mut connection = self.connections.remove(key);
         self.freed = true;
-        self.sleepers.remove(key, &connection.session);
+        self.blocked.remove(key, &connection.session);
         self.worker.close(&mut connection.session);
         self.worker.node.clients.remove(connection.session.address.id);
         if !connection.is_forwarded {
@@ -393,14 +395,14 @@ impl EventLoop {
         for list in [&mut self.ready, &mut self.parked, &mut self.waiting, &mut self.slow] {
             list.retain(|&key| self.connections.contains(key));
         }
-        self.listeners.retain(|&key| self.connections.contains(key));
+        self.subscribers.retain(|&key| self.connections.contains(key));
     }
 
-    /// Takes what is in the mailbox. Messages to subscribers begin to leave with this turn's replies; what else there
-    /// is may need another turn.
+    /// Handles the messages in the mailbox. Deliveries to subscribers start to leave with this turn's replies; any
+    /// other message may need another turn.
     fn receive(&mut self) {
         for message in self.mailboxes.of(self.worker.index).take() {
-            self.impatient |= !matches!(message, Message::Mail(Mail::Deliver(_)));
+            self.needs_turn |= !matches!(message, Message::Mail(Mail::Deliver(_)));
             match message {
                 Message::Accepted(socket, endpoints) => self.accept(socket, &endpoints),
                 Message::Stop if self.is_stopping() => {}
@@ -423,12 +425,12 @@ impl EventLoop {
             Mail::Deliver(delivery) => self.deliver(&delivery),
             Mail::Invalidated(address) => self.invalidate(address, None),
             Mail::Redirected(address, keys) => self.invalidate(address, Some(&keys)),
-            Mail::Monitored(lines) => self.show(lines),
+            Mail::Monitored(lines) => self.deliver_to_monitor(lines),
             Mail::Arrived(mut arrivals) => self.worker.writer.arrivals.append(&mut arrivals),
             Mail::Resume(address) => {
                 let key = address.slot as usize;
                 if self.connections.get(key).is_some_and(|it| it.session.address == address) {
-                    self.rouse(key);
+                    self.retry_blocked(key);
                 }
             }
             Mail::Kill(addresses) => {
@@ -443,7 +445,7 @@ impl EventLoop {
         }
     }
 
-    /// Closes a connection at the end of the turn, whatever was to be sent.
+    /// Closes a connection at the end of the turn, and discards its unsent output.
     fn abort(&mut self, key: usize) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.abort();

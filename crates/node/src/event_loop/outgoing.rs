@@ -1,4 +1,4 @@
-//! What leaves at the end of a turn: replies that wait for nothing any more, messages, and what that costs a slow peer.
+//! The end of a turn: writes the log, released replies and pub/sub messages, and applies the output limits.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use super::connection::{Released, Sent};
 use crate::mail::Lines;
 use crate::mail::delivery::Delivery;
 
-/// How many connections get their messages in a turn at least: about 50 us.
-const LISTENERS_PER_TURN: usize = 16;
-/// All of them have got theirs after about so many turns.
-const TURNS_OF_LISTENERS: usize = 8;
+/// The minimum number of subscribers that are written in a turn. They take about 50 us.
+const SUBSCRIBERS_PER_TURN_MIN: usize = 16;
+/// A longer queue of subscribers is spread over about this many turns.
+const DELIVERY_TURNS: usize = 8;
 
 impl EventLoop {
-    /// Replies may leave that depend on records up to this one.
+    /// The newest record whose dependent replies may be sent.
     pub(super) fn released(&mut self) -> Lsn {
         loop {
             match self.worker.node.released_in(self.role_generation, None) {
                 Some(released) => return released,
-                None => self.notice_reign(),
+                None => self.check_role_generation(),
             }
         }
     }
@@ -49,7 +49,7 @@ impl EventLoop {
         let usual = self.released();
         let released = Released::of(&node, self.role_generation, usual);
         let mut flush = std::mem::take(&mut self.flush);
-        self.take_listeners(&mut flush);
+        self.take_subscribers(&mut flush);
         let (mut sent_bytes, mut has_released) = (0, false);
         for key in flush.drain(..) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
@@ -81,26 +81,26 @@ impl EventLoop {
                 || self.worker.has_seen_less_than_applied()
                 || self.worker.has_missed_a_change()
             {
-                // It became so before it knew that we wait.
+                // The change happened before the mailbox was marked, so no other thread will wake this loop.
                 mailbox.wake();
             }
         }
     }
 
-    /// Adds those who get their messages in this turn to those who are written to.
-    fn take_listeners(&mut self, flush: &mut Vec<usize>) {
+    /// Moves this turn's share of the subscribers to the flush list.
+    fn take_subscribers(&mut self, flush: &mut Vec<usize>) {
         let count = match self.is_stopping() {
-            true => self.listeners.len(),
-            false => LISTENERS_PER_TURN.max(self.listeners.len() / TURNS_OF_LISTENERS),
+            true => self.subscribers.len(),
+            false => SUBSCRIBERS_PER_TURN_MIN.max(self.subscribers.len() / DELIVERY_TURNS),
         };
-        for key in self.listeners.drain(..count.min(self.listeners.len())) {
+        for key in self.subscribers.drain(..count.min(self.subscribers.len())) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            connection.is_listener = false;
+            connection.in_subscriber_list = false;
             connection.enlist(key, flush);
         }
     }
 
-    /// Tells INFO what this turn received and sent.
+    /// Adds this turn's traffic to the counters for INFO.
     fn count_traffic(&mut self, sent_bytes: u64) {
         let received_bytes = std::mem::take(&mut self.turn.received);
         if received_bytes > 0 {
@@ -112,7 +112,7 @@ impl EventLoop {
         traffic.output_bytes.add(sent_bytes as i64);
     }
 
-    /// Not everything could be sent, or not until now.
+    /// Updates the backpressure of a connection that has unsent output, or had some until now.
     pub(super) fn on_pending(&mut self, key: usize) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let limits = OutputLimits::of(&connection.session, &self.worker.node.settings);
@@ -132,11 +132,11 @@ impl EventLoop {
         if connection.relieve() && !connection.parked {
             connection.parked = true;
             self.parked.push(key);
-            self.impatient = true;
+            self.needs_turn = true;
         }
     }
 
-    /// Hands a message to those of its receivers that are still here and subscribed.
+    /// Appends a message to the output of its recipients that are still connected and subscribed.
     pub(super) fn deliver(&mut self, delivery: &Delivery) {
         let gated = self.worker.node.is_gated();
         // A lease is checked when the message leaves.
@@ -161,15 +161,15 @@ impl EventLoop {
                     self.waiting.push(key);
                 }
             }
-            if !connection.in_flush_list && !connection.is_listener {
-                connection.is_listener = true;
-                self.listeners.push_back(key);
+            if !connection.in_flush_list && !connection.in_subscriber_list {
+                connection.in_subscriber_list = true;
+                self.subscribers.push_back(key);
             }
         }
     }
 
-    /// Shows a monitor what ran, if it is still here.
-    pub(super) fn show(&mut self, lines: Lines) {
+    /// Appends lines to the output of a MONITOR client, if it is still connected.
+    pub(super) fn deliver_to_monitor(&mut self, lines: Lines) {
         let (address, lines) = (lines.address(), lines.take());
         let key = address.slot as usize;
         let Some(connection) = self.connections.get_mut(key) else { return };

@@ -65,7 +65,7 @@ impl EventLoop {
         if has_run {
             // Commands that waited for the gate run before another worker can claim it again.
             self.run_parked();
-            self.impatient |= !self.worker.take_deferred().is_empty();
+            self.needs_turn |= !self.worker.take_deferred().is_empty();
         }
     }
 
@@ -149,7 +149,7 @@ impl EventLoop {
         }
         if worker.gated && connection.out.position() > position {
             if connection.waits(ran.depends_on, Lsn::ZERO) {
-                lists.wait(key, connection, (position, ran.depends_on), worker);
+                lists.wait(key, connection, position, ran.depends_on, worker);
             }
             connection.count_reply();
         }
@@ -159,10 +159,10 @@ impl EventLoop {
         let lists = Lists {
             flush: &mut self.flush,
             parked: &mut self.parked,
-            sleepers: &mut self.sleepers,
+            blocked: &mut self.blocked,
             waiting: &mut self.waiting,
             forwards: &mut self.upstreams.touched,
-            impatient: &mut self.impatient,
+            needs_turn: &mut self.needs_turn,
         };
         (&mut self.connections, lists)
     }

@@ -49,7 +49,8 @@ impl EventLoop {
         }
         let Phase::Draining { until_ms, has_failover } = self.phase else { return };
         let is_owed = |(_, it): (usize, &Connection)| {
-            (it.is_waiting() || (has_failover && it.is_at_work())) && !it.is_write_blocked()
+            (it.is_waiting() || (has_failover && it.has_commands_in_progress()))
+                && !it.is_write_blocked()
         };
         if now_ms >= until_ms || !(self.connections.iter().any(is_owed) || self.links.has_output())
         {

@@ -1,21 +1,20 @@
-//! What happens because time passes: chores of the worker, idle clients, slow clients, memory that
-//! idle connections hold.
+//! Periodic work: the worker's chores, idle and slow clients, and reply timeouts.
 //!
-//! Coarse on purpose: ten ticks a second, and each looks at a tenth of the connections.
+//! The timers are coarse: there are ten ticks a second, and each checks a tenth of the connections.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::EventLoop;
 use super::connection::{Connection, Released};
 
-/// Ticks until every connection was looked at.
+/// The ticks in one pass over all connections.
 const PHASES: usize = 10;
-/// How long TLS may take to be agreed on, seconds.
+/// The time limit of a TLS handshake.
 const HANDSHAKE_MAX_S: u32 = 10;
-/// How long a peer that is to be closed may take nothing of what is left for it, seconds.
-const FAREWELL_MAX_S: u32 = 60;
+/// The time that a closing connection has to read its remaining output.
+const LINGER_MAX_S: u32 = 60;
 
-/// Where a worker's clock stands.
+/// The worker's clock and the state of its ticks.
 pub(super) struct Timers {
     /// Unix time of its first turn, seconds: the worker's clock starts there.
     origin_s: u64,
@@ -47,7 +46,7 @@ impl Timers {
         self.now_s
     }
 
-    /// Whether a tick is due, which it then is no more.
+    /// Consumes the pending tick, if there is one.
     fn is_due(&mut self) -> bool {
         let due = std::mem::take(&mut self.is_tick_due);
         if due {
@@ -58,7 +57,7 @@ impl Timers {
 }
 
 impl EventLoop {
-    /// What is due at the end of a turn's commands.
+    /// Runs the work that is due, after a turn's commands.
     pub(super) fn run_timers(&mut self, now_ms: u64) {
         if self.timers.is_due() {
             self.worker.on_tick();
@@ -67,19 +66,18 @@ impl EventLoop {
             }
             self.sweep(now_ms);
             self.environment.on_tick(self.timers.now_s, self.timers.last_input_s);
-            self.look_at_slow();
-            self.give_replies_up(now_ms);
+            self.check_slow_peers();
+            self.fail_overdue_replies(now_ms);
         }
-        if self.upstreams.patience(false).is_some() {
-            self.look_at_upstreams(now_ms);
+        if self.upstreams.timeout(false).is_some() {
+            self.check_upstreams(now_ms);
         }
         if self.worker.has_chores() {
             self.worker.do_chores();
         }
     }
 
-    /// Looks at a share of the connections: closes those that are idle too long, and has the others
-    /// give back memory.
+    /// Checks this tick's share of the connections. Idle ones free their buffers, or time out.
     fn sweep(&mut self, now_ms: u64) {
         let mut idle_upstreams = Vec::new();
         let timeout_s = self.worker.node.settings.timeout_seconds.load(Relaxed);
@@ -93,17 +91,17 @@ impl EventLoop {
             if connection.upstream.is_some() {
                 idle_upstreams.push(key);
             }
-            if is_over(connection, idle_s, timeout_s) {
+            if has_timed_out(connection, idle_s, timeout_s) {
                 self.abort(key);
             }
         }
         for key in idle_upstreams {
-            self.let_go_of_leader(key, now_ms);
+            self.close_idle_lanes(key, now_ms);
         }
     }
 
-    /// Replies that have waited for acknowledgements for too long are unknown.
-    fn give_replies_up(&mut self, now_ms: u64) {
+    /// Replaces replies that have waited too long for acknowledgements with -UNKNOWN.
+    fn fail_overdue_replies(&mut self, now_ms: u64) {
         let timeout_ms = self.worker.node.settings.freshness.ack_timeout_ms.load(Relaxed);
         // Even without a timeout, replies are given up on a deposed shard primary or a stalled log.
         let timeout_ms = if timeout_ms == 0 { u64::MAX } else { timeout_ms };
@@ -115,7 +113,7 @@ impl EventLoop {
         let released = Released::of(node, self.role_generation, released);
         for &key in &self.waiting {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            let unknown = connection.give_replies_up(released, now_ms, timeout_ms);
+            let unknown = connection.fail_overdue_replies(released, now_ms, timeout_ms);
             if unknown > 0 {
                 node.replication.unknown.fetch_add(unknown, Relaxed);
             }
@@ -123,7 +121,7 @@ impl EventLoop {
         }
     }
 
-    fn look_at_slow(&mut self) {
+    fn check_slow_peers(&mut self) {
         for key in std::mem::take(&mut self.slow) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             if connection.on_backlog_tick() {
@@ -135,9 +133,9 @@ impl EventLoop {
 }
 
 /// Whether a connection has been silent for too long.
-fn is_over(connection: &Connection, idle_s: u32, timeout_s: u64) -> bool {
+fn has_timed_out(connection: &Connection, idle_s: u32, timeout_s: u64) -> bool {
     if connection.closing {
-        return idle_s > FAREWELL_MAX_S;
+        return idle_s > LINGER_MAX_S;
     }
     if connection.socket.is_handshaking() && idle_s > HANDSHAKE_MAX_S {
         return true;

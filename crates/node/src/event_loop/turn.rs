@@ -10,24 +10,24 @@ use trefoil_config::settings::Settings;
 use trefoil_wire::resp::{Limits, Parsed, Parser, Reply};
 use trefoil_wire::{Args, Span};
 
+use super::blocked::BlockedClients;
 use super::connection::Connection;
 use super::forward;
-use super::sleepers::Sleepers;
 use crate::session::Restrictions;
 use crate::worker::{Flow, Prepared, Worker};
 
-/// Bytes read before they are run, about: enough to fill a pipeline, not the cache.
+/// The approximate input that is read before it runs: enough for deep pipelines, and within the CPU cache.
 const SCRATCH_BYTES: usize = 128 << 10;
 /// Bytes read from one connection at once.
 const READ_BYTES: usize = 32 << 10;
 /// Commands whose keys are brought into the cache together.
 const PREFETCH: usize = 32;
-/// A frame that is not complete gets room for all of it once this part of it has come.
+/// An incomplete frame is allocated in full once one part in this many has arrived.
 const TRUSTED_PART: usize = 8;
-/// Arguments that there stays room for: one request may have had millions.
+/// The argument slots that are kept between turns. One request may have had millions.
 const SPANS_KEPT: usize = 128 << 10;
 /// Requests are small until a client has authenticated.
-const STRANGERS: Limits = Limits::unauthenticated();
+const UNAUTHENTICATED_LIMITS: Limits = Limits::unauthenticated();
 
 /// Buffers of a turn, reused.
 #[derive(Default)]
@@ -50,12 +50,12 @@ pub(super) struct Turn {
 /// Bytes of one connection that are being run.
 struct Source {
     connection: usize,
-    /// Where they are: in the scratch buffer from here, or (None) in the connection's input.
+    /// Their offset in the scratch buffer, or `None` if they are in the connection's input.
     scratch: Option<usize>,
-    /// How many there are, and how many were used.
+    /// Their length, and how many of them were consumed.
     len: usize,
     consumed: usize,
-    /// More of it can be parsed once what was has run.
+    /// Parsing stopped early, and continues after the parsed commands have run.
     stopped: bool,
 }
 
@@ -69,16 +69,16 @@ struct Command {
     line: Option<u32>,
 }
 
-/// Where connections are put after a command.
+/// The lists that a command can add its connection to.
 pub(super) struct Lists<'a> {
     pub(super) flush: &'a mut Vec<usize>,
     pub(super) parked: &'a mut Vec<usize>,
-    pub(super) sleepers: &'a mut Sleepers,
+    pub(super) blocked: &'a mut BlockedClients,
     pub(super) waiting: &'a mut Vec<usize>,
-    /// With commands for the leader.
+    /// Connections with commands to forward.
     pub(super) forwards: &'a mut Vec<usize>,
-    /// Set when a parked connection can go on without being woken.
-    pub(super) impatient: &'a mut bool,
+    /// Set when a parked connection can continue without an event.
+    pub(super) needs_turn: &'a mut bool,
 }
 
 impl Lists<'_> {
@@ -99,20 +99,21 @@ impl Lists<'_> {
         connection.parked = true;
         connection.parser = Parser::new();
         let is_interrupted = connection.peer_ended && connection.session.interrupt_wait();
-        *self.impatient |= is_interrupted;
+        *self.needs_turn |= is_interrupted;
         if flow == Flow::Wait && !is_interrupted {
-            self.sleepers.add(key, &connection.session);
+            self.blocked.add(key, &connection.session);
         } else {
             self.parked.push(key);
         }
     }
 
-    /// Replies from `position` on wait for a record.
+    /// Holds the replies from `position` on until record `lsn` is released.
     pub(super) fn wait(
         &mut self,
         key: usize,
         connection: &mut Connection,
-        (position, lsn): (u64, Lsn),
+        position: u64,
+        lsn: Lsn,
         worker: &Worker,
     ) {
         // Under a lease every reply depends on record 1 at least. An empty log has no such record,
@@ -128,7 +129,7 @@ impl Lists<'_> {
 }
 
 impl Turn {
-    /// A turn begins under these settings.
+    /// Reads the settings for a new turn.
     pub(super) fn begin(&mut self, settings: &Settings, now_s: u32) {
         let bulk_len_max = settings.proto_max_bulk_len.load(Relaxed);
         self.limits.bulk_len_max = u32::try_from(bulk_len_max).unwrap_or(u32::MAX - 1);
@@ -136,8 +137,8 @@ impl Turn {
         self.now_s = now_s;
     }
 
-    /// Reads from connections until the scratch buffer is used up; returns how many it took. Those
-    /// that may have more are put into `again`, those whose peers have hung up into `flush`.
+    /// Reads connections until the scratch buffer is full, and returns how many it handled. Those that
+    /// may have more input go into `again`, and those that have ended into `flush`.
     pub(super) fn read(
         &mut self,
         connections: &mut Slab<Connection>,
@@ -166,7 +167,7 @@ impl Turn {
         taken
     }
 
-    /// Reads once from a connection. Whether there may be more.
+    /// Reads once from a connection. Returns whether there may be more.
     fn read_one(&mut self, key: usize, connection: &mut Connection) -> bool {
         if !connection.input.is_empty() {
             return self.read_more(key, connection);
@@ -180,7 +181,7 @@ impl Turn {
                 self.used += len;
                 self.received += len;
                 self.parse(key, connection, Some(start), len);
-                return len == READ_BYTES || connection.reads_on;
+                return len == READ_BYTES || connection.reads_until_blocked;
             }
             Err(error) => return on_read_error(connection, &error),
         }
@@ -209,7 +210,7 @@ impl Turn {
                 self.received += len;
                 let total = connection.input.len();
                 self.parse(key, connection, None, total);
-                return full || connection.reads_on;
+                return full || connection.reads_until_blocked;
             }
             Err(error) => return on_read_error(connection, &error),
         }
@@ -236,8 +237,8 @@ impl Turn {
             None => &connection.input[..len],
         };
         connection.active_s = self.now_s;
-        let stranger = connection.session.restrictions.has(Restrictions::UNAUTHENTICATED);
-        let limits = if stranger { &STRANGERS } else { &self.limits };
+        let is_unauthenticated = connection.session.restrictions.has(Restrictions::UNAUTHENTICATED);
+        let limits = if is_unauthenticated { &UNAUTHENTICATED_LIMITS } else { &self.limits };
         let (mut at, mut stopped) = (0, false);
         while at < len && !stopped {
             let first = self.spans.len() as u32;
@@ -264,14 +265,14 @@ impl Turn {
             let spans = (first, self.spans.len() as u32);
             self.commands.push(Command { source, frame: at as u32, spans, line });
             at += consumed;
-            // What comes behind AUTH is judged by the limits that AUTH brings.
-            stopped = stranger && at < len;
+            // The requests after AUTH are parsed under the limits of an authenticated client.
+            stopped = is_unauthenticated && at < len;
         }
         connection.session.is_pipelined = self.commands.len() > before + 1;
         self.sources.push(Source { connection: key, scratch, len, consumed: at, stopped });
     }
 
-    /// Runs what was parsed.
+    /// Runs the parsed commands.
     pub(super) fn run(
         &mut self,
         worker: &mut Worker,
@@ -279,8 +280,8 @@ impl Turn {
         mut lists: Lists<'_>,
     ) {
         let mut prepared = [Prepared::default(); PREFETCH];
-        // What is released already makes nobody wait.
-        // A lease is looked at after the work (rule 11), so under one everybody waits.
+        // A reply does not wait for a record that is already released. A lease must be checked after
+        // the command has run, so under a lease every reply waits.
         let asks = worker.gated && !worker.is_leased();
         let released = if asks { worker.node.released() } else { Lsn::ZERO };
         let mut start = 0;
@@ -327,12 +328,7 @@ impl Turn {
                 }
                 if worker.gated && connection.out.position() > position {
                     if connection.waits(ran.depends_on, released) {
-                        lists.wait(
-                            source.connection,
-                            connection,
-                            (position, ran.depends_on),
-                            worker,
-                        );
+                        lists.wait(source.connection, connection, position, ran.depends_on, worker);
                     }
                     connection.count_reply();
                 }
@@ -342,7 +338,7 @@ impl Turn {
         self.finish(worker.writer.now_ms, connections, &mut lists);
     }
 
-    /// Looks a few commands up and brings what they will touch into the cache. They begin then.
+    /// Looks up a batch of commands, prefetches their keys and starts their timer.
     fn prefetch(
         &self,
         worker: &mut Worker,
@@ -361,7 +357,7 @@ impl Turn {
         worker.begin_commands();
     }
 
-    /// Keeps what is left of each source, and lists the connections that have something to say.
+    /// Keeps the unconsumed input of each source, and lists the connections that have output.
     fn finish(&mut self, now_ms: u64, connections: &mut Slab<Connection>, lists: &mut Lists<'_>) {
         for source in self.sources.drain(..) {
             let Some(connection) = connections.get_mut(source.connection) else { continue };
@@ -378,13 +374,13 @@ impl Turn {
             if source.stopped && !connection.is_held() {
                 connection.parked = true;
                 lists.parked.push(source.connection);
-                *lists.impatient = true;
+                *lists.needs_turn = true;
             }
             if let Some(error) = connection.session.protocol_error
                 && !connection.is_held()
             {
                 if connection.is_forwarding() {
-                    // Told behind the replies that are to come.
+                    // The error is reported after the outstanding replies.
                     connection.parked = true;
                     connection.parser = Parser::new();
                     lists.parked.push(source.connection);
@@ -406,7 +402,7 @@ impl Turn {
     }
 }
 
-/// Keeps what has not been run in the connection's input.
+/// Keeps the bytes that have not run in the connection's input.
 fn keep_rest(source: &Source, scratch: &[u8], connection: &mut Connection) {
     match source.scratch {
         _ if connection.closing => connection.input = Vec::new(),
@@ -422,8 +418,8 @@ fn keep_rest(source: &Source, scratch: &[u8], connection: &mut Connection) {
     }
 }
 
-/// Makes room for the frame at the start of `input`: for all of it once a good part has come, else
-/// for as much as has come.
+/// Grows `input` for the frame at its start: to its full length once enough of it has arrived, and
+/// otherwise by doubling.
 fn make_room(input: &mut Vec<u8>, want: usize) {
     if input.capacity() - input.len() >= READ_BYTES / 2 {
         return;
@@ -454,7 +450,7 @@ fn args_of<'a>(command: &Command, bytes: &'a [u8], spans: &'a [Span]) -> Args<'a
     Args::new(bytes, &spans[command.spans.0 as usize..command.spans.1 as usize])
 }
 
-/// The peer closed its end: what it still gets is sent, then we close ours.
+/// Closes the connection once its remaining output has been sent.
 fn hang_up(connection: &mut Connection) {
     connection.closing = true;
 }

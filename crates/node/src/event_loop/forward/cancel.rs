@@ -9,7 +9,7 @@ use trefoil_wire::resp::Reply;
 
 use super::super::connection::Connection;
 use super::scan::Outcome;
-use super::{Upstream, What};
+use super::{ReplyKind, Upstream};
 use crate::clients::Wait;
 use crate::session::{ForwardedRequest, Session, Waiting};
 
@@ -62,7 +62,7 @@ impl Upstream {
         let (Some(cancel), Some(first)) = (self.cancelled(), self.expected.front()) else {
             return false;
         };
-        let What::Reply(forwarded) = &first.what else { return false };
+        let ReplyKind::Reply(forwarded) = &first.kind else { return false };
         let is_replaced = forwarded.patient
             && match cancel {
                 Cancel::Timeout => false,

@@ -8,9 +8,9 @@ use trefoil_wire::mux::Event;
 
 use super::super::EventLoop;
 use super::Target;
+use super::failure::LaneFailure;
 use super::header::Purpose;
 use super::links::StreamRequest;
-use super::loss::Loss;
 use crate::node::Node;
 
 /// A client's streams are closed after this long without a command.
@@ -18,7 +18,7 @@ const IDLE_MS_MAX: u64 = 60_000;
 /// The time that a replaced leader has to report what it has done.
 const FORMER_MS_MAX: u64 = 50;
 /// How often timeouts and retries are checked.
-const LOOK: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The keys of the clients whose lanes need attention.
 #[derive(Default)]
@@ -30,16 +30,16 @@ pub(in crate::event_loop) struct Upstreams {
     /// They wait for replies.
     waiting: Vec<usize>,
     /// The last known leader, and when it was first seen, in Unix milliseconds.
-    leads: (Option<NodeId>, u64),
+    leader: (Option<NodeId>, u64),
     /// The version of the routing table, and when it was first seen.
     routes: (u64, u64),
-    look_due_ms: u64,
+    check_due_ms: u64,
 }
 
 impl Upstreams {
     /// The longest that the loop may sleep, if replies are outstanding or a retry is scheduled.
-    pub(in crate::event_loop) fn patience(&self, puts_off: bool) -> Option<Duration> {
-        (puts_off || !self.waiting.is_empty()).then_some(LOOK)
+    pub(in crate::event_loop) fn timeout(&self, has_retries: bool) -> Option<Duration> {
+        (has_retries || !self.waiting.is_empty()).then_some(CHECK_INTERVAL)
     }
 }
 
@@ -79,23 +79,23 @@ impl EventLoop {
                 .any(|&key| self.connections.get(key).is_some_and(|it| !it.is_waiting()))
     }
 
-    /// Relays one client's replies, after giving up the oldest reply's lane if there is a `loss`.
-    fn relay_to(&mut self, key: usize, mut loss: Option<Loss>) {
+    /// Relays one client's replies, after giving up the oldest reply's lane if there is a `failure`.
+    fn relay_to(&mut self, key: usize, mut failure: Option<LaneFailure>) {
         let (node, now_ms) = (&self.worker.node, self.worker.writer.now_ms);
         let Some(connection) = self.connections.get_mut(key) else { return };
         let Some(mut upstream) = connection.upstream.take() else { return };
-        while let Some(loss) =
-            loss.take().or_else(|| upstream.receive(connection, node, now_ms).err())
+        while let Some(failure) =
+            failure.take().or_else(|| upstream.receive(connection, node, now_ms).err())
         {
-            let given_up = connection.on_lane_lost(&mut upstream, &loss, node, now_ms);
-            node.replication.unknown.fetch_add(given_up.unknown, Relaxed);
-            if given_up.again && !std::mem::replace(&mut connection.parked, true) {
+            let resolution = connection.on_lane_failed(&mut upstream, &failure, node, now_ms);
+            node.replication.unknown.fetch_add(resolution.unknown, Relaxed);
+            if resolution.again && !std::mem::replace(&mut connection.parked, true) {
                 self.parked.push(key);
             }
             if !std::mem::replace(&mut upstream.touched, true) {
                 self.upstreams.touched.push(key);
             }
-            self.impatient |= connection.parked;
+            self.needs_turn |= connection.parked;
         }
         if upstream.has_withheld_commands() && !std::mem::replace(&mut upstream.touched, true) {
             self.upstreams.touched.push(key);
@@ -150,20 +150,20 @@ impl EventLoop {
     }
 
     /// Gives up lanes whose replies are overdue or whose leader has been replaced.
-    pub(in crate::event_loop) fn look_at_upstreams(&mut self, now_ms: u64) {
-        let look_ms = LOOK.as_millis() as u64;
-        let due_ms = self.upstreams.look_due_ms;
+    pub(in crate::event_loop) fn check_upstreams(&mut self, now_ms: u64) {
+        let interval_ms = CHECK_INTERVAL.as_millis() as u64;
+        let due_ms = self.upstreams.check_due_ms;
         // A clock that was set back must not stop this.
-        if now_ms < due_ms && now_ms + 2 * look_ms > due_ms {
+        if now_ms < due_ms && now_ms + 2 * interval_ms > due_ms {
             return;
         }
-        self.upstreams.look_due_ms = now_ms + look_ms;
+        self.upstreams.check_due_ms = now_ms + interval_ms;
         let timeout_ms = self.worker.node.settings.freshness.forward_timeout_ms.load(Relaxed);
-        let leads = leads(&self.worker.node);
-        if self.upstreams.leads.0 != leads {
-            self.upstreams.leads = (leads, now_ms);
+        let leader = known_leader(&self.worker.node);
+        if self.upstreams.leader.0 != leader {
+            self.upstreams.leader = (leader, now_ms);
         }
-        let led_ms = now_ms.saturating_sub(self.upstreams.leads.1);
+        let led_ms = now_ms.saturating_sub(self.upstreams.leader.1);
         let sharding = &self.worker.node.sharding;
         if self.upstreams.routes.0 != sharding.version() {
             self.upstreams.routes = (sharding.version(), now_ms);
@@ -194,21 +194,21 @@ impl EventLoop {
             let is_due = timeout_ms != 0
                 && now_ms >= due_ms
                 && (lane.target != Target::Rerouted || lane.written == 0);
-            let is_former = lane.target == Target::Leader && leads.is_some_and(|it| it != lane.to);
+            let is_former = lane.target == Target::Leader && leader.is_some_and(|it| it != lane.to);
             let is_deposed = lane.target == Target::Replica
                 && table
                     .as_ref()
                     .is_some_and(|it| it.leaders.values().all(|it| it.node != lane.to));
             if is_deposed || (is_former && (lane.written == 0 || led_ms >= FORMER_MS_MAX)) {
-                self.relay_to(key, Some(Loss::Gone("the leader changed".into())));
+                self.relay_to(key, Some(LaneFailure::Gone("the leader changed".into())));
             } else if is_due || upstream.is_cancel_overdue(now_ms) {
-                self.relay_to(key, Some(Loss::Gone("it is not responding".into())));
+                self.relay_to(key, Some(LaneFailure::Gone("it is not responding".into())));
             }
         }
     }
 
     /// Closes the streams of a client that has stopped forwarding.
-    pub(in crate::event_loop) fn let_go_of_leader(&mut self, key: usize, now_ms: u64) {
+    pub(in crate::event_loop) fn close_idle_lanes(&mut self, key: usize, now_ms: u64) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let Some(upstream) = &connection.upstream else { return };
         let idle = now_ms.saturating_sub(upstream.used_ms) > IDLE_MS_MAX;
@@ -218,8 +218,8 @@ impl EventLoop {
     }
 }
 
-/// Who leads, as far as is known.
-fn leads(node: &Node) -> Option<NodeId> {
+/// The leader that this node knows of.
+fn known_leader(node: &Node) -> Option<NodeId> {
     let replication = &node.replication;
     match replication.is_leading() {
         true => Some(replication.identity().node),

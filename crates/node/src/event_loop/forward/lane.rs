@@ -6,7 +6,7 @@ use std::ops::Range;
 use trefoil_clock::{NodeId, Shards};
 use trefoil_wire::resp::Protocol;
 
-use super::loss::Loss;
+use super::failure::LaneFailure;
 use super::stream::Stream;
 use crate::event_loop::Socket as _;
 
@@ -117,22 +117,23 @@ impl Lane {
         if let Some(stream) = &mut self.stream {
             let unsent = (self.written - self.base) as usize..(end - self.base) as usize;
             self.written += stream.write(&self.output[unsent]).unwrap_or(0) as u64;
+            assert!(self.written <= end, "a withheld command is not sent");
         }
     }
 
     /// Takes the reply bytes that have arrived, if any. The caller puts back what it doesn't use.
-    pub(super) fn take_input(&mut self) -> Result<Option<Vec<u8>>, Loss> {
+    pub(super) fn take_input(&mut self) -> Result<Option<Vec<u8>>, LaneFailure> {
         if !self.input.is_empty() {
             return Ok(Some(std::mem::take(&mut self.input)));
         }
         self.consumed = 0;
         match self.stream.as_ref().map(Stream::take).transpose() {
             Ok(Some(bytes)) if bytes.is_empty() => {
-                Err(Loss::Gone("it has ended the stream".into()))
+                Err(LaneFailure::Gone("it has ended the stream".into()))
             }
             Ok(bytes) => Ok(bytes),
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
-            Err(error) => Err(Loss::of_close(error.to_string())),
+            Err(error) => Err(LaneFailure::of_close(error.to_string())),
         }
     }
 }

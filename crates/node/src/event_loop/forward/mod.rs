@@ -14,11 +14,11 @@
 mod bus;
 mod cancel;
 mod drive;
+mod failure;
 mod header;
 mod inbound;
 mod lane;
 mod links;
-mod loss;
 mod naming;
 mod relay;
 mod scan;
@@ -109,7 +109,7 @@ struct Split {
 }
 
 struct Expected {
-    what: What,
+    kind: ReplyKind,
     lane: usize,
     /// The command's offsets in its lane.
     range: Range<u64>,
@@ -117,7 +117,7 @@ struct Expected {
     since_ms: u64,
 }
 
-enum What {
+enum ReplyKind {
     /// A reply for the client.
     Reply(ForwardedRequest),
     /// An error for the client, in place of a reply from a lane that has failed.
@@ -209,7 +209,7 @@ impl Upstream {
     /// The offset up to which a lane's commands may be sent. A node of release 0.2.0 carries on after it has refused
     /// a change of context, so the later commands wait for that reply.
     fn sendable_end(&self, lane: usize) -> u64 {
-        let is_barrier = |it: &&Expected| it.lane == lane && matches!(it.what, What::Own);
+        let is_barrier = |it: &&Expected| it.lane == lane && matches!(it.kind, ReplyKind::Own);
         let barrier = match self.names {
             Names::Verbatim => self.expected.iter().find(is_barrier),
             _ => None,
@@ -256,9 +256,9 @@ impl Upstream {
             let lane = self.lane_to(home.node, target);
             self.set_context(lane, session, within);
             self.resume_on_leader(lane, session, node);
-            self.put_relayed(lane, What::Part, session, |out| out.extend_from_slice(&command));
+            self.put_relayed(lane, ReplyKind::Part, session, |out| out.extend_from_slice(&command));
             if is_for_leader {
-                self.put_words(lane, What::Token, &[b"SESSION", b"TOKEN"]);
+                self.put_words(lane, ReplyKind::Token, &[b"SESSION", b"TOKEN"]);
             }
         }
         if forwarded.patient {
@@ -289,18 +289,18 @@ impl Upstream {
         self.resume_on_leader(lane, session, node);
         let declared = session.take_declared_reads();
         if declared.is_some() {
-            self.put_words(lane, What::Own, &[b"SESSION", b"READS", b"START"]);
+            self.put_words(lane, ReplyKind::Own, &[b"SESSION", b"READS", b"START"]);
         }
         if let Some(queue) = &forwarded.queue {
-            self.put_words(lane, What::Own, &[b"MULTI"]);
+            self.put_words(lane, ReplyKind::Own, &[b"MULTI"]);
             for queued in queue.commands() {
-                self.put_relayed(lane, What::Queued, session, |out| put_command(out, queued));
+                self.put_relayed(lane, ReplyKind::Queued, session, |out| put_command(out, queued));
             }
         }
-        self.put_relayed(lane, What::Reply(forwarded), session, |out| put_command(out, args));
+        self.put_relayed(lane, ReplyKind::Reply(forwarded), session, |out| put_command(out, args));
         self.unasked += u32::from(target == Target::Leader);
         if let Some(declared) = declared {
-            self.put_words(lane, What::Reads(declared), &[b"SESSION", b"READS", b"STOP"]);
+            self.put_words(lane, ReplyKind::Reads(declared), &[b"SESSION", b"READS", b"STOP"]);
         }
     }
 
@@ -309,7 +309,7 @@ impl Upstream {
         if std::mem::take(&mut self.unasked) > 0
             && let Some(last) = self.expected.back()
         {
-            self.put_words(last.lane, What::Token, &[b"SESSION", b"TOKEN"]);
+            self.put_words(last.lane, ReplyKind::Token, &[b"SESSION", b"TOKEN"]);
         }
     }
 
@@ -325,7 +325,11 @@ impl Upstream {
         }
         let is_first = !std::mem::replace(&mut self.lanes[lane].has_resumed, true);
         for token in session.tokens_for_leader(node, is_first) {
-            self.put_words(lane, What::Own, &[b"SESSION", b"RESUME", token.encode().as_bytes()]);
+            self.put_words(
+                lane,
+                ReplyKind::Own,
+                &[b"SESSION", b"RESUME", token.encode().as_bytes()],
+            );
         }
     }
 
@@ -337,7 +341,7 @@ impl Upstream {
         let new =
             Context { db: session.db, protocol: session.protocol, quorums, within, spans_shards };
         let old = std::mem::replace(&mut self.lanes[lane].context, new);
-        let mut send = |words: &[&[u8]]| self.put_words(lane, What::Own, words);
+        let mut send = |words: &[&[u8]]| self.put_words(lane, ReplyKind::Own, words);
         if old.protocol != new.protocol {
             send(&[b"HELLO", if new.protocol == Protocol::Resp3 { b"3" } else { b"2" }]);
         }
@@ -358,33 +362,33 @@ impl Upstream {
         }
     }
 
-    fn put_words(&mut self, lane: usize, what: What, words: &[&[u8]]) {
-        self.put(lane, what, |out| encode_command(out, words));
+    fn put_words(&mut self, lane: usize, kind: ReplyKind, words: &[&[u8]]) {
+        self.put(lane, kind, |out| encode_command(out, words));
     }
 
     /// Queues one of the client's commands, under the name that it has on the stream.
     fn put_relayed(
         &mut self,
         lane: usize,
-        what: What,
+        kind: ReplyKind,
         session: &Session,
         encode: impl FnOnce(&mut Vec<u8>),
     ) {
         let to = self.names;
-        self.put(lane, what, |out| {
+        self.put(lane, kind, |out| {
             let start = out.len();
             encode(out);
             naming::translate(out, start, session.names, to);
         });
     }
 
-    fn put(&mut self, lane: usize, what: What, encode: impl FnOnce(&mut Vec<u8>)) {
+    fn put(&mut self, lane: usize, kind: ReplyKind, encode: impl FnOnce(&mut Vec<u8>)) {
         let start = self.lanes[lane].end();
         encode(&mut self.lanes[lane].output);
-        let may_block = matches!(&what, What::Reply(forwarded) if forwarded.patient);
+        let may_block = matches!(&kind, ReplyKind::Reply(forwarded) if forwarded.patient);
         let since_ms = if may_block { u64::MAX } else { self.used_ms };
         self.expected.push_back(Expected {
-            what,
+            kind,
             lane,
             range: start..self.lanes[lane].end(),
             since_ms,

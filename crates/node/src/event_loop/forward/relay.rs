@@ -7,9 +7,9 @@ use trefoil_wire::resp::Reply;
 use trefoil_wire::resp::client::{Value, decode};
 
 use super::super::connection::Connection;
-use super::loss::Loss;
+use super::failure::LaneFailure;
 use super::scan::Outcome;
-use super::{Expected, Held, Split, Target, Upstream, What};
+use super::{Expected, Held, ReplyKind, Split, Target, Upstream};
 use crate::clients::Mark;
 use crate::node::Node;
 use crate::worker::NOT_DONE;
@@ -28,9 +28,9 @@ impl Upstream {
         client: &mut Connection,
         node: &Node,
         now_ms: u64,
-    ) -> Result<(), Loss> {
+    ) -> Result<(), LaneFailure> {
         while let Some(first) = self.expected.front().filter(|_| !self.is_paused(client)) {
-            if let What::Lost(text) = &first.what {
+            if let ReplyKind::Lost(text) = &first.kind {
                 Reply::new(&mut client.out, client.session.protocol).error(text);
                 client.count_reply();
                 self.expected.pop_front();
@@ -70,11 +70,11 @@ impl Upstream {
         bytes: &[u8],
         client: &mut Connection,
         node: &Node,
-    ) -> Result<usize, Loss> {
-        let (used, outcome) = self.reply.scan.feed(bytes).map_err(|_| hopeless(MALFORMED))?;
+    ) -> Result<usize, LaneFailure> {
+        let (used, outcome) = self.reply.scan.feed(bytes).map_err(|_| fatal(MALFORMED))?;
         let begins = !std::mem::replace(&mut self.reply.has_begun, outcome.is_none());
-        if let What::Reply(forwarded) = &self.expected[0].what {
-            self.on_piece(&bytes[..used], (begins, outcome), forwarded.heard, client)?;
+        if let ReplyKind::Reply(forwarded) = &self.expected[0].kind {
+            self.on_piece(&bytes[..used], begins, outcome, forwarded.heard, client)?;
         } else if let Some(value) = self.take_own(&bytes[..used], outcome)? {
             self.on_own(value, client, node)?;
         }
@@ -87,14 +87,15 @@ impl Upstream {
         Some(expected)
     }
 
-    /// A piece of a reply for the client. An error may be for us: that nothing was done.
+    /// Handles a piece of a reply for the client. An error is buffered first, because it may be NOTDONE.
     fn on_piece(
         &mut self,
         piece: &[u8],
-        (begins, outcome): (bool, Option<Outcome>),
+        begins: bool,
+        outcome: Option<Outcome>,
         heard: bool,
         client: &mut Connection,
-    ) -> Result<(), Loss> {
+    ) -> Result<(), LaneFailure> {
         if !self.reply.own.is_empty() || (begins && piece.first() == Some(&b'-')) {
             self.collect(piece, BUFFERED_BYTES_MAX)?;
             if outcome.is_none() {
@@ -121,7 +122,7 @@ impl Upstream {
     fn on_replied(&mut self, outcome: Outcome, client: &mut Connection) {
         client.session.on_forward_succeeded();
         let Some(expected) = self.pop_answered() else { return };
-        let What::Reply(forwarded) = &expected.what else { return };
+        let ReplyKind::Reply(forwarded) = &expected.kind else { return };
         if let (Outcome::Value, Some(db)) = (outcome, forwarded.selects) {
             client.session.select(db);
             self.lanes[expected.lane].context.db = db;
@@ -131,17 +132,17 @@ impl Upstream {
         }
     }
 
-    fn collect(&mut self, piece: &[u8], bytes_max: usize) -> Result<(), Loss> {
+    fn collect(&mut self, piece: &[u8], bytes_max: usize) -> Result<(), LaneFailure> {
         self.reply.own.extend_from_slice(piece);
-        if self.reply.own.len() > bytes_max {
-            Err(hopeless("its reply is too long"))
-        } else {
-            Ok(())
-        }
+        if self.reply.own.len() > bytes_max { Err(fatal("its reply is too long")) } else { Ok(()) }
     }
 
-    /// Collects a reply for ourselves; returns it once it is whole.
-    fn take_own(&mut self, piece: &[u8], end: Option<Outcome>) -> Result<Option<Value>, Loss> {
+    /// Buffers a reply that is meant for this node, and returns it once it is complete.
+    fn take_own(
+        &mut self,
+        piece: &[u8],
+        end: Option<Outcome>,
+    ) -> Result<Option<Value>, LaneFailure> {
         let is_part = self.split.is_some();
         self.collect(piece, if is_part { BUFFERED_BYTES_MAX } else { OWN_BYTES_MAX })?;
         if end.is_none() {
@@ -151,17 +152,22 @@ impl Upstream {
         self.reply.own.clear();
         match decoded {
             Ok(Some((value, _))) => Ok(Some(value)),
-            _ => Err(hopeless(MALFORMED)),
+            _ => Err(fatal(MALFORMED)),
         }
     }
 
-    fn on_own(&mut self, value: Value, client: &mut Connection, node: &Node) -> Result<(), Loss> {
+    fn on_own(
+        &mut self,
+        value: Value,
+        client: &mut Connection,
+        node: &Node,
+    ) -> Result<(), LaneFailure> {
         if let Value::Error(text) = &value
             && let Some(refused) = refusal(text)
         {
             return Err(refused);
         }
-        if let (What::Part, Some(split)) = (&self.expected[0].what, &mut self.split) {
+        if let (ReplyKind::Part, Some(split)) = (&self.expected[0].kind, &mut self.split) {
             split.gather.on_answer(value);
             self.pop_answered();
             if self.expected.is_empty() {
@@ -169,24 +175,24 @@ impl Upstream {
             }
             return Ok(());
         }
-        match (self.expected.front().map(|expected| &expected.what), &value) {
-            // EXEC says so itself.
-            (Some(What::Queued), _) => {}
-            (Some(What::Own), Value::Error(text)) => {
-                return Err(Loss::Rejected(String::from_utf8_lossy(text).into_owned()));
+        match (self.expected.front().map(|expected| &expected.kind), &value) {
+            // EXEC reports any error in a queued command.
+            (Some(ReplyKind::Queued), _) => {}
+            (Some(ReplyKind::Own), Value::Error(text)) => {
+                return Err(LaneFailure::Rejected(String::from_utf8_lossy(text).into_owned()));
             }
-            (_, Value::Error(text)) => return Err(hopeless(&String::from_utf8_lossy(text))),
-            (Some(What::Reads(declared)), Value::Array(keys)) => {
+            (_, Value::Error(text)) => return Err(fatal(&String::from_utf8_lossy(text))),
+            (Some(ReplyKind::Reads(declared)), Value::Array(keys)) => {
                 let keys = keys.iter().filter_map(Value::as_bytes);
                 for key in keys.filter(|key| !declared.contains(*key)) {
                     client.session.on_untracked_read(Some(key));
                 }
             }
-            (Some(What::Reads(_)), _) => client.session.on_untracked_read(None),
-            (Some(What::Token), _) => {
+            (Some(ReplyKind::Reads(_)), _) => client.session.on_untracked_read(None),
+            (Some(ReplyKind::Token), _) => {
                 let token = value.as_bytes().and_then(|text| Token::decode(text).ok());
                 let token = token.filter(|token| token.cluster == node.replication.cluster());
-                let token = token.ok_or_else(|| hopeless("it did not report its log position"))?;
+                let token = token.ok_or_else(|| fatal("it did not report its log position"))?;
                 client.session.on_leader_position(node, token.position);
                 self.settle();
             }
@@ -196,7 +202,7 @@ impl Upstream {
         Ok(())
     }
 
-    /// All parts of a command were answered.
+    /// Replies to a split command after all its parts were answered.
     fn end_split(&mut self, client: &mut Connection, node: &Node) {
         let Some(Split { gather, forwarded, .. }) = self.split.take().map(|it| *it) else { return };
         client.session.on_forward_succeeded();
@@ -210,10 +216,10 @@ impl Upstream {
         }
     }
 
-    /// Shows the client a piece of a reply, or as much as may be shown before the session's clock
-    /// covers it: all but the end.
+    /// Appends a piece of a reply to the client's output. The last piece of a leader's reply is held
+    /// back until the session's position covers it.
     fn pass_on(&mut self, piece: &[u8], is_end: bool, client: &mut Connection) {
-        // Between the pieces of a reply there must be no message.
+        // A pub/sub message must not land inside a reply.
         if client.session.record.is_marked(Mark::PUBSUB) {
             self.reply.partial.extend_from_slice(piece);
             if is_end {
@@ -245,15 +251,15 @@ impl Upstream {
 
 const MALFORMED: &str = "its reply is malformed";
 
-fn hopeless(why: &str) -> Loss {
-    Loss::Hopeless(why.to_string())
+fn fatal(reason: &str) -> LaneFailure {
+    LaneFailure::Fatal(reason.to_string())
 }
 
-/// What an error says, if it says that nothing was done because the other end does not lead.
-fn refusal(text: &[u8]) -> Option<Loss> {
+/// Parses a NOTDONE error, with which the target reports that it has not run the command.
+fn refusal(text: &[u8]) -> Option<LaneFailure> {
     let said = text.strip_prefix(NOT_DONE.as_bytes())?.strip_prefix(b" ")?;
     let token = Token::decode(said.trim_ascii_end()).ok();
-    Some(Loss::Refused(token.map(|token| token.position)))
+    Some(LaneFailure::Refused(token.map(|token| token.position)))
 }
 
 #[cfg(test)]
@@ -267,9 +273,9 @@ mod tests {
         let position = Position { epoch: Epoch(3), lsn: Lsn(9) };
         let token = Token::new(ClusterId(2), position).encode();
         let refused = refusal(format!("{NOT_DONE} {token}\r\n").as_bytes());
-        assert!(matches!(refused, Some(Loss::Refused(Some(at))) if at == position));
+        assert!(matches!(refused, Some(LaneFailure::Refused(Some(at))) if at == position));
         let refused = refusal(format!("{NOT_DONE} this node does not lead\r\n").as_bytes());
-        assert!(matches!(refused, Some(Loss::Refused(None))));
+        assert!(matches!(refused, Some(LaneFailure::Refused(None))));
         for text in ["ERR nothing", "NOTDONEYET x", "MASTERDOWN this node does not lead", "NOTDONE"]
         {
             assert!(refusal(text.as_bytes()).is_none(), "{text}");

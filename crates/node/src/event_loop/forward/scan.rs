@@ -1,18 +1,18 @@
-//! Finds where replies end while they come in pieces, in constant memory: what is passed on need not
-//! be kept, however long it is.
+//! Finds the ends of RESP replies that arrive in pieces. It uses constant memory, so a reply of any
+//! length can be relayed without being buffered.
 
 use memchr::memchr;
 
-/// See the module.
+/// The state of the scan within the current reply.
 #[derive(Debug)]
 pub(super) struct ReplyScan {
-    /// Replies to come until the one at hand is complete, nested ones included.
+    /// The values that remain in the current reply, including nested ones.
     left: u64,
     at: At,
     outcome: Option<Outcome>,
 }
 
-/// What the next byte is part of.
+/// The element that the next byte belongs to.
 #[derive(Clone, Copy, Debug)]
 enum At {
     Type,
@@ -23,7 +23,7 @@ enum At {
     Text { left: u64 },
 }
 
-/// What a reply was.
+/// The kind of a complete reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
     Value,
@@ -31,7 +31,7 @@ pub(super) enum Outcome {
     Error,
 }
 
-/// No reply looks like that.
+/// The bytes are not valid RESP.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Malformed;
 
@@ -46,8 +46,8 @@ impl ReplyScan {
         ReplyScan { left: 1, at: At::Type, outcome: None }
     }
 
-    /// Reads on. How many bytes belong to the reply at hand, and what it was if it ends there. Then
-    /// the next reply begins.
+    /// Returns how many of the bytes belong to the current reply, and its kind if it ends there. The
+    /// next call then starts a new reply.
     pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<(usize, Option<Outcome>), Malformed> {
         let mut used = 0;
         while let Some(&byte) = bytes.get(used) {
@@ -113,7 +113,7 @@ impl ReplyScan {
                 At::Length { kind, value: 0, negative: false }
             }
             b'+' | b'-' | b':' | b',' | b'#' | b'(' | b'_' => At::Line,
-            // Nobody listens here, so nothing is pushed.
+            // A lane never subscribes, so a push is malformed.
             _ => return Err(Malformed),
         };
         if self.outcome.is_none() && kind != b'|' {
