@@ -106,14 +106,15 @@ impl Waiters {
         self.lock(key).get(key).into_iter().flatten().cloned().collect()
     }
 
-    /// All blocked clients, once for each of their keys.
+    /// All blocked clients, once for each of their keys, ordered by address.
     pub(crate) fn all(&self) -> Vec<Arc<Waiter>> {
-        let mut all = Vec::new();
+        let mut all: Vec<Arc<Waiter>> = Vec::new();
         for shard in &self.shards {
             all.extend(
                 shard.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().cloned(),
             );
         }
+        all.sort_unstable_by_key(|waiter| waiter.address);
         all
     }
 
@@ -132,7 +133,7 @@ impl Waiters {
         shards.map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len()).sum()
     }
 
-    /// The keys with blocked clients in these databases.
+    /// The sorted keys with blocked clients in these databases.
     pub(crate) fn keys_of(&self, databases: [u8; 2]) -> Vec<(u8, Box<[u8]>)> {
         let mut keys = Vec::new();
         for shard in &self.shards {
@@ -141,6 +142,7 @@ impl Waiters {
                 keys.extend(databases.into_iter().filter(is_in).map(|db| (db, key[..].into())));
             }
         }
+        keys.sort_unstable();
         keys
     }
 

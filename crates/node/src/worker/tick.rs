@@ -72,7 +72,8 @@ impl Chores {
 }
 
 impl Worker {
-    /// Budgets background work by its amount instead of real time, so that a simulation repeats exactly.
+    /// Keeps real time out of this worker's decisions, so that a simulation repeats exactly. Background work is
+    /// budgeted by its amount, and a script never counts as slow.
     pub fn make_deterministic(&mut self) {
         self.is_deterministic = true;
     }

@@ -317,6 +317,9 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn elapsed(&self) -> Duration {
+        if self.worker.is_deterministic {
+            return Duration::ZERO;
+        }
         self.worker.stopwatch.since(self.started)
     }
 }
