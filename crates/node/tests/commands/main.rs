@@ -4,6 +4,7 @@ mod acl;
 mod applier;
 mod batches;
 mod blocking;
+mod event_loop;
 mod eviction;
 mod expiry;
 mod feature_level;
