@@ -17,6 +17,7 @@ mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{OnceLock, PoisonError, RwLock};
 
@@ -186,21 +187,30 @@ impl Default for EncodingSettings {
 }
 
 impl Settings {
+    /// The sync policy of the write-ahead log.
+    #[must_use]
+    pub fn fsync(&self) -> Fsync {
+        match self.fsync.load(Relaxed) {
+            0 => Fsync::Always,
+            1 => Fsync::Everysec,
+            _ => Fsync::No,
+        }
+    }
+
     /// The eviction policy, or `None` for no eviction.
     #[must_use]
     pub fn eviction_policy(&self) -> Option<Policy> {
         use Population::{AllKeys, WithDeadline};
-        let (population, ranking) =
-            match self.maxmemory_policy.load(std::sync::atomic::Ordering::Relaxed) {
-                1 => (AllKeys, Ranking::Lru),
-                2 => (AllKeys, Ranking::Lfu),
-                3 => (AllKeys, Ranking::Random),
-                4 => (WithDeadline, Ranking::Lru),
-                5 => (WithDeadline, Ranking::Lfu),
-                6 => (WithDeadline, Ranking::Random),
-                7 => (WithDeadline, Ranking::Deadline),
-                _ => return None,
-            };
+        let (population, ranking) = match self.maxmemory_policy.load(Relaxed) {
+            1 => (AllKeys, Ranking::Lru),
+            2 => (AllKeys, Ranking::Lfu),
+            3 => (AllKeys, Ranking::Random),
+            4 => (WithDeadline, Ranking::Lru),
+            5 => (WithDeadline, Ranking::Lfu),
+            6 => (WithDeadline, Ranking::Random),
+            7 => (WithDeadline, Ranking::Deadline),
+            _ => return None,
+        };
         Some(Policy { population, ranking })
     }
 

@@ -6,6 +6,7 @@ pub mod acl;
 pub mod auth;
 pub mod cache_mode;
 pub mod clients;
+pub mod control;
 pub mod event_loop;
 pub mod fan_out;
 #[cfg(all(test, shuttle))]
@@ -17,7 +18,9 @@ pub mod node;
 pub mod pubsub;
 pub mod scripting;
 pub mod session;
+pub mod shutdown;
 pub mod sql_login;
+pub mod startup;
 mod sync;
 pub mod table;
 pub mod testing;

@@ -62,6 +62,7 @@ impl TestNode {
         let identity = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let place = (identity, EpochTable::default());
         let node = Node::new(keyspace, log, place, count, Settings::default(), post);
+        node.lead_alone();
         let node = Arc::new(node);
         let workers = (0..count).map(|index| Worker::new(Arc::clone(&node), index, 1)).collect();
         TestNode { node, workers, outbox, now_ms: START_MS, next_slot: 0 }

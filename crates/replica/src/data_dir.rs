@@ -76,7 +76,7 @@ pub enum SavedRole {
 /// The write or the sync failed.
 pub fn save_identity<D: Disk>(disk: &D, identity: Identity) -> io::Result<()> {
     let Identity { node, cluster } = identity;
-    save(disk, "node.id", &format!("node {node}\ncluster {cluster}\n"))
+    save(disk, crate::identity::FILE, &format!("node {node}\ncluster {cluster}\n"))
 }
 
 /// The persisted electable set and its acknowledgement rule.

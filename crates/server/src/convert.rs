@@ -10,12 +10,13 @@ use trefoil_clock::{Hlc, Lsn};
 use trefoil_config::settings::Settings;
 use trefoil_log::{FsDisk, WriterOptions};
 use trefoil_replica::data_dir::load_witness;
+use trefoil_replica::identity;
+use trefoil_replica::preflight::check_flags;
 use trefoil_replica::recovery::{StartOptions, load_into};
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
-use crate::identity;
-use crate::serve::data_dir::check_flags;
+use crate::clock::wall_ms;
 
 /// Options of `trefoil convert`.
 #[derive(Args, Debug)]
@@ -43,7 +44,7 @@ pub(crate) fn run(options: &ConvertOptions) -> Result<()> {
     let identity = identity::of_dir(&options.data_dir)
         .with_context(|| format!("{old} is not a data directory: it has no valid node.id"))?;
     let disk = FsDisk::open(&options.data_dir)?;
-    let mode = check_flags(&disk, &Settings::default())?.mode().to_owned();
+    let mode = check_flags(&disk, disk.dir(), &Settings::default(), wall_ms())?.mode().to_owned();
     ensure!(mode == "single-leader", "{old} has {mode} data; use `trefoil backup restore --mode`");
     ensure!(!load_witness(&disk)?, "{old} belongs to a witness, which has no data");
     let start = StartOptions {

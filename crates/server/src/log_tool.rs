@@ -10,9 +10,8 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use trefoil_log::{Frame, FrameBody, FsDisk, LogScan, Note, Verdict, repair, verify};
 use trefoil_replica::diverged::line;
+use trefoil_replica::identity;
 use trefoil_store::record::Effect;
-
-use crate::identity;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum LogCommand {

@@ -13,7 +13,6 @@ mod feature_level;
 mod front;
 mod generate;
 mod http;
-mod identity;
 mod log_tool;
 mod logging;
 mod membership;

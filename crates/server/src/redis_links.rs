@@ -35,7 +35,7 @@ pub(crate) fn lead(
         Some(path) => {
             first_start::load(&path, settings, disk, keyspace, loaded)
                 .context("cannot load the Redis data; nothing was kept")?;
-            crate::startup::check_databases(settings, keyspace)
+            Ok(trefoil_node::startup::check_databases(settings, keyspace)?)
         }
         None => Ok(loaded.lead()?),
     }

@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use anyhow::{Error, Result, bail};
+use anyhow::{Error, Result};
 use tracing::{info, warn};
 use trefoil_config::settings::Settings;
 use trefoil_config::{get, put};
@@ -14,7 +14,6 @@ use trefoil_node::node::Node;
 use trefoil_node::table::TABLE;
 use trefoil_replica::data_dir::stream;
 use trefoil_replica::recovery::Report;
-use trefoil_store::Keyspace;
 use trefoil_store::record::codec::TABLES;
 
 /// Logs the directives that are ignored, and applies those that restrict access.
@@ -51,17 +50,6 @@ fn restrict_peer_port(settings: &Settings) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// Refuses a `databases` value that would hide stored keys.
-pub(crate) fn check_databases(settings: &Settings, keyspace: &Keyspace) -> Result<()> {
-    let databases = settings.databases.load(Relaxed) as u8;
-    match (databases..TABLES).rfind(|&db| !keyspace.is_empty(db)) {
-        Some(db) => {
-            bail!("`databases` is {databases}, but database {db} has keys; raise it to {}", db + 1)
-        }
-        None => Ok(()),
-    }
 }
 
 /// Logs what recovery found in the data directory.

@@ -5,17 +5,18 @@
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use mio::Poll;
-use trefoil_log::{EpochCause, FsDisk, Writer};
+use trefoil_log::{FsDisk, Writer};
 use trefoil_node::event_loop::{Mailboxes, ProcessHooks};
 use trefoil_node::mail::transfer::Transfer;
 use trefoil_node::node::Node;
+use trefoil_node::shutdown::FollowerDrain;
+use trefoil_node::startup::Started;
 use trefoil_replica::applier::Applier;
-use trefoil_replica::data_dir::{SavedMembers, SavedRole};
-use trefoil_replica::recovery::{Loaded, Report, StartOptions};
+use trefoil_replica::recovery::{Loaded, Report};
 use trefoil_replica::snapshot::Snapshotter;
 use trefoil_replica::wal::{LogFailure, Syncer};
 use trefoil_replica::wal_tasks::LogTasks;
@@ -23,16 +24,12 @@ use trefoil_replica::wal_tasks::LogTasks;
 use crate::allocator::{BurstWatch, MetadataWatch, spawn_with_empty_heap};
 use crate::background::make_room_for_others;
 use crate::baton::{Baton, SharedDriver};
-use crate::clock::wall_ms;
-use crate::control::{ControlMailbox, ControlPlace, ControlThread};
+use crate::clock::{uptime_ms, wall_ms};
+use crate::control::{ControlMailbox, ControlThread};
 use crate::peers::{PeersMailbox, PeersParts, PeersThread};
 use crate::transport::Connector;
 use crate::wal_receiver::WalReceivers;
 use crate::worker_thread::{Poller, WorkerThread, accept_links};
-
-/// How long a leader that stops waits for its followers, and how often it looks.
-const LAST_RECORDS_MAX: Duration = Duration::from_secs(3);
-const LAST_RECORDS_POLL: Duration = Duration::from_millis(5);
 
 /// How threads are woken. There before the node is, which wakes them.
 pub(crate) struct Wiring {
@@ -89,18 +86,6 @@ impl ProcessHooks for Hooks {
     }
 }
 
-/// What the threads are made of, beside the node.
-pub(crate) struct Parts {
-    pub(crate) loaded: Loaded<FsDisk>,
-    pub(crate) place: (SavedRole, SavedMembers),
-    pub(crate) options: StartOptions,
-    pub(crate) disk: FsDisk,
-    /// Where clients reach this node.
-    pub(crate) client_port: u16,
-    pub(crate) connector: Connector,
-    pub(crate) control: ControlPlace,
-}
-
 /// See the module.
 pub(crate) struct Threads {
     mailboxes: Arc<Mailboxes>,
@@ -119,11 +104,23 @@ pub(crate) struct Threads {
 
 impl Threads {
     /// Starts all.
-    pub(crate) fn start(node: &Arc<Node>, wiring: Wiring, parts: Parts) -> Result<Threads> {
+    pub(crate) fn start(
+        started: Started<FsDisk>,
+        wiring: Wiring,
+        connector: &Connector,
+    ) -> Result<Threads> {
         let Wiring { mailboxes, polls, peers: (peers_poll, peers_mailbox), control } = wiring;
-        let Parts { loaded: Loaded { writer, report }, place, options, disk, .. } = parts;
-        let control_mailbox = Arc::clone(&control.1);
-        let control = ControlThread::start(node, parts.control, control)?;
+        let Started { loaded: Loaded { writer, report }, options, disk, .. } = started;
+        let (node, client_port) = (&started.node, started.peers.client_port);
+        let (control_poll, control_mailbox) = control;
+        let control = ControlThread::start(
+            node,
+            started.control,
+            started.control_storage,
+            connector,
+            control_poll,
+            &control_mailbox,
+        )?;
         let tasks = LogTasks { replica: Arc::clone(&node.replica), disk: disk.clone(), options };
         let (driver, sync) = log_driver(&tasks, writer, &report, &mailboxes)?;
         let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
@@ -146,23 +143,21 @@ impl Threads {
             let mut applier = new_applier(node, &mailboxes);
             spawn("applier".into(), move || or_exit(applier.run().map_err(std::io::Error::other)))?
         };
-        let tls = parts.connector.tls();
+        let tls = connector.tls();
         let peers = {
             let peers = PeersParts {
                 node: Arc::clone(node),
                 disk,
-                place,
-                clean: report.cause == EpochCause::CleanRestart,
-                stopped_cleanly: report.log.clean_stop && report.rejected.is_empty(),
-                ready_after: report.ready_after,
-                client_port: parts.client_port,
+                options: started.peers,
+                role: started.role,
+                members: started.members,
             };
-            let links = thread.open(peers, parts.connector.clone())?;
+            let links = thread.open(peers, connector.clone())?;
             spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
-        let wal_receivers = WalReceivers::start(node, &baton, tls, parts.client_port)?;
-        accept_links(node, &parts.connector, &mailboxes, parts.client_port);
-        let workers = start_workers(node, polls, &mailboxes, &parts.connector, Some(&baton))?;
+        let wal_receivers = WalReceivers::start(node, &baton, tls, client_port)?;
+        accept_links(node, connector, &mailboxes, client_port);
+        let workers = start_workers(node, polls, &mailboxes, connector, Some(&baton))?;
         Ok(Threads {
             mailboxes,
             peers_mailbox,
@@ -245,14 +240,17 @@ pub(crate) fn run_long_calls(node: &Node) {
     node.long_calls.run(&*node.post);
 }
 
-/// What was acknowledged by this node alone is given to the followers that are there: one of them may
-/// lead next.
+/// Blocks until the connected followers have the whole log, or the wait times out.
 fn wait_for_followers(node: &Node) {
-    let begun = Instant::now();
-    let end = node.keyspace.sequencer().last_lsn();
-    while begun.elapsed() < LAST_RECORDS_MAX && node.is_awaited_by_followers(end) {
-        thread::sleep(LAST_RECORDS_POLL);
+    let mut drain = FollowerDrain::new(node, uptime_ms());
+    while !drain.step(node, uptime_ms()) {
+        sleep_until(drain.deadline());
     }
+}
+
+/// Sleeps until a time on the clock of [`uptime_ms`].
+pub(crate) fn sleep_until(deadline_ms: u64) {
+    thread::sleep(Duration::from_millis(deadline_ms.saturating_sub(uptime_ms())));
 }
 
 /// Creates the log's driver, and starts the thread that syncs for it.

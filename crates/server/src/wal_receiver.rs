@@ -30,7 +30,7 @@ use crate::allocator::MetadataWatch;
 use crate::baton::Baton;
 use crate::clock::wall_ms;
 use crate::node_link;
-use crate::peers::{PeerTls, connect, is_late, start};
+use crate::peers::{PeerTls, connect, is_late};
 use crate::threads::{join, or_exit, spawn};
 
 /// Also the interval of periodic work on an idle link.
@@ -73,7 +73,7 @@ impl WalReceivers {
                 baton: baton.clone(),
                 region,
                 tls: tls.clone(),
-                secret: start::secret(&node.settings),
+                secret: trefoil_node::startup::cluster_secret(&node.settings),
                 client_port,
                 stop: Arc::clone(&stop),
                 escalation: Escalation::default(),

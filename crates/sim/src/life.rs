@@ -144,6 +144,7 @@ impl Life {
         let place = (identity, epochs);
         trefoil_admin::install_commands();
         let node = Node::new(keyspace, Arc::clone(&queue), place, WORKERS, settings, post);
+        node.lead_alone();
         let clock = Arc::clone(now_ms);
         let driver = LogDriver::new(queue, writer, epoch, Box::new(|_| {}))
             .with_clock(Box::new(move || Duration::from_millis(clock.load(Relaxed))));

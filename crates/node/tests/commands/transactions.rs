@@ -220,6 +220,7 @@ fn write_log(disk: &FaultDisk, commands: &[&[&str]]) {
         Settings::default(),
         post,
     ));
+    node.lead_alone();
     let mut worker = Worker::new(Arc::clone(&node), 0, 1);
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
     let record = node.clients.register((0, 0), address, address, START_MS);

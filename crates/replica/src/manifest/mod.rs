@@ -18,9 +18,10 @@ use std::sync::Mutex;
 use trefoil_clock::{FeatureLevel, NodeId, ShardId};
 use trefoil_cluster::feature_level::Levels;
 use trefoil_config::settings::Settings;
-use trefoil_log::{Disk, FsDisk, read_small_file, replace_small_file};
+use trefoil_log::{Disk, read_small_file, replace_small_file};
 use trefoil_replication::single_leader::AckPolicy;
 
+use crate::data_dir::{load_former, save_former};
 use crate::sync::lock;
 
 pub use flags::reconcile;
@@ -136,9 +137,31 @@ impl Manifest {
     }
 }
 
+/// The files that a running node replaces through its [`ManifestFile`]. The trait hides the type of
+/// the disk, so that a replica need not be generic.
+pub(crate) trait MetadataDisk: Send + Sync {
+    fn save_manifest(&self, manifest: &Manifest) -> io::Result<()>;
+    fn load_former(&self) -> io::Result<BTreeMap<NodeId, String>>;
+    fn save_former(&self, group: &BTreeMap<NodeId, String>) -> io::Result<()>;
+}
+
+impl<D: Disk> MetadataDisk for D {
+    fn save_manifest(&self, manifest: &Manifest) -> io::Result<()> {
+        manifest.write(self)
+    }
+
+    fn load_former(&self) -> io::Result<BTreeMap<NodeId, String>> {
+        load_former(self)
+    }
+
+    fn save_former(&self, group: &BTreeMap<NodeId, String>) -> io::Result<()> {
+        save_former(self, group)
+    }
+}
+
 /// The manifest of a running node. Every change is on disk when its method returns.
 pub struct ManifestFile {
-    disk: FsDisk,
+    disk: Box<dyn MetadataDisk>,
     manifest: Mutex<Manifest>,
     /// Held while the file is replaced.
     writing: Mutex<()>,
@@ -149,11 +172,15 @@ impl ManifestFile {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn create(disk: FsDisk, manifest: Manifest) -> io::Result<ManifestFile> {
+    pub fn create<D: Disk + 'static>(disk: D, manifest: Manifest) -> io::Result<ManifestFile> {
         if Manifest::read(&disk).ok().flatten().as_ref() != Some(&manifest) {
             manifest.write(&disk)?;
         }
-        Ok(ManifestFile { disk, manifest: Mutex::new(manifest), writing: Mutex::default() })
+        Ok(ManifestFile {
+            disk: Box::new(disk),
+            manifest: Mutex::new(manifest),
+            writing: Mutex::default(),
+        })
     }
 
     /// See [`Manifest::created_ms`].
@@ -177,8 +204,8 @@ impl ManifestFile {
         self.update(|manifest| _ = manifest.values.insert("shard".into(), shard.0.to_string()))
     }
 
-    pub(crate) fn disk(&self) -> &FsDisk {
-        &self.disk
+    pub(crate) fn disk(&self) -> &dyn MetadataDisk {
+        &*self.disk
     }
 
     pub(crate) fn levels(&self) -> Levels {
@@ -214,7 +241,7 @@ impl ManifestFile {
         }
         let _writing = lock(&self.writing);
         if let Some(changed) = changed() {
-            changed.write(&self.disk)?;
+            self.disk.save_manifest(&changed)?;
             *lock(&self.manifest) = changed;
         }
         Ok(())

@@ -47,6 +47,7 @@ impl Life {
             Settings::default(),
             host,
         ));
+        replica.lead_alone();
         let driver = LogDriver::new(queue, writer, report.epoch, Box::new(|_| {}));
         Ok(Life { replica, driver, disk: disk.clone() })
     }

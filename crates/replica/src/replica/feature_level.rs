@@ -17,7 +17,6 @@ use trefoil_cluster::feature_level::{Holdout, Levels, Report, Survey};
 use trefoil_log::FormatVersion;
 
 use super::Replica;
-use crate::data_dir::{load_former, save_former};
 use crate::sync::lock;
 
 /// The levels of a running node, and what it knows about the other members.
@@ -146,7 +145,7 @@ impl Replica {
     /// The file `replication.former` is unreadable.
     pub fn load_feature_level(&self) -> io::Result<()> {
         let Some(manifest) = self.manifest.get() else { return Ok(()) };
-        let (state, former) = (&self.feature_level, load_former(manifest.disk())?);
+        let (state, former) = (&self.feature_level, manifest.disk().load_former()?);
         lock(&state.stored_former).clone_from(&former);
         let node = self.replication.identity().node;
         *lock(&state.survey) = Survey::new(node, FeatureLevel::SUPPORTED, former);
@@ -238,7 +237,7 @@ impl Replica {
         if let Some(manifest) = self.manifest.get() {
             manifest.set_levels(levels)?;
             if former != *stored_former {
-                save_former(manifest.disk(), &former)?;
+                manifest.disk().save_former(&former)?;
                 *stored_former = former;
             }
         }

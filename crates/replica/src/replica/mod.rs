@@ -31,7 +31,7 @@ use crate::manifest::ManifestFile;
 use crate::outbox::{Kind, Outbox, Posted};
 use crate::redis_links::RedisLinks;
 use crate::regions::Regions;
-use crate::replication::Replication;
+use crate::replication::{Replication, Role};
 use crate::sessions::Sessions;
 use crate::sharding::Sharding;
 use crate::snapshot_status::SnapshotStatus;
@@ -103,7 +103,7 @@ impl Replica {
     /// In [`Replica::special`]: a script has exceeded `busy-reply-threshold`.
     pub const BUSY: u64 = 32;
 
-    /// Creates a replica from the result of recovery.
+    /// Creates a replica from the result of recovery. It serves nothing until it is given a role.
     #[must_use]
     pub fn new(
         mut keyspace: Keyspace,
@@ -149,7 +149,14 @@ impl Replica {
         };
         replica.replication.observe_stream_ms(replica.keyspace.sequencer().last().hlc.millis());
         replica.reconfigure();
+        replica.restrain();
         replica
+    }
+
+    /// Makes this replica the leader. Only for one without a replication driver, such as a cache.
+    pub fn lead_alone(&self) {
+        self.replication.set_role(Role::Leading);
+        self.restrain();
     }
 
     /// An empty replica with two workers, whose log is never written.
@@ -161,7 +168,9 @@ impl Replica {
         let keyspace = Keyspace::new(KeyHasher::new(42), sequencer, 3);
         let log = Arc::new(LogQueue::new(trefoil_config::settings::Fsync::No, Lsn::ZERO));
         let history = (Identity { node: NodeId(1), cluster: ClusterId(2) }, EpochTable::default());
-        Arc::new(Replica::new(keyspace, log, history, 2, Settings::default(), Box::new(host)))
+        let replica = Replica::new(keyspace, log, history, 2, Settings::default(), Box::new(host));
+        replica.lead_alone();
+        Arc::new(replica)
     }
 
     /// Wakes the threads that wait at the exclusive gate.

@@ -4,7 +4,6 @@ use std::sync::PoisonError;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_config::settings::Fsync;
 use trefoil_config::{ConfigError, POLICIES, event_classes};
 use trefoil_store::Compact;
 
@@ -27,11 +26,7 @@ impl Replica {
 
     /// Updates the components that cache configuration values. Harmless if nothing changed.
     pub(super) fn reconfigure(&self) {
-        let fsync = match self.settings.fsync.load(Relaxed) {
-            0 => Fsync::Always,
-            1 => Fsync::Everysec,
-            _ => Fsync::No,
-        };
+        let fsync = self.settings.fsync();
         if self.log.fsync() != fsync {
             self.log.set_fsync(fsync);
         }

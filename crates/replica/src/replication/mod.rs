@@ -131,12 +131,13 @@ struct State {
 }
 
 impl Replication {
-    /// Creates the state of a standalone leader.
+    /// Creates the state of a node that has no role yet.
     #[must_use]
     pub fn new(identity: Identity, epochs: EpochTable) -> Replication {
         Replication {
-            role: AtomicU8::new(Role::Leading as u8),
-            role_generation: AtomicU64::new(0),
+            role: AtomicU8::new(Role::Loading as u8),
+            // New sessions carry generation 0, which must not pass for a checked one.
+            role_generation: AtomicU64::new(1),
             parting: Mutex::new((u64::MAX, Lsn::ZERO)),
             ready: AtomicBool::new(true),
             shown: AtomicU64::new(0),

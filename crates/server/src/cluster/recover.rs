@@ -11,11 +11,11 @@ use trefoil_clock::NodeId;
 use trefoil_cluster::control::Recovery;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Granted, Origin, Shard};
 use trefoil_log::FsDisk;
+use trefoil_replica::control::recover::recover_cluster;
+use trefoil_replica::identity;
 use trefoil_replication::single_leader::Acks;
 
 use crate::clock::wall_ms;
-use crate::control::storage;
-use crate::identity;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct RecoverOptions {
@@ -33,14 +33,16 @@ pub(super) fn run(options: &RecoverOptions) -> Result<ExitCode> {
         bail!("{dir} is not a node's data directory: it has no readable node.id");
     };
     let disk = FsDisk::open(&options.data_dir).context("the node must be stopped first")?;
-    let log = storage::read(&disk, identity.node)?;
-    let recovery = Recovery::plan(identity, &log, wall_ms())
-        .with_context(|| format!("cannot recover a cluster from {dir}"))?;
-    write!(stdout(), "{}", describe(&recovery, identity.node))?;
-    if !options.force {
+    let mut shown = Ok(());
+    let is_recovered = recover_cluster(&disk, wall_ms(), |recovery| {
+        shown = write!(stdout(), "{}", describe(recovery, identity.node));
+        shown.is_ok() && options.force
+    })
+    .with_context(|| format!("cannot recover a cluster from {dir}"))?;
+    shown?;
+    if !is_recovered {
         bail!("nothing was changed; stop the other members, then add --force to recover");
     }
-    storage::recover(&disk, identity.node, &recovery.log)?;
     writeln!(stdout(), "Recovered. Start this node as usual, then add empty nodes with --join.")?;
     Ok(ExitCode::SUCCESS)
 }

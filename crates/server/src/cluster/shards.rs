@@ -7,11 +7,11 @@ use anyhow::{Result, bail};
 use trefoil_cluster::control::Recovery;
 use trefoil_cluster::state::{ControlState, SHARD_SIZE};
 use trefoil_log::FsDisk;
+use trefoil_replica::control::storage;
+use trefoil_replica::identity;
 
 use super::layout::node_dir;
 use super::{ClusterOptions, NODES_MAX};
-use crate::control::storage;
-use crate::identity;
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) enum Shards {

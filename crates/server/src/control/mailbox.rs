@@ -6,13 +6,13 @@ use std::sync::{Mutex, PoisonError};
 use mio::Waker;
 use trefoil_cluster::control::Ticket;
 
-/// See the module.
+/// Wakes or stops the control thread, and returns finished writes to it.
 pub(crate) struct ControlMailbox {
     waker: Waker,
     /// Writes of the control log that are on disk.
     persisted: Mutex<Vec<Ticket>>,
-    /// It was woken and has not looked yet.
-    rung: AtomicBool,
+    /// A wake-up is pending.
+    is_woken: AtomicBool,
     stop: AtomicBool,
 }
 
@@ -21,14 +21,14 @@ impl ControlMailbox {
         ControlMailbox {
             waker,
             persisted: Mutex::default(),
-            rung: AtomicBool::new(false),
+            is_woken: AtomicBool::new(false),
             stop: AtomicBool::new(false),
         }
     }
 
-    /// Makes the thread look at everything. Whoever rang before has woken it already.
+    /// Makes the thread run a step, unless a wake-up is already pending.
     pub(crate) fn wake(&self) {
-        if !self.rung.swap(true, Ordering::SeqCst)
+        if !self.is_woken.swap(true, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
             panic!("the control thread can't be woken: {error}");
@@ -41,15 +41,15 @@ impl ControlMailbox {
         self.wake();
     }
 
-    /// For the thread, before it looks: rings after this wake it anew. Whether it is to end.
+    /// Rearms the wake-up before a step, and returns whether the thread must stop.
     pub(super) fn listen(&self) -> bool {
-        self.rung.store(false, Ordering::SeqCst);
+        self.is_woken.store(false, Ordering::SeqCst);
         self.stop.load(Ordering::SeqCst)
     }
 
-    /// A write is on disk.
-    pub(super) fn on_persisted(&self, ticket: Ticket) {
-        self.persisted.lock().unwrap_or_else(PoisonError::into_inner).push(ticket);
+    /// Reports writes that are durable.
+    pub(super) fn on_persisted(&self, tickets: Vec<Ticket>) {
+        self.persisted.lock().unwrap_or_else(PoisonError::into_inner).extend(tickets);
         self.wake();
     }
 

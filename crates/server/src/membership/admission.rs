@@ -19,7 +19,7 @@ use trefoil_replica::data_dir::load_generation;
 use trefoil_replica::manifest::{Manifest, founding_n, live_mode, read_members, write_members};
 
 use super::{Admitted, Link};
-use crate::clock::wall_ms;
+use crate::clock::{uptime_ms, wall_ms};
 use crate::transport::{Connector, Discovery, Introduction, LinkKind, PeerStream, announce, text};
 
 const ASK_INTERVAL: Duration = Duration::from_millis(150);
@@ -112,7 +112,7 @@ fn enter(
         return Ok(stored);
     }
     let rank = if founding.is_some() { Rank::Empty } else { Rank::Witness };
-    link.discovery = Discovery::new(settings, &link.network, request.candidate.node, rank);
+    link.discovery = Discovery::new(settings, seeds, request.candidate.node, rank, uptime_ms());
     let (mut ask_at, mut log_at) = (Instant::now(), Instant::now() + LOG_INTERVAL);
     let mut logged = String::new();
     loop {
@@ -131,7 +131,7 @@ fn enter(
                 (logged, log_at) = (reason, Instant::now() + LOG_INTERVAL);
             }
         }
-        if link.discovery.turn(&mut link.network) {
+        if link.discovery.step(uptime_ms(), &mut link.network) {
             tracing::info!("founding the cluster: all --join nodes are new");
             return founding.context("a new cluster needs --mode");
         }

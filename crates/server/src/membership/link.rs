@@ -8,6 +8,7 @@ use mio::{Events, Poll, Token, Waker};
 use trefoil_clock::NodeId;
 use trefoil_cluster::state::PeerAddress;
 use trefoil_membership::Message;
+use trefoil_replica::control::network::ControlNetwork as _;
 
 use crate::transport::{
     Connector, Discovery, Introduction, LinkKind, Network, Received, Rejection,

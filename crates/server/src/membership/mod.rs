@@ -18,6 +18,7 @@ use trefoil_log::FsDisk;
 use trefoil_membership::table::{Endpoints, State};
 use trefoil_membership::{Agent, Liveness, Stored, View};
 use trefoil_node::node::Node;
+use trefoil_replica::control::network::ControlNetwork as _;
 use trefoil_replica::manifest::{ManifestFile, map_of, write_members};
 
 use crate::clock::uptime_ms;

@@ -10,7 +10,6 @@ mod dial;
 mod farewell;
 mod mailbox;
 mod socket;
-pub(crate) mod start;
 mod thread;
 
 use std::collections::BTreeMap;
@@ -21,7 +20,6 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Events, Interest, Registry, Token};
-use trefoil_clock::Lsn;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
 use trefoil_replica::data_dir::{SavedMembers, SavedRole};
@@ -55,41 +53,23 @@ const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct PeersParts {
     pub(crate) node: Arc<Node>,
     pub(crate) disk: FsDisk,
-    pub(crate) place: (SavedRole, SavedMembers),
-    /// The last stop was clean.
-    pub(crate) clean: bool,
-    /// It was, whoever led.
-    pub(crate) stopped_cleanly: bool,
-    /// A follower is not served from before it has what its snapshot shows.
-    pub(crate) ready_after: Lsn,
-    /// Where clients reach this node.
-    pub(crate) client_port: u16,
+    pub(crate) options: PeersOptions,
+    pub(crate) role: SavedRole,
+    pub(crate) members: SavedMembers,
 }
 
 impl PeersParts {
     fn links(self, registry: Registry, connector: Connector, mailbox: Arc<PeersMailbox>) -> Links {
-        let PeersParts { node, disk, place, clean, stopped_cleanly, ready_after, client_port } =
-            self;
-        let secret = start::secret(&node.settings);
+        let PeersParts { node, disk, options, role, members } = self;
         if let Some(address) = connector.address() {
             node.replication.peer_port.store(address.port(), Relaxed);
         }
         let arrivals = Arc::clone(&mailbox);
         connector.on_replication(move |arrival| arrivals.put_arrival(arrival));
-        let options = PeersOptions {
-            secret,
-            random: Box::new(rand::random),
-            wall_ms: Box::new(wall_ms),
-            client_port,
-            clean,
-            stopped_cleanly,
-            boot: boot_name(),
-            ready_after,
-        };
         let (began, epoch_ms) = (Instant::now(), wall_ms());
         let dialler = Dialler::new(Arc::clone(&node), Arc::clone(&mailbox));
         Links {
-            peers: Peers::new(Arc::clone(&node.replica), disk, options, place, epoch_ms),
+            peers: Peers::new(Arc::clone(&node.replica), disk, options, (role, members), epoch_ms),
             registry,
             connector,
             mailbox,
@@ -101,12 +81,6 @@ impl PeersParts {
             began,
         }
     }
-}
-
-/// What the operating system calls the time since the machine was switched on.
-fn boot_name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
 /// The sockets, and the core behind them.

@@ -36,6 +36,7 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let (log, post) =
         (Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO)), Arc::clone(&wiring.mailboxes));
     let node = Arc::new(Node::new(keyspace, log, (identity, epochs), workers, settings, post));
+    node.lead_alone();
     crate::logging::identify(&node);
     load_users(&node).map_err(Error::msg)?;
     node.control_plane.lease.set_clock(uptime_ms);

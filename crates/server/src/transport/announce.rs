@@ -7,23 +7,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use trefoil_cluster::state::{Addresses, PeerAddress};
 use trefoil_config::settings::Settings;
+pub(crate) use trefoil_node::startup::join_addresses as seeds;
 
 use super::dialer::resolve;
 use super::{Connector, PeerTls, text};
 
 const RESOLVE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The distinct addresses in `join`. Names are not resolved yet.
-pub(crate) fn seeds(settings: &Settings) -> Result<Vec<PeerAddress>> {
-    let mut seeds = Vec::new();
-    for word in text(&settings.replication.join).replace(',', " ").split_whitespace() {
-        let seed = word.parse().with_context(|| format!("--join {word}"))?;
-        if !seeds.contains(&seed) {
-            seeds.push(seed);
-        }
-    }
-    Ok(seeds)
-}
 
 /// Refuses invalid address flags. Called before any file is created.
 pub(super) fn check(settings: &Settings) -> Result<()> {

@@ -11,6 +11,7 @@ use mio::{Events, Interest, Poll, Token};
 use trefoil_clock::{FeatureLevel, Identity, NodeId};
 use trefoil_config::settings::Settings;
 use trefoil_node::auth::Trust;
+use trefoil_node::startup::cluster_secret;
 use trefoil_replica::Replica;
 use trefoil_wire::peer::{
     ClusterSecret, Greeting, GreetingError, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
@@ -55,7 +56,7 @@ impl Connector {
         address: Option<SocketAddr>,
         tls: Option<PeerTls>,
     ) -> Connector {
-        let secret = secret(settings);
+        let secret = cluster_secret(settings);
         let key = settings.replication.peer_secret.read().unwrap_or_else(PoisonError::into_inner);
         Connector(Arc::new(Shared {
             identity,
@@ -245,18 +246,4 @@ impl Connector {
             secret: SecretState::Unset,
         }
     }
-}
-
-/// HMAC-SHA256 keyed with `peer-secret`, if that is set.
-pub(crate) fn secret(settings: &Settings) -> Option<ClusterSecret> {
-    let secret = settings.replication.peer_secret.read().unwrap_or_else(PoisonError::into_inner);
-    if secret.is_empty() {
-        return None;
-    }
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret);
-    Some(Arc::new(move |message: &[u8]| {
-        let mut mac = [0; 32];
-        mac.copy_from_slice(ring::hmac::sign(&key, message).as_ref());
-        mac
-    }))
 }

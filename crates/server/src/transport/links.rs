@@ -11,6 +11,7 @@ use mio::{Registry, Token};
 use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
 use trefoil_cluster::state::{MEMBERS_MAX, PeerAddress};
+use trefoil_replica::control::network::{Introduction, Members, Received, Rejection};
 use trefoil_wire::peer::Peer;
 
 use super::framed::Framed;
@@ -28,24 +29,6 @@ const IDLE_TIMEOUT_MS: u64 = 60_000;
 /// How long a rejected process has to read the rejection.
 const LINGER_MS: u64 = 2_000;
 
-/// The first message from each side of a link.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Introduction {
-    /// The sender's announced peer address.
-    pub(crate) address: PeerAddress,
-    /// The sender's start counter.
-    pub(crate) generation: u64,
-}
-
-/// Another node's reason to refuse this process.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Rejection {
-    /// A running process at this address has the same node id.
-    Duplicate(PeerAddress),
-    /// The cluster has admitted a later start of this node, at this address.
-    Superseded(PeerAddress),
-}
-
 #[derive(Serialize, Deserialize)]
 enum LinkMessage {
     /// The number is random, and distinguishes processes that have the same node id.
@@ -53,17 +36,6 @@ enum LinkMessage {
     Ping,
     Pong,
     Reject(Rejection),
-}
-
-/// A message from another node.
-pub(crate) struct Received {
-    pub(crate) node: NodeId,
-    /// The sender is too old for the feature level. Only [`super::Network::reply`] reaches it.
-    pub(crate) is_outdated: bool,
-    /// The member address that this node dialed, or else the address that the sender announces.
-    pub(crate) address: PeerAddress,
-    pub(crate) channel: u8,
-    pub(crate) body: Vec<u8>,
 }
 
 struct Link {
@@ -96,8 +68,7 @@ pub(super) struct Links {
     /// Tokens are never reused, so they order the links by age.
     links: BTreeMap<Token, Link>,
     next_token: usize,
-    /// The committed address and generation of each member.
-    pub(super) members: BTreeMap<NodeId, Introduction>,
+    pub(super) members: Members,
     /// The latest rejection of this process.
     pub(super) rejection: Option<Rejection>,
 }
@@ -267,9 +238,9 @@ impl Links {
         else {
             return;
         };
-        let later = self.members.get(node).filter(|it| it.generation > process.generation);
-        if let Some(later) = later.filter(|_| *state != State::Rejected) {
-            return self.reject(now_ms, token, Rejection::Superseded(later.address.clone()));
+        let superseded = Rejection::if_superseded(&self.members, *node, process.generation);
+        if let Some(rejection) = superseded.filter(|_| *state != State::Rejected) {
+            return self.reject(now_ms, token, rejection);
         }
         let State::Contested(since_ms) = *state else { return };
         let rivals = self.rivals(token);

@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use mio::{Events, Registry, Token};
 use trefoil_clock::NodeId;
 use trefoil_cluster::state::PeerAddress;
+use trefoil_replica::control::network::{ControlNetwork, Members};
 
 use super::dialer::Dialer;
 use super::links::Links;
@@ -60,15 +61,6 @@ impl Network {
         self.seeds = seeds;
     }
 
-    pub(super) fn seeds(&self) -> &[PeerAddress] {
-        &self.seeds
-    }
-
-    /// Sets the committed start of each member. Processes of earlier starts are rejected.
-    pub(crate) fn set_members(&mut self, members: impl Iterator<Item = (NodeId, Introduction)>) {
-        self.links.members = members.collect();
-    }
-
     /// Returns the reason if another node has refused this process since the last call.
     pub(crate) fn take_rejection(&mut self) -> Option<Rejection> {
         self.links.rejection.take()
@@ -97,26 +89,28 @@ impl Network {
         received
     }
 
-    /// Answers a message on its channel, even if the sender is too old for the feature level.
-    pub(crate) fn reply(&mut self, to: &Received, body: &[u8]) {
+    fn links_at(&self, address: &PeerAddress) -> Vec<Token> {
+        let is_active = |token: &Token| self.links.node_of(*token).is_some();
+        let mut tokens: Vec<Token> = self.dialer.links(address).filter(is_active).collect();
+        if tokens.is_empty() {
+            tokens.extend(self.links.to_announced(address));
+        }
+        tokens
+    }
+}
+
+impl ControlNetwork for Network {
+    fn reply(&mut self, to: &Received, body: &[u8]) {
         if let Some(token) = self.links.to_node(to.node) {
             self.links.send(token, to.channel, body);
         }
     }
 
-    /// Whether there is an active link to a node.
-    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+    fn is_linked(&self, node: NodeId) -> bool {
         self.links.to_node(node).is_some()
     }
 
-    /// Sends a message on a nonzero channel to `node`, or else to every node at `address`.
-    pub(crate) fn send(
-        &mut self,
-        channel: u8,
-        node: Option<NodeId>,
-        address: &PeerAddress,
-        body: &[u8],
-    ) {
+    fn send(&mut self, channel: u8, node: Option<NodeId>, address: &PeerAddress, body: &[u8]) {
         let now_ms = uptime_ms();
         let is_sent = self.deliver(channel, node, address, body);
         if node.is_none() || !is_sent {
@@ -140,8 +134,7 @@ impl Network {
         }
     }
 
-    /// Sends a message over existing links only, and returns whether there was one.
-    pub(crate) fn deliver(
+    fn deliver(
         &mut self,
         channel: u8,
         node: Option<NodeId>,
@@ -161,22 +154,12 @@ impl Network {
         !tokens.is_empty()
     }
 
-    fn links_at(&self, address: &PeerAddress) -> Vec<Token> {
-        let is_active = |token: &Token| self.links.node_of(*token).is_some();
-        let mut tokens: Vec<Token> = self.dialer.links(address).filter(is_active).collect();
-        if tokens.is_empty() {
-            tokens.extend(self.links.to_announced(address));
-        }
-        tokens
+    fn nodes_at(&self, address: &PeerAddress) -> Option<BTreeSet<NodeId>> {
+        self.dialer.nodes_at(address, &self.links)
     }
 
-    /// The nodes at the seed addresses, possibly including this one, or a seed that is unreachable.
-    pub(crate) fn survey(&self) -> Result<BTreeSet<NodeId>, String> {
-        let mut nodes = BTreeSet::new();
-        for seed in &self.seeds {
-            nodes.extend(self.dialer.nodes_at(seed, &self.links).ok_or_else(|| seed.to_string())?);
-        }
-        Ok(nodes)
+    fn set_members(&mut self, members: Members) {
+        self.links.members = members;
     }
 }
 

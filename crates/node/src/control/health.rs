@@ -1,36 +1,37 @@
-//! Whether this node is fit to lead: its log is written, its loops turn.
+//! Detects that this node is unfit to lead, because its log or a worker makes no progress.
 //!
-//! Invariant: one slow moment is no sickness; what lasts longer than clients wait is.
+//! A short stall does not count. One that outlasts a typical client timeout does.
 
 use trefoil_clock::Lsn;
 use trefoil_cluster::state::ResignReason;
-use trefoil_node::node::Node;
 use trefoil_replica::wal::LogHealth;
 
-/// A log that could not be written for so long is sick, milliseconds.
-const DISK_MS: u64 = 2_000;
-/// A loop that did not turn for so long stands still, milliseconds.
-const LOOP_MS: u64 = 5_000;
+use crate::node::Node;
 
-/// See the module.
+/// A log that cannot be written for this long is failing.
+const DISK_STALL_MS: u64 = 2_000;
+/// A worker whose event loop does not turn for this long is stalled.
+const WORKER_STALL_MS: u64 = 5_000;
+
+/// The progress of the log and the workers, as of the last check.
 #[derive(Default)]
 pub(super) struct Health {
-    /// What was written when this was looked at last.
+    /// The end of the log.
     appended: Lsn,
-    /// Since when the log stands still though there is something to be written, or refuses it.
+    /// Since when the log has refused or not written its queued records.
     stuck_since_ms: Option<u64>,
-    /// Turns of each worker's loop, and when they were last seen to rise.
+    /// Each worker's turn counter, and when it last changed.
     turns: Vec<(i64, u64)>,
-    trouble: Option<ResignReason>,
+    problem: Option<ResignReason>,
 }
 
 impl Health {
-    pub(super) fn is_well(&self) -> bool {
-        self.trouble.is_none()
+    pub(super) fn is_healthy(&self) -> bool {
+        self.problem.is_none()
     }
 
-    /// Looks at the node. Why it had better not lead, as long as it is so.
-    pub(super) fn look(&mut self, node: &Node, now_ms: u64) -> Option<ResignReason> {
+    /// Samples the node, and returns the reason why it should not lead, if there is one.
+    pub(super) fn check(&mut self, node: &Node, now_ms: u64) -> Option<ResignReason> {
         let appended = node.log.appended();
         let moved = std::mem::replace(&mut self.appended, appended) != appended;
         let refuses = node.log.health() != LogHealth::Writing;
@@ -42,12 +43,12 @@ impl Health {
         }
         let stuck_ms = self.stuck_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
         let stalled_ms = self.longest_turn_ms(node, now_ms);
-        self.trouble = match (stuck_ms, stalled_ms) {
-            (stuck_ms, _) if stuck_ms >= DISK_MS => Some(ResignReason::SickDisk),
-            (_, stalled_ms) if stalled_ms >= LOOP_MS => Some(ResignReason::StalledLoop),
+        self.problem = match (stuck_ms, stalled_ms) {
+            (stuck_ms, _) if stuck_ms >= DISK_STALL_MS => Some(ResignReason::SickDisk),
+            (_, stalled_ms) if stalled_ms >= WORKER_STALL_MS => Some(ResignReason::StalledLoop),
             _ => None,
         };
-        self.trouble
+        self.problem
     }
 
     fn longest_turn_ms(&mut self, node: &Node, now_ms: u64) -> u64 {

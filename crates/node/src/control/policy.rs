@@ -1,15 +1,16 @@
-//! The keyspace's policy: what is agreed upon becomes this node's configuration; what a node that is
-//! alone is configured to becomes what is agreed upon.
+//! Keeps the settings and the replicated keyspace policy in step. A cluster member adopts the
+//! committed policy, and a lone node commits its own configuration.
 
 use trefoil_cluster::control::{Action, Request};
 use trefoil_cluster::state::{ControlState, DEFAULT_KEYSPACE, KeyspacePolicy, Origin};
 use trefoil_config::settings::Settings;
+use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::manifest::{ManifestFile, ack_values};
 
-use super::ControlThread;
+use super::ControlDriver;
 
 /// The policy that a node founds a cluster with.
-pub(super) fn own(settings: &Settings) -> KeyspacePolicy {
+pub(super) fn founding_policy(settings: &Settings) -> KeyspacePolicy {
     let acks = settings.policy();
     let alone = KeyspacePolicy::alone();
     let origin = match settings.is_given("acks") || acks.acks != alone.acks.acks {
@@ -19,13 +20,13 @@ pub(super) fn own(settings: &Settings) -> KeyspacePolicy {
     KeyspacePolicy { origin, acks, ..alone }
 }
 
-impl ControlThread {
+impl<N: ControlNetwork> ControlDriver<N> {
     fn is_member(&self) -> bool {
         self.node.control_plane.is_managed() || self.control.state().is_managed()
     }
 
-    /// The policy that is agreed upon is in force here, too.
-    pub(super) fn take_policy(&mut self, state: &ControlState) {
+    /// Puts the committed policy in force on a cluster member.
+    pub(super) fn adopt_policy(&mut self, state: &ControlState) {
         let Some(&policy) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
         // Until this start is committed, the state may be an old one from replaying the control log.
         if !self.control.is_start_agreed() || !self.is_member() {
@@ -60,8 +61,8 @@ impl ControlThread {
         }
     }
 
-    /// A node that is alone may be configured as it likes.
-    pub(super) fn tell_own_policy(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+    /// Proposes a lone node's configuration, if it differs from the committed policy.
+    pub(super) fn propose_own_policy(&mut self, out: &mut Vec<Action>) {
         let acks = self.node.settings.policy();
         let state = self.control.state();
         let Some(&agreed) = state.keyspaces.get(DEFAULT_KEYSPACE) else { return };
@@ -75,6 +76,6 @@ impl ControlThread {
         let policy = KeyspacePolicy { acks, ..agreed };
         self.policy = Some(policy);
         let keyspace = DEFAULT_KEYSPACE.to_owned();
-        self.control.request(now_ms, Request::SetPolicy { keyspace, policy }, out);
+        self.control.request(self.now_ms, Request::SetPolicy { keyspace, policy }, out);
     }
 }

@@ -1,14 +1,15 @@
 //! Runs [`Bootstrap`] over a network: probes the seeds, and answers other nodes' probes.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
 use trefoil_cluster::bootstrap::{Bootstrap, Rank, Status};
+use trefoil_cluster::state::PeerAddress;
 use trefoil_config::settings::Settings;
 
-use super::{Network, Received};
-use crate::clock::uptime_ms;
+use super::network::{ControlNetwork, Received};
 
 const PROBE_INTERVAL_MS: u64 = 100;
 /// A node that is still waiting logs the reason after this time, and again when it changes.
@@ -22,8 +23,9 @@ enum Message {
 
 /// A node's part in forming a cluster. The default is that of a member, which only answers.
 #[derive(Default)]
-pub(crate) struct Discovery {
+pub struct Discovery {
     bootstrap: Option<Bootstrap>,
+    seeds: Vec<PeerAddress>,
     probe_at_ms: u64,
     log_at_ms: u64,
     logged: String,
@@ -31,32 +33,36 @@ pub(crate) struct Discovery {
 
 impl Discovery {
     /// The channel whose messages go to [`Discovery::on_message`].
-    pub(crate) const CHANNEL: u8 = 255;
+    pub const CHANNEL: u8 = 255;
 
-    /// For a node that belongs to no cluster. The network's seeds must be set.
-    pub(crate) fn new(
+    /// For a node that belongs to no cluster.
+    #[must_use]
+    pub fn new(
         settings: &Settings,
-        network: &Network,
+        seeds: &[PeerAddress],
         own: NodeId,
         rank: Rank,
+        now_ms: u64,
     ) -> Discovery {
         let expected = match settings.network.bootstrap_expect.load(Relaxed) {
-            0 => network.seeds().len(),
+            0 => seeds.len(),
             expected => expected as usize,
         };
         Discovery {
             bootstrap: Some(Bootstrap::new(own, rank, expected)),
-            log_at_ms: uptime_ms() + LOG_INTERVAL_MS,
+            seeds: seeds.to_vec(),
+            log_at_ms: now_ms + LOG_INTERVAL_MS,
             ..Discovery::default()
         }
     }
 
     /// Ends bootstrap, because a cluster has admitted this node.
-    pub(crate) fn on_joined(&mut self) {
+    pub fn on_joined(&mut self) {
         self.bootstrap = None;
     }
 
-    pub(crate) fn on_message(&mut self, network: &mut Network, message: &Received) {
+    /// Answers a probe, or records the answer to one.
+    pub fn on_message(&mut self, network: &mut impl ControlNetwork, message: &Received) {
         match (postcard::from_bytes(&message.body), &mut self.bootstrap) {
             (Ok(Message::Probe), bootstrap) => {
                 let status = bootstrap.as_ref().map_or(Status::Member, Bootstrap::status);
@@ -71,18 +77,16 @@ impl Discovery {
     }
 
     /// Probes the seeds when due. Returns true, once, if this node must found the cluster now.
-    pub(crate) fn turn(&mut self, network: &mut Network) -> bool {
-        let now_ms = uptime_ms();
+    pub fn step(&mut self, now_ms: u64, network: &mut impl ControlNetwork) -> bool {
         let Some(bootstrap) = self.bootstrap.as_mut().filter(|_| self.probe_at_ms <= now_ms) else {
             return false;
         };
-        let Err(waiting) = bootstrap.decide(network.survey()) else {
+        let Err(waiting) = bootstrap.decide(survey(&self.seeds, network)) else {
             self.bootstrap = None;
             return true;
         };
         self.probe_at_ms = now_ms + PROBE_INTERVAL_MS;
-        let seeds = network.seeds().to_vec();
-        for seed in &seeds {
+        for seed in &self.seeds {
             network.send(Self::CHANNEL, None, seed, &encode(&Message::Probe));
         }
         let reason = waiting.to_string();
@@ -92,6 +96,18 @@ impl Discovery {
         }
         false
     }
+}
+
+/// The nodes at the seed addresses, possibly including this one, or a seed that is unreachable.
+fn survey(
+    seeds: &[PeerAddress],
+    network: &impl ControlNetwork,
+) -> Result<BTreeSet<NodeId>, String> {
+    let mut nodes = BTreeSet::new();
+    for seed in seeds {
+        nodes.extend(network.nodes_at(seed).ok_or_else(|| seed.to_string())?);
+    }
+    Ok(nodes)
 }
 
 fn encode(message: &Message) -> Vec<u8> {

@@ -1,0 +1,225 @@
+//! The control-plane driver: connects Raft, leases, gossip and bootstrap to a node, without I/O.
+//!
+//! `trefoil_cluster` decides. This driver feeds it the node's state and passes its decisions on to
+//! the replication driver, the workers, the network and the control log. The caller supplies the
+//! time, the received messages and the results of [`StorageJob`]s.
+//!
+//! Invariant: the lease that workers see never ends later than the one that the cluster granted.
+
+mod actions;
+mod gossip;
+mod health;
+mod messages;
+mod policy;
+mod proposals;
+pub(crate) mod setup;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use trefoil_clock::ClusterId;
+use trefoil_cluster::control::{Control, ControlOptions, ControlStart, Region, RequestId, Ticket};
+use trefoil_cluster::gossip::Gossip;
+use trefoil_cluster::raft::{Index, StartError};
+use trefoil_cluster::state::{KeyspacePolicy, Member, PeerAddress};
+use trefoil_replica::control::discovery::Discovery;
+use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
+use trefoil_replica::control::storage::StorageJob;
+use trefoil_replica::manifest::ManifestFile;
+
+use crate::node::Node;
+use health::Health;
+pub use setup::ControlSetup;
+
+/// The longest time between two steps of a cluster member.
+const TICK_MS: u64 = 50;
+/// The longest time between two steps of a lone node.
+const LONE_TICK_MS: u64 = 1_000;
+
+const COPIED_DIRECTORY: &str =
+    "Was the data directory copied? Start additional nodes with an empty directory";
+
+/// Why the node must stop.
+#[derive(Debug, thiserror::Error)]
+pub enum ControlError {
+    /// A later start of this node has replaced this process.
+    #[error("the cluster has admitted a later start of this node at {0}. {COPIED_DIRECTORY}")]
+    Superseded(PeerAddress),
+    /// An earlier start of this node is still running.
+    #[error("a node with this id is already running at {0}. {COPIED_DIRECTORY}")]
+    Duplicate(PeerAddress),
+    /// Raft cannot start from the stored state.
+    #[error("cannot use the control log: {0}")]
+    Start(StartError),
+    /// The manifest cannot be written before the node rejoins its cluster.
+    #[error(transparent)]
+    Manifest(#[from] io::Error),
+}
+
+/// The events since the last step.
+#[derive(Default)]
+pub struct ControlInput {
+    /// Messages from other nodes.
+    pub messages: Vec<Received>,
+    /// Another node's refusal of this process.
+    pub rejection: Option<Rejection>,
+    /// The writes that have become durable, in order.
+    pub persisted: Vec<Ticket>,
+}
+
+/// One node's control plane. All times are milliseconds on the clock of the node's lease.
+pub struct ControlDriver<N> {
+    node: Arc<Node>,
+    network: N,
+    control: Control,
+    own: Member,
+    /// The time of the current step. It never decreases.
+    now_ms: u64,
+    discovery: Discovery,
+    /// Starts when the node first sees itself in a cluster.
+    gossip: Option<Gossip>,
+    gossip_seed: u64,
+    gossip_refresh_at_ms: u64,
+    /// Writes that the caller has not taken yet.
+    jobs: Vec<StorageJob>,
+    health: Health,
+    /// The end of the granted lease, if the node has one.
+    lease_until_ms: Option<u64>,
+    /// The ids under which clients wait for the requests in progress.
+    requests: BTreeMap<RequestId, u64>,
+    /// The policy that was last adopted or proposed.
+    policy: Option<KeyspacePolicy>,
+    /// The control log entry whose slot map the node routes by.
+    slot_map_at: Option<(ClusterId, Index)>,
+}
+
+impl<N: ControlNetwork> ControlDriver<N> {
+    /// Starts the control plane. `seed` determines its random timeouts and gossip targets.
+    ///
+    /// # Errors
+    /// The control log's contents are unusable.
+    pub fn new(
+        node: Arc<Node>,
+        setup: ControlSetup,
+        network: N,
+        seed: u64,
+        now_ms: u64,
+    ) -> Result<Self, ControlError> {
+        let is_joining = setup.is_joining();
+        let ControlSetup { own, seeds, raft, member_table, .. } = setup;
+        let options = ControlOptions {
+            seed,
+            created_ms: node.manifest.get().map_or(0, ManifestFile::created_ms),
+            region: node.regions.as_ref().map(|regions| Region {
+                id: regions.map().own().0,
+                replication_factor: regions.map().copies(),
+                member_table,
+            }),
+            ..setup::options(&node.settings)
+        };
+        let start = ControlStart { raft: Some(raft), ..setup::founding_state(&node, own.clone()) };
+        let mut out = Vec::new();
+        let mut control =
+            Control::new(options, start, now_ms, &mut out).map_err(ControlError::Start)?;
+        if is_joining {
+            control.join(now_ms, seeds.clone(), &mut out);
+        }
+        let discovery = match control.is_joining() {
+            true => Discovery::new(&node.settings, &seeds, own.node, setup::rank(&node), now_ms),
+            false => Discovery::default(),
+        };
+        let mut driver = ControlDriver {
+            node,
+            network,
+            control,
+            own,
+            now_ms,
+            discovery,
+            gossip: None,
+            gossip_seed: !seed,
+            gossip_refresh_at_ms: 0,
+            jobs: Vec::new(),
+            health: Health::default(),
+            lease_until_ms: None,
+            requests: BTreeMap::new(),
+            policy: None,
+            slot_map_at: None,
+        };
+        driver.execute(out)?;
+        Ok(driver)
+    }
+
+    /// Handles the input, the node's proposals and the timeouts that are due. Call it when there is
+    /// input, after `Post::wake_control`, and at the [`Self::deadline`].
+    ///
+    /// Read `now_ms` after collecting `input`. A voter's promise then runs from no earlier than the
+    /// arrival of the lease request. A leader's lease runs from `now_ms`, which is before its request
+    /// is sent, so a slow step can only shorten it.
+    ///
+    /// # Errors
+    /// The node must stop.
+    pub fn step(&mut self, now_ms: u64, input: ControlInput) -> Result<(), ControlError> {
+        self.now_ms = self.now_ms.max(now_ms);
+        if let Some(rejection) = input.rejection {
+            self.on_rejection(rejection)?;
+        }
+        for message in &input.messages {
+            self.on_message(message)?;
+        }
+        self.step_discovery()?;
+        for ticket in input.persisted {
+            let mut out = Vec::new();
+            self.control.on_persisted(self.now_ms, ticket, &mut out);
+            self.execute(out)?;
+        }
+        self.submit_proposals()?;
+        self.resign_if_unhealthy();
+        if self.control.deadline().is_some_and(|at_ms| at_ms <= self.now_ms) {
+            let mut out = Vec::new();
+            self.control.on_timeout(self.now_ms, &mut out);
+            self.execute(out)?;
+        }
+        self.step_gossip();
+        self.publish_lease();
+        Ok(())
+    }
+
+    /// The latest time for the next step.
+    #[must_use]
+    pub fn deadline(&self) -> u64 {
+        let tick_ms = if self.node.control_plane.is_managed() { TICK_MS } else { LONE_TICK_MS };
+        let lease_end = self.lease_until_ms.filter(|&until_ms| until_ms > self.now_ms);
+        let deadlines = [self.control.deadline(), self.gossip_deadline(), lease_end];
+        deadlines.into_iter().flatten().fold(self.now_ms + tick_ms, u64::min)
+    }
+
+    /// Tells the other members that this node is shutting down. No step may follow.
+    pub fn stop(&mut self, now_ms: u64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.leave_gossip();
+    }
+
+    /// The writes for `ControlStorage::execute`, which must get them in this order.
+    #[must_use]
+    pub fn take_jobs(&mut self) -> Vec<StorageJob> {
+        std::mem::take(&mut self.jobs)
+    }
+
+    /// The network, from which the caller collects the input.
+    pub fn network_mut(&mut self) -> &mut N {
+        &mut self.network
+    }
+
+    /// Shows the granted lease to the workers, or that it has expired.
+    fn publish_lease(&self) {
+        if let Some(until_ms) = self.lease_until_ms {
+            self.node.renew_lease(until_ms);
+        }
+        if self.node.check_lease_expiry() {
+            tracing::warn!(
+                "leader lease expired: not serving until a majority of the cluster is reachable"
+            );
+        }
+    }
+}

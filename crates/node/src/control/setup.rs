@@ -1,0 +1,85 @@
+//! The inputs with which the control state machine starts.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_clock::ClusterId;
+use trefoil_cluster::bootstrap::Rank;
+use trefoil_cluster::control::{ControlOptions, ControlStart};
+use trefoil_cluster::raft::Start;
+use trefoil_cluster::state::{FIRST_SHARD, Member, PeerAddress};
+use trefoil_config::settings::Settings;
+use trefoil_replica::control::network::Introduction;
+use trefoil_replica::data_dir::SHARD;
+use trefoil_store::record::codec::TABLES;
+
+use super::policy::founding_policy;
+use crate::node::Node;
+
+/// The result of start-up that [`super::ControlDriver::new`] needs.
+pub struct ControlSetup {
+    /// This node, with the generation and addresses of this start.
+    pub own: Member,
+    /// The `join` addresses. A new node asks there to be admitted, and a member looks there for
+    /// members that have moved.
+    pub seeds: Vec<PeerAddress>,
+    /// The contents of the control log.
+    pub(crate) raft: Start,
+    /// The control log shows that a cluster has admitted this node.
+    pub(crate) is_member: bool,
+    /// Under live membership, the id of the cluster that spans all regions.
+    pub(crate) member_table: Option<ClusterId>,
+}
+
+impl ControlSetup {
+    /// How this process introduces itself to other nodes.
+    #[must_use]
+    pub fn introduction(&self) -> Introduction {
+        Introduction::from(&self.own)
+    }
+
+    /// Whether the node has yet to be admitted to the cluster of its `join` addresses.
+    pub(crate) fn is_joining(&self) -> bool {
+        !self.is_member && !self.seeds.is_empty()
+    }
+
+    /// Whether the control plane assigns this node's role from the start.
+    pub(crate) fn is_managed(&self) -> bool {
+        self.is_member || !self.seeds.is_empty()
+    }
+}
+
+/// The control plane's options that come from the settings.
+pub(crate) fn options(settings: &Settings) -> ControlOptions {
+    let sharding = &settings.sharding;
+    ControlOptions {
+        shards: sharding.shards.load(Relaxed) as u32,
+        shard_size: sharding.shard_size.load(Relaxed) as u8,
+        wanted_shard: sharding.shard(),
+        ..ControlOptions::default()
+    }
+}
+
+/// The state with which this node would found a cluster.
+pub(super) fn founding_state(node: &Node, own: Member) -> ControlStart {
+    ControlStart {
+        own,
+        raft: None,
+        cluster: node.replication.identity().cluster,
+        shard: SHARD,
+        epoch: node.replication.epoch(),
+        policy: founding_policy(&node.settings),
+    }
+}
+
+/// This node's claim to be the founder.
+pub(super) fn rank(node: &Node) -> Rank {
+    // The founder belongs to the first shard.
+    let wants_other_shard = node.settings.sharding.shard().is_some_and(|it| it != FIRST_SHARD);
+    if node.settings.replication.is_witness() || wants_other_shard {
+        Rank::Witness
+    } else if (0..TABLES).all(|db| node.keyspace.is_empty(db)) {
+        Rank::Empty
+    } else {
+        Rank::HasData
+    }
+}
