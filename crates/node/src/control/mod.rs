@@ -107,7 +107,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         now_ms: u64,
     ) -> Result<Self, ControlError> {
         let is_joining = setup.is_joining();
-        let ControlSetup { own, seeds, raft, member_table, .. } = setup;
+        let ControlSetup { own, seeds, raft, member_table, options, .. } = setup;
         let options = ControlOptions {
             seed,
             created_ms: node.manifest.get().map_or(0, ManifestFile::created_ms),
@@ -116,7 +116,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
                 replication_factor: regions.map().copies(),
                 member_table,
             }),
-            ..setup::options(&node.settings)
+            ..options
         };
         let start = ControlStart { raft: Some(raft), ..setup::founding_state(&node, own.clone()) };
         let mut out = Vec::new();

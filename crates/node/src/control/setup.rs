@@ -22,6 +22,8 @@ pub struct ControlSetup {
     /// The `join` addresses. A new node asks there to be admitted, and a member looks there for
     /// members that have moved.
     pub seeds: Vec<PeerAddress>,
+    /// The control plane's timers and limits. Only the simulator changes them.
+    pub options: ControlOptions,
     /// The contents of the control log.
     pub(crate) raft: Start,
     /// The control log shows that a cluster has admitted this node.

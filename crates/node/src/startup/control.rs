@@ -53,7 +53,8 @@ pub(super) fn open<D: Disk>(
     let own =
         Member { node, generation, kind: kind(settings), addresses: endpoints.addresses, place };
     let seeds = join_addresses(settings)?;
-    let mut setup = ControlSetup { own, seeds, raft, is_member, member_table: None };
+    let options = setup::options(settings);
+    let mut setup = ControlSetup { own, seeds, options, raft, is_member, member_table: None };
     if settings.replication.is_witness() && !setup.is_managed() {
         return Err(StartupError::LoneWitness);
     }
