@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: seeds of the simulations, as built for release, with a display of how far it is.
+//! `cargo xtask sim`: runs seeds of a simulation in a release build.
 
 use std::process::Command;
 
@@ -10,13 +10,11 @@ use crate::workspace;
 /// Options of `cargo xtask sim`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// System to simulate: `cluster` (single-leader), `regions` (multi-leader), `leaderless`,
-    /// `races` (leaderless locks and queues) or `durability` (one node and its disk)
+    /// System to simulate: `cluster` (single-leader), `replicaof` (manual failover), `sharded`,
+    /// `regions` (multi-leader), `leaderless`, `races` (leaderless locks and queues) or
+    /// `durability` (one node and its disk)
     #[arg(long, default_value = "cluster")]
     mode: String,
-    /// Failover method: `by-hand` (manual), `healing` (automatic) or `both`
-    #[arg(long, default_value = "both")]
-    family: String,
     /// The first seed; alone: only this one, with its trace
     #[arg(long)]
     seed: Option<u64>,
@@ -42,8 +40,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// What the simulator is told.
 fn arguments_of(options: &Options) -> Vec<String> {
-    let mut arguments =
-        ["--mode", &options.mode, "--family", &options.family].map(str::to_owned).to_vec();
+    let mut arguments = vec!["--mode".to_owned(), options.mode.clone()];
     let mut add = |name: &str, value: Option<u64>| {
         if let Some(value) = value {
             arguments.extend([name.to_owned(), value.to_string()]);
@@ -62,22 +59,21 @@ fn arguments_of(options: &Options) -> Vec<String> {
 }
 
 /// Seeds of a run that says nothing else.
-const SEEDS: u64 = 10_000;
+const SEEDS: u64 = 2_000;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn told(seed: Option<u64>, seeds: Option<u64>, minutes: Option<u64>) -> String {
-        let (mode, family) = ("cluster".into(), "both".into());
-        arguments_of(&Options { mode, family, seed, seeds, minutes }).join(" ")
+        arguments_of(&Options { mode: "cluster".into(), seed, seeds, minutes }).join(" ")
     }
 
     #[test]
-    fn a_single_seed_is_traced_and_no_wish_means_ten_thousand() {
-        assert_eq!(told(Some(7), None, None), "--mode cluster --family both --seed 7 --trace");
-        assert_eq!(told(Some(7), Some(3), None), "--mode cluster --family both --seed 7 --seeds 3");
-        assert_eq!(told(None, None, Some(2)), "--mode cluster --family both --minutes 2");
-        assert_eq!(told(None, None, None), "--mode cluster --family both --seeds 10000");
+    fn a_single_seed_is_traced_and_the_default_is_two_thousand() {
+        assert_eq!(told(Some(7), None, None), "--mode cluster --seed 7 --trace");
+        assert_eq!(told(Some(7), Some(3), None), "--mode cluster --seed 7 --seeds 3");
+        assert_eq!(told(None, None, Some(2)), "--mode cluster --minutes 2");
+        assert_eq!(told(None, None, None), "--mode cluster --seeds 2000");
     }
 }

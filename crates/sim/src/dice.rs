@@ -24,6 +24,21 @@ impl Dice {
         self.roll() % end
     }
 
+    /// A number in `range`, which is not empty.
+    pub fn within(&mut self, range: std::ops::Range<u64>) -> u64 {
+        range.start + self.below(range.end - range.start)
+    }
+
+    /// One of the items, or `None` if there are none.
+    pub fn pick<'i, T>(&mut self, items: &'i [T]) -> Option<&'i T> {
+        items.get(self.below(items.len().max(1) as u64) as usize)
+    }
+
+    /// One of the options.
+    pub fn one_of<T: Copy, const N: usize>(&mut self, options: [T; N]) -> T {
+        options[self.below(N as u64) as usize]
+    }
+
     /// True once in `n` times.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0

@@ -1,20 +1,18 @@
-//! Runs seeds of a simulation: one, some, or as many as fit into some minutes.
+//! Runs seeds of a simulation: one, several, or as many as fit into some minutes.
 
 #![forbid(unsafe_code)]
 
-mod report;
-mod sweep;
-
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::process::{Command, ExitCode};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use trefoil_check::linearizable::{Limits, check};
-use trefoil_sim::cluster::{self, Defect, Family, Keep};
-use trefoil_sim::{Failure, Sabotage, regions, run};
+use trefoil_sim::durability::{self, Failure, Sabotage};
+use trefoil_sim::{Coverage, Keep, Topology, regions};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -25,9 +23,6 @@ struct Options {
     /// The system to simulate.
     #[arg(long, value_enum, default_value_t = Mode::Cluster)]
     mode: Mode,
-    /// How a cluster's leader is chosen.
-    #[arg(long, value_enum, default_value_t = Who::Both)]
-    family: Who,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -46,16 +41,17 @@ struct Options {
     /// Continue after a failure.
     #[arg(long)]
     keep_going: bool,
-    /// Print the trace (of a single seed).
+    /// Print each run's trace.
     #[arg(long)]
     trace: bool,
 }
 
-/// See [`Options::mode`].
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Mode {
-    /// Several nodes, links and clients: replication.
+    /// A single-leader cluster with automatic failover.
     Cluster,
+    /// A REPLICAOF group with manual failover.
+    Replicaof,
     /// One node on a disk that loses unsynced writes.
     Durability,
     /// Several regions that write the same keys.
@@ -66,41 +62,12 @@ enum Mode {
     Races,
 }
 
-/// See [`Options::family`].
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Who {
-    /// Manual failover.
-    ByHand,
-    /// Automatic failover.
-    Healing,
-    /// Each seed is run both ways.
-    Both,
-}
-
-impl Options {
-    /// Runs this on as many threads as are wanted.
-    fn on_threads(&self, go: &(impl Fn() + Sync)) {
-        let processors = thread::available_parallelism().map_or(1, usize::from);
-        thread::scope(|scope| {
-            (0..self.threads.unwrap_or(processors).max(1)).for_each(|_| drop(scope.spawn(go)));
-        });
-    }
-
-    /// Whether the seeds that were asked for are begun.
-    fn is_over(&self, begun: u64, started: Instant) -> bool {
-        match self.minutes {
-            Some(minutes) => begun > 0 && started.elapsed() >= Duration::from_secs(60 * minutes),
-            None => begun >= self.seeds,
-        }
-    }
-
-    fn families(&self) -> &'static [Family] {
-        match self.family {
-            Who::ByHand => &[Family::ByHand],
-            Who::Healing => &[Family::Healing],
-            Who::Both => &[Family::ByHand, Family::Healing],
-        }
-    }
+/// The progress of all threads.
+#[derive(Default)]
+struct Totals {
+    begun: u64,
+    failed: u64,
+    coverage: Coverage,
 }
 
 fn main() -> ExitCode {
@@ -110,22 +77,71 @@ fn main() -> ExitCode {
             .inspect_err(|error| eprintln!("{}: {error}", path.display()))
             .unwrap_or(ExitCode::FAILURE);
     }
-    match options.mode {
-        Mode::Cluster if options.trace => show(&options),
-        Mode::Cluster => sweep::run(&options),
-        Mode::Durability => {
-            run_each(&options, "--mode durability", |seed| run(seed, Sabotage::Nothing).map(drop))
+    let (totals, started) = (Mutex::default(), Instant::now());
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    thread::scope(|scope| {
+        for _ in 0..options.threads.unwrap_or(cores).max(1) {
+            scope.spawn(|| sweep(&options, &totals, started));
         }
-        Mode::Regions => run_each(&options, "--mode regions", |seed| {
-            regions::run(seed, regions::Defect::None).map(drop)
-        }),
-        Mode::Races => run_each(&options, "--mode races", |seed| {
-            regions::run_races(seed, regions::Defect::None).map(drop)
-        }),
-        Mode::Leaderless => {
-            run_each(&options, "--mode leaderless", |seed| regions::run_leaderless(seed).map(drop))
+    });
+    let Totals { begun, failed, coverage } =
+        totals.into_inner().unwrap_or_else(PoisonError::into_inner);
+    print!("{coverage}");
+    if failed > 0 {
+        println!("{failed} of {begun} seeds failed");
+        return ExitCode::FAILURE;
+    }
+    let (first, took_s) = (options.seed, started.elapsed().as_secs_f64());
+    println!("{begun} seeds from {first} kept every guarantee, in {took_s:.1} s");
+    ExitCode::SUCCESS
+}
+
+/// Takes seeds until enough have run or one has failed.
+fn sweep(options: &Options, totals: &Mutex<Totals>, started: Instant) {
+    let lock = || totals.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        let mut totals = lock();
+        let is_over = match options.minutes {
+            Some(minutes) => {
+                totals.begun > 0 && started.elapsed() >= Duration::from_secs(60 * minutes)
+            }
+            None => totals.begun >= options.seeds,
+        };
+        if is_over || (totals.failed > 0 && !options.keep_going) {
+            return;
+        }
+        let seed = options.seed + totals.begun;
+        totals.begun += 1;
+        drop(totals);
+        if std::io::stderr().is_terminal() {
+            eprint!("seed {seed}\r");
+        }
+        let (violation, coverage) = run(options, seed);
+        let mut totals = lock();
+        totals.coverage.add(&coverage);
+        if let Some(violation) = violation {
+            totals.failed += 1;
+            let mode = options.mode.to_possible_value().expect("no mode is hidden");
+            println!("seed {seed}, commit {}: {violation}", commit());
+            println!("replay: cargo xtask sim --mode {} --seed {seed}", mode.get_name());
         }
     }
+}
+
+fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
+    let model = |failure: Option<Failure>| (failure.map(|it| it.what), Coverage::default());
+    let topology = match options.mode {
+        Mode::Cluster => Topology::Managed,
+        Mode::Replicaof => Topology::Manual,
+        Mode::Durability => return model(durability::run(seed, Sabotage::Nothing).err()),
+        Mode::Regions => return model(regions::run(seed, regions::Defect::None).err()),
+        Mode::Races => return model(regions::run_races(seed, regions::Defect::None).err()),
+        Mode::Leaderless => return model(regions::run_leaderless(seed).err()),
+    };
+    let outcome =
+        trefoil_sim::run(topology, seed, None, if options.trace { Keep::Text } else { Keep::Hash });
+    print!("{}", outcome.trace.unwrap_or_default());
+    (outcome.violation, outcome.coverage)
 }
 
 fn check_history(path: &Path) -> std::io::Result<ExitCode> {
@@ -136,47 +152,9 @@ fn check_history(path: &Path) -> std::io::Result<ExitCode> {
     Ok(ExitCode::from(u8::from(problem.is_some())))
 }
 
-/// Prints the trace of a seed.
-fn show(options: &Options) -> ExitCode {
-    let mut code = ExitCode::SUCCESS;
-    for &family in options.families() {
-        let outcome = cluster::run(family, options.seed, Defect::None, Keep::Text);
-        print!("{}", outcome.trace.unwrap_or_default());
-        if let Some(broken) = &outcome.broken {
-            report::failure(options.seed, report::place(family), broken);
-            code = ExitCode::FAILURE;
-        }
-    }
-    code
-}
-
-/// Runs seeds of a simulation that says nothing but whether it went well, several at the same time.
-fn run_each(
-    options: &Options,
-    place: &str,
-    run: impl Fn(u64) -> Result<(), Failure> + Sync,
-) -> ExitCode {
-    let started = Instant::now();
-    let [begun, done, failed] = [const { AtomicU64::new(0) }; 3];
-    let go = || {
-        while options.keep_going || failed.load(Relaxed) == 0 {
-            let nth = begun.fetch_add(1, Relaxed);
-            if options.is_over(nth, started) {
-                return;
-            }
-            if let Err(failure) = run(options.seed + nth) {
-                report::failure(options.seed + nth, place, &failure.to_string());
-                failed.fetch_add(1, Relaxed);
-            }
-            done.fetch_add(1, Relaxed);
-        }
-    };
-    options.on_threads(&go);
-    let (done, failed) = (done.into_inner(), failed.into_inner());
-    if failed > 0 {
-        println!("{failed} of {done} seeds failed");
-        return ExitCode::FAILURE;
-    }
-    report::success(options.seed, done, started.elapsed());
-    ExitCode::SUCCESS
+/// The commit that the working directory is at.
+fn commit() -> String {
+    let output = Command::new("git").args(["describe", "--always", "--dirty"]).output();
+    let text = output.ok().filter(|output| output.status.success()).map(|output| output.stdout);
+    text.map_or("unknown".to_owned(), |text| String::from_utf8_lossy(&text).trim().to_owned())
 }

@@ -1,26 +1,30 @@
-//! P3 and P4: what was committed by acknowledgements is part of the history in the end, within the
-//! losses that the mode covers and if people promote by the rule. Pitfalls 3, 4, 5 and 7.
+//! P3 and P4, as clients see them: if every acknowledgement waits for followers, then the final lists contain all that
+//! any client has written or read, in the same places.
 
-use super::{Committed, Judge};
-use crate::cluster::{CLUSTER, Care};
+use super::Judge;
+use super::history::{Outcome, WriteId};
 
 impl Judge {
-    pub(super) fn check_acknowledged(&mut self, survived: &[bool]) {
-        let missing = |id: &usize| !survived[*id] && self.known[*id].cluster == CLUSTER;
-        let lost: Vec<usize> = (1..self.known.len()).filter(missing).collect();
-        self.lost = lost.iter().filter(|id| self.known[**id].acknowledged).count() as u64;
-        if self.care == Care::Careless {
-            return;
+    /// Returns the acknowledged writes that are lost.
+    pub(super) fn check_acknowledged_survive(&mut self, lists: &[Vec<WriteId>]) -> Vec<WriteId> {
+        let is_lost = |id: &WriteId| {
+            let write = &self.history.writes[*id];
+            let Outcome::Acknowledged { indexes, .. } = &write.outcome else { return false };
+            write.keys.iter().zip(indexes).any(|(key, index)| lists[*key].get(*index) != Some(id))
+        };
+        let lost: Vec<WriteId> = (0..self.history.writes.len()).filter(is_lost).collect();
+        if !(self.promises.keeps_commits && self.promises.is_always_strict) {
+            return lost;
         }
-        let strict = lost.iter().find(|id| self.known[**id].committed == Committed::Strictly);
-        if let Some(&id) = strict {
-            let known = &self.known[id];
-            let told = if known.acknowledged { "acknowledged" } else { "committed" };
-            let text = format!(
-                "record {id} ({:?} of {}) was {told} and is lost",
-                known.position, known.leader
-            );
-            self.broken("P3/P4", text);
+        if let Some(id) = lost.first() {
+            self.fail("P3/P4", format!("write {id} was acknowledged and is lost"));
         }
+        let mut reads = self.history.reads.iter();
+        if let Some(read) = reads.find(|read| !lists[read.key].starts_with(&read.elements)) {
+            let text =
+                format!("n{} showed write {:?}, which is lost", read.host, read.elements.last());
+            self.fail("P3", text);
+        }
+        lost
     }
 }

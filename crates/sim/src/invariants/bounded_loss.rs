@@ -1,31 +1,45 @@
-//! P5: a failover loses no more acknowledged writes than `max-loss` says, unless a person forced it.
+//! P5: a failover loses at most `max-loss` acknowledged writes, unless the operator forced it.
+
+use std::collections::BTreeMap;
+
+use trefoil_node::node::Node;
 
 use super::Judge;
-use crate::cluster::CLUSTER;
+use super::history::Outcome;
+use super::observe::ends;
+use crate::world::{Host, World};
 
 impl Judge {
-    /// Somebody leads from here on whose history ends with `tail`. Returns how many acknowledged records are
-    /// lost by that.
-    pub(crate) fn on_takeover(&mut self, tail: u64, allowed: u64) -> u64 {
-        let mut holds = vec![false; self.known.len()];
-        let mut id = tail;
-        while id > 0 {
-            holds[id as usize] = true;
-            id = self.known[id as usize].parent;
-        }
-        let is_lost = |id: &u64| {
-            let known = &self.known[*id as usize];
-            let lost = known.acknowledged && known.cluster == CLUSTER && !holds[*id as usize];
-            lost && !self.lost_by_failover.contains(id)
+    /// Counts the acknowledged writes that a new leader lacks.
+    pub(super) fn check_loss(&mut self, world: &mut World, host: Host, node: &Node) {
+        let Some(allowed) = self.promises.max_loss.filter(|_| !self.promises.is_forced) else {
+            return;
         };
-        let lost: Vec<u64> = (1..self.known.len() as u64).filter(is_lost).collect();
-        let count = lost.len() as u64;
-        if count > allowed {
-            let text =
-                format!("a failover loses {count} acknowledged records, allowed are {allowed}");
-            self.broken("P5: max-loss", text);
+        if self
+            .agreed
+            .shard(node.sharding.shard())
+            .is_none_or(|it| it.epoch != node.replication.epoch())
+        {
+            // Another node has been elected since. This one gets no lease.
+            return;
         }
-        self.lost_by_failover.extend(lost);
-        count
+        let end = node.keyspace.sequencer().last_lsn();
+        let kept: BTreeMap<_, _> = ends(&self.nodes[host].epochs, end).collect();
+        let mut count = 0;
+        for write in self.history.writes.iter_mut().filter(|write| !write.is_written_off) {
+            let is_lost = write
+                .record
+                .is_some_and(|(epoch, lsn)| kept.get(&epoch).is_none_or(|last| *last < lsn));
+            write.is_written_off = is_lost;
+            count += u64::from(is_lost && matches!(write.outcome, Outcome::Acknowledged { .. }));
+        }
+        if count > allowed {
+            self.fail(
+                "P5: max-loss",
+                format!("n{host} lacks {count} acknowledged writes; the limit is {allowed}"),
+            );
+        } else if count > 0 {
+            world.coverage.note("failovers that lost no more than max-loss");
+        }
     }
 }

@@ -1,78 +1,108 @@
-//! Commit only rises, in each life of a core and over all leaders: what was committed by
-//! acknowledgements is part of everything that is committed so later, whoever leads.
+//! A leader commits a record only when enough members have it (P3, P4 and safety rules 7, 9 and 10), and every later
+//! history contains that record.
 
-use trefoil_clock::{ClusterId, EpochEntry, EpochTable, Lsn, NodeId};
+use trefoil_clock::{Lsn, NodeId};
+use trefoil_node::node::Node;
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, Leader};
 
-use super::{Committed, Judge};
-use crate::cluster::{CLUSTER, Care, Micros};
+use super::observe::{Leading, ends};
+use super::{Judge, Survivor};
+use crate::world::Host;
+
+/// The policy in force, if it waits for followers.
+fn strict_policy(core: &Leader) -> Option<AckPolicy> {
+    let is_settled = core.is_policy_in_force() && !core.is_degrading() && !core.is_degraded();
+    Some(core.policy()).filter(|policy| is_settled && policy.acks != Acks::Async)
+}
 
 impl Judge {
-    /// A leader's watermarks (commit, released) changed.
-    pub(crate) fn on_watermarks(
-        &mut self,
-        slot: usize,
-        before: (Lsn, Lsn),
-        after: (Lsn, Lsn),
-        end: Lsn,
-    ) {
-        if after.0 < before.0 || after.1 < before.1 || after.1 > after.0 || after.0 > end {
-            let text = format!("n{slot} goes from {before:?} to {after:?}, its log ends at {end}");
-            self.broken("commit is final", text);
+    /// Notes the commit position of a node that was the leader before this step.
+    pub(super) fn observe_commit(&mut self, host: Host, node: &Node, core: Option<&Leader>) {
+        let Some(leading) = &mut self.nodes[host].leading else { return };
+        let (before, replication) = (*leading, &node.replication);
+        let core = core.filter(|core| replication.is_leading() && core.epoch() == before.epoch.0);
+        let is_gated = core.map_or(before.is_gated, |_| replication.gates());
+        // Without gating, replies leave before the state machine learns of their records.
+        let commit = if is_gated { replication.commit() } else { node.acknowledged() };
+        let strict = core.and_then(strict_policy);
+        *leading = Leading { commit: commit.max(before.commit), is_gated, strict, ..before };
+        if commit <= before.commit {
+            return;
         }
-    }
-
-    /// A follower may apply up to a record.
-    pub(crate) fn on_commit_to(&mut self, slot: usize, before: Lsn, after: Lsn) {
-        if after < before {
-            self.broken("commit is final", format!("n{slot} goes back from {before} to {after}"));
-        }
-    }
-
-    /// A leader says that everything up to a record is committed, in one way or the other.
-    pub(crate) fn on_commit(
-        &mut self,
-        (cluster, epochs): (ClusterId, &EpochTable),
-        node: NodeId,
-        commit: Lsn,
-        kind: Committed,
-    ) {
-        let last = self.id_at(cluster, epochs, commit);
-        let mut id = last;
-        while id > 0 {
-            let known = &mut self.known[id as usize];
-            let maker = known.leader == node && !known.by_maker;
-            if known.committed >= kind && !maker {
-                break;
+        let protection = core.zip(strict.filter(|_| strict == before.strict));
+        for (epoch, last) in ends(&self.nodes[host].epochs, commit) {
+            let progress = self.epochs.entry(epoch).or_default();
+            progress.committed = progress.committed.max(last);
+            if protection.is_some() {
+                progress.protected = progress.protected.max(last);
             }
-            known.committed = known.committed.max(kind);
-            known.by_maker |= known.leader == node;
-            id = known.parent;
         }
-        if kind == Committed::Strictly && cluster == CLUSTER && self.care == Care::Careful {
-            self.one_branch(last);
+        if let Some((core, policy)) = protection {
+            self.check_quorum(host, node, core, policy.level);
+            self.check_election_rule(host, node, core);
         }
     }
 
-    fn one_branch(&mut self, last: u64) {
-        let newer = self.known[last as usize].position.lsn
-            > self.known[self.strict_end as usize].position.lsn;
-        let (first, second) = if newer { (self.strict_end, last) } else { (last, self.strict_end) };
-        if !self.is_before(first, second) {
-            let (a, b) = (&self.known[first as usize], &self.known[second as usize]);
+    fn check_quorum(&mut self, host: Host, node: &Node, core: &Leader, level: AckLevel) {
+        let commit = core.commit();
+        let Some(entry) = self.nodes[host].epochs.entry_of(commit) else { return };
+        if entry.epoch != core.epoch() && self.promises.is_managed {
             let text = format!(
-                "records {first} ({:?} of {}) and {second} ({:?} of {}) are both committed by \
-                 acknowledgements, on two branches",
-                a.position, a.leader, b.position, b.leader
+                "n{host} commits {commit} of epoch {} in epoch {}",
+                entry.epoch,
+                core.epoch()
             );
-            self.broken("P3/P4", text);
+            return self.fail("P9: barrier", text);
         }
-        self.strict_end = second;
+        let progress = self.epochs.entry((entry.epoch, entry.leader)).or_default();
+        let has_it = |member: &&NodeId| match level {
+            AckLevel::Received => progress.logged_by(**member).appended >= commit,
+            AckLevel::Flushed | AckLevel::Applied => progress.logged_by(**member).durable >= commit,
+        };
+        let holders = core.members().iter().filter(has_it).count();
+        if core.needed_acks().is_some_and(|needed| holders < needed) && node.replication.gates() {
+            let text =
+                format!("n{host} commits {commit}, which only {holders} members have {level:?}");
+            self.fail("P3/P4: quorum", text);
+        }
     }
 
-    /// When a leader's commit reached a record.
-    pub(crate) fn note_commit(&mut self, now: Micros, led: Option<EpochEntry>, commit: Lsn) {
-        if let Some(entry) = led {
-            self.commits.entry((entry.epoch, entry.leader)).or_default().push((now, commit));
+    /// Safety rule 10: an election under the agreed electable set could not miss this commit.
+    fn check_election_rule(&mut self, host: Host, node: &Node, core: &Leader) {
+        let Some(agreed) = self.agreed.shard(node.sharding.shard()) else { return };
+        let Some(needed) = core.needed_acks().filter(|_| agreed.epoch == core.epoch()) else {
+            return;
+        };
+        let members = core.members();
+        let outside = members.iter().filter(|node| !agreed.electable.contains(node)).count();
+        // In the worst case, the acknowledgements come from the members that are not electable.
+        let is_electable = agreed.electable.contains(&node.replication.identity().node);
+        let holders = usize::from(is_electable) + needed.saturating_sub(outside);
+        if agreed.electable.len().saturating_sub(holders) >= agreed.reports_needed() {
+            let text = format!(
+                "n{host} commits with {needed} of {members:?}, but {} of {:?} may elect",
+                agreed.reports_needed(),
+                agreed.electable
+            );
+            self.fail("P3/P4: rule 10", text);
         }
+    }
+
+    pub(super) fn check_commits_survive(&mut self, survivors: &[Survivor]) {
+        let mut epochs = self.epochs.iter();
+        let lost = epochs.find(|(epoch, it)| it.protected > Survivor::last_of(survivors, **epoch));
+        if let Some(((epoch, leader), progress)) = lost.filter(|_| self.promises.keeps_commits) {
+            let text =
+                format!("record {} of epoch {epoch} (node {leader}) is lost", progress.protected);
+            self.fail("P3/P4", text);
+        }
+    }
+}
+
+impl Survivor {
+    /// The last record of an epoch that has survived.
+    pub(super) fn last_of(survivors: &[Survivor], epoch: super::observe::EpochId) -> Lsn {
+        let all = survivors.iter().flat_map(|survivor| ends(&survivor.epochs, survivor.end));
+        all.filter(|(id, _)| *id == epoch).map(|(_, last)| last).max().unwrap_or_default()
     }
 }

@@ -1,56 +1,44 @@
-//! P5: what a failover loses is in the archive of the node that had acknowledged it, once that node's
-//! disk is back. Pitfall 32. That it is a suffix of the leader's order follows from log matching: a
-//! history that holds a record holds everything before it.
+//! P5: an acknowledged write that a failover has lost is in an archive on its leader's disk, if that disk still had it.
 
-use trefoil_clock::{ClusterId, EpochTable, Lsn, NodeId};
+use trefoil_log::{Disk as _, FaultDisk};
 
 use super::Judge;
-use crate::cluster::CLUSTER;
+use super::history::{WriteId, element};
+use crate::world::World;
 
-/// What a node's archive holds.
-pub(crate) struct Archive {
-    pub(crate) node: NodeId,
-    /// Records.
-    pub(crate) records: Vec<u64>,
-    /// Ends of what snapshots in it stand for.
-    pub(crate) snapshots: Vec<(ClusterId, EpochTable, Lsn)>,
-}
+/// A write's LSN is known only from below. It ran within this many records of that bound.
+const RECORDS_PER_STEP_MAX: u64 = 64;
 
 impl Judge {
-    pub(super) fn check_archived(&mut self, survived: &[bool], archives: &[Archive]) {
-        for archive in archives {
-            if self.lost_disks.contains(&archive.node) {
-                // An old copy of a disk has no archive of what came after it.
+    pub(super) fn check_archived(&mut self, world: &World, lost: &[WriteId]) {
+        for &id in lost {
+            let Some((epoch, lsn)) = self.history.writes[id].record else { continue };
+            let lost_after = self.epochs[&epoch].lost_after;
+            if self.promises.lost.contains(&epoch.1)
+                || lost_after.is_some_and(|last| last.0 < lsn.0 + RECORDS_PER_STEP_MAX)
+            {
                 continue;
             }
-            let mut held = vec![false; self.known.len()];
-            for &id in &archive.records {
-                held[id as usize] = true;
-            }
-            for (cluster, epochs, lsn) in &archive.snapshots {
-                let mut id = self.id_at(*cluster, epochs, *lsn);
-                while id > 0 && !held[id as usize] {
-                    held[id as usize] = true;
-                    id = self.known[id as usize].parent;
-                }
-            }
-            let missing = (1..self.known.len()).find(|id| {
-                let known = &self.known[*id];
-                known.leader == archive.node
-                    && known.cluster == CLUSTER
-                    && known.acknowledged
-                    && !survived[*id]
-                    && !held[*id]
-                    && !self.lost_power.contains(&(*id as u64))
-            });
-            if let Some(id) = missing {
-                let known = &self.known[id];
-                let text = format!(
-                    "record {id} ({:?}) was acknowledged by {} and is lost, and it is not archived there",
-                    known.position, known.leader
-                );
-                self.broken("P5", text);
+            let mut machines = world.machines.iter();
+            let leader = machines
+                .find(|it| it.node().is_some_and(|it| it.replication.identity().node == epoch.1));
+            if leader.is_some_and(|machine| !is_archived(&machine.disk, id)) {
+                let text = format!("write {id} is lost, and node {} has not archived it", epoch.1);
+                return self.fail("P5", text);
             }
         }
     }
+}
+
+/// Whether a diverged archive contains the write, or the node has set a whole history aside.
+fn is_archived(disk: &FaultDisk, id: WriteId) -> bool {
+    let text = element(id, 0);
+    let contains = |name: &str| {
+        disk.contents(name)
+            .is_some_and(|bytes| bytes.windows(text.len()).any(|it| it == text.as_bytes()))
+    };
+    let names = disk.list().unwrap_or_default();
+    names
+        .iter()
+        .any(|name| name.starts_with("aside-") || (name.starts_with("diverged-") && contains(name)))
 }

@@ -1,23 +1,48 @@
-//! P3: nobody reads a write that can be lost later: what an answer shows is committed when it leaves,
-//! on leaders and on followers. Pitfalls 1 and 27.
+//! A reply shows a write only when its leader has logged it (P2), synced it if it must (P1), and committed it (P3).
 
-use super::{Committed, Judge};
-use crate::cluster::{Answer, Ask};
+use super::Judge;
+use super::history::{Outcome, Read, WriteId};
+use crate::world::{Host, Micros};
 
 impl Judge {
-    /// A node answers.
-    pub(crate) fn on_served(&mut self, slot: usize, ask: Ask, answer: Answer) {
-        if let Answer::Written { record, .. } = answer {
-            self.known[record as usize].answered = true;
+    /// A client has been told that its element is at these places.
+    pub(crate) fn on_acknowledged(
+        &mut self,
+        now: Micros,
+        host: Host,
+        id: WriteId,
+        indexes: Vec<usize>,
+    ) {
+        self.history.writes[id].outcome = Outcome::Acknowledged { at: now, indexes };
+        self.check_shown(host, id);
+        let Some((epoch, lsn)) = self.history.writes[id].record else { return };
+        if self.promises.syncs_always && self.epochs[&epoch].logged_by(epoch.1).durable < lsn {
+            self.fail("P1", format!("n{host} acknowledges write {id} before its leader synced it"));
         }
-        let Answer::Value { by, .. } = answer else { return };
-        let known = &self.known[by as usize];
-        if known.committed == Committed::No {
-            let text = format!(
-                "n{slot} answers {ask:?} with record {by}, {:?} of {}, which nobody committed",
-                known.position, known.leader
-            );
-            self.broken("P3", text);
+    }
+
+    /// A client has read a list.
+    pub(crate) fn on_read(&mut self, mut read: Read) {
+        if let Some(&newest) = read.elements.last() {
+            self.check_shown(read.host, newest);
+        }
+        self.check_no_duplicates(&read.elements);
+        read.fresh_as_of =
+            read.fresh_as_of.filter(|&time| self.owes_freshness(time, read.is_bounded));
+        self.history.reads.push(read);
+    }
+
+    fn check_shown(&mut self, host: Host, id: WriteId) {
+        let Some((epoch, lsn)) = self.history.writes[id].record else {
+            return self.fail("P2", format!("n{host} shows write {id}, which no leader has run"));
+        };
+        let progress = &self.epochs[&epoch];
+        let shown =
+            format_args!("n{host} shows write {id} (epoch {}, LSN {lsn} or later)", epoch.0);
+        if progress.logged_by(epoch.1).appended < lsn {
+            self.fail("P2", format!("{shown} before its leader logged it"));
+        } else if progress.committed < lsn {
+            self.fail("P3", format!("{shown} before it is committed"));
         }
     }
 }

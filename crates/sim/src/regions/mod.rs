@@ -20,8 +20,8 @@ use trefoil_replica::multi_leader::Delivery;
 
 use crate::data::Line;
 use crate::dice::Dice;
+use crate::durability::Failure;
 use crate::life::{Place, line};
-use crate::world::Failure;
 use checks::Ledger;
 use link::Link;
 use quorums::Quorums;

@@ -1,6 +1,6 @@
 //! The promises P1, P2 and P16 over many seeds, and that the checkers can fail.
 
-use trefoil_sim::{Coverage, Sabotage, run};
+use trefoil_sim::durability::{Coverage, Sabotage, run};
 
 use crate::sweep;
 

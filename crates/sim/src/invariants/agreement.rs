@@ -1,0 +1,101 @@
+//! Consensus: all nodes have the same state after the same entry, a term has one Raft leader, and an epoch is granted
+//! to one node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use trefoil_clock::{Epoch, NodeId, ShardId};
+use trefoil_cluster::control::ControlView;
+use trefoil_cluster::raft::{Index, Term};
+use trefoil_cluster::state::Shard;
+use trefoil_node::node::Node;
+
+use super::Judge;
+use crate::world::{Host, Micros, World};
+
+/// What nodes have reported. A recovery starts a new Raft group, so indexes and terms are paired with the number of
+/// recoveries. Epochs must be unique across them.
+#[derive(Default)]
+pub(crate) struct Agreed {
+    states: BTreeMap<(u64, Index), Arc<ControlView>>,
+    raft_leaders: BTreeMap<(u64, Term), NodeId>,
+    pub(super) granted: BTreeMap<(ShardId, Epoch), NodeId>,
+    /// The view that each machine was last checked with.
+    checked: BTreeMap<Host, Arc<ControlView>>,
+    /// When the voters last changed.
+    pub(crate) voters_changed_at: Micros,
+}
+
+impl Agreed {
+    /// The newest view of any node.
+    pub(crate) fn newest(&self) -> Option<&Arc<ControlView>> {
+        self.states.last_key_value().map(|(_, view)| view)
+    }
+
+    pub(crate) fn shard(&self, shard: ShardId) -> Option<&Shard> {
+        self.newest()?.state.shards.get(&shard)
+    }
+}
+
+impl Judge {
+    pub(super) fn check_agreement(&mut self, world: &World, host: Host, node: &Node) {
+        let Some(view) = node.control_plane.view().filter(|view| view.state.is_managed()) else {
+            return;
+        };
+        let before = self.agreed.checked.insert(host, Arc::clone(&view));
+        if before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &view)) {
+            return;
+        }
+        if before.is_none_or(|before| before.voters != view.voters) {
+            self.agreed.voters_changed_at = world.now;
+        }
+        let (group, index) = (view.state.incarnation.count, view.index);
+        let first = self.agreed.states.entry((group, index)).or_insert_with(|| Arc::clone(&view));
+        if first.state != view.state {
+            let text = format!(
+                "n{host} at entry {}: {:?}, another node: {:?}",
+                index.0, view.state, first.state
+            );
+            return self.fail("agreement", text);
+        }
+        if let Some(leader) = view.raft_leader {
+            let known = *self.agreed.raft_leaders.entry((group, view.term)).or_insert(leader);
+            if known != leader {
+                self.fail(
+                    "agreement",
+                    format!("term {} has the leaders {known} and {leader}", view.term.0),
+                );
+            }
+        }
+        for (&id, shard) in &view.state.shards {
+            for grant in &shard.reigns {
+                let known = *self.agreed.granted.entry((id, grant.epoch)).or_insert(grant.leader);
+                if known != grant.leader {
+                    let text = format!(
+                        "epoch {} was granted to {known} and {}",
+                        grant.epoch, grant.leader
+                    );
+                    self.fail("P9: epoch", text);
+                }
+            }
+        }
+        self.check_regions(&view);
+    }
+
+    /// Leadership moves to another region only on the operator's request.
+    fn check_regions(&mut self, view: &ControlView) {
+        let region = |node| view.state.members.get(node).map(|member| &member.place.region);
+        for shard in view.state.shards.values() {
+            let [.., from, to] = &shard.reigns[..] else { continue };
+            let is_wanted = self.promises.is_forced || self.promises.named.contains(&to.leader);
+            if region(&from.leader).zip(region(&to.leader)).is_some_and(|(from, to)| from != to)
+                && !is_wanted
+            {
+                self.fail(
+                    "region",
+                    format!("node {} leads after {}, of another region", to.leader, from.leader),
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! P6 and P8: a linearizable read shows every write that was acknowledged before it began, and a bounded read every
+//! write that was acknowledged before its bound began. Writes that a failover has lost do not count.
+//!
+//! The lists only grow, and a write's reply gives its place. Together with
+//! [`acknowledged_survive`](super::acknowledged_survive), this is therefore linearizability.
+
+use super::Judge;
+use super::history::{Outcome, WriteId};
+use crate::world::{Micros, SECOND};
+
+impl Judge {
+    /// Whether a read that has just ended must show the writes up to `time`.
+    pub(super) fn owes_freshness(&self, time: Micros, is_bounded: bool) -> bool {
+        // The simulated nodes have no timekeeper, so a step of the system clock reaches their timers.
+        let is_stepped = self.promises.clock_stepped_at.is_some_and(|at| at + 10 * SECOND > time);
+        // Without leases, a replaced leader cannot know that it is stale.
+        let has_one_leader =
+            self.promises.keeps_commits && self.leaders.stale_at.is_none_or(|at| at < time);
+        !(is_bounded && is_stepped) && (self.promises.is_managed || has_one_leader)
+    }
+
+    pub(super) fn check_freshness(&mut self, lists: &[Vec<WriteId>]) {
+        let finding = self.history.reads.iter().find_map(|read| {
+            let (time, list) = (read.fresh_as_of?, &lists[read.key]);
+            let is_owed = |id: &&WriteId| {
+                matches!(self.history.writes[**id].outcome, Outcome::Acknowledged { at, .. } if at < time)
+            };
+            let common = list.iter().zip(&read.elements).take_while(|(kept, shown)| kept == shown).count();
+            let missed = list[common..].iter().find(is_owed)?;
+            let text = format!("a read on n{} misses write {missed}, acknowledged before {time} µs", read.host);
+            Some((if read.is_bounded { "P8" } else { "P6" }, text))
+        });
+        if let Some((invariant, text)) = finding {
+            self.fail(invariant, text);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! A command that got a "not executed" error left no trace, and no command runs twice or in part.
+
+use std::collections::BTreeSet;
+
+use super::Judge;
+use super::history::{Outcome, WriteId};
+
+/// The errors that promise that a command was not executed.
+const REFUSALS: [&str; 12] = [
+    "NOREPLICAS",
+    "NOQUORUM",
+    "MASTERDOWN",
+    "LOADING",
+    "TRYAGAIN",
+    "OOM",
+    "MISCONF",
+    "LOSTBRANCH",
+    "EXECABORT",
+    "READONLY",
+    "CLUSTERDOWN",
+    "ERR this node is a witness",
+];
+
+/// Whether an error promises that its command was not executed.
+pub(crate) fn is_refusal(error: &str) -> bool {
+    REFUSALS.iter().any(|code| error.starts_with(code))
+}
+
+impl Judge {
+    pub(super) fn check_no_duplicates(&mut self, list: &[WriteId]) {
+        let mut seen = vec![false; self.history.writes.len()];
+        if let Some(id) = list.iter().find(|id| std::mem::replace(&mut seen[**id], true)) {
+            self.fail("honest errors", format!("write {id} was executed twice"));
+        }
+    }
+
+    pub(super) fn check_errors(&mut self, lists: &[Vec<WriteId>]) {
+        lists.iter().for_each(|list| self.check_no_duplicates(list));
+        let lists: Vec<BTreeSet<_>> = lists.iter().map(|list| list.iter().collect()).collect();
+        let finding = self.history.writes.iter().enumerate().find_map(|(id, write)| {
+            let kept = write.keys.iter().filter(|key| lists[**key].contains(&id)).count();
+            match &write.outcome {
+                Outcome::Refused(error) if write.record.is_some() => {
+                    Some(format!("write {id} was executed, but got: {error}"))
+                }
+                _ => (kept != 0 && kept != write.keys.len())
+                    .then(|| format!("write {id} was applied in part")),
+            }
+        });
+        if let Some(text) = finding {
+            self.fail("honest errors", text);
+        }
+    }
+}

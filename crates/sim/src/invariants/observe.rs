@@ -1,0 +1,168 @@
+//! Reads a node's state after each of its steps, and keeps what the checkers need to know about each epoch.
+
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId};
+use trefoil_node::node::Node;
+use trefoil_replication::single_leader::AckPolicy;
+
+use super::Judge;
+use super::history::{KEYS, walk_back};
+use crate::world::{Host, Thread, World};
+
+/// An epoch and its leader. Under REPLICAOF, two nodes can lead in epochs of the same number.
+pub(super) type EpochId = (Epoch, NodeId);
+
+/// How far one node has ever logged an epoch's records.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Logged {
+    pub(super) appended: Lsn,
+    pub(super) durable: Lsn,
+}
+
+/// The furthest that an epoch's records have come, on any node.
+#[derive(Default, Debug)]
+pub(super) struct Progress {
+    /// The last record that the leader created.
+    pub(super) written: Lsn,
+    pub(super) logged: BTreeMap<NodeId, Logged>,
+    pub(super) committed: Lsn,
+    /// The last record that was committed with followers' acknowledgements.
+    pub(super) protected: Lsn,
+    /// The leader's records after this one were lost with its power.
+    pub(super) lost_after: Option<Lsn>,
+}
+
+impl Progress {
+    pub(super) fn logged_by(&self, node: NodeId) -> Logged {
+        self.logged.get(&node).copied().unwrap_or_default()
+    }
+}
+
+pub(super) type Epochs = BTreeMap<EpochId, Progress>;
+
+/// A machine's state after its last step.
+#[derive(Default)]
+pub(super) struct Observed {
+    starts: u64,
+    version: Option<u64>,
+    pub(super) epochs: EpochTable,
+    pub(super) leading: Option<Leading>,
+    logged: (Lsn, Lsn),
+    /// The record at which the data was last compared.
+    pub(super) compared: Option<Lsn>,
+    /// The record that the log must reach after a restart.
+    pub(super) owed: Option<Lsn>,
+}
+
+/// A leader's state after its last step.
+#[derive(Clone, Copy)]
+pub(super) struct Leading {
+    pub(super) epoch: EpochId,
+    pub(super) written: Lsn,
+    pub(super) commit: Lsn,
+    /// Replies wait for the commit position.
+    pub(super) is_gated: bool,
+    /// The policy in force, if it waits for followers.
+    pub(super) strict: Option<AckPolicy>,
+}
+
+/// Each epoch of a history that ends at `end`, with its last record.
+pub(super) fn ends(epochs: &EpochTable, end: Lsn) -> impl Iterator<Item = (EpochId, Lsn)> + '_ {
+    let entries = epochs.entries();
+    entries.iter().enumerate().filter(move |(_, entry)| entry.first_lsn <= end).map(
+        move |(at, entry)| {
+            let last = entries.get(at + 1).map_or(end, |next| Lsn(next.first_lsn.0 - 1));
+            ((entry.epoch, entry.leader), last.min(end))
+        },
+    )
+}
+
+impl Judge {
+    /// Checks a machine after one of its threads has run.
+    pub(crate) fn on_step(&mut self, world: &mut World, host: Host, thread: Thread) {
+        let machine = &world.machines[host];
+        let Some(node) = machine.node().cloned() else { return };
+        self.nodes.resize_with(world.machines.len(), Observed::default);
+        if self.nodes[host].starts != machine.starts {
+            self.check_recovered(host, &node);
+            self.nodes[host] = Observed { starts: machine.starts, ..Observed::default() };
+        }
+        if thread == Thread::Control {
+            self.check_agreement(world, host, &node);
+            self.check_revocations(world, host);
+        }
+        if matches!(thread, Thread::Control | Thread::Peers) {
+            self.check_leases(world);
+        }
+        let Some(peers) = world.machines[host].peers() else { return };
+        // A leader may commit and step down within one step.
+        self.observe_commit(host, &node, peers.leader());
+        if peers.is_in_transition() {
+            self.nodes[host].compared = None;
+            self.nodes[host].leading.take_if(|_| !node.replication.is_leading());
+            return;
+        }
+        self.observe_role(world, host, &node);
+        self.observe_writes(host, &node);
+        self.observe_log(host, &node);
+        self.check_snapshot(host, &node, thread);
+        self.check_state(host, &node);
+    }
+
+    fn observe_role(&mut self, world: &mut World, host: Host, node: &Node) {
+        let (observed, replication) = (&mut self.nodes[host], &node.replication);
+        if observed.version.replace(replication.version()) != Some(replication.version()) {
+            observed.epochs = replication.epochs();
+            observed.logged = Default::default();
+        }
+        let last = observed.epochs.last().filter(|_| replication.is_leading());
+        let epoch = last.map(|entry| (entry.epoch, entry.leader));
+        if epoch == observed.leading.map(|leading| leading.epoch) {
+            return;
+        }
+        let (written, commit) = (Lsn::ZERO, Lsn::ZERO);
+        observed.leading =
+            epoch.map(|epoch| Leading { epoch, written, commit, is_gated: true, strict: None });
+        if let Some(epoch) = epoch {
+            self.check_new_leader(world, host, epoch);
+            self.check_loss(world, host, node);
+            let core = world.machines[host].peers().and_then(|peers| peers.leader());
+            self.observe_commit(host, node, core);
+        }
+    }
+
+    /// Notes the records of the elements that a leader has appended since its last step.
+    fn observe_writes(&mut self, host: Host, node: &Node) {
+        let Some(leading) = &mut self.nodes[host].leading else { return };
+        let (epoch, last) = (leading.epoch, node.keyspace.sequencer().last_lsn());
+        let before = std::mem::replace(&mut leading.written, last);
+        if before == last {
+            return;
+        }
+        for key in 0..KEYS {
+            walk_back(&node.keyspace, key, |id| {
+                let record = self.history.writes[id].record.get_or_insert((epoch, before.next()));
+                *record == (epoch, before.next())
+            });
+        }
+        let written = std::mem::replace(&mut self.epochs.entry(epoch).or_default().written, last);
+        if last < written {
+            self.fail("P9", format!("n{host} reuses the LSNs after {last} in epoch {}", epoch.0));
+        }
+    }
+
+    fn observe_log(&mut self, host: Host, node: &Node) {
+        let (appended, durable) = (node.log.appended(), node.log.durable());
+        let observed = &mut self.nodes[host];
+        if std::mem::replace(&mut observed.logged, (appended, durable)) == (appended, durable) {
+            return;
+        }
+        let own = node.replication.identity().node;
+        for (epoch, last) in ends(&observed.epochs, appended) {
+            let logged = self.epochs.entry(epoch).or_default().logged.entry(own).or_default();
+            logged.appended = logged.appended.max(last);
+            logged.durable = logged.durable.max(last.min(durable));
+        }
+    }
+}

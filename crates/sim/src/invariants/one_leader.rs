@@ -1,0 +1,82 @@
+//! P9: in a managed cluster, a node leads only in an epoch that it was granted, and a shard has at most one valid
+//! lease at any moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trefoil_clock::{Epoch, ShardId};
+
+use super::Judge;
+use super::observe::EpochId;
+use crate::world::{Host, Micros, World};
+
+/// A lease with less time left than this has missed a renewal.
+const MARGIN_MS: u64 = 200;
+
+/// What is known about leadership.
+#[derive(Default)]
+pub(super) struct Leaders {
+    led: BTreeSet<(ShardId, EpochId)>,
+    /// Two nodes have led in epochs of the same number, which REPLICAOF cannot prevent.
+    pub(super) has_shared_epoch: bool,
+    /// The last time at which a node led although another had started a later epoch.
+    pub(super) stale_at: Option<Micros>,
+    /// For each shard, the epoch whose lease has been renewed without a gap, and since when.
+    pub(super) steady_since: BTreeMap<ShardId, (Epoch, Micros)>,
+    /// The epochs that a Raft leader has proposed to revoke.
+    pub(super) revoked: BTreeSet<(ShardId, Epoch)>,
+}
+
+impl Judge {
+    pub(super) fn check_new_leader(&mut self, world: &World, host: Host, (epoch, leader): EpochId) {
+        let Some(node) = world.machines[host].node() else { return };
+        let (shard, led) = (node.sharding.shard(), &mut self.leaders.led);
+        let is_new = led.insert((shard, (epoch, leader)));
+        let is_shared = led.iter().any(|it| it.0 == shard && it.1.0 == epoch && it.1.1 != leader);
+        self.leaders.has_shared_epoch |= is_shared && !self.promises.is_managed;
+        let is_granted = self.agreed.granted.get(&(shard, epoch)) == Some(&leader);
+        let is_member = node.control_plane.view().is_some_and(|view| view.state.is_managed());
+        if is_new && is_member && !is_granted {
+            self.fail(
+                "P9: epoch",
+                format!("n{host} leads in epoch {epoch}, which it was not granted"),
+            );
+        } else if is_new && self.promises.restored.contains(&leader) {
+            self.fail("P9: old copy", format!("n{host} leads with an old copy of its directory"));
+        }
+    }
+
+    pub(super) fn check_leases(&mut self, world: &World) {
+        let mut holders: BTreeMap<ShardId, Host> = BTreeMap::new();
+        let steady = std::mem::take(&mut self.leaders.steady_since);
+        for (host, machine) in world.machines.iter().enumerate() {
+            let Some(node) = machine.node().filter(|node| node.replication.is_leading()) else {
+                continue;
+            };
+            let (shard, epoch) = (node.sharding.shard(), node.replication.epoch());
+            let own = (shard, (epoch, node.replication.identity().node));
+            if self
+                .leaders
+                .led
+                .iter()
+                .any(|other| other.0 == shard && other.1.0 >= epoch && *other != own)
+            {
+                self.leaders.stale_at = Some(world.now);
+            }
+            let (lease, now_ms) = (&node.control_plane.lease, machine.clock.uptime_ms(world.now));
+            if lease.is_valid_at(now_ms + MARGIN_MS) {
+                let since = steady.get(&shard).filter(|(known, _)| *known == epoch);
+                self.leaders
+                    .steady_since
+                    .insert(shard, since.copied().unwrap_or((epoch, world.now)));
+            }
+            if lease.is_valid_at(now_ms)
+                && let Some(other) = holders.insert(shard, host)
+            {
+                self.fail(
+                    "P9: one lease",
+                    format!("n{host} and n{other} hold a lease at the same time"),
+                );
+            }
+        }
+    }
+}

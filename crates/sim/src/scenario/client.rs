@@ -1,0 +1,263 @@
+//! A client: it sends small pipelines to a random node, reports the replies to the judge, and reconnects elsewhere.
+
+use std::collections::VecDeque;
+
+use trefoil_wire::resp::client::Value;
+
+use super::plan::Plan;
+use super::workload::{Request, draw_request};
+use crate::invariants::{Judge, Read, Session, WriteId, is_refusal, parse_element};
+use crate::world::{Connection, Host, MS, Micros, SECOND, World, words};
+
+/// A client's consistency level.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Level {
+    Eventual,
+    /// The session moves between connections by its name, or with a token.
+    Session {
+        has_token: bool,
+    },
+    Bounded(u64),
+    Linearizable,
+}
+
+/// One client with at most one connection.
+pub(super) struct Client {
+    number: usize,
+    level: Level,
+    connection: Option<Connection>,
+    /// The requests whose replies are outstanding, in order.
+    pending: VecDeque<Request>,
+    sent_at: Micros,
+    session: Session,
+    /// The last token, and the session as it was then.
+    token: Option<(String, Session)>,
+    /// When to send the next request, or to give up on the outstanding ones.
+    pub(super) due: Micros,
+    /// The node that last acknowledged a write, and when the write was sent.
+    pub(super) last_write: Option<(Host, Micros)>,
+}
+
+impl Client {
+    pub(super) fn new(number: usize, world: &mut World) -> Client {
+        let bounded = Level::Bounded(world.dice.one_of([20, 150, 600]));
+        let [named, token] = [false, true].map(|has_token| Level::Session { has_token });
+        Client {
+            number,
+            level: world.dice.one_of([
+                Level::Eventual,
+                named,
+                token,
+                token,
+                bounded,
+                Level::Linearizable,
+            ]),
+            connection: None,
+            pending: VecDeque::new(),
+            sent_at: 0,
+            session: Session::default(),
+            token: None,
+            due: world.now,
+            last_write: None,
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Sends the next requests, or drops a connection whose replies are overdue.
+    pub(super) fn on_due(&mut self, world: &mut World, judge: &mut Judge) {
+        if !self.is_idle() {
+            world.coverage.note("client timeouts");
+            return self.disconnect(world);
+        }
+        let mut commands = Vec::new();
+        if self.connection.is_none() || world.dice.one_in(12) {
+            self.connect(world, judge, &mut commands);
+        }
+        for _ in 0..world.dice.one_of([1, 1, 1, 2, 4]) {
+            self.pending.extend(draw_request(world, &mut judge.history, &mut commands));
+        }
+        if self.level == (Level::Session { has_token: true }) {
+            self.ask(Request::Token, "SESSION TOKEN", &mut commands);
+        }
+        let connection = self.connection.as_ref().expect("it has just connected");
+        connection.send(&commands);
+        let (number, host) = (self.number, connection.host);
+        world.trace(format_args!("c{number} asks n{host}: {:?}", self.pending));
+        self.sent_at = world.now;
+        self.due = world.now + world.dice.one_of([SECOND / 2, 2 * SECOND, 7 * SECOND]);
+    }
+
+    fn ask(&mut self, request: Request, line: &str, commands: &mut Vec<Vec<String>>) {
+        self.pending.push_back(request);
+        commands.push(words(line));
+    }
+
+    fn connect(&mut self, world: &mut World, judge: &Judge, commands: &mut Vec<Vec<String>>) {
+        let host = world.dice.below(world.machines.len() as u64) as usize;
+        self.connection = Some(Connection::open(&world.network, host, self.number));
+        self.ask(Request::Other, &format!("CLIENT SETNAME c{}", self.number), commands);
+        let level = match self.level {
+            Level::Eventual => "EVENTUAL".to_owned(),
+            Level::Session { .. } => "SESSION".to_owned(),
+            Level::Bounded(ms) => format!("BOUNDED {ms}"),
+            Level::Linearizable => "LINEARIZABLE".to_owned(),
+        };
+        self.ask(Request::Other, &format!("CONSISTENCY {level}"), commands);
+        // Without a token, a new connection covers what the leader has acknowledged and not lost.
+        let promises = &judge.promises;
+        if !(promises.is_managed && promises.is_always_strict && !promises.is_forced) {
+            self.session = Session::default();
+        }
+        if let Some((token, _)) = &self.token {
+            let line = format!("SESSION RESUME {token}");
+            self.ask(Request::Resume, &line, commands);
+        }
+    }
+
+    fn disconnect(&mut self, world: &mut World) {
+        self.connection = None;
+        self.pending.clear();
+        self.due = world.now + world.dice.within(MS..100 * MS);
+    }
+
+    /// Takes the replies that have arrived.
+    pub(super) fn on_readable(&mut self, world: &mut World, judge: &mut Judge, plan: &Plan) {
+        while let Some(connection) = &mut self.connection {
+            let host = connection.host;
+            let reply = match connection.receive() {
+                Ok(Some(reply)) => reply,
+                Ok(None) => return,
+                Err(_) => return self.disconnect(world),
+            };
+            let Some(request) = self.pending.pop_front() else {
+                return judge.fail(
+                    "protocol",
+                    format!("n{host} sends a reply that answers nothing: {reply:?}"),
+                );
+            };
+            if self.is_idle() {
+                self.due = world.now + world.dice.below(2 * plan.request_gap);
+            }
+            match reply {
+                Value::Error(text) => {
+                    self.on_error(world, judge, &request, &String::from_utf8_lossy(&text))
+                }
+                reply => {
+                    if self.on_reply(world, judge, plan, &request, &reply).is_none() {
+                        judge.fail(
+                            "protocol",
+                            format!("n{host} answers {request:?} with {reply:?}"),
+                        );
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_error(&mut self, world: &mut World, judge: &mut Judge, request: &Request, error: &str) {
+        let host = self.host();
+        world.trace(format_args!("c{} gets for {request:?}: {error}", self.number));
+        let code = ["UNKNOWN", "LOSTBRANCH", "NOREPLICAS", "MISCONF"]
+            .into_iter()
+            .find(|code| error.starts_with(code));
+        code.into_iter().for_each(|code| world.coverage.note(code));
+        match request {
+            Request::Append { id, .. } if is_refusal(error) => judge.history.on_refused(*id, error),
+            Request::Append { .. } | Request::Read(_) if !is_refusal(error) && code.is_none() => {
+                judge.fail(
+                    "honest errors",
+                    format!("n{host} answers with an undocumented error: {error}"),
+                );
+            }
+            Request::Resume => self.session = Session::default(),
+            _ => {}
+        }
+        if error.contains("LOSTBRANCH") {
+            judge.history.reported_loss.get_or_insert(host);
+            (self.token, self.session) = (None, Session::default());
+        }
+        if self.is_idle() && world.dice.one_in(2) {
+            self.connection = None;
+        }
+    }
+
+    fn host(&self) -> Host {
+        self.connection.as_ref().expect("a reply came from it").host
+    }
+
+    /// Returns `None` if the reply has the wrong form.
+    fn on_reply(
+        &mut self,
+        world: &mut World,
+        judge: &mut Judge,
+        plan: &Plan,
+        request: &Request,
+        reply: &Value,
+    ) -> Option<()> {
+        match request {
+            Request::Other => {}
+            Request::Resume => {
+                self.session = self.token.as_ref().map(|(_, session)| *session).unwrap_or_default();
+            }
+            Request::Token => {
+                self.token =
+                    Some((String::from_utf8(reply.as_bytes()?.to_vec()).ok()?, self.session))
+            }
+            Request::Append { id, keys } => {
+                let lengths = reply.as_elements().unwrap_or(std::slice::from_ref(reply));
+                let indexes =
+                    lengths.iter().map(|length| usize::try_from(length.as_integer()? - 1).ok());
+                let indexes: Vec<usize> = indexes.collect::<Option<_>>()?;
+                world.trace(format_args!("c{} has appended {id} at {indexes:?}", self.number));
+                for (key, index) in keys
+                    .iter()
+                    .zip(&indexes)
+                    .filter(|_| matches!(self.level, Level::Session { .. }))
+                {
+                    let host = self.connection.as_ref()?.host;
+                    judge.on_session_write(&mut self.session, host, *key, *index, *id);
+                }
+                self.last_write = Some((self.host(), self.sent_at));
+                judge.on_acknowledged(world.now, self.host(), *id, indexes);
+                world.coverage.note("acknowledged writes");
+            }
+            Request::Read(key) => {
+                let elements = reply.as_elements()?.iter().map(|it| parse_element(it.as_bytes()?));
+                self.on_list(world, judge, plan, *key, elements.collect::<Option<_>>()?);
+            }
+        }
+        Some(())
+    }
+
+    fn on_list(
+        &mut self,
+        world: &mut World,
+        judge: &mut Judge,
+        plan: &Plan,
+        key: usize,
+        elements: Vec<WriteId>,
+    ) {
+        let host = self.host();
+        world.trace(format_args!(
+            "c{} has read {} up to {:?} in list {key}",
+            self.number,
+            elements.len(),
+            elements.last()
+        ));
+        world.coverage.note("reads");
+        let fresh_as_of = match self.level {
+            Level::Eventual => None,
+            Level::Session { .. } => {
+                judge.on_session_read(&mut self.session, host, key, &elements);
+                None
+            }
+            Level::Bounded(ms) => self.sent_at.checked_sub(ms * MS + plan.drift_over(ms * MS)),
+            Level::Linearizable => Some(self.sent_at),
+        };
+        let is_bounded = matches!(self.level, Level::Bounded(_));
+        judge.on_read(Read { host, key, fresh_as_of, is_bounded, elements });
+    }
+}

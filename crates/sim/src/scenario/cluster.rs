@@ -1,0 +1,151 @@
+//! The cluster of a run: the world, the judge that watches it, and the supervisor that restarts its processes.
+
+use trefoil_clock::{NodeId, ShardId};
+use trefoil_log::FaultDisk;
+use trefoil_replica::identity;
+
+use super::plan::Plan;
+use crate::invariants::Judge;
+use crate::world::{CLIENT_PORT, Exit, Host, Micros, NEVER, World, ip_of};
+
+/// What faults, clients and the operator act on.
+pub(super) struct Cluster {
+    pub(super) plan: Plan,
+    pub(super) world: World,
+    pub(super) judge: Judge,
+    /// When each machine's process starts next.
+    pub(super) start_at: Vec<Micros>,
+    /// The leader that the operator has chosen, under REPLICAOF.
+    pub(super) intended: Host,
+}
+
+impl Cluster {
+    pub(super) fn new(plan: Plan, mut world: World) -> Cluster {
+        world.machines = plan.machines(&mut world.dice);
+        let mut network = world.network.lock();
+        network.window_bytes = world.dice.one_of([512, 4_096, 1 << 20, 1 << 20]);
+        network.datagram_losses = world.dice.one_of([0, 0, 5, 20]);
+        drop(network);
+        let start_at = world.hosts().map(|_| world.dice.below(plan.restart_after)).collect();
+        let mut judge = Judge::default();
+        judge.promises = plan.promises();
+        Cluster { plan, world, judge, start_at, intended: 0 }
+    }
+
+    /// Records a fault or an action in the trace and in the coverage.
+    pub(super) fn note(&mut self, what: &'static str, host: Host) {
+        self.world.coverage.note(what);
+        self.world.trace(format_args!("*** {what}: n{host}"));
+    }
+
+    pub(super) fn any_host(&mut self) -> Host {
+        self.world.dice.below(self.world.machines.len() as u64) as usize
+    }
+
+    pub(super) fn is_running(&self, host: Host) -> bool {
+        self.world.machines[host].node().is_some()
+    }
+
+    /// The id in a machine's data directory.
+    pub(super) fn node_id(&self, host: Host) -> Option<NodeId> {
+        Some(identity::read(&self.world.machines[host].disk).ok()??.node)
+    }
+
+    pub(super) fn host_of(&self, node: NodeId) -> Option<Host> {
+        self.world.hosts().find(|host| self.node_id(*host) == Some(node))
+    }
+
+    /// The node that leads a shard in the newest epoch.
+    pub(super) fn leader_of(&self, shard: ShardId) -> Option<Host> {
+        let nodes =
+            self.world.hosts().filter_map(|host| Some((host, self.world.machines[host].node()?)));
+        let leaders = nodes
+            .filter(|(_, node)| node.replication.is_leading() && node.sharding.shard() == shard);
+        leaders.max_by_key(|(_, node)| node.replication.epoch()).map(|(host, _)| host)
+    }
+
+    /// The leader of a node's shard, or else the node.
+    pub(super) fn leader_near(&self, host: Host) -> Host {
+        let shard = self.world.machines[host].node().map(|node| node.sharding.shard());
+        self.leader_of(shard.unwrap_or(ShardId(0))).unwrap_or(host)
+    }
+
+    /// Starts the processes that are due.
+    pub(super) fn start_due(&mut self) {
+        for host in self
+            .world
+            .hosts()
+            .filter(|host| self.start_at[*host] <= self.world.now)
+            .collect::<Vec<_>>()
+        {
+            self.start_at[host] = NEVER;
+            if let Err(error) = self.world.start(host) {
+                self.world.trace(format_args!("n{host} cannot start: {error}"));
+                self.on_exit(host, &Exit::Failed(error));
+            }
+        }
+    }
+
+    fn restart_later(&mut self, host: Host) {
+        self.start_at[host] =
+            self.world.now + 1 + self.world.dice.below(2 * self.plan.restart_after);
+    }
+
+    pub(super) fn kill(&mut self, host: Host) {
+        self.judge.kill(&mut self.world, host);
+        self.restart_later(host);
+    }
+
+    pub(super) fn power_off(&mut self, host: Host) {
+        self.judge.power_off(&mut self.world, host);
+        self.restart_later(host);
+    }
+
+    /// Replaces a machine's disk. It then joins the others, as the manual says.
+    pub(super) fn replace_disk(&mut self, host: Host, disk: FaultDisk) {
+        self.judge.promises.lost.extend(self.node_id(host));
+        self.world.power_off(host);
+        self.judge.on_disk_lost(host);
+        self.restart_later(host);
+        let leader =
+            if host == self.intended { (host + 1) % self.plan.nodes } else { self.intended };
+        let machine = &mut self.world.machines[host];
+        machine.disk = disk;
+        machine.plan_disk(|faults| *faults = Default::default());
+        machine
+            .config
+            .flags
+            .retain(|flag| !flag.starts_with("join") && !flag.starts_with("replicaof"));
+        machine.config.flags.push(match self.plan.is_managed() {
+            true => self.plan.join_flag(),
+            false => format!("replicaof {} {CLIENT_PORT}", ip_of(leader)),
+        });
+    }
+
+    /// Handles a process that has ended by itself. It needs a reason to fail.
+    pub(super) fn on_exit(&mut self, host: Host, exit: &Exit) {
+        let machine = &self.world.machines[host];
+        let has_failed_sync =
+            machine.disk_faults.fail_sync.is_some_and(|at| at <= machine.disk.syncs_done());
+        let is_disk_faulty = machine.is_cut_off() || machine.disk_faults.capacity_bytes.is_some();
+        match exit {
+            _ if has_failed_sync => self.power_off(host),
+            Exit::Stopped => self.kill(host),
+            Exit::Failed(_) if is_disk_faulty => self.kill(host),
+            Exit::Failed(error) if error.contains("fenced") && self.judge.promises.is_forced => {
+                self.note("old members fenced", host);
+                self.replace_disk(host, FaultDisk::new());
+            }
+            Exit::Failed(_)
+                if self
+                    .node_id(host)
+                    .is_some_and(|it| self.judge.promises.restored.contains(&it)) =>
+            {
+                self.replace_disk(host, FaultDisk::new());
+            }
+            Exit::Failed(error) => {
+                self.judge.fail("exit", format!("n{host} fails without a fault: {error}"))
+            }
+        }
+    }
+}

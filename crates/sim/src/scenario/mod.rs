@@ -1,0 +1,241 @@
+//! A run: a cluster forms, clients use it while faults strike, and then it must heal and converge.
+
+mod client;
+mod cluster;
+mod nemesis;
+mod operator;
+mod plan;
+mod progress;
+mod workload;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use trefoil_clock::defect::{Defect, plant};
+
+use crate::dice::Dice;
+use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, World};
+use client::Client;
+use cluster::Cluster;
+use nemesis::Nemesis;
+use operator::{OPERATOR, Operator, Stage};
+use plan::Plan;
+
+/// How long a cluster may take to form, to heal after the last fault, and to converge after the last write.
+const PATIENCE: Micros = 30 * SECOND;
+const CHECK_INTERVAL: Micros = 50 * MS;
+
+/// Log messages that show that a run has reached a rare state, and their names in the coverage.
+const RARE_MESSAGES: [(&str, &str); 17] = [
+    ("this node leads in epoch", "epochs started"),
+    ("archived diverged records", "truncations"),
+    ("full sync: fetching", "full syncs"),
+    ("saved a snapshot", "snapshots"),
+    ("lags by more than max-retained-log", "followers lost"),
+    ("too few followers are connected", "blocked leaders"),
+    ("degraded to asynchronous", "degraded leaders"),
+    ("the last shutdown was not clean: checking", "recoveries of crashed leaders"),
+    ("split brain", "two leaders in an epoch detected"),
+    ("it was unreachable", "revocations of silent leaders"),
+    ("a handover was requested", "handovers"),
+    ("could not take over in time", "handovers undone"),
+    ("stepping down as leader", "unhealthy leaders that stepped down"),
+    ("may lack acknowledged writes", "elections that may lack records"),
+    ("is no longer a voter", "voters removed"),
+    ("is an old copy", "old copies recognized"),
+    ("leader lease expired", "leases expired"),
+];
+
+/// The kind of cluster that a run simulates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Topology {
+    /// A REPLICAOF group, whose operator chooses the leader.
+    Manual,
+    /// A single-leader cluster with automatic failover.
+    Managed,
+}
+
+/// The result of a run.
+pub struct Outcome {
+    /// The first invariant that was violated.
+    pub violation: Option<String>,
+    /// The faults and rare events that occurred.
+    pub coverage: Coverage,
+    /// Equal for equal runs.
+    pub trace_hash: u64,
+    /// The trace, if it was to be kept.
+    pub trace: Option<String>,
+}
+
+/// Simulates one seed, optionally with a defect in the production code.
+#[must_use]
+pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
+    let mut dice = Dice::new(seed);
+    let plan = Plan::draw(topology, &mut dice);
+    let mut world = World::new(dice, keep);
+    world.trace(format_args!("{plan:?}"));
+    let mut run = Run::new(Cluster::new(plan, world));
+    plant(defect);
+    let result = catch_unwind(AssertUnwindSafe(|| run.run()));
+    plant(None);
+    let Cluster { world, mut judge, .. } = run.cluster;
+    if let Err(panic) = result {
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(panic.downcast_ref::<&str>().copied());
+        judge.fail("assertion", text.unwrap_or_default());
+    }
+    let violation = judge.violation().map(|text| format!("{text} (at {} µs)", world.now));
+    Outcome {
+        violation,
+        coverage: world.coverage,
+        trace_hash: world.trace.hash,
+        trace: world.trace.text,
+    }
+}
+
+struct Run {
+    cluster: Cluster,
+    nemesis: Nemesis,
+    operator: Operator,
+    clients: Vec<Client>,
+    stage: Stage,
+    /// When the cluster had healed, and the clients stopped.
+    healed_at: Option<Micros>,
+    check_at: Micros,
+}
+
+impl Run {
+    fn new(cluster: Cluster) -> Run {
+        let (nemesis, operator) = (Nemesis::new(cluster.plan.nodes), Operator::new(&cluster));
+        Run {
+            cluster,
+            nemesis,
+            operator,
+            clients: Vec::new(),
+            stage: Stage::Forming,
+            healed_at: None,
+            check_at: 0,
+        }
+    }
+
+    fn run(&mut self) {
+        while self.cluster.judge.violation().is_none() && self.check_at != NEVER {
+            let timers = [self.check_at, self.nemesis.deadline(), self.operator.due].into_iter();
+            let timers = timers.chain(self.clients.iter().map(|client| client.due));
+            let deadline =
+                timers.chain(self.cluster.start_at.iter().copied()).fold(NEVER, Micros::min);
+            let cluster = &mut self.cluster;
+            match cluster.world.step(deadline) {
+                Happening::Ran(host, thread) => {
+                    cluster.judge.on_step(&mut cluster.world, host, thread);
+                    if cluster.world.machines[host].is_cut_off() {
+                        cluster.on_exit(host, &crate::world::Exit::Stopped);
+                    }
+                }
+                Happening::Logged(host, message) => self.on_logged(host, &message),
+                Happening::Exited(host, exit) => cluster.on_exit(host, &exit),
+                Happening::Readable(OPERATOR) => self.operator.on_readable(cluster),
+                Happening::Readable(client) => {
+                    self.clients[client].on_readable(
+                        &mut cluster.world,
+                        &mut cluster.judge,
+                        &cluster.plan,
+                    );
+                }
+                Happening::Timeout => self.on_timeout(),
+            }
+        }
+    }
+
+    fn on_logged(&mut self, host: Host, message: &str) {
+        let rare = RARE_MESSAGES.iter().filter(|(text, _)| message.contains(text));
+        rare.for_each(|(_, name)| self.cluster.world.coverage.note(name));
+        self.nemesis.on_logged(&mut self.cluster, host, message);
+    }
+
+    fn on_timeout(&mut self) {
+        let (now, cluster) = (self.cluster.world.now, &mut self.cluster);
+        cluster.start_due();
+        self.nemesis.on_due(cluster);
+        if std::mem::take(&mut self.nemesis.needs_recovery) {
+            self.operator.recover(cluster);
+        }
+        if self.operator.due <= now {
+            self.operator.on_due(cluster, self.stage);
+        }
+        for client in self.clients.iter_mut().filter(|client| client.due <= now) {
+            match self.healed_at.is_some() && client.is_idle() {
+                true => client.due = NEVER,
+                false => client.on_due(&mut cluster.world, &mut cluster.judge),
+            }
+        }
+        if self.check_at <= now {
+            self.check_at = now + CHECK_INTERVAL;
+            self.advance_stage(now);
+        }
+    }
+
+    fn advance_stage(&mut self, now: Micros) {
+        let (invariant, since, missing) = match (self.stage, self.healed_at) {
+            (Stage::Forming, _) => ("formation", 0, self.form()),
+            (Stage::Faults, _) if now <= self.nemesis.quiet_at => return,
+            (Stage::Faults, _) => {
+                self.cluster.world.trace(format_args!("*** the faults have ended"));
+                return self.stage = Stage::Healing(now);
+            }
+            (Stage::Healing(since), None) => ("self-healing", since, self.heal(since)),
+            (Stage::Healing(_), Some(since)) => ("convergence", since, self.converge()),
+        };
+        if let Some(missing) = missing.filter(|_| now > since + PATIENCE) {
+            self.cluster.judge.fail(invariant, missing);
+        }
+    }
+
+    /// Starts the clients and the faults once the cluster has formed. Otherwise returns what is missing.
+    fn form(&mut self) -> Option<String> {
+        let cluster = &mut self.cluster;
+        let mut nodes = cluster.world.machines.iter().filter_map(|machine| machine.node());
+        let is_configured = nodes.all(|node| node.settings.policy() == cluster.plan.policy)
+            && (!cluster.plan.is_managed() || Operator::is_configured(cluster))
+            && self.operator.is_idle();
+        let missing =
+            cluster.complaint().or((!is_configured).then(|| "the policies are not set".to_owned()));
+        if missing.is_none() {
+            cluster.world.trace(format_args!("*** the cluster has formed"));
+            cluster.judge.promises.max_loss = cluster.plan.max_loss;
+            cluster.judge.promises.is_failover_manual = cluster.plan.is_failover_manual;
+            self.stage = Stage::Faults;
+            self.clients =
+                (0..cluster.plan.clients).map(|it| Client::new(it, &mut cluster.world)).collect();
+            self.nemesis
+                .begin(cluster.world.now + 200 * MS, cluster.world.now + cluster.plan.faults_for);
+        }
+        missing
+    }
+
+    /// Stops the clients once the cluster is healthy and has served each of them. Otherwise returns what is missing.
+    fn heal(&mut self, since: Micros) -> Option<String> {
+        let unserved =
+            self.clients.iter().position(|it| it.last_write.is_none_or(|(_, at)| at < since));
+        let missing =
+            self.cluster.complaint().or(unserved.map(|client| format!("c{client} cannot write")));
+        self.healed_at = missing.is_none().then_some(self.cluster.world.now);
+        missing
+    }
+
+    /// Ends the run once all nodes have the same data. Otherwise returns what is missing.
+    fn converge(&mut self) -> Option<String> {
+        let cluster = &mut self.cluster;
+        let is_busy = !self.clients.iter().all(Client::is_idle) || !self.operator.is_idle();
+        let missing =
+            is_busy.then(|| "a request is unanswered".to_owned()).or_else(|| cluster.complaint());
+        let missing =
+            missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
+        if missing.is_none() {
+            cluster.judge.finish(&mut cluster.world);
+            self.check_at = NEVER;
+        }
+        missing
+    }
+}

@@ -1,0 +1,175 @@
+//! Faults that destroy data. They stay within the losses that the run's policy promises to survive.
+
+use trefoil_clock::ShardId;
+use trefoil_log::FaultDisk;
+use trefoil_replica::control::storage;
+use trefoil_replication::single_leader::{AckLevel, Acks};
+
+use super::Nemesis;
+use crate::scenario::cluster::Cluster;
+use crate::world::{Host, SECOND};
+
+impl Nemesis {
+    pub(super) fn lose_data(&mut self, cluster: &mut Cluster, host: Host) {
+        match cluster.world.dice.below(12) {
+            0..=2 if self.may_lose_power(cluster, host) => {
+                cluster.note("power failures", host);
+                cluster.power_off(host);
+            }
+            3 if self.may_lose_power(cluster, host) => {
+                cluster.note("failed syncs", host);
+                let machine = &mut cluster.world.machines[host];
+                let next = machine.disk.syncs_done() + 1;
+                machine.plan_disk(|faults| faults.fail_sync = Some(next));
+            }
+            4 if cluster.world.hosts().all(|host| self.may_lose_power(cluster, host)) => {
+                cluster.note("power failures everywhere", host);
+                for host in cluster.world.hosts() {
+                    if cluster.is_running(host) {
+                        cluster.power_off(host);
+                    }
+                }
+            }
+            5 | 6 if self.may_lose_disk(cluster, host) => {
+                cluster.note("disks lost", host);
+                self.copies[host] = None;
+                cluster.replace_disk(host, FaultDisk::new());
+            }
+            7..=10 if cluster.plan.is_managed() => self.restore_old_copy(cluster, host),
+            11 => self.strike_disaster(cluster),
+            _ => {}
+        }
+    }
+
+    /// Counts a loss, unless the policy covers no further one.
+    fn take_loss(&mut self, cluster: &Cluster) -> bool {
+        let plan = &cluster.plan;
+        let is_promised = plan.policy.acks != Acks::Async || plan.alters_policy;
+        self.losses += 1;
+        !(is_promised && cluster.judge.promises.keeps_commits) || self.losses <= plan.losses_max()
+    }
+
+    fn may_lose_power(&mut self, cluster: &Cluster, host: Host) -> bool {
+        let plan = &cluster.plan;
+        let may_ack_unsynced = plan.policy.level == AckLevel::Received || plan.alters_policy;
+        let is_promised = plan.policy.acks != Acks::Async || plan.alters_policy;
+        // An operator cannot tell that a follower has lost records, and `max-loss` counts received ones.
+        if plan.max_loss.is_some() || (may_ack_unsynced && is_promised && !plan.is_managed()) {
+            return false;
+        }
+        let node = cluster.world.machines[host].node();
+        let is_synced = node.is_some_and(|node| node.log.durable() >= node.replication.commit());
+        // A failed sync strikes later, so a leader that does not sync each record always counts.
+        let keeps_commits = !may_ack_unsynced
+            && is_synced
+            && (plan.syncs_always || cluster.leader_near(host) != host);
+        keeps_commits || self.take_loss(cluster)
+    }
+
+    /// Whether the cluster can lose this node for good, and needs no recovery.
+    fn may_lose_disk(&mut self, cluster: &Cluster, host: Host) -> bool {
+        let Some(node) = cluster.world.machines[host].node() else { return false };
+        let lost = &cluster.judge.promises.lost;
+        let is_other_holder = |other: Host| {
+            let holder =
+                cluster.world.machines[other].node().filter(|it| it.replication.is_ready());
+            let holder = holder.filter(|it| {
+                other != host && it.replication.cluster() == node.replication.cluster()
+            });
+            let electable =
+                cluster.judge.agreed.shard(node.sharding.shard()).map(|shard| &shard.electable);
+            holder.map(|it| it.replication.identity().node).is_some_and(|id| {
+                !lost.contains(&id) && electable.is_none_or(|electable| electable.contains(&id))
+            })
+        };
+        let keeps_majority = !cluster.plan.is_managed() || can_lose_voter(cluster);
+        !self.needs_recovery
+            && keeps_majority
+            && cluster.world.hosts().any(is_other_holder)
+            && self.take_loss(cluster)
+    }
+
+    /// Puts an old copy of a disk back under the same identity, once the others know that the node had more.
+    fn restore_old_copy(&mut self, cluster: &mut Cluster, host: Host) {
+        let Some(node) = cluster.node_id(host) else { return };
+        let Some(Ok(log)) = self.copies[host].as_ref().map(|copy| storage::read(copy, node)) else {
+            for (copy, machine) in self.copies.iter_mut().zip(&cluster.world.machines) {
+                *copy = machine.copy_disk().ok();
+            }
+            return;
+        };
+        let last =
+            log.entries.last().map(|it| it.index).or(log.snapshot.as_ref().map(|it| it.index));
+        let knows = |other: Host| {
+            let Some(view) =
+                cluster.world.machines[other].node().and_then(|it| it.control_plane.view())
+            else {
+                return false;
+            };
+            last.is_some() && view.state.held.get(&node).copied() > last
+        };
+        let is_known = cluster.world.hosts().filter(|other| *other != host).all(knows);
+        if is_known
+            && self.may_lose_disk(cluster, host)
+            && let Some(copy) = self.copies[host].take()
+        {
+            cluster.note("old copies restored", host);
+            let leader = cluster.leader_near(host);
+            cluster.judge.promises.restored.insert(node);
+            cluster.replace_disk(host, copy);
+            // It does most harm where few others know better.
+            if leader != host && cluster.world.dice.one_in(2) {
+                self.isolate(cluster, leader);
+            }
+        }
+    }
+
+    /// Destroys the disks of a majority of the voters, or of all electable nodes, if another node has data.
+    fn strike_disaster(&mut self, cluster: &mut Cluster) {
+        let is_allowed = cluster.plan.is_reckless && cluster.judge.promises.lost.is_empty();
+        let Some(view) =
+            cluster.judge.agreed.newest().filter(|it| is_allowed && it.state.shards.len() == 1)
+        else {
+            return;
+        };
+        let has_data = |host: Host| {
+            cluster.world.machines[host].node().is_some_and(|node| node.replication.is_ready())
+                && cluster.plan.witness != Some(host)
+        };
+        let hosts = |nodes: Vec<_>| -> Vec<Host> {
+            nodes.into_iter().filter_map(|it| cluster.host_of(it)).collect()
+        };
+        let electable = hosts(view.state.shards[&ShardId(0)].electable.iter().copied().collect());
+        let majority = hosts(view.voters.iter().copied().take(view.voters.len() / 2 + 1).collect());
+        let disasters = [
+            ("all electable nodes lose their disks", electable),
+            ("a majority of the voters lose their disks", majority),
+        ];
+        let leaves_data = |lost: &[Host]| {
+            cluster.world.hosts().any(|host| !lost.contains(&host) && has_data(host))
+        };
+        let Some((name, lost)) = disasters.into_iter().find(|(_, lost)| leaves_data(lost)) else {
+            return;
+        };
+        self.needs_recovery = true;
+        self.copies.fill(None);
+        (cluster.judge.promises.is_forced, cluster.judge.promises.keeps_commits) = (true, false);
+        for host in lost {
+            cluster.note(name, host);
+            cluster.replace_disk(host, FaultDisk::new());
+        }
+    }
+}
+
+/// Whether a majority of the voters keeps its disks if one more is lost.
+fn can_lose_voter(cluster: &Cluster) -> bool {
+    let agreed = &cluster.judge.agreed;
+    let Some(newest) = agreed.newest() else { return false };
+    let mut views =
+        cluster.world.machines.iter().filter_map(|machine| machine.node()?.control_plane.view());
+    let is_settled = agreed.voters_changed_at + 2 * SECOND < cluster.world.now
+        && views.all(|view| view.voters == newest.voters)
+        && newest.state.barred.is_empty();
+    let lost = newest.voters.intersection(&cluster.judge.promises.lost).count();
+    is_settled && lost + 1 < newest.voters.len().div_ceil(2)
+}

@@ -1,0 +1,97 @@
+//! Network faults between nodes. Clients reach every node throughout.
+
+use super::{Delayed, Nemesis};
+use crate::scenario::cluster::Cluster;
+use crate::world::{Host, LATENCY, MS, Micros};
+
+/// The traffic that a fault blocks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Traffic {
+    All,
+    /// Replication and forwarding.
+    Data,
+    /// Consensus, leases and gossip.
+    Control,
+}
+
+impl Nemesis {
+    pub(super) fn break_network(&mut self, cluster: &mut Cluster, host: Host) {
+        let (until, other, sides) =
+            (self.draw_end(cluster), cluster.any_host(), cluster.world.dice.roll());
+        let touches = move |from, to| from == host || to == host;
+        let name = match cluster.world.dice.below(12) {
+            0..=2 => block(cluster, Traffic::All, until, "isolated nodes", touches),
+            3 => {
+                block(cluster, Traffic::Data, until, "nodes cut off from replication only", touches)
+            }
+            4 => block(
+                cluster,
+                Traffic::Control,
+                until,
+                "nodes cut off from the voters only",
+                touches,
+            ),
+            5 => block(cluster, Traffic::All, until, "nodes that cannot send", |from, _| {
+                from == host
+            }),
+            6 => {
+                block(cluster, Traffic::All, until, "nodes that cannot receive", |_, to| to == host)
+            }
+            7 => block(cluster, Traffic::All, until, "one-way links", |from, to| {
+                (from, to) == (host, other)
+            }),
+            8 => block(cluster, Traffic::All, until, "partitions", |from, to| {
+                (sides >> from ^ sides >> to) & 1 == 1
+            }),
+            9 => {
+                let latency = cluster.world.dice.one_of([5 * MS, 40 * MS, 250 * MS]);
+                for (from, to) in [(host, other), (other, host)] {
+                    cluster.world.network.lock().routes[from][to].latency = latency;
+                    self.delay(until, Delayed::RestoreLatency(from, to));
+                }
+                "high latency"
+            }
+            _ if cluster.world.network.lock().reset_any() => "connections reset",
+            _ => return,
+        };
+        cluster.note(name, host);
+        cluster
+            .world
+            .trace(format_args!("    with n{other}, sides {:05b}, until {until}", sides % 32));
+    }
+
+    pub(super) fn isolate(&mut self, cluster: &mut Cluster, host: Host) {
+        let until = self.draw_end(cluster);
+        let name = block(cluster, Traffic::All, until, "isolated nodes", |from, to| {
+            from == host || to == host
+        });
+        cluster.note(name, host);
+    }
+}
+
+/// Blocks the routes that `is_hit` selects, and returns `name`.
+fn block(
+    cluster: &Cluster,
+    traffic: Traffic,
+    until: Micros,
+    name: &'static str,
+    is_hit: impl Fn(Host, Host) -> bool,
+) -> &'static str {
+    let mut network = cluster.world.network.lock();
+    for from in cluster.world.hosts() {
+        for to in cluster.world.hosts().filter(|to| *to != from && is_hit(from, *to)) {
+            let route = &mut network.routes[from][to];
+            if traffic != Traffic::Control {
+                route.streams_blocked_until = route.streams_blocked_until.max(until);
+            }
+            if traffic != Traffic::Data {
+                route.datagrams_blocked_until = route.datagrams_blocked_until.max(until);
+            }
+        }
+    }
+    name
+}
+
+pub(super) fn restore_latency(cluster: &Cluster, from: Host, to: Host) {
+    cluster.world.network.lock().routes[from][to].latency = LATENCY;
+}

@@ -1,0 +1,180 @@
+//! The operator of a managed cluster. While faults occur, it also requests failovers and changes the voters.
+//!
+//! Afterwards it acts only where the manual says that it must: for lost disks, with `failover manual`, and across
+//! regions. In all other runs the cluster has to heal by itself.
+
+use trefoil_clock::NodeId;
+use trefoil_cluster::control::ControlView;
+use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, Granted};
+use trefoil_log::FaultDisk;
+use trefoil_replica::control::recover::recover_cluster;
+
+use super::{Operator, Order, Stage, reach};
+use crate::scenario::cluster::Cluster;
+use crate::world::{Host, SECOND};
+
+impl Operator {
+    pub(super) fn tend_managed(
+        &mut self,
+        cluster: &mut Cluster,
+        stage: Stage,
+        acts: bool,
+    ) -> Option<Order> {
+        let host = cluster.any_host();
+        let view = cluster.judge.agreed.newest().cloned()?;
+        reach(cluster, host)?.control_plane.view().filter(|own| own.state.members.len() > 1)?;
+        match stage {
+            Stage::Forming if view.state.members.len() < cluster.plan.nodes => None,
+            Stage::Forming => {
+                self.alter_policy(cluster, host).or_else(|| configure(cluster, host, &view))
+            }
+            Stage::Faults if acts => act(cluster, host),
+            Stage::Faults if cluster.plan.alters_policy => self.alter_policy(cluster, host),
+            Stage::Faults => {
+                cluster.world.dice.one_in(8).then(|| remove_lost(cluster, host, &view))?
+            }
+            Stage::Healing(since) => {
+                let is_late = cluster.world.now > since + 3 * SECOND;
+                let barred = view
+                    .state
+                    .barred
+                    .first()
+                    .map(|node| (host, format!("CLUSTER PROMOTE-VOTER {node}")));
+                let order = is_late.then(|| fail_over(cluster, host, &view)).flatten();
+                order.or_else(|| remove_lost(cluster, host, &view)).or(barred)
+            }
+        }
+    }
+
+    /// Stops all nodes and recovers the most advanced one. One old member keeps its disk, so that it must be fenced.
+    pub(in crate::scenario) fn recover(&mut self, cluster: &mut Cluster) {
+        let is_old = |host: &Host| {
+            cluster.node_id(*host).is_some_and(|node| {
+                cluster
+                    .judge
+                    .agreed
+                    .newest()
+                    .is_some_and(|view| view.state.members.contains_key(&node))
+            })
+        };
+        let old: Vec<Host> = cluster.world.hosts().filter(is_old).collect();
+        let end = |host: &Host| {
+            let node = cluster.world.machines[*host]
+                .node()
+                .filter(|_| cluster.plan.witness != Some(*host))?;
+            node.replication
+                .is_ready()
+                .then(|| node.replication.epochs().position(node.log.appended()))
+        };
+        let survivor =
+            *old.iter().max_by_key(|host| end(host)).expect("a disaster leaves a node with data");
+        let kept = old.iter().copied().find(|host| *host != survivor);
+        cluster.note("clusters recovered", survivor);
+        for host in cluster.world.hosts() {
+            match host == survivor || Some(host) == kept {
+                true => cluster.kill(host),
+                false => cluster.replace_disk(host, FaultDisk::new()),
+            }
+        }
+        cluster.judge.promises.lost.extend(kept.and_then(|host| cluster.node_id(host)));
+        let machine = &mut cluster.world.machines[survivor];
+        machine.plan_disk(|faults| *faults = Default::default());
+        if let Err(error) =
+            recover_cluster(&machine.disk, machine.clock.wall_ms(cluster.world.now), |_| true)
+        {
+            cluster.judge.fail("recovery", error.to_string());
+        }
+    }
+}
+
+/// Sets the policies that have no flag.
+fn configure(cluster: &Cluster, host: Host, view: &ControlView) -> Option<Order> {
+    let (plan, policy) = (&cluster.plan, view.state.keyspaces.get(DEFAULT_KEYSPACE)?);
+    let line = match plan.max_loss {
+        Some(records) if policy.max_loss.is_none() => {
+            format!("KEYSPACE ALTER default max-loss {records}")
+        }
+        _ if plan.is_failover_manual && policy.failover != Failover::Manual => {
+            "KEYSPACE ALTER default failover manual".to_owned()
+        }
+        _ if view.state.voters != plan.voters => format!("CLUSTER VOTERS {}", plan.voters),
+        _ => return None,
+    };
+    Some((host, line))
+}
+
+impl Operator {
+    /// Whether a managed cluster has all the policies that the plan asks for.
+    pub(in crate::scenario) fn is_configured(cluster: &Cluster) -> bool {
+        cluster.judge.agreed.newest().is_some_and(|view| configure(cluster, 0, view).is_none())
+    }
+}
+
+fn act(cluster: &mut Cluster, host: Host) -> Option<Order> {
+    let other = cluster.any_host();
+    let node = cluster.node_id(other)?;
+    let is_forced = cluster.plan.is_reckless && cluster.world.dice.one_in(2);
+    match cluster.world.dice.below(6) {
+        0 | 1 => Some(request_failover(cluster, host, Some(node), is_forced)),
+        2 if cluster.plan.far_from == cluster.plan.nodes => {
+            Some(request_failover(cluster, host, None, is_forced))
+        }
+        // A node that has just lost its disk may still count as alive.
+        3 if cluster.judge.promises.lost.is_empty() => {
+            cluster.judge.agreed.voters_changed_at = cluster.world.now + 3 * SECOND;
+            Some((host, format!("CLUSTER DEMOTE-VOTER {node}")))
+        }
+        _ => {
+            let node = cluster.judge.agreed.newest()?.state.barred.first().copied().unwrap_or(node);
+            Some((host, format!("CLUSTER PROMOTE-VOTER {node}")))
+        }
+    }
+}
+
+fn request_failover(
+    cluster: &mut Cluster,
+    host: Host,
+    to: Option<NodeId>,
+    is_forced: bool,
+) -> Order {
+    cluster.note(if is_forced { "failovers forced" } else { "failovers requested" }, host);
+    let promises = &mut cluster.judge.promises;
+    promises.named.extend(to);
+    promises.is_forced |= is_forced;
+    promises.keeps_commits &= !is_forced;
+    let to = to.map(|node| format!(" NODE {node}")).unwrap_or_default();
+    (host, format!("FAILOVER NOW{to}{}", if is_forced { " FORCE" } else { "" }))
+}
+
+/// Starts a failover that the cluster may not start by itself.
+fn fail_over(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Order> {
+    let shard = view.state.shards.get(&cluster.world.machines[host].node()?.sharding.shard())?;
+    let lost = &cluster.judge.promises.lost;
+    let leads = cluster
+        .host_of(shard.leader)
+        .and_then(|it| reach(cluster, it))
+        .is_some_and(|it| it.replication.is_leading());
+    if shard.granted == Granted::Yes && leads {
+        return None;
+    }
+    let electable: Vec<NodeId> = shard.electable.difference(lost).copied().collect();
+    let plan = &cluster.plan;
+    let needs_choice = plan.is_failover_manual || plan.far_from < plan.nodes;
+    let lacks_reports = electable.len() < shard.reports_needed();
+    let to = cluster.world.dice.pick(&electable).copied().filter(|_| !lacks_reports);
+    (needs_choice || lacks_reports).then(|| request_failover(cluster, host, to, lacks_reports))
+}
+
+/// Removes a member whose disk is lost, and empties a directory that is an old copy.
+fn remove_lost(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Order> {
+    let mut lost = cluster.judge.promises.lost.iter().copied();
+    let node = lost.find(|node| view.state.members.contains_key(node))?;
+    if let Some(restored) =
+        cluster.host_of(node).filter(|_| cluster.judge.promises.restored.contains(&node))
+    {
+        cluster.replace_disk(restored, FaultDisk::new());
+        return None;
+    }
+    cluster.world.coverage.note("members forgotten");
+    Some((host, format!("CLUSTER FORGET {node}")))
+}

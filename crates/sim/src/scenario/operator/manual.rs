@@ -1,0 +1,155 @@
+//! The operator of a REPLICAOF group, who chooses the leader.
+//!
+//! Before a failover it detaches all followers, so that the old leader can commit nothing more. It then promotes the
+//! most advanced one, if enough members are left for one of them to have each committed record (safety rule 9).
+
+use trefoil_clock::{Lsn, Position};
+use trefoil_node::node::Node;
+use trefoil_replica::data_dir::load_members;
+use trefoil_replica::replication::{LinkState, Role};
+use trefoil_replication::single_leader::Acks;
+
+use super::{Operator, Order, Stage, reach};
+use crate::scenario::cluster::Cluster;
+use crate::world::{CLIENT_PORT, Host, MS, SECOND, Thread, ip_of};
+
+/// A follower is detached by giving it a leader that does not exist.
+const NOWHERE: &str = "192.0.2.1";
+
+impl Operator {
+    pub(super) fn tend_manual(
+        &mut self,
+        cluster: &mut Cluster,
+        stage: Stage,
+        acts: bool,
+    ) -> Option<Order> {
+        let (intended, now) = (cluster.intended, cluster.world.now);
+        // Each node has its own policy, and must have the wanted one before it leads.
+        if let Some(order) = cluster.world.hosts().find_map(|host| self.alter_policy(cluster, host))
+        {
+            return Some(order);
+        }
+        let leader = reach(cluster, intended);
+        match leader.as_ref().map(|node| node.replication.role()) {
+            Some(Role::Leading) => {
+                let leader = leader?;
+                (self.history, self.missing_since) = (leader.replication.epochs(), None);
+                let order = acts.then(|| act(cluster)).flatten();
+                order.or_else(|| repoint(cluster, stage)).or_else(|| forget_lost(cluster, &leader))
+            }
+            _ if stage == Stage::Forming => None,
+            role => {
+                let missing_for = now - *self.missing_since.get_or_insert(now);
+                match role {
+                    Some(Role::Recovering) if missing_for < 2 * SECOND => repoint(cluster, stage),
+                    None if missing_for < 400 * MS => None,
+                    _ => self.fail_over(cluster),
+                }
+            }
+        }
+    }
+
+    fn fail_over(&mut self, cluster: &mut Cluster) -> Option<Order> {
+        let old = cluster.intended;
+        let hosts: Vec<Host> = cluster
+            .world
+            .hosts()
+            .filter(|it| *it != old || reach(cluster, old).is_some())
+            .collect();
+        let nodes: Vec<_> =
+            hosts.iter().map(|host| reach(cluster, *host)).collect::<Option<_>>()?;
+        let mut reports = Vec::new();
+        for (&host, node) in hosts.iter().zip(&nodes) {
+            let machine = &cluster.world.machines[host];
+            if machine.peers()?.is_in_transition()
+                || machine.is_stalled(Thread::Peers, cluster.world.now)
+            {
+                return None;
+            }
+            if node.replication.leader().is_none_or(|link| link.host != NOWHERE) {
+                return Some((host, format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")));
+            }
+            if node.log.bytes() > 0 {
+                return None;
+            }
+            reports.extend(self.report(cluster, node).map(|position| (position, host)));
+        }
+        if !has_witness(cluster, &reports) {
+            cluster.world.coverage.note("failovers put off");
+            return None;
+        }
+        let (_, best) = reports.into_iter().max()?;
+        cluster.note("promotions", best);
+        (cluster.intended, self.missing_since) = (best, None);
+        Some((best, "REPLICAOF NO ONE".to_owned()))
+    }
+
+    /// The end of a node's log, unless the node has another history than the leaders that the operator chose.
+    fn report(&self, cluster: &Cluster, node: &Node) -> Option<Position> {
+        let (epochs, end) = (node.replication.epochs(), node.log.appended());
+        let last = epochs.entry_of(end).filter(|_| end > Lsn::ZERO)?;
+        let is_known = self.history.entries().contains(&last)
+            || cluster.node_id(cluster.intended) == Some(last.leader);
+        (is_known || !cluster.judge.promises.keeps_commits).then(|| epochs.position(end))
+    }
+}
+
+/// Whether each record that the old leader committed is on a node that has reported.
+fn has_witness(cluster: &Cluster, reports: &[(Position, Host)]) -> bool {
+    let members = load_members(&cluster.world.machines[cluster.intended].disk).unwrap_or_default();
+    let has_reported = |node| reports.iter().any(|(_, host)| cluster.node_id(*host) == Some(node));
+    let missing = members.nodes.iter().filter(|node| !has_reported(**node)).count();
+    missing == 0
+        || reports.iter().any(|(_, host)| *host == cluster.intended)
+        || !cluster.judge.promises.keeps_commits
+        || match members.acks {
+            Acks::Async => !cluster.plan.alters_policy,
+            Acks::SemiSync(k) => missing < k as usize,
+            Acks::Sync => missing < members.nodes.len(),
+        }
+}
+
+/// Starts a planned switchover, or makes a mistake.
+fn act(cluster: &mut Cluster) -> Option<Order> {
+    let (host, other) = (cluster.any_host(), cluster.any_host());
+    reach(cluster, host).filter(|_| host != cluster.intended)?;
+    match cluster.world.dice.below(3) {
+        0 => {
+            cluster.note("switchovers", cluster.intended);
+            Some((cluster.intended, format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")))
+        }
+        _ if !cluster.plan.is_reckless => None,
+        1 => {
+            cluster.note("reckless promotions", host);
+            (cluster.intended, cluster.judge.promises.keeps_commits) = (host, false);
+            Some((host, "REPLICAOF NO ONE".to_owned()))
+        }
+        _ => (host != other).then(|| (host, format!("REPLICAOF {} {CLIENT_PORT}", ip_of(other)))),
+    }
+}
+
+/// Points a node at the intended leader. Repeating the command lets it discard a history that it would keep.
+fn repoint(cluster: &mut Cluster, stage: Stage) -> Option<Order> {
+    let (host, leader) = (cluster.any_host(), ip_of(cluster.intended).to_string());
+    let node = reach(cluster, host).filter(|_| host != cluster.intended)?;
+    let link = node.replication.leader().filter(|link| link.host == leader);
+    let is_late = matches!(stage, Stage::Healing(since) if cluster.world.now > since + 3 * SECOND);
+    let is_refused = |link: &_| is_refusing(link) && is_late;
+    link.as_ref()
+        .is_none_or(is_refused)
+        .then(|| (host, format!("REPLICAOF {leader} {CLIENT_PORT}")))
+}
+
+fn is_refusing(link: &trefoil_replica::replication::LeaderLink) -> bool {
+    link.state != LinkState::Streaming && link.trouble.is_some()
+}
+
+fn forget_lost(cluster: &mut Cluster, leader: &Node) -> Option<Order> {
+    let lost = leader
+        .replication
+        .members()
+        .into_iter()
+        .find(|node| cluster.judge.promises.lost.contains(node))?;
+    cluster.world.coverage.note("members forgotten");
+    Some((cluster.intended, format!("REPLICATION FORGET {lost}")))
+}

@@ -1,0 +1,127 @@
+//! The operator. It follows the manual's procedures with real commands, one at a time, and waits for each reply.
+//!
+//! It reads a node's state directly instead of parsing INFO, but only while that node could answer.
+
+mod managed;
+mod manual;
+
+use std::sync::Arc;
+
+use trefoil_clock::EpochTable;
+use trefoil_node::node::Node;
+use trefoil_replication::single_leader::{AckPolicy, OnLost};
+
+use super::cluster::Cluster;
+use super::plan::draw_policy;
+use crate::world::{Connection, Host, MS, Micros, Thread, words};
+
+/// The operator's number among the owners of connections.
+pub(super) const OPERATOR: usize = usize::MAX;
+
+/// The part of a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Stage {
+    Forming,
+    Faults,
+    /// The last fault ended at this time.
+    Healing(Micros),
+}
+
+/// A command for a node.
+type Order = (Host, String);
+
+/// The operator's knowledge and intentions.
+pub(super) struct Operator {
+    pub(super) due: Micros,
+    /// The connection on which a reply is awaited, and the number of the process that it leads to.
+    awaited: Option<(Connection, u64)>,
+    /// The policy that it wants.
+    policy: AckPolicy,
+    next_action_at: Micros,
+    /// Under REPLICAOF: the intended leader's last known history, and since when it has not been seen leading.
+    history: EpochTable,
+    missing_since: Option<Micros>,
+}
+
+impl Operator {
+    pub(super) fn new(cluster: &Cluster) -> Operator {
+        Operator {
+            due: 0,
+            awaited: None,
+            policy: cluster.plan.policy,
+            next_action_at: 0,
+            history: EpochTable::default(),
+            missing_since: None,
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.awaited.is_none()
+    }
+
+    pub(super) fn on_due(&mut self, cluster: &mut Cluster, stage: Stage) {
+        self.due = cluster.world.now + cluster.world.dice.within(40..160) * MS;
+        let machines = &cluster.world.machines;
+        self.awaited.take_if(|(it, starts)| {
+            machines[it.host].node().is_none() || machines[it.host].starts != *starts
+        });
+        if self.awaited.is_some() {
+            return;
+        }
+        let acts = stage == Stage::Faults && cluster.world.now >= self.next_action_at;
+        if acts {
+            self.next_action_at =
+                cluster.world.now + cluster.world.dice.below(2 * cluster.plan.action_gap);
+            if cluster.plan.alters_policy && cluster.world.dice.one_in(3) {
+                self.policy = draw_policy(cluster.plan.data_nodes(), &mut cluster.world.dice);
+            }
+        }
+        let order = match cluster.plan.is_managed() {
+            true => self.tend_managed(cluster, stage, acts),
+            false => self.tend_manual(cluster, stage, acts),
+        };
+        let Some((host, line)) = order.or_else(|| snapshot(cluster, stage)) else { return };
+        cluster.world.trace(format_args!("operator tells n{host}: {line}"));
+        let connection = Connection::open(&cluster.world.network, host, OPERATOR);
+        connection.send(&[words(&line)]);
+        self.awaited = Some((connection, cluster.world.machines[host].starts));
+    }
+
+    pub(super) fn on_readable(&mut self, cluster: &mut Cluster) {
+        let Some((connection, _)) = &mut self.awaited else { return };
+        let Some(reply) = connection.receive().transpose() else { return };
+        let text =
+            reply.map(|reply| reply.as_bytes().map(|it| String::from_utf8_lossy(it).into_owned()));
+        cluster.world.trace(format_args!("operator gets {text:?}"));
+        self.awaited = None;
+        self.due = self.due.min(cluster.world.now + 10 * MS);
+    }
+
+    /// The command that sets the wanted policy, if the node has another one.
+    fn alter_policy(&self, cluster: &mut Cluster, host: Host) -> Option<Order> {
+        let AckPolicy { acks, level, on_lost, degrade_after_ms } = self.policy;
+        reach(cluster, host).filter(|node| node.settings.policy() != self.policy)?;
+        cluster.world.coverage.note("policies set");
+        let level = format!("{level:?}").to_lowercase();
+        let on_lost = if on_lost == OnLost::Block { "block" } else { "degrade" };
+        let options = format!(
+            "acks {acks} ack-level {level} on-lost-acks {on_lost} degrade-after {degrade_after_ms}"
+        );
+        Some((host, format!("KEYSPACE ALTER default {options}")))
+    }
+}
+
+/// A node that would answer a command now.
+fn reach(cluster: &Cluster, host: Host) -> Option<Arc<Node>> {
+    let machine = &cluster.world.machines[host];
+    let is_stalled =
+        Thread::WORKERS.iter().any(|worker| machine.is_stalled(*worker, cluster.world.now));
+    machine.node().filter(|_| machine.is_serving() && !is_stalled).cloned()
+}
+
+/// Frequent snapshots shorten the logs, so that lagging followers need full syncs.
+fn snapshot(cluster: &mut Cluster, stage: Stage) -> Option<Order> {
+    let host = cluster.any_host();
+    let is_due = stage == Stage::Faults && cluster.world.dice.one_in(5);
+    reach(cluster, host).filter(|_| is_due).map(|_| (host, "BGSAVE".to_owned()))
+}

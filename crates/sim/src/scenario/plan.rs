@@ -1,0 +1,205 @@
+//! What a seed decides before the run starts: the cluster's shape, its policies and the pace of faults.
+
+use trefoil_cluster::control::ControlOptions;
+use trefoil_log::{Allocate, WriterOptions};
+use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
+
+use super::Topology;
+use crate::dice::Dice;
+use crate::invariants::Promises;
+use crate::world::{
+    CLIENT_PORT, Clock, Config, Host, MS, Machine, Micros, SECOND, ip_of, peer_address,
+};
+
+/// The largest drift that leases tolerate: two clocks may differ by 25 ms over a lease and the wait after it, less
+/// what whole milliseconds lose.
+const DRIFT_PPM_MAX: i64 = 33_000;
+const DRIFT_PPM_USUAL: u64 = 200;
+
+/// The parameters of a run.
+#[derive(Clone, Debug)]
+pub(super) struct Plan {
+    pub(super) topology: Topology,
+    pub(super) nodes: usize,
+    pub(super) clients: usize,
+    pub(super) policy: AckPolicy,
+    /// The operator changes the policy during the run.
+    pub(super) alters_policy: bool,
+    /// The operator promotes nodes that may lack acknowledged writes.
+    pub(super) is_reckless: bool,
+    pub(super) syncs_always: bool,
+    pub(super) voters: u8,
+    pub(super) witness: Option<Host>,
+    /// The nodes from this one on carry another region label.
+    pub(super) far_from: Host,
+    pub(super) is_failover_manual: bool,
+    pub(super) max_loss: Option<u64>,
+    /// All nodes list each other, and elect a founder. Otherwise the first node is the founder.
+    pub(super) discovers: bool,
+    pub(super) drifts_most: bool,
+    pub(super) faults_for: Micros,
+    /// The mean times between two faults, two of the operator's actions, and two requests of a client.
+    pub(super) fault_gap: Micros,
+    pub(super) action_gap: Micros,
+    pub(super) request_gap: Micros,
+    pub(super) restart_after: Micros,
+}
+
+impl Plan {
+    pub(super) fn draw(topology: Topology, dice: &mut Dice) -> Plan {
+        let is_managed = topology != Topology::Manual;
+        let nodes =
+            if is_managed { dice.one_of([3, 3, 3, 4, 5]) } else { dice.one_of([2, 3, 3, 3, 4, 5]) };
+        let witness = (is_managed && nodes == 3 && dice.one_in(5)).then_some(2);
+        let policy = draw_policy(nodes - witness.iter().len(), dice);
+        let bounds_loss = is_managed && policy.acks == Acks::Async;
+        let max_loss = dice.one_of([None, Some(0), Some(2), Some(20)]).filter(|_| bounds_loss);
+        Plan {
+            topology,
+            nodes,
+            clients: dice.within(2..6) as usize,
+            policy,
+            alters_policy: dice.one_in(4) && max_loss.is_none(),
+            is_reckless: dice.one_in(4),
+            syncs_always: dice.one_in(3),
+            voters: if nodes == 5 && dice.one_in(2) { 5 } else { 3 },
+            witness,
+            far_from: if is_managed && dice.one_in(5) {
+                dice.within(1..nodes as u64) as usize
+            } else {
+                nodes
+            },
+            is_failover_manual: is_managed && dice.one_in(10),
+            max_loss,
+            discovers: dice.one_in(2),
+            drifts_most: dice.one_in(2),
+            faults_for: dice.within(4 * SECOND..9 * SECOND),
+            fault_gap: dice.within(150 * MS..SECOND),
+            action_gap: dice.within(300 * MS..2_500 * MS),
+            request_gap: dice.within(20 * MS..120 * MS),
+            restart_after: dice.within(20 * MS..1_500 * MS),
+        }
+    }
+
+    pub(super) fn is_managed(&self) -> bool {
+        self.topology != Topology::Manual
+    }
+
+    pub(super) fn data_nodes(&self) -> usize {
+        self.nodes - self.witness.iter().len()
+    }
+
+    pub(super) fn promises(&self) -> Promises {
+        let blocks = self.policy.acks != Acks::Async && self.policy.on_lost == OnLost::Block;
+        Promises {
+            is_managed: self.is_managed(),
+            keeps_commits: true,
+            is_always_strict: blocks && !self.alters_policy,
+            syncs_always: self.syncs_always,
+            ..Promises::default()
+        }
+    }
+
+    /// How many copies of a committed record may be destroyed.
+    pub(super) fn losses_max(&self) -> u64 {
+        match self.policy.acks {
+            Acks::SemiSync(k) if !self.alters_policy => k.into(),
+            _ => 1,
+        }
+    }
+
+    /// How much two clocks can disagree about a duration.
+    pub(super) fn drift_over(&self, duration: Micros) -> Micros {
+        4 * MS + duration * 2 * DRIFT_PPM_MAX as u64 / 1_000_000
+    }
+
+    pub(super) fn machines(&self, dice: &mut Dice) -> Vec<Machine> {
+        let config = Config {
+            flags: vec![
+                format!("fsync {}", if self.syncs_always { "always" } else { "everysec" }),
+                format!("repl-timeout {}", dice.one_of([1, 2, 10])),
+                format!("session-wait {}", dice.one_of([0, 100, 100])),
+                format!("failover-per-minute-max {}", dice.within(3..9)),
+            ],
+            workers: 1,
+            log: WriterOptions {
+                segment_bytes: 2_048 << dice.below(5),
+                buffer_bytes: 1_024 << dice.below(6),
+                allocate: if self.syncs_always { Allocate::ZeroFill } else { Allocate::Fallocate },
+                ..WriterOptions::default()
+            },
+            writes_inline: dice.one_in(2),
+            retained_bytes_max: 2_048 << dice.below(7),
+            transfer_shift: dice.within(8..13) as u8,
+            control: control_timing(dice),
+        };
+        let sync_time = dice.one_of([MS / 2, 2 * MS, 10 * MS]);
+        let machine = |host| {
+            let mut config = Config { workers: dice.within(1..3) as usize, ..config.clone() };
+            config.flags.extend(self.flags_of(host));
+            Machine::new(config, self.draw_clock(dice), sync_time)
+        };
+        (0..self.nodes).map(machine).collect()
+    }
+
+    fn flags_of(&self, host: Host) -> Vec<String> {
+        let mut flags = vec![format!("peer {}", peer_address(host))];
+        if !self.is_managed() {
+            flags.extend((host > 0).then(|| format!("replicaof {} {CLIENT_PORT}", ip_of(0))));
+            return flags;
+        }
+        flags.push(format!("region {}", if host < self.far_from { "near" } else { "far" }));
+        flags.extend((self.witness == Some(host)).then(|| "member-kind witness".to_owned()));
+        flags.extend((self.discovers || host > 0).then(|| self.join_flag()));
+        flags
+    }
+
+    pub(super) fn join_flag(&self) -> String {
+        (0..self.nodes)
+            .fold("join".to_owned(), |flag, host| format!("{flag} {}", peer_address(host)))
+    }
+
+    fn draw_clock(&self, dice: &mut Dice) -> Clock {
+        let usual = dice.below(2 * DRIFT_PPM_USUAL) as i64 - DRIFT_PPM_USUAL as i64;
+        let extreme = dice.one_of([DRIFT_PPM_MAX, -DRIFT_PPM_MAX, usual]);
+        Clock {
+            drift_ppm: if self.drifts_most { extreme } else { usual },
+            initial_uptime_ms: dice.within(1_000..1_000_000),
+            offset_ms: dice.below(50) as i64,
+        }
+    }
+}
+
+pub(super) fn draw_policy(data_nodes: usize, dice: &mut Dice) -> AckPolicy {
+    let semi_sync = Acks::SemiSync(if data_nodes > 3 && dice.one_in(3) { 2 } else { 1 });
+    AckPolicy {
+        acks: dice.one_of([Acks::Async, semi_sync, semi_sync, Acks::Sync]),
+        level: dice.one_of([
+            AckLevel::Received,
+            AckLevel::Flushed,
+            AckLevel::Flushed,
+            AckLevel::Applied,
+        ]),
+        on_lost: if dice.one_in(4) { OnLost::Degrade } else { OnLost::Block },
+        degrade_after_ms: dice.within(100..500),
+    }
+}
+
+/// The lease and the failure detection have their real timers. Those that take minutes are shortened.
+fn control_timing(dice: &mut Dice) -> ControlOptions {
+    let compact_entries = dice.one_of([8, 64, 512]);
+    let mut options =
+        ControlOptions { request_ms: 3_000, compact_entries, ..ControlOptions::default() };
+    let controller = &mut options.controller;
+    controller.handover_ms = dice.within(200..1_000);
+    controller.handover_slack_ms = 100;
+    controller.transfer_ms = 1_000;
+    // Ordinary faults then move votes, so that other faults hit joint configurations.
+    controller.alive_ms = dice.one_of([500, 1_000, 2_000]);
+    controller.dead_ms = dice.within(2_000..6_000);
+    controller.held_ms = dice.within(300..1_800);
+    controller.flap_hold_ms = 300;
+    controller.flap_hold_max_ms = 1_500;
+    controller.flap_window_ms = 5_000;
+    options
+}

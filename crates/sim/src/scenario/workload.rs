@@ -1,0 +1,80 @@
+//! The commands that clients send.
+
+use crate::data::{Lengths, draw};
+use crate::invariants::{History, KEYS, TYPED_KEYS, WriteId, element, key_name};
+use crate::world::{MS, START_MS, World, words};
+
+const APPEND_TWICE: &str =
+    "return {redis.call('RPUSH', KEYS[1], ARGV[1]), redis.call('RPUSH', KEYS[2], ARGV[1])}";
+
+/// What a reply will answer.
+#[derive(Clone, Debug)]
+pub(super) enum Request {
+    Append {
+        id: WriteId,
+        keys: Vec<usize>,
+    },
+    Read(usize),
+    Token,
+    Resume,
+    /// A command whose reply is not checked.
+    Other,
+}
+
+/// Adds one random operation to `commands`, and returns a request for each of its commands.
+pub(super) fn draw_request(
+    world: &mut World,
+    history: &mut History,
+    commands: &mut Vec<Vec<String>>,
+) -> Vec<Request> {
+    let dice = &mut world.dice;
+    let key = dice.below(KEYS as u64) as usize;
+    let keys = match dice.below(12) {
+        0..=3 => {
+            commands.push(words(&format!("LRANGE {} 0 -1", key_name(key))));
+            return vec![Request::Read(key)];
+        }
+        4..=6 => {
+            let (kind, name) = dice.one_of(TYPED_KEYS);
+            commands.push(typed_command(&draw(
+                kind,
+                name,
+                START_MS + world.now / MS,
+                Lengths::Short,
+                dice,
+            )));
+            return vec![Request::Other];
+        }
+        7 => vec![key, key ^ 1],
+        _ => vec![key],
+    };
+    let id = history.begin_write(keys.clone());
+    let element = element(id, dice.one_of([0, 0, 20, 300]));
+    let append = |key: &usize| words(&format!("RPUSH {} {element}", key_name(*key)));
+    let mut requests = Vec::new();
+    if keys.len() == 1 {
+        commands.push(append(&key));
+    } else if dice.one_in(4) {
+        let script = ["EVAL", APPEND_TWICE, "2"].map(str::to_owned).into_iter();
+        commands.push(script.chain(keys.iter().copied().map(key_name)).chain([element]).collect());
+    } else {
+        commands.push(words("MULTI"));
+        commands.extend(keys.iter().map(append));
+        commands.push(words("EXEC"));
+        requests = vec![Request::Other; 3];
+    }
+    requests.push(Request::Append { id, keys });
+    requests
+}
+
+/// Turns a drawn line into a command. `EVAL key a ; b ;` stands for a script that runs both commands.
+fn typed_command(line: &str) -> Vec<String> {
+    let Some((key, commands)) = line.strip_prefix("EVAL ").and_then(|rest| rest.split_once(' '))
+    else {
+        return words(line);
+    };
+    let calls = commands
+        .split_terminator(';')
+        .map(|it| format!("redis.pcall('{}')\n", it.trim().replace(' ', "','")));
+    vec!["EVAL".to_owned(), calls.collect(), "1".to_owned(), key.to_owned()]
+}

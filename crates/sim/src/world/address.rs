@@ -1,0 +1,26 @@
+//! The addresses of the simulated hosts.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use super::{Host, OUTSIDE};
+
+pub(crate) const CLIENT_PORT: u16 = 6379;
+pub(crate) const PEER_PORT: u16 = 7379;
+
+pub(crate) fn ip_of(host: Host) -> Ipv4Addr {
+    Ipv4Addr::new(10, 0, 0, host as u8 + 1)
+}
+
+pub(crate) fn peer_address(host: Host) -> SocketAddr {
+    (ip_of(host), PEER_PORT).into()
+}
+
+pub(super) fn client_address(host: Host) -> SocketAddr {
+    (ip_of(host), CLIENT_PORT).into()
+}
+
+/// The machine with this IP address.
+pub(crate) fn host_of(ip: &str) -> Option<Host> {
+    let number: usize = ip.strip_prefix("10.0.0.")?.parse().ok()?;
+    number.checked_sub(1).filter(|host| *host < OUTSIDE)
+}

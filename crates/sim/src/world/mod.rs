@@ -1,0 +1,266 @@
+//! The simulated world: machines that run production nodes, the network between them, and time.
+//!
+//! Everything runs on one thread and follows from one seed. The world knows no scenario and no invariant: it reports
+//! what has happened after each [step](World::step), and offers the means to inject faults.
+//!
+//! A step of a driver is atomic, so threads interleave only between steps. The shuttle tests cover finer interleavings.
+
+mod address;
+mod agenda;
+mod clock;
+mod connection;
+mod control_network;
+mod log_writer;
+mod logs;
+mod machine;
+mod network;
+mod peer_links;
+mod process;
+mod threads;
+mod trace;
+mod worker;
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use trefoil_config::settings::Fsync;
+use trefoil_replica::control::storage::StorageJob;
+
+use crate::dice::Dice;
+pub(crate) use address::{CLIENT_PORT, ip_of, peer_address};
+pub(crate) use agenda::{MS, Micros, NEVER, SECOND};
+pub(crate) use clock::{Clock, START_MS};
+pub(crate) use connection::{Connection, words};
+use control_network::Directory;
+pub(crate) use machine::{Config, Machine};
+use network::{Arrival, Service, Socket};
+pub(crate) use network::{Host, LATENCY, Network, OUTSIDE};
+pub(crate) use process::Exit;
+use threads::Schedule;
+pub(crate) use threads::Thread;
+use trace::Trace;
+pub use trace::{Coverage, Keep};
+
+/// The longest that a woken thread normally waits for a core.
+const WAKE_DELAY_MAX: Micros = 150;
+
+/// What a step of the world has done.
+#[derive(Debug)]
+pub(crate) enum Happening {
+    /// A thread has run.
+    Ran(Host, Thread),
+    /// A node has logged a message.
+    Logged(Host, String),
+    /// A process has ended by itself.
+    Exited(Host, Exit),
+    /// A connection of this client may have input.
+    Readable(usize),
+    /// The time that the caller asked for has come.
+    Timeout,
+}
+
+/// The machines, the network and the time.
+pub(crate) struct World {
+    pub(crate) now: Micros,
+    pub(crate) dice: Dice,
+    pub(crate) network: Network,
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) trace: Trace,
+    pub(crate) coverage: Coverage,
+    directory: Directory,
+    happened: VecDeque<Happening>,
+}
+
+impl World {
+    pub(crate) fn new(mut dice: Dice, keep: Keep) -> World {
+        logs::install();
+        World {
+            now: 0,
+            network: Network::new(dice.roll()),
+            dice,
+            machines: Vec::new(),
+            trace: Trace::new(keep),
+            coverage: Coverage::default(),
+            directory: Directory::default(),
+            happened: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn hosts(&self) -> std::ops::Range<Host> {
+        0..self.machines.len()
+    }
+
+    pub(crate) fn trace(&mut self, what: fmt::Arguments<'_>) {
+        self.trace.add(self.now, what);
+    }
+
+    /// Runs until something happens, or until `deadline`.
+    pub(crate) fn step(&mut self, deadline: Micros) -> Happening {
+        loop {
+            if let Some(happening) = self.happened.pop_front() {
+                return happening;
+            }
+            let threads = self.machines.iter().map(|machine| machine.schedule.next());
+            let first = threads.enumerate().min_by_key(|(_, (at, _))| *at);
+            let (host, (thread_at, thread)) = first.expect("a world has machines");
+            let network_at = self.network.next_at();
+            self.now = self.now.max(deadline.min(thread_at).min(network_at));
+            self.network.lock().now = self.now;
+            if deadline <= self.now {
+                return Happening::Timeout;
+            } else if network_at > thread_at {
+                self.run(host, thread);
+            } else if let Some((host, arrival)) = self.network.advance() {
+                self.on_arrival(host, arrival);
+            }
+        }
+    }
+
+    fn run(&mut self, host: Host, thread: Thread) {
+        let (now, machine) = (self.now, &mut self.machines[host]);
+        let process = machine.process.as_mut().expect("only a running process is scheduled");
+        let syncs = match thread {
+            Thread::Log => process.node.log.needs_blocking_sync(),
+            thread => Thread::WRITERS.contains(&thread),
+        };
+        if syncs && machine.syncs_hang_until > now {
+            return machine.schedule.stall(thread, machine.syncs_hang_until);
+        }
+        let is_log_idle = !machine.schedule.is_stalled(Thread::Log, now);
+        process.writes_inline.set(machine.config.writes_inline && is_log_idle);
+        machine.clock.enter(now);
+        self.trace.mix(now << 8 | (host as u64) << 4 | thread as u64);
+        let result = process.run(thread);
+        self.happened.push_back(Happening::Ran(host, thread));
+        match result {
+            Ok(next_ms) => {
+                let wait_ms =
+                    next_ms.map(|at_ms| at_ms.saturating_sub(machine.clock.uptime_ms(now)));
+                let wait = wait_ms.map(|ms| machine.clock.true_duration(ms));
+                let at = wait.map_or(NEVER, |wait| now + wait + self.delay(host, thread));
+                self.machines[host].schedule.set(thread, at);
+                self.schedule_woken(host);
+                self.collect_logs(host);
+            }
+            Err(exit) => {
+                self.collect_logs(host);
+                self.trace(format_args!("n{host} exits: {exit:?}"));
+                self.machines[host].stall(&Thread::ALL, NEVER);
+                self.happened.push_back(Happening::Exited(host, exit));
+            }
+        }
+    }
+
+    /// How long a thread that is due takes to act. This is where a sync takes its time.
+    fn delay(&mut self, host: Host, thread: Thread) -> Micros {
+        let machine = &self.machines[host];
+        let syncs = match thread {
+            Thread::Log => machine.node().is_some_and(|node| node.log.fsync() == Fsync::Always),
+            thread => matches!(thread, Thread::Sync | Thread::ControlLog),
+        };
+        let sync_time =
+            if syncs { self.dice.within(machine.sync_time / 2..machine.sync_time * 2) } else { 0 };
+        let preempted = if self.dice.one_in(200) { self.dice.below(5 * MS) } else { 0 };
+        1 + self.dice.below(WAKE_DELAY_MAX) + sync_time + preempted
+    }
+
+    fn wake(&mut self, host: Host, thread: Thread) {
+        if !self.machines[host].schedule.is_woken(thread) {
+            let at = self.now + self.delay(host, thread);
+            self.machines[host].schedule.wake(thread, at);
+        }
+    }
+
+    fn schedule_woken(&mut self, host: Host) {
+        let Some(process) = &mut self.machines[host].process else { return };
+        let woken: Vec<Thread> = process.wakeups.take().collect();
+        woken.iter().for_each(|thread| process.on_woken(*thread));
+        woken.into_iter().for_each(|thread| self.wake(host, thread));
+    }
+
+    fn collect_logs(&mut self, host: Host) {
+        for line in logs::take() {
+            self.trace(format_args!("n{host}: {line}"));
+            self.happened.push_back(Happening::Logged(host, line));
+        }
+    }
+
+    fn on_arrival(&mut self, host: Host, arrival: Arrival) {
+        let process = self.machines.get_mut(host).and_then(|machine| machine.process.as_mut());
+        match (arrival, process) {
+            (Arrival::Ready { watcher, .. }, _) if host == OUTSIDE => {
+                return self.happened.push_back(Happening::Readable(watcher.token));
+            }
+            (_, None) => return,
+            (Arrival::Ready { watcher, has_ended }, Some(process)) => {
+                process.on_ready(watcher, has_ended);
+                self.wake(host, watcher.thread);
+            }
+            (Arrival::Connection { service, from, socket }, Some(process)) => {
+                process.on_connection(service, from, socket);
+            }
+            (Arrival::Datagram { message, from, generation }, Some(process)) => {
+                if let Err(rejection) = process.on_datagram(message, generation)
+                    && let Some(sender) = &mut self.machines[from].process
+                {
+                    sender.on_rejected(rejection, generation);
+                }
+            }
+        }
+        self.schedule_woken(host);
+    }
+
+    /// Starts the node of a machine that runs none.
+    pub(crate) fn start(&mut self, host: Host) -> Result<(), String> {
+        self.network.lock().is_powered[host] = true;
+        let machine = &mut self.machines[host];
+        assert!(machine.process.is_none(), "a machine runs one process");
+        machine.clock.enter(self.now);
+        let started = process::start(host, machine, &self.network, &self.directory, &mut self.dice);
+        self.collect_logs(host);
+        let process = started.map_err(|error| error.to_string())?;
+        let node = process.node.replication.identity().node;
+        self.trace(format_args!("n{host} starts as node {node}"));
+        self.directory.borrow_mut().insert(host, node);
+        let machine = &mut self.machines[host];
+        (machine.process, machine.starts) = (Some(Box::new(process)), machine.starts + 1);
+        // The other threads may run for a while before the node has a role.
+        let peers_delay = self.dice.one_of([MS, MS, 20 * MS, 200 * MS]);
+        machine.stall(&[Thread::Peers], self.now + self.dice.below(peers_delay));
+        for thread in [Thread::Log, Thread::Control, Thread::Snapshots, Thread::Peers] {
+            self.wake(host, thread);
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM.
+    pub(crate) fn terminate(&mut self, host: Host) {
+        if self.machines[host].process.is_some() {
+            self.wake(host, Thread::Main);
+        }
+    }
+
+    /// Ends a process at once. The kernel closes its connections, and keeps what it has written.
+    pub(crate) fn kill(&mut self, host: Host) {
+        self.directory.borrow_mut().remove(&host);
+        self.happened.retain(|it| !matches!(it, Happening::Exited(exited, _) if *exited == host));
+        let machine = &mut self.machines[host];
+        (machine.process, machine.schedule) = (None, Schedule::default());
+        machine.plan_disk(|faults| (faults.power_off_after, faults.fail_sync) = (None, None));
+    }
+
+    /// Cuts a machine's power. Unsynced writes may be lost, and its connections go silent.
+    pub(crate) fn power_off(&mut self, host: Host) {
+        self.network.lock().power_off(host);
+        self.kill(host);
+        let machine = &mut self.machines[host];
+        machine.disk.crash(self.dice.roll());
+        machine.plan_disk(|_| {});
+        machine.boots += 1;
+    }
+
+    /// The writes that a node's control plane has requested and that have not begun.
+    pub(crate) fn control_jobs(&self, host: Host) -> &[StorageJob] {
+        self.machines[host].process.as_ref().map_or(&[], |process| &process.control_jobs)
+    }
+}

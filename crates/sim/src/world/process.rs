@@ -1,0 +1,291 @@
+//! A running node. It is built by the server's start-up code and consists of the server's drivers.
+//!
+//! This module stands in for the server's threads: it calls one driver at a time, and passes on the wake-ups.
+
+mod start;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_log::FaultDisk;
+use trefoil_node::auth::Trust;
+use trefoil_node::control::{ControlDriver, ControlInput};
+use trefoil_node::event_loop::{
+    Endpoints, Event, ListenerKind, Mailboxes, Message, Origin, PeerSocket, Readiness, Token,
+};
+use trefoil_node::node::Node;
+use trefoil_node::shutdown::{FollowerDrain, Handover};
+use trefoil_replica::applier::Applier;
+use trefoil_replica::control::network::{Received, Rejection};
+use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, StorageJob};
+use trefoil_replica::single_leader::Peers;
+use trefoil_replica::snapshot::{CHECK_INTERVAL, Pace, Snapshotter};
+
+use super::address::{client_address, peer_address};
+use super::clock::uptime_ms;
+use super::control_network::Datagrams;
+use super::log_writer::LogWriter;
+use super::network::Watcher;
+use super::peer_links::PeerLinks;
+use super::threads::Wakeups;
+use super::worker::WorkerThread;
+use super::{Host, Network, Service, Socket, Thread};
+pub(super) use start::start;
+
+/// A snapshot thread copies this many pieces in one step.
+const PIECES_PER_STEP: usize = 256;
+
+/// Why a process has ended by itself.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Exit {
+    Stopped,
+    Failed(String),
+}
+
+/// The stages of a process, in order.
+enum Phase {
+    /// The replication driver has yet to be created, and no client is accepted.
+    Starting(Box<dyn FnOnce(u64) -> Peers<FaultDisk>>),
+    Serving,
+    HandingOver(Handover),
+    StoppingWorkers,
+    Draining(FollowerDrain),
+    StoppingLog,
+}
+
+/// The drivers of one node.
+pub(super) struct Process {
+    pub(super) node: Arc<Node>,
+    host: Host,
+    network: Network,
+    mailboxes: Arc<Mailboxes>,
+    pub(super) wakeups: Wakeups,
+    phase: Phase,
+    workers: Vec<WorkerThread>,
+    pub(super) writes_inline: Rc<Cell<bool>>,
+    log: Rc<RefCell<LogWriter>>,
+    applier: Applier,
+    snapshotter: Snapshotter<FaultDisk>,
+    snapshot_pace: Pace,
+    links: Option<PeerLinks>,
+    control: ControlDriver<Datagrams>,
+    control_input: ControlInput,
+    control_storage: ControlStorage<FaultDisk>,
+    pub(super) control_jobs: Vec<StorageJob>,
+}
+
+impl Process {
+    pub(super) fn peers(&self) -> Option<&Peers<FaultDisk>> {
+        self.links.as_ref().map(|links| &links.peers)
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        matches!(self.phase, Phase::Serving | Phase::HandingOver(_))
+    }
+
+    /// Runs one step of a thread. Returns the time on the node's monotonic clock at which it must run again.
+    pub(super) fn run(&mut self, thread: Thread) -> Result<Option<u64>, Exit> {
+        let now_ms = uptime_ms();
+        let is_stopping = matches!(self.phase, Phase::StoppingLog);
+        let next_ms = match thread {
+            Thread::FirstWorker | Thread::SecondWorker => self.run_worker(thread, now_ms),
+            Thread::Log => self.log.borrow_mut().step(now_ms),
+            Thread::Sync => {
+                self.log.borrow().sync();
+                None
+            }
+            Thread::ControlLog => self.run_control_log(now_ms)?,
+            Thread::Snapshots => Some(self.run_snapshots(now_ms)),
+            Thread::Main => self.run_shutdown(now_ms),
+            _ if is_stopping => None,
+            Thread::Applier => self.applier.step().map(|_| None).map_err(failed)?,
+            Thread::Peers => self.run_peers(now_ms),
+            Thread::Control => Some(self.run_control(now_ms)?),
+            Thread::FeatureLevel => {
+                _ = self.node.update_feature_level(now_ms);
+                Some(now_ms + 200)
+            }
+        };
+        self.collect_wakeups(thread)?;
+        Ok(next_ms)
+    }
+
+    /// Wakes the threads that wait on a condition variable in the server.
+    fn collect_wakeups(&mut self, ran: Thread) -> Result<(), Exit> {
+        let mut log = self.log.borrow_mut();
+        if let Some(failure) = log.failure.take() {
+            return Err(failed(failure));
+        }
+        if log.is_stopped {
+            return Err(Exit::Stopped);
+        }
+        let wake_if = |is_due: bool, thread| is_due.then(|| self.wakeups.wake(thread));
+        wake_if(self.node.log.has_work(), Thread::Log);
+        wake_if(ran == Thread::Log && log.driver.has_background_job(), Thread::Sync);
+        wake_if(self.applier.take_wakeup(), Thread::Applier);
+        let is_idle = self.snapshot_pace == Pace::Idle;
+        wake_if(is_idle && self.node.snapshots.is_requested(), Thread::Snapshots);
+        Ok(())
+    }
+
+    /// Records that a thread has been woken.
+    pub(super) fn on_woken(&mut self, thread: Thread) {
+        if let Some(worker) = self.worker(thread) {
+            worker.events.push(Event::Wake);
+        }
+    }
+
+    fn worker(&mut self, thread: Thread) -> Option<&mut WorkerThread> {
+        self.workers.get_mut(Thread::WORKERS.iter().position(|worker| *worker == thread)?)
+    }
+
+    fn run_worker(&mut self, thread: Thread, now_ms: u64) -> Option<u64> {
+        let has_started = !matches!(self.phase, Phase::Starting(_));
+        self.worker(thread).filter(|_| has_started)?.step(now_ms)
+    }
+
+    fn run_peers(&mut self, now_ms: u64) -> Option<u64> {
+        if self.links.is_none()
+            && let Phase::Starting(create) = std::mem::replace(&mut self.phase, Phase::Serving)
+        {
+            self.links = Some(PeerLinks::new(create(now_ms)));
+            Thread::WORKERS.into_iter().for_each(|worker| self.wakeups.wake(worker));
+            self.wakeups.wake(Thread::FeatureLevel);
+        }
+        self.links.as_mut()?.step(now_ms, &self.network, self.host)
+    }
+
+    fn run_control(&mut self, now_ms: u64) -> Result<u64, Exit> {
+        self.control.step(now_ms, std::mem::take(&mut self.control_input)).map_err(failed)?;
+        self.queue_control_jobs();
+        Ok(self.control.deadline())
+    }
+
+    fn queue_control_jobs(&mut self) {
+        let jobs = self.control.take_jobs();
+        if !jobs.is_empty() {
+            self.wakeups.wake(Thread::ControlLog);
+        }
+        self.control_jobs.extend(jobs);
+    }
+
+    fn run_control_log(&mut self, now_ms: u64) -> Result<Option<u64>, Exit> {
+        match self.control_storage.execute(self.control_jobs.drain(..)).map_err(failed)? {
+            Outcome::RetryLater => Ok(Some(now_ms + RETRY_MS)),
+            Outcome::Persisted(tickets) => {
+                self.control_input.persisted.extend(tickets);
+                self.wakeups.wake(Thread::Control);
+                Ok(None)
+            }
+        }
+    }
+
+    fn run_snapshots(&mut self, now_ms: u64) -> u64 {
+        let mut steps = std::iter::repeat_with(|| self.snapshotter.step()).take(PIECES_PER_STEP);
+        self.snapshot_pace = steps.find(|pace| *pace != Pace::Working).unwrap_or(Pace::Working);
+        now_ms
+            + match self.snapshot_pace {
+                Pace::Idle => CHECK_INTERVAL.as_millis() as u64,
+                Pace::Working => 1,
+                Pace::Wait(time) => 1 + time.as_millis() as u64,
+            }
+    }
+
+    /// Advances the shutdown that SIGTERM starts.
+    fn run_shutdown(&mut self, now_ms: u64) -> Option<u64> {
+        let node = Arc::clone(&self.node);
+        self.phase = match &mut self.phase {
+            Phase::Starting(_) => return Some(now_ms + 5),
+            Phase::Serving => Phase::HandingOver(Handover::new(&node, now_ms)),
+            Phase::HandingOver(handover) => {
+                if !handover.step(&node, now_ms) {
+                    return Some(handover.deadline());
+                }
+                self.mailboxes.stop_all();
+                Phase::StoppingWorkers
+            }
+            Phase::StoppingWorkers if !self.workers.iter().all(WorkerThread::is_stopped) => {
+                return Some(now_ms + 5);
+            }
+            Phase::StoppingWorkers => {
+                self.workers.clear();
+                Phase::Draining(FollowerDrain::new(&node, now_ms))
+            }
+            Phase::Draining(drain) => {
+                if !drain.step(&node, now_ms) {
+                    return Some(drain.deadline());
+                }
+                self.links = None;
+                self.control.stop(now_ms);
+                self.queue_control_jobs();
+                node.snapshots.stop();
+                self.run_snapshots(now_ms);
+                node.log.stop(node.replication.role().stop());
+                Phase::StoppingLog
+            }
+            Phase::StoppingLog => return None,
+        };
+        Some(now_ms)
+    }
+
+    /// Passes a socket's event to the thread that watches it.
+    pub(super) fn on_ready(&mut self, watcher: Watcher, has_ended: bool) {
+        let readiness = Readiness { readable: true, writable: true, closed: has_ended };
+        if let Some(worker) = self.worker(watcher.thread) {
+            worker.events.push(Event::Ready(Token(watcher.token), readiness));
+        }
+    }
+
+    /// Accepts a connection, or refuses it by dropping the socket.
+    pub(super) fn on_connection(&mut self, service: Service, from: Host, socket: Socket) {
+        let (peer, local) = (peer_address(from), client_address(self.host));
+        match service {
+            Service::Replication => {
+                self.links.iter_mut().zip([socket]).for_each(|(links, socket)| {
+                    links.accept(socket, from);
+                })
+            }
+            _ if !self.is_serving() => {}
+            Service::Client => {
+                let clients_max = self.node.settings.maxclients.load(Relaxed);
+                let Some(worker) = self.node.client_counts.admit(clients_max) else { return };
+                let endpoints = Box::new(Endpoints { kind: ListenerKind::Resp, peer, local });
+                self.mailboxes.of(worker).send(Message::Accepted(Box::new(socket), endpoints));
+            }
+            Service::Forward { to, .. } if to != self.node.replication.identity().node => {}
+            Service::Forward { from: node, .. } => {
+                let origin = Box::new(Origin { node, trust: Trust::Member, peer, local });
+                let socket = PeerSocket { socket: Box::new(socket), unread: Vec::new() };
+                self.mailboxes.of(from % self.workers.len()).send(Message::Linked(socket, origin));
+            }
+        }
+    }
+
+    /// Takes a control message, unless this node knows of a later start of the sender.
+    pub(super) fn on_datagram(
+        &mut self,
+        message: Received,
+        generation: u64,
+    ) -> Result<(), Rejection> {
+        let members = &self.control.network_mut().members;
+        if let Some(rejection) = Rejection::if_superseded(members, message.node, generation) {
+            return Err(rejection);
+        }
+        self.control_input.messages.push(message);
+        self.wakeups.wake(Thread::Control);
+        Ok(())
+    }
+
+    /// Learns that a peer has rejected the process of this generation.
+    pub(super) fn on_rejected(&mut self, rejection: Rejection, generation: u64) {
+        if self.control.network_mut().generation == generation {
+            self.control_input.rejection = Some(rejection);
+        }
+    }
+}
+
+fn failed(error: impl ToString) -> Exit {
+    Exit::Failed(error.to_string())
+}

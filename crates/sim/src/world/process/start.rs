@@ -1,0 +1,167 @@
+//! Starts a node with the server's start-up code, and creates its drivers in the server's order.
+
+use std::cell::RefCell;
+use std::error::Error;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_cluster::control::ControlOptions;
+use trefoil_cluster::state::Addresses;
+use trefoil_config::Loader;
+use trefoil_config::settings::Settings;
+use trefoil_log::FaultDisk;
+use trefoil_node::control::{ControlDriver, ControlInput};
+use trefoil_node::event_loop::{Mailboxes, ProcessHooks, Waker};
+use trefoil_node::startup::{Endpoints, Environment, Opened, Started};
+use trefoil_replica::applier::Applier;
+use trefoil_replica::single_leader::Peers;
+use trefoil_replica::snapshot::{Pace, Snapshotter};
+use trefoil_replica::wal_tasks::LogTasks;
+
+use super::{Phase, Process};
+use crate::dice::Dice;
+use crate::world::address::{CLIENT_PORT, PEER_PORT, ip_of, peer_address};
+use crate::world::clock::{uptime_ms, wall_ms};
+use crate::world::control_network::{Datagrams, Directory};
+use crate::world::log_writer::LogWriter;
+use crate::world::threads::Wakeups;
+use crate::world::worker::{Surroundings, WorkerThread};
+use crate::world::{Config, Host, Machine, Network, Thread};
+
+impl ProcessHooks for Wakeups {
+    fn wake_peers(&self) {
+        self.wake(Thread::Peers);
+    }
+
+    fn on_progress(&self) {
+        self.wake(Thread::Peers);
+    }
+
+    fn wake_control(&self) {
+        self.wake(Thread::Control);
+    }
+
+    fn stop_process(&self) {
+        self.wake(Thread::Main);
+    }
+}
+
+/// Starts the node of a machine whose clock has been entered.
+pub(in crate::world) fn start(
+    host: Host,
+    machine: &Machine,
+    network: &Network,
+    directory: &Directory,
+    dice: &mut Dice,
+) -> Result<Process, Box<dyn Error>> {
+    let wakeups = Wakeups::default();
+    let waker = |thread: &Thread| -> Waker {
+        let (wakeups, thread) = (wakeups.clone(), *thread);
+        Box::new(move || wakeups.wake(thread))
+    };
+    let wakers = Thread::WORKERS[..machine.config.workers].iter().map(waker).collect();
+    let mailboxes = Arc::new(Mailboxes::new(wakers, Box::new(wakeups.clone())));
+    let Started { node, disk, loaded, options, peers, role, members, control, control_storage } =
+        recover(host, machine, &mailboxes, dice)?;
+
+    let datagrams = Datagrams {
+        network: network.clone(),
+        directory: Rc::clone(directory),
+        host,
+        node: control.own.node,
+        generation: control.own.generation,
+        members: Default::default(),
+    };
+    let control =
+        ControlDriver::new(Arc::clone(&node), control, datagrams, dice.roll(), uptime_ms())?;
+    let replica = || Arc::clone(&node.replica);
+    let tasks = LogTasks { replica: replica(), disk: disk.clone(), options };
+    let (on_log, on_applied) = (Arc::clone(&mailboxes), Arc::clone(&mailboxes));
+    let wake = move |progress, waits| on_log.on_log(progress, waits);
+    let driver = tasks.driver(loaded.writer, loaded.report.epoch, wake);
+    let surroundings = Surroundings {
+        node: Arc::clone(&node),
+        mailboxes: Arc::clone(&mailboxes),
+        network: network.clone(),
+        host,
+        index: 0,
+        log: Rc::new(RefCell::new(LogWriter::new(driver, tasks))),
+        writes_log: Rc::default(),
+    };
+    let worker = |index| {
+        WorkerThread::new(Surroundings { index, ..surroundings.clone() }, dice.roll() as u32)
+    };
+    let snapshotter =
+        Snapshotter::new(replica(), disk.clone(), loaded.report.snapshot_lsn, wall_ms);
+    let for_peers = replica();
+    Ok(Process {
+        host,
+        network: network.clone(),
+        mailboxes,
+        wakeups,
+        phase: Phase::Starting(Box::new(move |now_ms| {
+            Peers::new(for_peers, disk, peers, (role, members), now_ms)
+        })),
+        workers: (0..machine.config.workers).map(worker).collect(),
+        writes_inline: surroundings.writes_log,
+        log: surroundings.log,
+        applier: Applier::new(replica(), Box::new(move || on_applied.on_applied())),
+        snapshotter,
+        snapshot_pace: Pace::Idle,
+        links: None,
+        control,
+        control_input: ControlInput::default(),
+        control_storage,
+        control_jobs: Vec::new(),
+        node,
+    })
+}
+
+fn recover(
+    host: Host,
+    machine: &Machine,
+    mailboxes: &Arc<Mailboxes>,
+    dice: &mut Dice,
+) -> Result<Started<FaultDisk>, Box<dyn Error>> {
+    let config = &machine.config;
+    let mut random = Dice::new(dice.roll());
+    let environment = Environment {
+        uptime_ms,
+        wall_ms,
+        random: Box::new(move || std::array::from_fn(|_| random.roll() as u8)),
+        workers: config.workers,
+        log: config.log.clone(),
+        boot: Some(format!("boot-{}", machine.boots)),
+        dir: format!("n{host}").into(),
+    };
+    let addresses = Addresses {
+        peers: peer_address(host).into(),
+        client_host: ip_of(host).to_string(),
+        client_port: CLIENT_PORT,
+        client_tls_port: 0,
+    };
+    trefoil_admin::install_commands();
+    let opened = Opened::open(settings(config)?, machine.disk.clone(), environment)?;
+    let recovered =
+        opened.recover(Endpoints { addresses, has_peer_listener: true, region: None })?;
+    let mut started = recovered.into_node(Arc::clone(mailboxes) as _)?;
+    started.node.replication.peer_port.store(PEER_PORT, Relaxed);
+    started.node.replication.transfer_shift.store(config.transfer_shift, Relaxed);
+    let ControlOptions { request_ms, compact_entries, controller, .. } = config.control;
+    started.control.options =
+        ControlOptions { request_ms, compact_entries, controller, ..started.control.options };
+    Ok(started)
+}
+
+fn settings(config: &Config) -> Result<Settings, String> {
+    let settings = Settings::default();
+    let mut loader = Loader::new(&settings);
+    for flag in &config.flags {
+        let words: Vec<&str> = flag.split(' ').collect();
+        loader.flag(words[0], &words[1..]);
+    }
+    loader.finish().map_err(|errors| errors.join("; "))?;
+    settings.replication.max_retained_log.store(config.retained_bytes_max, Relaxed);
+    Ok(settings)
+}

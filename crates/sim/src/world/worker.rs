@@ -1,0 +1,128 @@
+//! A worker's event loop on simulated sockets and clocks.
+
+use std::any::Any;
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use trefoil_clock::NodeId;
+use trefoil_node::event_loop::{
+    self, Environment, Event, EventLoop, LinkId, Mailboxes, Message, PeerSocket, TICK, Token,
+};
+use trefoil_node::node::Node;
+use trefoil_node::worker::Worker;
+
+use super::address::host_of;
+use super::clock::{uptime_ms, wall_ms};
+use super::log_writer::LogWriter;
+use super::{Host, Network, Service, Socket, Thread};
+
+impl event_loop::Socket for Socket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        Socket::read(self, buffer)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Socket::write(self, bytes)
+    }
+}
+
+/// What a worker reaches outside its event loop.
+#[derive(Clone)]
+pub(super) struct Surroundings {
+    pub(super) node: Arc<Node>,
+    pub(super) mailboxes: Arc<Mailboxes>,
+    pub(super) network: Network,
+    pub(super) host: Host,
+    pub(super) index: usize,
+    pub(super) log: Rc<RefCell<LogWriter>>,
+    /// Whether the worker may write the log itself. Otherwise the log thread counts as busy.
+    pub(super) writes_log: Rc<Cell<bool>>,
+}
+
+impl Surroundings {
+    /// Finds a node as the server does: through the replication link or the member list.
+    fn host_of_node(&self, node: NodeId) -> Option<Host> {
+        let leader = self.node.replication.leader().filter(|link| link.node == Some(node));
+        let member = || {
+            let view = self.node.control_plane.view()?;
+            Some(view.state.members.get(&node)?.addresses.peers.host())
+        };
+        host_of(&leader.map(|link| link.host).or_else(member)?)
+    }
+}
+
+impl Environment for Surroundings {
+    fn wall_ms(&self) -> u64 {
+        wall_ms()
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        uptime_ms()
+    }
+
+    fn register(&mut self, token: Token, socket: &mut dyn event_loop::Socket) -> io::Result<()> {
+        let socket: &Socket = (socket as &dyn Any).downcast_ref().expect("a simulated socket");
+        socket.watch(Thread::WORKERS[self.index], token.0);
+        Ok(())
+    }
+
+    fn dial(&mut self, to: NodeId, link: LinkId) {
+        let service = Service::Forward { from: self.node.replication.identity().node, to };
+        let socket =
+            self.host_of_node(to).map(|host| self.network.connect(self.host, host, service));
+        let socket =
+            socket.map(|socket| PeerSocket { socket: Box::new(socket), unread: Vec::new() });
+        let result = socket.ok_or_else(|| "its address is unknown".to_owned());
+        self.mailboxes.of(self.index).send(Message::Dialed(link, result));
+    }
+
+    fn can_write_log(&self) -> bool {
+        true
+    }
+
+    fn write_log(&mut self) {
+        if self.writes_log.get() {
+            self.log.borrow_mut().write_inline();
+        }
+        self.node.log.pass_on();
+    }
+}
+
+/// A worker thread.
+pub(super) struct WorkerThread {
+    event_loop: EventLoop,
+    pub(super) events: Vec<Event>,
+    tick_at_ms: u64,
+}
+
+impl WorkerThread {
+    pub(super) fn new(surroundings: Surroundings, seed: u32) -> WorkerThread {
+        let mut worker = Worker::new(Arc::clone(&surroundings.node), surroundings.index, seed);
+        worker.make_deterministic();
+        let mailboxes = Arc::clone(&surroundings.mailboxes);
+        let event_loop = EventLoop::new(worker, mailboxes, Box::new(surroundings));
+        WorkerThread { event_loop, events: Vec::new(), tick_at_ms: 0 }
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.event_loop.is_stopped()
+    }
+
+    /// Runs one turn, and returns the time of the next.
+    pub(super) fn step(&mut self, now_ms: u64) -> Option<u64> {
+        if self.is_stopped() {
+            return None;
+        }
+        if now_ms >= self.tick_at_ms {
+            self.tick_at_ms = now_ms + TICK.as_millis() as u64;
+            self.events.push(Event::Tick);
+        }
+        self.events.drain(..).for_each(|event| self.event_loop.on_event(event));
+        self.event_loop.step();
+        let timeout = self.event_loop.prepare_to_sleep();
+        let timeout_ms = timeout.map(|timeout| timeout.as_micros().div_ceil(1_000) as u64);
+        Some(timeout_ms.map_or(self.tick_at_ms, |ms| self.tick_at_ms.min(now_ms + ms)))
+    }
+}
