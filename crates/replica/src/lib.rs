@@ -22,6 +22,7 @@ pub mod identity;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 pub mod leaderless;
+pub mod link;
 pub mod manifest;
 pub mod multi_leader;
 pub mod notify;
@@ -35,8 +36,8 @@ pub mod regions;
 mod replica;
 pub mod replication;
 pub mod sessions;
-pub mod sharding;
 pub mod single_leader;
+pub mod slots;
 pub mod snapshot;
 pub mod snapshot_status;
 pub mod sync;
@@ -46,7 +47,7 @@ pub mod wal_tasks;
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
-pub use replica::{FeatureLevels, Held, Replica, WriteQuorum, good_followers};
+pub use replica::{FeatureLevels, Held, Replica, Sharding, WriteQuorum, good_followers};
 
 /// Starts a long-lived thread. The process supplies it, because it knows its allocator.
 pub type Spawn = fn(Builder, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>;

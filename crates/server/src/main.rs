@@ -3,6 +3,7 @@
 mod allocator;
 mod background;
 mod baton;
+mod carrier;
 mod certificates;
 mod clock;
 mod cluster;

@@ -1,85 +1,80 @@
-//! Connects the `sharding` crate to the process: its thread, and the links between shards' leaders.
+//! The threads and connections of the drivers in [`trefoil_replica::slots`].
 
-use std::io::{self, Cursor, Read, Write};
-use std::net::TcpStream;
-use std::os::fd::AsFd as _;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
-use trefoil_sharding::{Context, Link};
+use trefoil_replica::link::{Dial, LinkDriver};
+use trefoil_replica::slots::{CatalogSender, Exporter, Importer, SlotContext};
 
-use crate::allocator::spawn_with_empty_heap;
-use crate::clock::wall_ms;
-use crate::socket::Transport;
+use crate::carrier::{Connection, Signal, carry};
 use crate::threads::{or_exit, spawn};
 use crate::transport::forward::dial_for;
-use crate::transport::{Connector, LinkKind, PeerStream};
+use crate::transport::{Connector, LinkKind};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Above one link from each shard. Every link's thread holds a reference to the context.
 const LINKS_MAX: usize = 256;
 
-/// Starts the thread that sends slots, and accepts links from other shards.
-pub(crate) fn start(node: &Arc<Node>, disk: FsDisk, connector: &Connector) -> Result<Arc<Context>> {
-    let (dialer, own) = (connector.clone(), Arc::clone(node));
-    let dial = move |to| {
-        link(dial_for(LinkKind::Shard, &dialer, &own, to, DIAL_TIMEOUT).map_err(io::Error::other)?)
-    };
-    let context = Arc::new(Context::new(Arc::clone(&node.replica), disk, Box::new(dial), wall_ms));
-    let accepting = Arc::clone(&context);
-    connector.on_accept(LinkKind::Shard, move |stream| {
-        if Arc::strong_count(&accepting) > LINKS_MAX {
-            return;
-        }
-        let (context, from) = (Arc::clone(&accepting), stream.peer.node);
-        let serve = move || {
-            let served =
-                link(stream).and_then(|link| trefoil_sharding::serve(&context, from, link));
-            if let Err(error) = served {
-                tracing::debug!("the shard link from node {from} has ended: {error}");
-            }
-        };
-        if let Err(error) = spawn("shard-link".into(), serve) {
-            tracing::warn!("cannot accept the shard link from node {from}: {error}");
-        }
-    });
-    let running = Arc::clone(&context);
+#[derive(Clone)]
+struct Carrier {
+    node: Arc<Node>,
+    connector: Connector,
+    signal: Arc<Signal>,
+}
+
+impl Carrier {
+    fn run(&self, mut driver: impl LinkDriver, accepted: Option<Connection>) {
+        carry(&mut driver, accepted, &self.signal, |target| {
+            let Dial::Shard(to) = target else { return Err(ErrorKind::Unsupported.into()) };
+            let stream = dial_for(LinkKind::Shard, &self.connector, &self.node, to, DIAL_TIMEOUT);
+            Connection::authenticated(stream.map_err(io::Error::other)?)
+        });
+    }
+}
+
+/// Starts the threads that send slots and the catalog, and accepts links from other shards.
+pub(crate) fn start(
+    node: &Arc<Node>,
+    disk: FsDisk,
+    connector: &Connector,
+) -> Result<Arc<SlotContext>> {
+    let signal = Arc::new(Signal::default());
+    let carrier = Carrier { node: Arc::clone(node), connector: connector.clone(), signal };
+    let signal = Arc::clone(&carrier.signal);
+    node.sharding.on_change.set(move || signal.wake());
+    let context = SlotContext::new(Arc::clone(&node.replica));
+    accept_links(carrier.clone(), Arc::clone(&context));
+    let (exporter, catalog) =
+        (Exporter::new(Arc::clone(&context), disk), CatalogSender::new(Arc::clone(&context)));
     spawn("sharding".into(), move || {
-        or_exit(trefoil_sharding::run(&running, spawn_with_empty_heap));
+        // An unsharded node has no use for a second thread or for timers.
+        carrier.signal.sleep(u64::MAX, || carrier.node.sharding.is_enabled());
+        let second = carrier.clone();
+        let spawned = spawn("shard-catalog".into(), move || second.run(catalog, None));
+        or_exit(spawned.map(drop).map_err(io::Error::other));
+        carrier.run(exporter, None);
     })?;
     Ok(context)
 }
 
-fn link(PeerStream { mut transport, unread, .. }: PeerStream) -> io::Result<Link> {
-    let socket = TcpStream::from(transport.stream_mut().as_fd().try_clone_to_owned()?);
-    Link::new(socket, Box::new(Blocking { early: Cursor::new(unread), transport }))
-}
-
-/// A peer connection in blocking mode.
-struct Blocking {
-    /// Bytes that arrived together with the handshake.
-    early: Cursor<Vec<u8>>,
-    transport: Transport,
-}
-
-impl Read for Blocking {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        match self.early.read(room)? {
-            0 => self.transport.read(room),
-            count => Ok(count),
+fn accept_links(carrier: Carrier, context: Arc<SlotContext>) {
+    let connector = carrier.connector.clone();
+    connector.on_accept(LinkKind::Shard, move |stream| {
+        if Arc::strong_count(&context) > LINKS_MAX {
+            return;
         }
-    }
-}
-
-impl Write for Blocking {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.transport.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.transport.push()
-    }
+        let (carrier, from) = (carrier.clone(), stream.peer.node);
+        let importer = Importer::accept(Arc::clone(&context), from);
+        let started =
+            Connection::authenticated(stream).map_err(Into::into).and_then(|connection| {
+                spawn("shard-link".into(), move || carrier.run(importer, Some(connection)))
+            });
+        if let Err(error) = started {
+            tracing::warn!("cannot accept the shard link from node {from}: {error}");
+        }
+    });
 }

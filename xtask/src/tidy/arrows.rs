@@ -40,7 +40,6 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     ("crates/backup", "clock cluster commands config log membership replica store"),
     ("crates/migrate", "clock commands config log replica script store wire"),
-    ("crates/sharding", "clock cluster config log replica store"),
     ("crates/cli", "backup clock commands migrate wire"),
     ("crates/sql", ""),
     ("crates/bench", ""),

@@ -16,7 +16,7 @@ use std::{io, thread};
 use trefoil_clock::Lsn;
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
-use trefoil_replica::sharding::stored_holdings;
+use trefoil_replica::slots::stored_holdings;
 use trefoil_replica::{Replica, Spawn, export};
 
 use crate::error::Result;

@@ -5,7 +5,7 @@
 use trefoil_clock::Shards;
 use trefoil_cluster::state::FIRST_SHARD;
 use trefoil_commands::CommandError;
-use trefoil_replica::sharding::stored_holdings;
+use trefoil_replica::slots::stored_holdings;
 use trefoil_replica::wal::LogHealth;
 use trefoil_store::catalog::{Change, Namespace};
 use trefoil_store::txn::{Writer, change_catalog};

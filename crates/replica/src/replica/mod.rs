@@ -10,6 +10,7 @@ mod feature_level;
 mod pause;
 mod reconfigure;
 mod redis_source;
+mod sharding;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -33,7 +34,6 @@ use crate::redis_links::RedisLinks;
 use crate::regions::Regions;
 use crate::replication::{Replication, Role};
 use crate::sessions::Sessions;
-use crate::sharding::Sharding;
 use crate::snapshot_status::SnapshotStatus;
 use crate::wal::LogQueue;
 
@@ -41,6 +41,7 @@ pub use admission::good_followers;
 pub use commit::WriteQuorum;
 pub use feature_level::FeatureLevels;
 pub use pause::Held;
+pub use sharding::Sharding;
 
 /// One copy of the data. It knows nothing of clients, and reaches them through its [`Host`].
 pub struct Replica {

@@ -9,7 +9,7 @@ use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
 use trefoil_replica::export::{self, Piece};
-use trefoil_replica::sharding::stored_holdings;
+use trefoil_replica::slots::stored_holdings;
 use trefoil_store::catalog::Namespace;
 
 use super::ABOUT;

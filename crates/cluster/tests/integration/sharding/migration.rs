@@ -1,4 +1,4 @@
-//! A model of request routing, and of the export, import and purge in `trefoil-sharding`.
+//! A model of request routing, and of the export, import and purge in `trefoil_replica::slots`.
 //!
 //! The source repeats each call until the target replies, which stands in for a TCP connection.
 

@@ -7,7 +7,7 @@ use trefoil_clock::ShardId;
 use trefoil_cluster::sharding::{Holdings, SlotTable};
 use trefoil_cluster::state::SlotSet;
 use trefoil_replica::regions::Home;
-use trefoil_replica::sharding::stored_holdings;
+use trefoil_replica::slots::stored_holdings;
 use trefoil_store::catalog::Namespace;
 
 use crate::mail::Mail;

@@ -2,24 +2,14 @@
 //!
 //! A frame is a kind byte, a little-endian `u32` length, and that many bytes.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
-use std::time::Duration;
-
 use trefoil_clock::ClusterId;
 use trefoil_store::record::codec::{TABLES, Table};
 
-/// How long either side waits for the other, unless a step has its own limit.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A socket, or TLS over one.
-pub trait Stream: Read + Write + Send {}
-
-impl<T: Read + Write + Send> Stream for T {}
+const HEADER_BYTES: usize = 5;
 
 /// A message. The dialer sends all but `Done`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Message<'a> {
+pub(super) enum Message<'a> {
     /// The first message: the sender's cluster, and its shared catalog as one effect or nothing.
     Catalog(ClusterId, &'a [u8]),
     /// Starts the migration with this id. The sender has each database in this table.
@@ -37,7 +27,8 @@ pub(crate) enum Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    fn write(self, out: &mut impl Write) -> io::Result<()> {
+    /// Appends the frame, or returns `None` if the payload is too long for one.
+    pub(super) fn encode(self, out: &mut Vec<u8>) -> Option<()> {
         let (kind, head, body): (u8, Vec<u8>, &[u8]) = match self {
             Message::Catalog(cluster, entries) => (1, cluster.0.to_le_bytes().into(), entries),
             Message::Begin(id, tables) => (2, [&id.to_le_bytes()[..], &tables].concat(), &[]),
@@ -47,27 +38,17 @@ impl<'a> Message<'a> {
             Message::Seal => (6, Vec::new(), &[]),
             Message::Done => (7, Vec::new(), &[]),
         };
-        let len = u32::try_from(head.len() + body.len())
-            .map_err(|_| io::Error::other("a value is too long to be moved"))?;
-        out.write_all(&[&[kind][..], &len.to_le_bytes(), &head].concat())?;
-        out.write_all(body)?;
-        out.flush()
-    }
-
-    /// The buffer grows only with the bytes that arrive, whatever length the frame announces.
-    fn read(input: &mut impl Read, payload: &'a mut Vec<u8>) -> io::Result<Message<'a>> {
-        let mut head = [0; 5];
-        input.read_exact(&mut head)?;
-        let [kind, len @ ..] = head;
-        let len = u64::from(u32::from_le_bytes(len));
-        payload.clear();
-        if input.take(len).read_to_end(payload)? as u64 != len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        let len = u32::try_from(head.len() + body.len()).ok()?;
+        out.push(kind);
+        for part in [&len.to_le_bytes()[..], &head, body] {
+            out.extend_from_slice(part);
         }
-        Message::decode(kind, payload).ok_or_else(|| io::Error::other("malformed message"))
+        Some(())
     }
 
-    fn decode(kind: u8, payload: &'a [u8]) -> Option<Message<'a>> {
+    /// Decodes a whole frame, as [`frame_len`] has measured it.
+    pub(super) fn decode(frame: &'a [u8]) -> Option<Message<'a>> {
+        let (&[kind, ..], payload) = frame.split_first_chunk::<HEADER_BYTES>()?;
         match (kind, payload) {
             (1, _) => {
                 let (cluster, entries) = payload.split_first_chunk()?;
@@ -89,53 +70,10 @@ impl<'a> Message<'a> {
     }
 }
 
-/// A blocking, authenticated connection to another shard's leader.
-pub struct Link {
-    socket: TcpStream,
-    stream: Box<dyn Stream>,
-}
-
-impl Link {
-    /// `socket` is a second handle of the socket under `stream`, used to set timeouts.
-    ///
-    /// # Errors
-    /// The socket cannot be configured.
-    pub fn new(socket: TcpStream, stream: Box<dyn Stream>) -> io::Result<Link> {
-        socket.set_nonblocking(false)?;
-        let link = Link { socket, stream };
-        link.set_timeout(TIMEOUT)?;
-        Ok(link)
-    }
-
-    pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
-        self.socket.set_read_timeout(Some(timeout))?;
-        self.socket.set_write_timeout(Some(timeout))
-    }
-
-    pub(crate) fn send(&mut self, message: Message<'_>) -> io::Result<()> {
-        message.write(&mut self.stream).map_err(explain)
-    }
-
-    pub(crate) fn receive<'a>(&mut self, payload: &'a mut Vec<u8>) -> io::Result<Message<'a>> {
-        Message::read(&mut self.stream, payload).map_err(explain)
-    }
-
-    /// Sends a message and waits for its reply.
-    pub(crate) fn call(&mut self, message: Message<'_>) -> io::Result<()> {
-        self.send(message)?;
-        match self.receive(&mut Vec::new())? {
-            Message::Done => Ok(()),
-            _ => Err(io::Error::other("unexpected reply")),
-        }
-    }
-}
-
-fn explain(error: io::Error) -> io::Error {
-    match error.kind() {
-        io::ErrorKind::WouldBlock => io::Error::other("the other leader is not responding"),
-        io::ErrorKind::UnexpectedEof => io::Error::other("the other leader closed the connection"),
-        _ => error,
-    }
+/// The length of the first frame in `bytes`, if all of it is there.
+pub(super) fn frame_len(bytes: &[u8]) -> Option<usize> {
+    let (&[_, len @ ..], rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
+    rest.get(..u32::from_le_bytes(len) as usize).map(|payload| HEADER_BYTES + payload.len())
 }
 
 #[cfg(test)]
@@ -159,16 +97,16 @@ mod tests {
                 Message::Effects(b"effects"),
                 Message::Seal,
             ][nth];
-            let (mut frame, mut payload, mut again) = (Vec::new(), Vec::new(), Vec::new());
-            sent.write(&mut frame)?;
+            let (mut frame, mut again) = (Vec::new(), Vec::new());
+            prop_assert!(sent.encode(&mut frame).is_some());
             let len = frame.len();
             changes.iter().for_each(|(at, byte)| frame[at % len] = *byte);
-            match Message::read(&mut &frame[..], &mut payload) {
-                Ok(read) => {
-                    read.write(&mut again)?;
+            match frame_len(&frame).and_then(|len| Message::decode(&frame[..len])) {
+                Some(read) => {
+                    prop_assert!(read.encode(&mut again).is_some());
                     prop_assert!(frame.starts_with(&again) && (read == sent || !changes.is_empty()));
                 }
-                Err(_) => prop_assert!(!changes.is_empty()),
+                None => prop_assert!(!changes.is_empty()),
             }
         }
     }

@@ -1,0 +1,130 @@
+//! Runs a [`LinkDriver`] on the calling thread, over a blocking socket.
+//!
+//! A driver that waits for its peer costs one system call for each message. Its deadline may then be
+//! missed by up to [`SOCKET_TIMEOUT`].
+
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use socket2::SockRef;
+use trefoil_replica::clock::uptime_us;
+use trefoil_replica::link::{Dial, Disconnect, Link, LinkDriver, Now};
+
+use crate::clock::wall_ms;
+use crate::socket::Transport;
+use crate::transport::PeerStream;
+
+/// The longest that one read or write blocks.
+const SOCKET_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Wakes or stops the carriers of a group of drivers.
+#[derive(Default)]
+pub(crate) struct Signal {
+    wakes: AtomicU64,
+    is_stopped: AtomicBool,
+    lock: Mutex<()>,
+    changed: Condvar,
+}
+
+impl Signal {
+    pub(crate) fn wake(&self) {
+        self.wakes.fetch_add(1, SeqCst);
+        // A carrier holds the lock between its check and its sleep.
+        drop(self.lock.lock());
+        self.changed.notify_all();
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(SeqCst)
+    }
+
+    /// Sleeps until `is_done`, which is checked after each wake, or until the uptime `deadline_us`.
+    pub(crate) fn sleep(&self, deadline_us: u64, is_done: impl Fn() -> bool) {
+        let timeout =
+            Duration::from_micros(deadline_us.saturating_sub(uptime_us().cast_unsigned()));
+        let guard = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(
+            self.changed.wait_timeout_while(guard, timeout, |()| !self.is_stopped() && !is_done()),
+        );
+    }
+}
+
+pub(crate) fn now() -> Now {
+    Now { uptime_us: uptime_us().cast_unsigned(), wall_ms: wall_ms() }
+}
+
+/// A blocking connection.
+pub(crate) struct Connection {
+    transport: Transport,
+    /// Bytes that arrived together with the handshake.
+    early: Vec<u8>,
+}
+
+impl Connection {
+    pub(crate) fn new(mut transport: Transport) -> io::Result<Connection> {
+        let socket = SockRef::from(&*transport.stream_mut());
+        socket.set_nonblocking(false)?;
+        socket.set_read_timeout(Some(SOCKET_TIMEOUT))?;
+        socket.set_write_timeout(Some(SOCKET_TIMEOUT))?;
+        Ok(Connection { transport, early: Vec::new() })
+    }
+
+    pub(crate) fn authenticated(stream: PeerStream) -> io::Result<Connection> {
+        Ok(Connection { early: stream.unread, ..Connection::new(stream.transport)? })
+    }
+
+    /// Writes or reads once. Returns false if the link needs neither.
+    fn exchange(&mut self, link: &mut Link) -> bool {
+        let result = if !link.unsent().is_empty() {
+            self.transport.write(link.unsent()).map(|count| link.on_sent(count))
+        } else if self.transport.holds_back() {
+            self.transport.push()
+        } else if !link.wants_input() {
+            return false;
+        } else if !self.early.is_empty() {
+            link.feed(&std::mem::take(&mut self.early));
+            Ok(())
+        } else {
+            self.transport.read(link.space()).map(|count| match count {
+                0 => link.on_closed(Disconnect::Eof),
+                count => link.filled(count),
+            })
+        };
+        if let Err(error) = result
+            && !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
+        {
+            link.on_closed(Disconnect::Failed(error.to_string()));
+        }
+        true
+    }
+}
+
+/// Returns when the driver has finished or `signal` is stopped. `connection` is an accepted one.
+pub(crate) fn carry(
+    driver: &mut impl LinkDriver,
+    mut connection: Option<Connection>,
+    signal: &Signal,
+    dial: impl Fn(Dial) -> io::Result<Connection>,
+) {
+    while !signal.is_stopped() && !driver.is_finished() {
+        let (wakes, now) = (signal.wakes.load(SeqCst), now());
+        driver.step(now);
+        let link = driver.link();
+        connection.take_if(|_| !link.is_open());
+        if let Some(target) = link.take_dial() {
+            match dial(target) {
+                Ok(dialed) => {
+                    connection = Some(dialed);
+                    link.on_connected();
+                }
+                Err(error) => link.on_closed(Disconnect::Failed(error.to_string())),
+            }
+        } else if !connection.as_mut().is_some_and(|it| it.exchange(link))
+            && driver.deadline_us() > now.uptime_us
+        {
+            signal.sleep(driver.deadline_us(), || signal.wakes.load(SeqCst) != wakes);
+        }
+    }
+}
