@@ -86,6 +86,8 @@ pub struct Link {
     pub(crate) is_starved: bool,
     /// Counts connects, sends and receives, for idle timeouts.
     pub(crate) events: u64,
+    /// Counts only the receives of this connection.
+    pub(crate) receives: u64,
 }
 
 impl Link {
@@ -149,6 +151,7 @@ impl Link {
 
     fn on_input(&mut self, bytes: usize) {
         self.is_starved &= bytes == 0;
+        self.receives += u64::from(bytes > 0);
         self.events += u64::from(bytes > 0);
     }
 

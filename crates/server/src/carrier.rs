@@ -36,6 +36,11 @@ impl Signal {
         self.changed.notify_all();
     }
 
+    pub(crate) fn stop(&self) {
+        self.is_stopped.store(true, SeqCst);
+        self.wake();
+    }
+
     pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped.load(SeqCst)
     }

@@ -1,7 +1,6 @@
 //! Executes the rebalancer's decisions: logs ownership changes and drops shards.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use trefoil_clock::{RegionId, ShardId, Shards};
 use trefoil_replication::leaderless::{RebalanceAction, RebalanceView, majority};
@@ -12,9 +11,8 @@ use trefoil_store::txn::{hold, tell_holdings};
 use crate::regions::{Merger, Regions, UnownedKeys};
 use crate::replica::Replica;
 
-/// A drop can be retried at the next tick, so it waits only briefly for the exclusive gate.
+/// A drop can be retried at the next tick, so it tries only briefly for the exclusive gate.
 const GATE_TRIES: u32 = 20;
-const GATE_RETRY: Duration = Duration::from_micros(50);
 
 /// The hinted records that this node keeps for one shard.
 pub struct Hint {
@@ -152,7 +150,7 @@ impl Merger {
                 // Another thread has claimed the gate and is waiting for this one.
                 break;
             }
-            std::thread::sleep(GATE_RETRY);
+            replica.regions.iter().for_each(|regions| regions.on_gate_busy.call());
         }
         replica.wake(self.gate.abandon(&replica.exclusive));
         self.gate.begin(&replica.exclusive);

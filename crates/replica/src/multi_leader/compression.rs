@@ -22,8 +22,7 @@ pub(crate) fn compress<'p>(message: Tell<'p>, buffer: &'p mut Vec<u8>) -> Tell<'
 }
 
 /// Returns the message's records, or `None` if they are corrupt.
-#[must_use]
-pub fn decompress<'p>(message: &Tell<'p>) -> Option<Cow<'p, [u8]>> {
+pub(super) fn decompress<'p>(message: &Tell<'p>) -> Option<Cow<'p, [u8]>> {
     let Tell { len, bytes, .. } = *message;
     let len = usize::try_from(len).ok()?;
     if len == 0 {

@@ -22,6 +22,7 @@ use trefoil_config::region_map::RegionMap;
 use trefoil_replication::leaderless::{ExpiryGate, Quorum, Watermarks};
 use trefoil_replication::multi_leader::{ClockSkew, LinkError, LinkStatus, RemoteRun, mask_bit};
 
+use crate::link::Hook;
 use crate::sync::lock;
 
 pub use conflict_handler::{check as check_handler, handler_failures, handlers, handlers_of};
@@ -48,6 +49,8 @@ pub struct Regions {
     pub pressure: Pressure,
     /// Ends a receiver's reconnect delay early.
     pub redial: Redial,
+    /// Called between two tries for the exclusive gate. A process with threads lets its workers run.
+    pub on_gate_busy: Hook,
     pub(crate) links: Mutex<BTreeMap<RegionId, LinkStatus>>,
     pub(crate) homes: Mutex<BTreeMap<RegionId, Arc<Home>>>,
     pub(crate) retention: Mutex<Retention>,
@@ -90,6 +93,7 @@ impl Regions {
             quorum_core: Mutex::new(quorum),
             pressure: Pressure::default(),
             redial: Redial::default(),
+            on_gate_busy: Hook::default(),
             links: Mutex::default(),
             homes: Mutex::default(),
             retention: Mutex::default(),

@@ -2,34 +2,32 @@
 //!
 //! Until then, other peers' responses may depend on its records, and would stall quorum reads.
 
-use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use trefoil_clock::RegionId;
 use trefoil_replication::multi_leader::mask_bit;
 
-use crate::sync::lock;
+use crate::link::Hook;
 
-/// An interruptible reconnect delay for each peer.
+/// The peers whose receivers may end their reconnect delay.
 #[derive(Default)]
 pub struct Redial {
-    /// A bit for each peer that has subscribed since its last wait.
-    woken: Mutex<u64>,
-    change: Condvar,
+    /// A bit for each peer that has subscribed since its receiver last looked.
+    subscribed: AtomicU64,
+    /// Called when a peer has subscribed, so that the receivers are stepped at once.
+    pub on_subscribe: Hook,
 }
 
 impl Redial {
-    /// Ends the current or next wait for `peer`.
-    pub fn wake(&self, peer: RegionId) {
-        *lock(&self.woken) |= mask_bit(peer);
-        self.change.notify_all();
+    /// Ends the current or next delay for `peer`.
+    pub(crate) fn wake(&self, peer: RegionId) {
+        self.subscribed.fetch_or(mask_bit(peer), SeqCst);
+        self.on_subscribe.call();
     }
 
-    /// Blocks until `peer` subscribes or the timeout passes.
-    pub fn wait(&self, peer: RegionId, timeout: Duration) {
-        let is_silent = |woken: &mut u64| *woken & mask_bit(peer) == 0;
-        let woken = self.change.wait_timeout_while(lock(&self.woken), timeout, is_silent);
-        *woken.unwrap_or_else(PoisonError::into_inner).0 &= !mask_bit(peer);
+    /// Whether `peer` has subscribed since the last call.
+    pub(crate) fn take(&self, peer: RegionId) -> bool {
+        self.subscribed.fetch_and(!mask_bit(peer), SeqCst) & mask_bit(peer) != 0
     }
 }
 
@@ -38,15 +36,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waking_ends_only_that_peers_wait() {
-        let (redial, long) = (Redial::default(), Duration::from_secs(600));
+    fn waking_ends_only_that_peers_delay() {
+        let redial = Redial::default();
         redial.wake(RegionId(1));
-        redial.wait(RegionId(1), long);
-        std::thread::scope(|scope| {
-            scope.spawn(|| redial.wait(RegionId(2), long));
-            redial.wait(RegionId(1), Duration::from_millis(1));
-            redial.wake(RegionId(2));
-        });
-        assert_eq!(*lock(&redial.woken), 0);
+        assert!(!redial.take(RegionId(2)));
+        assert!(redial.take(RegionId(1)));
+        assert!(!redial.take(RegionId(1)));
     }
 }

@@ -181,7 +181,7 @@ impl Lines {
 }
 
 /// Whether a read or write has waited as long as it may.
-pub(crate) fn is_late(error: &io::Error) -> bool {
+fn is_late(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 

@@ -32,7 +32,7 @@ use crate::socket::Transport;
 pub(crate) use crate::transport::PeerTls;
 use crate::transport::{Arrival, Connector};
 use dial::Dialler;
-pub(crate) use dial::{connect, is_late};
+pub(crate) use dial::connect;
 use farewell::Farewells;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};

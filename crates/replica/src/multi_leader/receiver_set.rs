@@ -1,0 +1,45 @@
+//! Decides which [`super::WalReceiver`]s a node has.
+
+use std::collections::BTreeSet;
+
+use trefoil_clock::RegionId;
+
+use super::inbound::IDLE_TICK_US;
+use crate::link::Now;
+use crate::replica::Replica;
+
+/// Asks for one receiver for each peer that the member map has or gains. A receiver finishes by
+/// itself when its peer is removed, and a replica id is never used again.
+pub struct ReceiverSet {
+    started: BTreeSet<RegionId>,
+    deadline_us: Option<u64>,
+}
+
+impl Default for ReceiverSet {
+    fn default() -> ReceiverSet {
+        ReceiverSet { started: BTreeSet::new(), deadline_us: Some(0) }
+    }
+}
+
+impl ReceiverSet {
+    /// Returns the peers for which the caller must start a receiver.
+    pub fn step(&mut self, replica: &Replica, now: Now) -> Vec<RegionId> {
+        self.deadline_us = None;
+        let Some(regions) = &replica.regions else { return Vec::new() };
+        let map = regions.map();
+        if map.is_live() {
+            self.deadline_us = Some(now.uptime_us + IDLE_TICK_US);
+            // Receivers run the timers, but a sole member has none.
+            if map.others().next().is_none() {
+                regions.tick(replica, now.wall_ms);
+            }
+        }
+        map.others().filter(|peer| self.started.insert(*peer)).collect()
+    }
+
+    /// The uptime at which the next step is due, or `None` if the set cannot change.
+    #[must_use]
+    pub fn deadline_us(&self) -> Option<u64> {
+        self.deadline_us
+    }
+}
