@@ -22,6 +22,7 @@ pub mod identity;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 pub mod leaderless;
+pub mod level_poller;
 pub mod link;
 pub mod manifest;
 pub mod multi_leader;

@@ -23,6 +23,7 @@ mod node_client;
 mod node_link;
 mod options;
 mod peers;
+mod polling;
 mod redis_links;
 mod runtime_file;
 mod serve;

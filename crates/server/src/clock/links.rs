@@ -1,16 +1,15 @@
 //! Clock links. Each exchange has three reports, so that both ends can measure a round trip.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use trefoil_cli::{Answer, Contact};
 use trefoil_clock::{ClockReport, FeatureLevel};
 use trefoil_replica::clock::{NodeClock, uptime_us};
 use trefoil_wire::resp::client::Value;
 
-use crate::allocator::spawn_with_empty_heap;
+use crate::polling::{self, Release};
 use crate::transport::{Connector, LinkKind, PeerStream, status as link};
 
 /// The pause between exchanges, and between attempts to connect.
@@ -24,7 +23,6 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    /// Each poller has a thread, so that an unreachable peer delays no other.
     pub(super) fn start(
         clock: &Arc<NodeClock>,
         connector: &Connector,
@@ -35,8 +33,7 @@ impl Poller {
             (Arc::clone(clock), connector.clone(), Arc::downgrade(&has_tried));
         let address = address.to_owned();
         let run = move || poll(&clock, &connector, &address, &owner);
-        spawn_with_empty_heap(thread::Builder::new().name("clock-poll".into()), run).ok()?;
-        Some(Poller { has_tried })
+        polling::detach("clock-poll", run).then_some(Poller { has_tried })
     }
 
     /// Whether the peer has answered or failed at least once.
@@ -65,34 +62,25 @@ fn poll(clock: &NodeClock, connector: &Connector, address: &str, owner: &Weak<At
 /// Reads the system clock of a 0.2.0 node, which has no clock links, from its status report.
 fn ask_old(clock: &NodeClock, connector: &Connector, address: &str) -> Option<()> {
     let asked_us = uptime_us();
-    let mut stream = link::dial(connector, address, LinkKind::Status).ok()?;
-    let status = link::receive(&mut stream).ok()?;
-    if FeatureLevel(stream.peer.version) >= FeatureLevel::V0_3 {
-        return None;
-    }
-    let time_us = Answer::new(Contact::default(), status).info("server_time_usec")?.parse().ok()?;
+    let Release::Base(peer, status) = polling::release_at(connector, address)? else { return None };
+    let time_us = status.info("server_time_usec")?.parse().ok()?;
     let report = ClockReport::from_numbers(&[time_us, time_us, 0, 0, 0])?;
-    clock.on_report(asked_us, stream.peer.node, report);
+    clock.on_report(asked_us, peer, report);
     Some(())
 }
 
 /// Answers the pollers of other nodes.
 pub(super) fn answer(clock: &Arc<NodeClock>, connector: &Connector) {
-    let (clock, answering) = (Arc::clone(clock), Arc::new(AtomicUsize::new(0)));
-    connector.on_accept(LinkKind::Clock, move |mut stream| {
-        let (clock, count) = (Arc::clone(&clock), Arc::clone(&answering));
-        let run = move || {
+    let clock = Arc::clone(clock);
+    polling::answer(
+        connector,
+        LinkKind::Clock,
+        "clock-answer",
+        ANSWERING_MAX,
+        move |mut stream| {
             while receive(&mut stream).and_then(|_| exchange(&clock, &mut stream)).is_some() {}
-            count.fetch_sub(1, Relaxed);
-        };
-        let has_room = answering.fetch_add(1, Relaxed) < ANSWERING_MAX;
-        if !has_room
-            || spawn_with_empty_heap(thread::Builder::new().name("clock-answer".into()), run)
-                .is_err()
-        {
-            answering.fetch_sub(1, Relaxed);
-        }
-    });
+        },
+    );
 }
 
 /// Sends a report, and passes the peer's answer to the clock.
