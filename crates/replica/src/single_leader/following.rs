@@ -324,6 +324,9 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn on_leader_link(&mut self, peer: NodeId) {
+        if let Part::Following(following) = &mut self.part {
+            following.adopting = None;
+        }
         self.follow(None, |core, now_ms, out| core.on_link(now_ms, peer, out));
     }
 

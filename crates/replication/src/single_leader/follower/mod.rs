@@ -30,6 +30,8 @@ use probes::Probes;
 #[derive(Debug)]
 pub struct Follower {
     options: FollowerOptions,
+    /// The cluster that the log belongs to. `options.cluster` differs while a leader's data is about to replace it.
+    log_cluster: ClusterId,
     /// The last record accepted. The log may not have written it yet.
     end: Position,
     epochs: EpochTable,
@@ -99,6 +101,7 @@ impl Follower {
         let end = log.end.lsn;
         let whole = log.epochs.entry_of(log.whole_from).map(|entry| (log.whole_from, entry));
         Follower {
+            log_cluster: options.cluster,
             options,
             end: log.end,
             epochs: log.epochs,
@@ -161,6 +164,8 @@ impl Follower {
             return;
         }
         link.speaks_for = None;
+        // An adoption that was interrupted starts again.
+        self.options.cluster = self.log_cluster;
         let message = Message::Follow(Follow {
             end: self.end,
             epochs: self.epochs.entries().to_vec(),
@@ -223,6 +228,7 @@ impl Follower {
 
     /// Resets the positions after the log and store were truncated or replaced.
     fn restart_from(&mut self, end: Position, epochs: EpochTable, applied: Lsn) {
+        self.log_cluster = self.options.cluster;
         self.end = end;
         self.epochs = epochs;
         self.received = end.lsn;
