@@ -87,15 +87,17 @@ fn replicaof(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     if call.worker.node.regions.as_ref().is_some_and(|regions| regions.map().is_live()) {
         return Err(LIVE_MEMBER);
     }
+    let link = |replication: &Replication| {
+        let is_it = |link: &LeaderLink| link.port == port && link.host.eq_ignore_ascii_case(&host);
+        replication.leader().filter(|link| !is_master(replication) && is_it(link))
+    };
+    // The first attempt to connect may fail before this worker looks again.
     let follows = |replication: &Replication| {
-        // Repeating the command for a leader that was refused permits discarding this node's history.
-        let leads_us = |link: LeaderLink| {
-            link.port == port && link.host.eq_ignore_ascii_case(&host) && link.trouble.is_none()
-        };
-        !is_master(replication) && replication.leader().is_some_and(leads_us)
+        link(replication).is_some_and(|it| it.trouble.is_none() || replication.orders.is_empty())
     };
     let is_new = call.session.waiting.is_none();
-    if is_new && follows(&call.worker.node.replication) {
+    // Repeating the command for a leader that was refused permits discarding this node's history.
+    if is_new && link(&call.worker.node.replication).is_some_and(|it| it.trouble.is_none()) {
         call.reply().simple("OK Already connected to specified master");
         return Ok(Flow::Continue);
     }

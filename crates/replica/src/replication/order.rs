@@ -66,6 +66,12 @@ impl PeerCommands {
         orders.push_back(order);
     }
 
+    /// Whether the peer thread has taken all commands.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
     /// Takes the oldest command.
     pub fn take(&self) -> Option<PeerCommand> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
