@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{RegionId, Shards};
+use trefoil_clock::{Lsn, RegionId, Shards};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
@@ -157,6 +157,11 @@ fn resume_from(
             Ok(Flow::Continue)
         } else if has_vector {
             wait_for_region(worker, session)
+        } else if token.position.lsn == Lsn::ZERO {
+            // The session has seen nothing. A node that has yet to join its leader issues such tokens.
+            worker.follower.refresh(&node);
+            session.restart(&node, &worker.follower);
+            Ok(Flow::Continue)
         } else if replication.is_leading() || replication.is_ready() {
             Err(CommandError::Other("LOSTBRANCH the session token is from another cluster"))
         } else {
