@@ -52,6 +52,8 @@ enum Mode {
     Cluster,
     /// A REPLICAOF group with manual failover.
     Replicaof,
+    /// A sharded cluster whose slots keep moving.
+    Sharded,
     /// One node on a disk that loses unsynced writes.
     Durability,
     /// Several regions that write the same keys.
@@ -133,6 +135,7 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
     let topology = match options.mode {
         Mode::Cluster => Topology::Managed,
         Mode::Replicaof => Topology::Manual,
+        Mode::Sharded => Topology::Sharded,
         Mode::Durability => return model(durability::run(seed, Sabotage::Nothing).err()),
         Mode::Regions => return model(regions::run(seed, regions::Defect::None).err()),
         Mode::Races => return model(regions::run_races(seed, regions::Defect::None).err()),

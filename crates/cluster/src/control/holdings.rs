@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_clock::NodeId;
+use trefoil_clock::defect::{Defect, is_planted};
 
 use crate::raft::{Entry, Index, Payload, Start};
 use crate::state::{Command, ControlState};
@@ -67,7 +68,10 @@ impl Holdings {
 
     /// What a node had, if it has less now.
     pub(super) fn lost_by(&self, node: NodeId, held: Index) -> Option<Index> {
-        self.known.get(&node).copied().filter(|&known| held < known)
+        self.known
+            .get(&node)
+            .copied()
+            .filter(|&known| held < known && !is_planted(Defect::OldCopyTrusted))
     }
 
     /// It has all that it had.

@@ -1,10 +1,28 @@
 //! P3 and P4, as clients see them: if every acknowledgement waits for followers, then the final lists contain all that
 //! any client has written or read, in the same places.
 
-use super::Judge;
 use super::history::{Outcome, WriteId};
+use super::{Judge, Survivor};
 
 impl Judge {
+    /// Under any policy, a write is lost only together with its record. Migrations and purges lose none.
+    pub(super) fn check_logged_survive(&mut self, lost: &[WriteId], survivors: &[Survivor]) {
+        let is_logged = |id: &&WriteId| {
+            let write = &self.history.writes[**id];
+            write
+                .record
+                .is_some_and(|(epoch, _)| write.lsn_max <= Survivor::last_of(survivors, epoch))
+        };
+        // A forced failover of a migration's target may lose the copy.
+        let is_excused = self.promises.is_sharded && self.promises.is_forced;
+        if let Some(id) = lost.iter().find(is_logged).filter(|_| !is_excused) {
+            self.fail(
+                "deleted data",
+                format!("write {id} is lost, although its record has survived"),
+            );
+        }
+    }
+
     /// Returns the acknowledged writes that are lost.
     pub(super) fn check_acknowledged_survive(&mut self, lists: &[Vec<WriteId>]) -> Vec<WriteId> {
         let is_lost = |id: &WriteId| {

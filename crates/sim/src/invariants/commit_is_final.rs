@@ -89,7 +89,8 @@ impl Judge {
     }
 
     pub(super) fn check_commits_survive(&mut self, survivors: &[Survivor]) {
-        let mut epochs = self.epochs.iter();
+        let mut epochs =
+            self.epochs.iter().filter(|(_, it)| it.shard.is_none_or(|it| !self.promises.retired.contains(&it)));
         let lost = epochs.find(|(epoch, it)| it.protected > Survivor::last_of(survivors, **epoch));
         if let Some(((epoch, leader), progress)) = lost.filter(|_| self.promises.keeps_commits) {
             let text =

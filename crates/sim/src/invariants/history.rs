@@ -3,8 +3,10 @@
 use std::ops::ControlFlow;
 
 use trefoil_clock::Lsn;
+use trefoil_node::node::Node;
 use trefoil_store::Keyspace;
 use trefoil_store::collection::Direction;
+use trefoil_store::slot::slot_of;
 use trefoil_store::txn::{Txn, Writer};
 
 use super::observe::EpochId;
@@ -22,6 +24,8 @@ pub(super) struct Write {
     pub(super) keys: Vec<usize>,
     /// The epoch in which it ran, and a lower bound of its LSN.
     pub(super) record: Option<(EpochId, Lsn)>,
+    /// An upper bound of its LSN.
+    pub(super) lsn_max: Lsn,
     pub(super) outcome: Outcome,
     /// It was counted against `max-loss`.
     pub(super) is_written_off: bool,
@@ -65,6 +69,7 @@ impl History {
         self.writes.push(Write {
             keys,
             record: None,
+            lsn_max: Lsn::ZERO,
             outcome: Outcome::Unknown,
             is_written_off: false,
         });
@@ -112,4 +117,15 @@ pub(super) fn list(keyspace: &Keyspace, key: usize) -> Vec<WriteId> {
     });
     elements.reverse();
     elements
+}
+
+/// Whether a node still has a list whose slot belongs to another shard.
+pub(crate) fn has_foreign_keys(node: &Node) -> bool {
+    let Some(view) = node.control_plane.view().filter(|view| view.state.sharding.is_enabled())
+    else {
+        return false;
+    };
+    let owned = view.state.sharding.slots_of(view.shard);
+    let is_foreign = |key: &usize| !owned.has_slot(slot_of(key_name(*key).as_bytes()));
+    (0..KEYS).filter(is_foreign).any(|key| !list(&node.keyspace, key).is_empty())
 }

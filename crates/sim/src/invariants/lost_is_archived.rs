@@ -6,16 +6,13 @@ use super::Judge;
 use super::history::{WriteId, element};
 use crate::world::World;
 
-/// A write's LSN is known only from below. It ran within this many records of that bound.
-const RECORDS_PER_STEP_MAX: u64 = 64;
-
 impl Judge {
     pub(super) fn check_archived(&mut self, world: &World, lost: &[WriteId]) {
         for &id in lost {
-            let Some((epoch, lsn)) = self.history.writes[id].record else { continue };
+            let Some((epoch, _)) = self.history.writes[id].record else { continue };
             let lost_after = self.epochs[&epoch].lost_after;
             if self.promises.lost.contains(&epoch.1)
-                || lost_after.is_some_and(|last| last.0 < lsn.0 + RECORDS_PER_STEP_MAX)
+                || lost_after.is_some_and(|last| last < self.history.writes[id].lsn_max)
             {
                 continue;
             }

@@ -22,10 +22,12 @@ mod state_is_history;
 
 use std::collections::BTreeSet;
 
-use trefoil_clock::{EpochTable, Lsn, NodeId};
+use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
 use crate::world::{Micros, World};
-pub(crate) use history::{History, KEYS, Read, WriteId, element, key_name, parse_element};
+pub(crate) use history::{
+    History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
+};
 pub(crate) use honest_errors::is_refusal;
 pub(crate) use sessions::Session;
 pub(crate) use state_is_history::{TYPED_KEYS, digest};
@@ -35,6 +37,9 @@ pub(crate) use state_is_history::{TYPED_KEYS, digest};
 pub(crate) struct Promises {
     /// The cluster elects its leaders.
     pub(crate) is_managed: bool,
+    pub(crate) is_sharded: bool,
+    /// The shards that have been removed.
+    pub(crate) retired: BTreeSet<ShardId>,
     /// Failovers follow the election rule, so a record that followers acknowledged survives (P3, P4).
     pub(crate) keeps_commits: bool,
     /// Every acknowledgement waits for followers.
@@ -99,6 +104,7 @@ impl Judge {
         self.check_errors(&lists);
         self.check_commits_survive(&survivors);
         let lost = self.check_acknowledged_survive(&lists);
+        self.check_logged_survive(&lost, &survivors);
         self.check_archived(world, &lost);
         self.check_freshness(&lists);
         self.check_reported_losses(&survivors);

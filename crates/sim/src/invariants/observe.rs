@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId};
+use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId, ShardId};
 use trefoil_node::node::Node;
 use trefoil_replication::single_leader::AckPolicy;
 
@@ -23,6 +23,7 @@ pub(super) struct Logged {
 /// The furthest that an epoch's records have come, on any node.
 #[derive(Default, Debug)]
 pub(super) struct Progress {
+    pub(super) shard: Option<ShardId>,
     /// The last record that the leader created.
     pub(super) written: Lsn,
     pub(super) logged: BTreeMap<NodeId, Logged>,
@@ -125,6 +126,7 @@ impl Judge {
         observed.leading =
             epoch.map(|epoch| Leading { epoch, written, commit, is_gated: true, strict: None });
         if let Some(epoch) = epoch {
+            self.epochs.entry(epoch).or_default().shard = Some(node.sharding.shard());
             self.check_new_leader(world, host, epoch);
             self.check_loss(world, host, node);
             let core = world.machines[host].peers().and_then(|peers| peers.leader());
@@ -142,8 +144,11 @@ impl Judge {
         }
         for key in 0..KEYS {
             walk_back(&node.keyspace, key, |id| {
-                let record = self.history.writes[id].record.get_or_insert((epoch, before.next()));
-                *record == (epoch, before.next())
+                let write = &mut self.history.writes[id];
+                if write.record.is_none() {
+                    (write.record, write.lsn_max) = (Some((epoch, before.next())), last);
+                }
+                write.record == Some((epoch, before.next()))
             });
         }
         let written = std::mem::replace(&mut self.epochs.entry(epoch).or_default().written, last);

@@ -38,7 +38,11 @@ impl Judge {
 
     fn check_session(&mut self, host: Host, missed: Option<(usize, WriteId)>) {
         // A position names an epoch by its number, which is ambiguous if two nodes have led in it.
-        if let Some((_, id)) = missed.filter(|_| !self.leaders.has_shared_epoch) {
+        // A session is not told about another shard's losses.
+        let is_lossless = self.promises.is_always_strict && self.promises.keeps_commits;
+        let is_promised =
+            !self.leaders.has_shared_epoch && (is_lossless || !self.promises.is_sharded);
+        if let Some((_, id)) = missed.filter(|_| is_promised) {
             self.fail(
                 "P7",
                 format!("n{host} answers a session without write {id}, which it had seen"),

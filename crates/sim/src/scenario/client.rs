@@ -96,7 +96,9 @@ impl Client {
     }
 
     fn connect(&mut self, world: &mut World, judge: &Judge, commands: &mut Vec<Vec<String>>) {
-        let host = world.dice.below(world.machines.len() as u64) as usize;
+        let running: Vec<Host> =
+            world.hosts().filter(|host| world.machines[*host].node().is_some()).collect();
+        let host = world.dice.pick(&running).copied().unwrap_or_default();
         self.connection = Some(Connection::open(&world.network, host, self.number));
         self.ask(Request::Other, &format!("CLIENT SETNAME c{}", self.number), commands);
         let level = match self.level {

@@ -1,5 +1,7 @@
 //! The cluster of a run: the world, the judge that watches it, and the supervisor that restarts its processes.
 
+use std::collections::BTreeSet;
+
 use trefoil_clock::{NodeId, ShardId};
 use trefoil_log::FaultDisk;
 use trefoil_replica::identity;
@@ -17,6 +19,10 @@ pub(super) struct Cluster {
     pub(super) start_at: Vec<Micros>,
     /// The leader that the operator has chosen, under REPLICAOF.
     pub(super) intended: Host,
+    /// The shard that each machine was last told to join.
+    pub(super) shard_of: Vec<ShardId>,
+    /// The machines that wait, empty, for a new shard.
+    pub(super) parked: BTreeSet<Host>,
 }
 
 impl Cluster {
@@ -29,7 +35,41 @@ impl Cluster {
         let start_at = world.hosts().map(|_| world.dice.below(plan.restart_after)).collect();
         let mut judge = Judge::default();
         judge.promises = plan.promises();
-        Cluster { plan, world, judge, start_at, intended: 0 }
+        let shard_of = world.hosts().map(|host| ShardId((host / plan.shard_size) as u32)).collect();
+        let spare =
+            if plan.shards > 1 { plan.nodes - plan.shard_size } else { plan.nodes }..plan.nodes;
+        let mut cluster = Cluster {
+            plan,
+            world,
+            judge,
+            start_at,
+            intended: 0,
+            shard_of,
+            parked: BTreeSet::new(),
+        };
+        spare.for_each(|host| cluster.park(host));
+        cluster
+    }
+
+    /// The machines that are meant to run.
+    pub(super) fn active_hosts(&self) -> impl Iterator<Item = Host> + '_ {
+        self.world.hosts().filter(|host| !self.parked.contains(host))
+    }
+
+    /// Keeps a machine without a process stopped.
+    pub(super) fn park(&mut self, host: Host) {
+        self.parked.insert(host);
+        self.start_at[host] = NEVER;
+    }
+
+    /// Starts a parked machine as a node of `shard`.
+    pub(super) fn unpark(&mut self, host: Host, shard: ShardId) {
+        self.parked.remove(&host);
+        self.shard_of[host] = shard;
+        let flags = &mut self.world.machines[host].config.flags;
+        flags.retain(|flag| !flag.starts_with("shard "));
+        flags.push(format!("shard {}", shard.0));
+        self.restart_later(host);
     }
 
     /// Records a fault or an action in the trace and in the coverage.
@@ -39,7 +79,8 @@ impl Cluster {
     }
 
     pub(super) fn any_host(&mut self) -> Host {
-        self.world.dice.below(self.world.machines.len() as u64) as usize
+        let hosts: Vec<Host> = self.active_hosts().collect();
+        *self.world.dice.pick(&hosts).expect("a cluster has nodes")
     }
 
     pub(super) fn is_running(&self, host: Host) -> bool {
@@ -66,8 +107,7 @@ impl Cluster {
 
     /// The leader of a node's shard, or else the node.
     pub(super) fn leader_near(&self, host: Host) -> Host {
-        let shard = self.world.machines[host].node().map(|node| node.sharding.shard());
-        self.leader_of(shard.unwrap_or(ShardId(0))).unwrap_or(host)
+        self.leader_of(self.shard_of[host]).unwrap_or(host)
     }
 
     /// Starts the processes that are due.

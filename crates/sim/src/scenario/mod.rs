@@ -25,7 +25,7 @@ const PATIENCE: Micros = 30 * SECOND;
 const CHECK_INTERVAL: Micros = 50 * MS;
 
 /// Log messages that show that a run has reached a rare state, and their names in the coverage.
-const RARE_MESSAGES: [(&str, &str); 17] = [
+const RARE_MESSAGES: [(&str, &str); 20] = [
     ("this node leads in epoch", "epochs started"),
     ("archived diverged records", "truncations"),
     ("full sync: fetching", "full syncs"),
@@ -43,6 +43,9 @@ const RARE_MESSAGES: [(&str, &str); 17] = [
     ("is no longer a voter", "voters removed"),
     ("is an old copy", "old copies recognized"),
     ("leader lease expired", "leases expired"),
+    ("moved slots", "migrations"),
+    ("cannot move slots", "migrations aborted"),
+    ("cannot install the leader's snapshot", "full syncs that failed"),
 ];
 
 /// The kind of cluster that a run simulates.
@@ -52,6 +55,8 @@ pub enum Topology {
     Manual,
     /// A single-leader cluster with automatic failover.
     Managed,
+    /// A sharded cluster, whose slots move all the time.
+    Sharded,
 }
 
 /// The result of a run.
@@ -218,8 +223,11 @@ impl Run {
     fn heal(&mut self, since: Micros) -> Option<String> {
         let unserved =
             self.clients.iter().position(|it| it.last_write.is_none_or(|(_, at)| at < since));
-        let missing =
-            self.cluster.complaint().or(unserved.map(|client| format!("c{client} cannot write")));
+        let missing = self
+            .cluster
+            .complaint()
+            .or_else(|| self.operator.unfinished_resharding(&self.cluster))
+            .or(unserved.map(|client| format!("c{client} cannot write")));
         self.healed_at = missing.is_none().then_some(self.cluster.world.now);
         missing
     }

@@ -20,7 +20,10 @@ const DRIFT_PPM_USUAL: u64 = 200;
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) topology: Topology,
+    /// The number of machines, and of shards when all machines are in use.
     pub(super) nodes: usize,
+    pub(super) shards: usize,
+    pub(super) shard_size: usize,
     pub(super) clients: usize,
     pub(super) policy: AckPolicy,
     /// The operator changes the policy during the run.
@@ -47,16 +50,21 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn draw(topology: Topology, dice: &mut Dice) -> Plan {
-        let is_managed = topology != Topology::Manual;
-        let nodes =
-            if is_managed { dice.one_of([3, 3, 3, 4, 5]) } else { dice.one_of([2, 3, 3, 3, 4, 5]) };
-        let witness = (is_managed && nodes == 3 && dice.one_in(5)).then_some(2);
-        let policy = draw_policy(nodes - witness.iter().len(), dice);
-        let bounds_loss = is_managed && policy.acks == Acks::Async;
+        let (shards, shard_size) = match topology {
+            Topology::Manual => (1, dice.one_of([2, 3, 3, 3, 4, 5])),
+            Topology::Managed => (1, dice.one_of([3, 3, 3, 4, 5])),
+            Topology::Sharded => dice.one_of([(2, 3), (3, 2)]),
+        };
+        let (nodes, is_plain) = (shards * shard_size, topology == Topology::Managed);
+        let witness = (is_plain && nodes == 3 && dice.one_in(5)).then_some(2);
+        let policy = draw_policy(shard_size - witness.iter().len(), dice);
+        let bounds_loss = is_plain && policy.acks == Acks::Async;
         let max_loss = dice.one_of([None, Some(0), Some(2), Some(20)]).filter(|_| bounds_loss);
         Plan {
             topology,
             nodes,
+            shards,
+            shard_size,
             clients: dice.within(2..6) as usize,
             policy,
             alters_policy: dice.one_in(4) && max_loss.is_none(),
@@ -64,14 +72,14 @@ impl Plan {
             syncs_always: dice.one_in(3),
             voters: if nodes == 5 && dice.one_in(2) { 5 } else { 3 },
             witness,
-            far_from: if is_managed && dice.one_in(5) {
+            far_from: if is_plain && dice.one_in(5) {
                 dice.within(1..nodes as u64) as usize
             } else {
                 nodes
             },
-            is_failover_manual: is_managed && dice.one_in(10),
+            is_failover_manual: is_plain && dice.one_in(10),
             max_loss,
-            discovers: dice.one_in(2),
+            discovers: is_plain && dice.one_in(2),
             drifts_most: dice.one_in(2),
             faults_for: dice.within(4 * SECOND..9 * SECOND),
             fault_gap: dice.within(150 * MS..SECOND),
@@ -85,14 +93,16 @@ impl Plan {
         self.topology != Topology::Manual
     }
 
+    /// The number of nodes with data in a shard.
     pub(super) fn data_nodes(&self) -> usize {
-        self.nodes - self.witness.iter().len()
+        self.shard_size - self.witness.iter().len()
     }
 
     pub(super) fn promises(&self) -> Promises {
         let blocks = self.policy.acks != Acks::Async && self.policy.on_lost == OnLost::Block;
         Promises {
             is_managed: self.is_managed(),
+            is_sharded: self.shards > 1,
             keeps_commits: true,
             is_always_strict: blocks && !self.alters_policy,
             syncs_always: self.syncs_always,
@@ -150,6 +160,12 @@ impl Plan {
         }
         flags.push(format!("region {}", if host < self.far_from { "near" } else { "far" }));
         flags.extend((self.witness == Some(host)).then(|| "member-kind witness".to_owned()));
+        if self.shards > 1 {
+            flags.push(format!("shards {}", self.shards - 1));
+            flags.push(format!("shard-size {}", self.shard_size));
+            flags.push(format!("shard {}", host / self.shard_size));
+            flags.push("shard-routing forward".to_owned());
+        }
         flags.extend((self.discovers || host > 0).then(|| self.join_flag()));
         flags
     }

@@ -4,14 +4,13 @@ use trefoil_replica::readiness::readiness;
 use trefoil_replica::replication::FollowerState;
 
 use super::cluster::Cluster;
-use crate::invariants::digest;
+use crate::invariants::{digest, has_foreign_keys};
 use crate::world::Host;
 
 impl Cluster {
     /// Why the cluster is not healthy, if it is not.
     pub(super) fn complaint(&self) -> Option<String> {
-        self.world
-            .hosts()
+        self.active_hosts()
             .find_map(|host| Some(format!("n{host}: {}", self.complaint_about(host)?)))
     }
 
@@ -30,7 +29,7 @@ impl Cluster {
             let Some(view) = view.filter(|view| view.state.members.contains_key(&own)) else {
                 return Some("not part of a control plane with a leader".to_owned());
             };
-            if view.state.members.len() != self.world.machines.len()
+            if view.state.members.len() != self.active_hosts().count()
                 || view.voters.len() < self.plan.voters.into()
             {
                 return Some(format!(
@@ -63,10 +62,10 @@ impl Cluster {
         let state = |host: Host| {
             let node = self.world.machines[host].node()?;
             let last = node.keyspace.sequencer().last_lsn();
-            (node.log.appended() == last)
+            (node.log.appended() == last && !has_foreign_keys(node))
                 .then(|| (node.replication.epochs().position(last), digest(&node.keyspace)))
         };
-        let mut hosts = self.world.hosts().filter(|host| self.plan.witness != Some(*host));
+        let mut hosts = self.active_hosts().filter(|host| self.plan.witness != Some(*host));
         hosts.find(|&host| state(host).is_none() || state(host) != state(self.leader_near(host)))
     }
 }

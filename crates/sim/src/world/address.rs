@@ -2,6 +2,9 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use trefoil_clock::NodeId;
+use trefoil_node::node::Node;
+
 use super::{Host, OUTSIDE};
 
 pub(crate) const CLIENT_PORT: u16 = 6379;
@@ -23,4 +26,12 @@ pub(super) fn client_address(host: Host) -> SocketAddr {
 pub(crate) fn host_of(ip: &str) -> Option<Host> {
     let number: usize = ip.strip_prefix("10.0.0.")?.parse().ok()?;
     number.checked_sub(1).filter(|host| *host < OUTSIDE)
+}
+
+/// Finds another node as the server does: through the replication link or the member list.
+pub(super) fn host_of_node(own: &Node, other: NodeId) -> Option<Host> {
+    let leader = own.replication.leader().filter(|link| link.node == Some(other));
+    let member =
+        || Some(own.control_plane.view()?.state.members.get(&other)?.addresses.peers.host());
+    host_of(&leader.map(|link| link.host).or_else(member)?)
 }

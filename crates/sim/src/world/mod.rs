@@ -7,6 +7,7 @@
 
 mod address;
 mod agenda;
+mod carrier;
 mod clock;
 mod connection;
 mod control_network;
@@ -22,6 +23,7 @@ mod worker;
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 
 use trefoil_config::settings::Fsync;
 use trefoil_replica::control::storage::StorageJob;
@@ -139,6 +141,7 @@ impl World {
                 let wait = wait_ms.map(|ms| machine.clock.true_duration(ms));
                 let at = wait.map_or(NEVER, |wait| now + wait + self.delay(host, thread));
                 self.machines[host].schedule.set(thread, at);
+                self.carry_level_polls(host);
                 self.schedule_woken(host);
                 self.collect_logs(host);
             }
@@ -147,6 +150,30 @@ impl World {
                 self.trace(format_args!("n{host} exits: {exit:?}"));
                 self.machines[host].stall(&Thread::ALL, NEVER);
                 self.happened.push_back(Happening::Exited(host, exit));
+            }
+        }
+    }
+
+    /// Exchanges feature level reports. It takes no time, and fails unless both directions work.
+    fn carry_level_polls(&mut self, host: Host) {
+        let Some(process) = &mut self.machines[host].process else { return };
+        let (node, polls) = (Arc::clone(&process.node), std::mem::take(&mut process.level_polls));
+        for poll in polls {
+            let to = poll.address.split(':').next().and_then(address::host_of);
+            let to = to.filter(|to| self.network.lock().are_linked(host, *to));
+            let machine =
+                to.and_then(|to| self.machines.get(to)).filter(|machine| machine.is_serving());
+            let report = machine.and_then(|machine| {
+                let level = &machine.node()?.feature_level;
+                level.on_report(
+                    machine.clock.uptime_ms(self.now),
+                    None,
+                    node.feature_level.report(),
+                );
+                Some(level.report())
+            });
+            if let Some(process) = &mut self.machines[host].process {
+                process.level_poller.on_result(&node, &poll, report);
             }
         }
     }
@@ -227,7 +254,9 @@ impl World {
         // The other threads may run for a while before the node has a role.
         let peers_delay = self.dice.one_of([MS, MS, 20 * MS, 200 * MS]);
         machine.stall(&[Thread::Peers], self.now + self.dice.below(peers_delay));
-        for thread in [Thread::Log, Thread::Control, Thread::Snapshots, Thread::Peers] {
+        for thread in
+            [Thread::Log, Thread::Control, Thread::Snapshots, Thread::Slots, Thread::Peers]
+        {
             self.wake(host, thread);
         }
         Ok(())

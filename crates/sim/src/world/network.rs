@@ -29,6 +29,7 @@ pub(crate) enum Service {
     Client,
     Replication,
     Forward { from: NodeId, to: NodeId },
+    Shard { from: NodeId, to: NodeId },
 }
 
 /// One direction between two hosts.

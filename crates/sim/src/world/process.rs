@@ -20,10 +20,14 @@ use trefoil_node::shutdown::{FollowerDrain, Handover};
 use trefoil_replica::applier::Applier;
 use trefoil_replica::control::network::{Received, Rejection};
 use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, StorageJob};
+use trefoil_replica::level_poller::{LevelPoll, LevelPoller};
+use trefoil_replica::link::Dial;
 use trefoil_replica::single_leader::Peers;
+use trefoil_replica::slots::{Importer, SlotContext};
 use trefoil_replica::snapshot::{CHECK_INTERVAL, Pace, Snapshotter};
 
-use super::address::{client_address, peer_address};
+use super::address::{PEER_PORT, client_address, host_of_node, peer_address};
+use super::carrier::Carrier;
 use super::clock::uptime_ms;
 use super::control_network::Datagrams;
 use super::log_writer::LogWriter;
@@ -70,6 +74,10 @@ pub(super) struct Process {
     snapshotter: Snapshotter<FaultDisk>,
     snapshot_pace: Pace,
     links: Option<PeerLinks>,
+    slots: Arc<SlotContext>,
+    slot_links: Vec<Carrier>,
+    pub(super) level_poller: LevelPoller,
+    pub(super) level_polls: Vec<LevelPoll>,
     control: ControlDriver<Datagrams>,
     control_input: ControlInput,
     control_storage: ControlStorage<FaultDisk>,
@@ -103,10 +111,8 @@ impl Process {
             Thread::Applier => self.applier.step().map(|_| None).map_err(failed)?,
             Thread::Peers => self.run_peers(now_ms),
             Thread::Control => Some(self.run_control(now_ms)?),
-            Thread::FeatureLevel => {
-                _ = self.node.update_feature_level(now_ms);
-                Some(now_ms + 200)
-            }
+            Thread::FeatureLevel => Some(self.run_level_poller(now_ms)),
+            Thread::Slots => self.run_slots(),
         };
         self.collect_wakeups(thread)?;
         Ok(next_ms)
@@ -193,6 +199,25 @@ impl Process {
             }
     }
 
+    fn run_level_poller(&mut self, now_ms: u64) -> u64 {
+        let leader =
+            self.node.replication.leader().map(|link| format!("{}:{PEER_PORT}", link.host));
+        self.level_polls = self.level_poller.step(&self.node, now_ms, leader);
+        self.level_poller.deadline()
+    }
+
+    fn run_slots(&mut self) -> Option<u64> {
+        // As in the server, these drivers sleep until the cluster is sharded.
+        if !self.node.sharding.is_enabled() {
+            return None;
+        }
+        Carrier::step_all(&mut self.slot_links, |target| {
+            let Dial::Shard(to) = target else { return None };
+            let service = Service::Shard { from: self.node.replication.identity().node, to };
+            Some(self.network.connect(self.host, host_of_node(&self.node, to)?, service))
+        })
+    }
+
     /// Advances the shutdown that SIGTERM starts.
     fn run_shutdown(&mut self, now_ms: u64) -> Option<u64> {
         let node = Arc::clone(&self.node);
@@ -203,6 +228,7 @@ impl Process {
                 if !handover.step(&node, now_ms) {
                     return Some(handover.deadline());
                 }
+                self.slots.stop();
                 self.mailboxes.stop_all();
                 Phase::StoppingWorkers
             }
@@ -243,9 +269,15 @@ impl Process {
         let (peer, local) = (peer_address(from), client_address(self.host));
         match service {
             Service::Replication => {
-                self.links.iter_mut().zip([socket]).for_each(|(links, socket)| {
+                if let Some(links) = &mut self.links {
                     links.accept(socket, from);
-                })
+                }
+            }
+            Service::Forward { to, .. } | Service::Shard { to, .. }
+                if to != self.node.replication.identity().node => {}
+            Service::Shard { from, .. } => {
+                let importer = Importer::accept(Arc::clone(&self.slots), from);
+                self.slot_links.push(Carrier::new(importer, Thread::Slots, Some(socket)));
             }
             _ if !self.is_serving() => {}
             Service::Client => {
@@ -254,7 +286,7 @@ impl Process {
                 let endpoints = Box::new(Endpoints { kind: ListenerKind::Resp, peer, local });
                 self.mailboxes.of(worker).send(Message::Accepted(Box::new(socket), endpoints));
             }
-            Service::Forward { to, .. } if to != self.node.replication.identity().node => {}
+
             Service::Forward { from: node, .. } => {
                 let origin = Box::new(Origin { node, trust: Trust::Member, peer, local });
                 let socket = PeerSocket { socket: Box::new(socket), unread: Vec::new() };

@@ -19,6 +19,8 @@ pub(crate) enum Thread {
     ControlLog,
     Snapshots,
     FeatureLevel,
+    /// The export, import and purge of slots, and the catalog.
+    Slots,
     /// The graceful shutdown.
     Main,
 }
@@ -41,6 +43,7 @@ impl Thread {
         Thread::ControlLog,
         Thread::Snapshots,
         Thread::FeatureLevel,
+        Thread::Slots,
         Thread::Main,
     ];
 }

@@ -13,7 +13,7 @@ use trefoil_node::event_loop::{
 use trefoil_node::node::Node;
 use trefoil_node::worker::Worker;
 
-use super::address::host_of;
+use super::address::host_of_node;
 use super::clock::{uptime_ms, wall_ms};
 use super::log_writer::LogWriter;
 use super::{Host, Network, Service, Socket, Thread};
@@ -41,18 +41,6 @@ pub(super) struct Surroundings {
     pub(super) writes_log: Rc<Cell<bool>>,
 }
 
-impl Surroundings {
-    /// Finds a node as the server does: through the replication link or the member list.
-    fn host_of_node(&self, node: NodeId) -> Option<Host> {
-        let leader = self.node.replication.leader().filter(|link| link.node == Some(node));
-        let member = || {
-            let view = self.node.control_plane.view()?;
-            Some(view.state.members.get(&node)?.addresses.peers.host())
-        };
-        host_of(&leader.map(|link| link.host).or_else(member)?)
-    }
-}
-
 impl Environment for Surroundings {
     fn wall_ms(&self) -> u64 {
         wall_ms()
@@ -71,7 +59,7 @@ impl Environment for Surroundings {
     fn dial(&mut self, to: NodeId, link: LinkId) {
         let service = Service::Forward { from: self.node.replication.identity().node, to };
         let socket =
-            self.host_of_node(to).map(|host| self.network.connect(self.host, host, service));
+            host_of_node(&self.node, to).map(|host| self.network.connect(self.host, host, service));
         let socket =
             socket.map(|socket| PeerSocket { socket: Box::new(socket), unread: Vec::new() });
         let result = socket.ok_or_else(|| "its address is unknown".to_owned());

@@ -74,7 +74,9 @@ impl Nemesis {
             let holder =
                 cluster.world.machines[other].node().filter(|it| it.replication.is_ready());
             let holder = holder.filter(|it| {
-                other != host && it.replication.cluster() == node.replication.cluster()
+                other != host
+                    && it.replication.cluster() == node.replication.cluster()
+                    && cluster.shard_of[other] == cluster.shard_of[host]
             });
             let electable =
                 cluster.judge.agreed.shard(node.sharding.shard()).map(|shard| &shard.electable);
@@ -108,7 +110,7 @@ impl Nemesis {
             };
             last.is_some() && view.state.held.get(&node).copied() > last
         };
-        let is_known = cluster.world.hosts().filter(|other| *other != host).all(knows);
+        let is_known = cluster.active_hosts().filter(|other| *other != host).all(knows);
         if is_known
             && self.may_lose_disk(cluster, host)
             && let Some(copy) = self.copies[host].take()
@@ -126,10 +128,10 @@ impl Nemesis {
 
     /// Destroys the disks of a majority of the voters, or of all electable nodes, if another node has data.
     fn strike_disaster(&mut self, cluster: &mut Cluster) {
-        let is_allowed = cluster.plan.is_reckless && cluster.judge.promises.lost.is_empty();
-        let Some(view) =
-            cluster.judge.agreed.newest().filter(|it| is_allowed && it.state.shards.len() == 1)
-        else {
+        let is_allowed = cluster.plan.is_reckless
+            && cluster.plan.shards == 1
+            && cluster.judge.promises.lost.is_empty();
+        let Some(view) = cluster.judge.agreed.newest().filter(|_| is_allowed) else {
             return;
         };
         let has_data = |host: Host| {

@@ -24,7 +24,7 @@ const fn ambush(message: &'static str, hits_leader: bool, name: &'static str) ->
     Ambush { message, hits_leader, name }
 }
 
-const AMBUSHES: [Ambush; 7] = [
+const AMBUSHES: [Ambush; 8] = [
     ambush("this node leads in epoch", false, "kill -9 of a new leader"),
     ambush("has caught up", false, "kill -9 during a change of the electable set"),
     ambush("full sync: fetching", true, "leader gone during a full sync"),
@@ -32,6 +32,7 @@ const AMBUSHES: [Ambush; 7] = [
     ambush("archiving and truncating", true, "leader gone during a truncation"),
     ambush("archiving and truncating", false, "kill -9 during a truncation"),
     ambush("is now a voter", true, "leader gone during a change of the voters"),
+    ambush("moved slots", true, "leader gone after a migration"),
 ];
 
 /// Something that happens at a set time.

@@ -23,8 +23,17 @@ impl Operator {
         let host = cluster.any_host();
         let view = cluster.judge.agreed.newest().cloned()?;
         reach(cluster, host)?.control_plane.view().filter(|own| own.state.members.len() > 1)?;
+        let is_sharded = cluster.plan.shards > 1 && stage != Stage::Forming;
+        if is_sharded && acts && cluster.world.dice.below(4) > 0 {
+            return self.reshard(cluster, host, &view);
+        } else if is_sharded
+            && cluster.world.dice.below(4) > 0
+            && let Some(order) = self.tend_shards(cluster, host, &view)
+        {
+            return Some(order);
+        }
         match stage {
-            Stage::Forming if view.state.members.len() < cluster.plan.nodes => None,
+            Stage::Forming if view.state.members.len() < cluster.active_hosts().count() => None,
             Stage::Forming => {
                 self.alter_policy(cluster, host).or_else(|| configure(cluster, host, &view))
             }
@@ -176,5 +185,9 @@ fn remove_lost(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<
         return None;
     }
     cluster.world.coverage.note("members forgotten");
-    Some((host, format!("CLUSTER FORGET {node}")))
+    let shard = view.state.shard_of(node);
+    match view.state.shards.get(&shard).is_some_and(|shard| shard.electable.contains(&node)) {
+        true => Some((cluster.leader_of(shard)?, format!("REPLICATION FORGET {node}"))),
+        false => Some((host, format!("CLUSTER FORGET {node}"))),
+    }
 }

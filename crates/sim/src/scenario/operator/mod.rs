@@ -4,6 +4,7 @@
 
 mod managed;
 mod manual;
+mod sharded;
 
 use std::sync::Arc;
 
@@ -38,6 +39,7 @@ pub(super) struct Operator {
     /// The policy that it wants.
     policy: AckPolicy,
     next_action_at: Micros,
+    wants_last_shard: bool,
     /// Under REPLICAOF: the intended leader's last known history, and since when it has not been seen leading.
     history: EpochTable,
     missing_since: Option<Micros>,
@@ -50,6 +52,7 @@ impl Operator {
             awaited: None,
             policy: cluster.plan.policy,
             next_action_at: 0,
+            wants_last_shard: false,
             history: EpochTable::default(),
             missing_since: None,
         }

@@ -16,12 +16,14 @@ use trefoil_node::event_loop::{Mailboxes, ProcessHooks, Waker};
 use trefoil_node::startup::{Endpoints, Environment, Opened, Started};
 use trefoil_replica::applier::Applier;
 use trefoil_replica::single_leader::Peers;
+use trefoil_replica::slots::{CatalogSender, Exporter, SlotContext};
 use trefoil_replica::snapshot::{Pace, Snapshotter};
 use trefoil_replica::wal_tasks::LogTasks;
 
 use super::{Phase, Process};
 use crate::dice::Dice;
 use crate::world::address::{CLIENT_PORT, PEER_PORT, ip_of, peer_address};
+use crate::world::carrier::Carrier;
 use crate::world::clock::{uptime_ms, wall_ms};
 use crate::world::control_network::{Datagrams, Directory};
 use crate::world::log_writer::LogWriter;
@@ -94,7 +96,12 @@ pub(in crate::world) fn start(
     };
     let snapshotter =
         Snapshotter::new(replica(), disk.clone(), loaded.report.snapshot_lsn, wall_ms);
-    let for_peers = replica();
+    let (for_peers, slots) = (replica(), SlotContext::new(replica()));
+    let slot_links = vec![
+        Carrier::new(Exporter::new(Arc::clone(&slots), disk.clone()), Thread::Slots, None),
+        Carrier::new(CatalogSender::new(Arc::clone(&slots)), Thread::Slots, None),
+    ];
+    node.sharding.on_change.set(waker(&Thread::Slots));
     Ok(Process {
         host,
         network: network.clone(),
@@ -110,6 +117,10 @@ pub(in crate::world) fn start(
         snapshotter,
         snapshot_pace: Pace::Idle,
         links: None,
+        slots,
+        slot_links,
+        level_poller: Default::default(),
+        level_polls: Vec::new(),
         control,
         control_input: ControlInput::default(),
         control_storage,
