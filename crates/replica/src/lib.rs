@@ -25,6 +25,7 @@ pub mod leaderless;
 pub mod level_poller;
 pub mod link;
 pub mod manifest;
+pub mod membership;
 pub mod multi_leader;
 pub mod notify;
 pub mod outbox;

@@ -16,6 +16,8 @@ mod receiver_set;
 mod reconfigure;
 mod sender;
 mod state_transfer;
+#[cfg(test)]
+mod tests;
 mod verify;
 mod wal_receiver;
 

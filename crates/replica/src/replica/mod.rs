@@ -163,13 +163,25 @@ impl Replica {
     /// An empty replica with two workers, whose log is never written.
     #[cfg(test)]
     pub(crate) fn for_tests(host: impl Host + 'static) -> Arc<Replica> {
+        Replica::configured_for_tests(host, Settings::default())
+    }
+
+    /// Like [`Replica::for_tests`], in the mode that the settings select.
+    #[cfg(test)]
+    pub(crate) fn configured_for_tests(
+        host: impl Host + 'static,
+        settings: Settings,
+    ) -> Arc<Replica> {
         use trefoil_clock::{ClusterId, Hlc, Lsn, NodeId};
         use trefoil_store::{KeyHasher, Sequencer};
         let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
-        let keyspace = Keyspace::new(KeyHasher::new(42), sequencer, 3);
+        let mut keyspace = Keyspace::new(KeyHasher::new(42), sequencer, 3);
+        if let Some(map) = RegionMap::configured(&settings.replication).expect("valid settings") {
+            keyspace = map.prepare(keyspace);
+        }
         let log = Arc::new(LogQueue::new(trefoil_config::settings::Fsync::No, Lsn::ZERO));
         let history = (Identity { node: NodeId(1), cluster: ClusterId(2) }, EpochTable::default());
-        let replica = Replica::new(keyspace, log, history, 2, Settings::default(), Box::new(host));
+        let replica = Replica::new(keyspace, log, history, 2, settings, Box::new(host));
         replica.lead_alone();
         Arc::new(replica)
     }

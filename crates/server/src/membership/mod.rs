@@ -1,44 +1,37 @@
-//! The membership thread of a multi-leader or leaderless node: sockets, files and time for
-//! [`trefoil_membership::Agent`].
-//!
-//! Invariant: a table is on disk before it is put in force, and in force before that is reported.
+//! The thread and the sockets of the drivers in [`trefoil_replica::membership`].
 
-mod admission;
-mod link;
-mod phases;
+mod probe;
 
-use std::io;
-use std::sync::Arc;
+use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Result;
+use mio::{Events, Poll, Token, Waker};
+use trefoil_clock::{ClusterId, NodeId};
+use trefoil_cluster::state::{Addresses, PeerAddress};
+use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
-use trefoil_membership::table::{Endpoints, State};
-use trefoil_membership::{Agent, Liveness, Stored, View};
 use trefoil_node::node::Node;
-use trefoil_replica::control::network::ControlNetwork as _;
-use trefoil_replica::manifest::{ManifestFile, map_of, write_members};
+use trefoil_replica::manifest::Manifest;
+use trefoil_replica::membership::{
+    self, Admission, AdmissionOptions, MembershipDriver, MembershipInput, Need,
+};
 
-use crate::clock::uptime_ms;
+use crate::clock::{uptime_ms, wall_ms};
 use crate::threads::{join, or_exit, spawn};
-pub(crate) use admission::admit;
-use link::Link;
-use phases::Phases;
+use crate::transport::{Connector, Introduction, LinkKind, Network, announce};
 
-const WRITE_RETRY: Duration = Duration::from_secs(1);
-const SECOND_CLUSTER: &str = "this node has created a new cluster, but an existing cluster has a member at \
-    its peer address. If that member lost its disk, remove it with `trefoil cluster replace` or `remove`, \
-    then start this node with --join and an empty data directory. Otherwise give it another --peer";
+/// The longest time between two turns of the network, which has timers of its own.
+const TURN_MS: u64 = 50;
 
 /// A node that has its replica id, before it has loaded its data.
 pub(crate) struct Admitted {
-    link: Link,
+    sockets: Sockets,
     disk: FsDisk,
-    stored: Stored,
-    endpoints: Endpoints,
-    generation: u64,
+    member: membership::Admitted,
 }
 
 /// The running thread.
@@ -47,21 +40,72 @@ pub(crate) struct MembershipThread {
     thread: JoinHandle<()>,
 }
 
+/// Blocks until the node is a member, and completes the settings and the manifest. Returns None
+/// for a node without live membership.
+pub(crate) fn admit(
+    settings: &Settings,
+    disk: &FsDisk,
+    manifest: &mut Manifest,
+    connector: &Connector,
+    addresses: &Addresses,
+) -> Result<Option<Admitted>> {
+    let (need, seeds) = (Need::of(settings, disk, manifest)?, announce::seeds(settings)?);
+    if need != Need::Yes {
+        // Closing the connection tells a probing node that there is no member table here.
+        connector.on_accept(LinkKind::Membership, drop);
+        if need == Need::No || !probe::has_live_membership(connector, &seeds) {
+            return Ok(None);
+        }
+    }
+    let options = AdmissionOptions {
+        node: connector.node(),
+        addresses: addresses.clone(),
+        has_peer_listener: connector.address().is_some(),
+        seeds: seeds.clone(),
+        new_cluster: ClusterId(rand::random()),
+        wall_ms: wall_ms(),
+    };
+    let mut admission = Admission::new(settings, disk.clone(), options, uptime_ms())?;
+    let mut sockets = Sockets::open(connector, admission.introduction(), seeds)?;
+    // A node that is already a member must not take messages before its agent runs.
+    let mut input = MembershipInput::default();
+    loop {
+        let network = &mut sockets.network;
+        if let Some(member) = admission.step(uptime_ms(), settings, manifest, network, input)? {
+            return Ok(Some(Admitted { sockets, disk: disk.clone(), member }));
+        }
+        input = sockets.receive(admission.deadline())?;
+    }
+}
+
 impl Admitted {
+    /// The id of the member table's cluster.
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.member.cluster()
+    }
+
+    /// The nodes through which `node` joins its region.
+    pub(crate) fn region_seeds(&self, node: NodeId) -> Vec<PeerAddress> {
+        self.member.region_seeds(node)
+    }
+
     pub(crate) fn start(self, node: &Arc<Node>) -> Result<MembershipThread> {
-        let Admitted { link, disk, stored, endpoints, generation } = self;
-        node.control_plane.live.set_view(View::at_start(stored.table.clone()));
+        let Admitted { mut sockets, disk, member } = self;
+        let (replica, (created, is_created)) = (Arc::clone(&node.replica), mpsc::channel::<()>());
         let stop = Arc::new(AtomicBool::new(false));
-        let (node, is_stopped) = (Arc::clone(node), Arc::clone(&stop));
+        let is_stopped = Arc::clone(&stop);
         let thread = spawn("membership".into(), move || {
-            let own = node.replication.identity().node;
-            let agent = Agent::new(uptime_ms(), own, endpoints, generation, stored);
-            let mut driver =
-                Driver { node, agent, link, disk, phases: Phases::default(), stop: is_stopped };
-            while !driver.stop.load(Relaxed) {
-                or_exit(driver.turn());
+            // The driver cannot move between threads.
+            let mut driver = MembershipDriver::new(replica, disk, member, uptime_ms());
+            drop(created);
+            while !is_stopped.load(Relaxed) {
+                or_exit(sockets.receive(driver.deadline()).and_then(|input| {
+                    driver.step(uptime_ms(), &mut sockets.network, input).map_err(io::Error::other)
+                }));
             }
         })?;
+        // Clients and the feature level need the view that the driver publishes.
+        _ = is_created.recv();
         Ok(MembershipThread { stop, thread })
     }
 }
@@ -73,102 +117,36 @@ impl MembershipThread {
     }
 }
 
-struct Driver {
-    node: Arc<Node>,
-    agent: Agent,
-    link: Link,
-    disk: FsDisk,
-    phases: Phases,
-    stop: Arc<AtomicBool>,
+struct Sockets {
+    poll: Poll,
+    events: Events,
+    network: Network,
 }
 
-impl Driver {
-    fn turn(&mut self) -> io::Result<()> {
-        let received = self.link.receive()?;
-        let now_ms = uptime_ms();
-        for (from, message) in received {
-            if !from.is_outdated {
-                self.agent.on_message(now_ms, from.node, message);
-            } else if let Some(reply) = self.agent.on_outdated_message(from.node, message) {
-                self.link.network.reply(&from, &reply.encode());
-            }
-        }
-        let requests = &self.node.control_plane.live.requests;
-        while let Some(queued) = requests.take() {
-            self.agent.request(now_ms, queued.id, queued.request);
-        }
-        self.agent.on_tick(now_ms);
-        let output = self.agent.take_output();
-        let created_ms = self.node.manifest.get().map_or(0, ManifestFile::created_ms);
-        // A directory that is older than the member's last start belongs to an unrelated node.
-        if output.missing_member_started_ms.is_some_and(|started_ms| started_ms <= created_ms) {
-            return Err(io::Error::other(SECOND_CLUSTER));
-        }
-        if output.file.is_some_and(|bytes| !self.persist(&bytes)) {
-            return Ok(());
-        }
-        self.publish();
-        for (to, message) in &output.messages {
-            self.link.send(*to, self.agent.address_of(*to), message);
-        }
-        for (id, answer) in output.answers {
-            requests.answer(id, answer);
-            self.node.note_answer();
-        }
-        if let Some(step) = self.phases.poll(&self.node, self.agent.table(), now_ms) {
-            self.agent.on_phase_done(step);
-        }
-        Ok(())
+impl Sockets {
+    fn open(
+        connector: &Connector,
+        own: Introduction,
+        seeds: Vec<PeerAddress>,
+    ) -> io::Result<Sockets> {
+        let poll = Poll::new()?;
+        let waker = Waker::new(poll.registry(), Token(0))?;
+        let (wake, registry) = (Arc::new(move || _ = waker.wake()), poll.registry().try_clone()?);
+        let mut network =
+            Network::new(connector.clone(), LinkKind::Membership, own, registry, wake);
+        network.set_seeds(seeds);
+        Ok(Sockets { poll, events: Events::with_capacity(64), network })
     }
 
-    /// Retries until the file is written, so that a full disk suspends membership but does not end
-    /// the process. Returns false if the node is stopping.
-    fn persist(&self, bytes: &[u8]) -> bool {
-        let Err(error) = write_members(&self.disk, bytes) else { return true };
-        tracing::error!("cannot write the file `members`, retrying: {error}");
-        while !self.stop.load(Relaxed) {
-            std::thread::sleep(WRITE_RETRY);
-            if write_members(&self.disk, bytes).is_ok() {
-                return true;
-            }
+    /// Waits for messages, at most until `deadline_ms`.
+    fn receive(&mut self, deadline_ms: u64) -> io::Result<MembershipInput> {
+        let timeout_ms = deadline_ms.saturating_sub(uptime_ms()).min(TURN_MS);
+        match self.poll.poll(&mut self.events, Some(Duration::from_millis(timeout_ms))) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            other => other?,
         }
-        false
-    }
-
-    fn publish(&self) {
-        let (node, view) = (&self.node, self.agent.view());
-        let before = node.control_plane.live.view().filter(|before| **before != view);
-        let Some((before, regions)) = before.zip(node.regions.as_ref()) else { return };
-        let own = node.replication.identity().node;
-        if before.table != view.table {
-            regions.set_map(node, map_of(&view.table, regions.map().own(), own));
-            if let Some(placement) = &view.table.placement {
-                node.settings.replication.copies.store(placement.n - 1, Relaxed);
-            }
-            if view.table.state_of(own) == State::Removed {
-                tracing::warn!("this node was removed from the cluster and can be stopped");
-            }
-        }
-        log_changes(&before, &view);
-        node.control_plane.live.set_view(view);
-    }
-}
-
-fn log_changes(before: &View, view: &View) {
-    for (id, member) in view.table.members.iter().enumerate() {
-        let (name, state) = (&member.name, member.state.name());
-        if before.table.members.get(id).is_none_or(|old| old.state.name() != state) {
-            tracing::info!("member {name} (replica id {id}) is {state}");
-        }
-        for node in member.nodes.keys().filter(|_| member.state >= State::Active) {
-            match [before, view].map(|it| it.liveness.get(node) == Some(&Liveness::Down)) {
-                [false, true] => tracing::warn!("node {node} of member {name} is unreachable"),
-                [true, false] => tracing::info!("node {node} of member {name} is reachable"),
-                _ => {}
-            }
-        }
-    }
-    if before.table.round.is_some() && view.table.round.is_none() {
-        tracing::info!("the membership change is complete");
+        self.network.on_events(&self.events);
+        let messages = self.network.turn();
+        Ok(MembershipInput { messages, rejection: self.network.take_rejection() })
     }
 }

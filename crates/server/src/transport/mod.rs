@@ -20,7 +20,6 @@ mod tls;
 use std::sync::{Arc, PoisonError, RwLock};
 
 pub(crate) use trefoil_node::event_loop::write_some;
-pub(crate) use trefoil_replica::control::discovery::Discovery;
 pub(crate) use trefoil_replica::control::network::{Introduction, Received, Rejection};
 pub(crate) use trefoil_wire::peer::LinkKind;
 

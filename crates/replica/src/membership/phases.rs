@@ -2,7 +2,8 @@
 
 use trefoil_clock::{Epoch, VersionVector};
 use trefoil_membership::table::{Phase, Table};
-use trefoil_node::node::Node;
+
+use crate::replica::Replica;
 
 /// The time that peers get to report the last records that they received from a removed member.
 const ORPHAN_DELAY_MS: u64 = 5_000;
@@ -17,13 +18,13 @@ pub(super) struct Phases {
 
 impl Phases {
     /// Returns the phase's step once it is complete here. `table` must be durable and in force.
-    pub(super) fn poll(&mut self, node: &Node, table: &Table, now_ms: u64) -> Option<u64> {
-        let regions = node.regions.as_ref()?;
+    pub(super) fn poll(&mut self, replica: &Replica, table: &Table, now_ms: u64) -> Option<u64> {
+        let regions = replica.regions.as_ref()?;
         if self.orphans_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
-            regions.watch_orphans(node);
+            regions.watch_orphans(replica);
         }
         let round = table.round.as_ref()?;
-        let current = (round.step, node.replication.epoch());
+        let current = (round.step, replica.replication.epoch());
         if self.current.replace(current) != Some(current) {
             self.sync_point = None;
             self.orphans_at_ms =
@@ -31,13 +32,13 @@ impl Phases {
         }
         let is_done = match round.phase {
             Phase::Install => true,
-            _ if !node.replication.is_leading() || !node.control_plane.lease.holds() => false,
-            Phase::Transfer => regions.is_placed(node),
+            _ if !replica.replication.is_leading() || !replica.control_plane.lease.holds() => false,
+            Phase::Transfer => regions.is_placed(replica),
             Phase::Sync => {
                 // Acknowledgements are sent once they are durable, which `fsync everysec` delays.
-                node.log.want_sync();
-                self.sync_point = self.sync_point.take().or_else(|| regions.sync_point(node));
-                regions.is_synced(node, self.sync_point.as_ref()?)
+                replica.log.want_sync();
+                self.sync_point = self.sync_point.take().or_else(|| regions.sync_point(replica));
+                regions.is_synced(replica, self.sync_point.as_ref()?)
             }
         };
         is_done.then_some(round.step)
