@@ -86,8 +86,14 @@ fn carry_out<D: Disk>(
             driver.begin_epoch(entry, cause).map(|()| Outcome::Done)
         }
         Task::Cut { to, rebuild } => cut(to, rebuild, driver, (replica, disk), options),
-        Task::Install { identity, archive } => {
-            let old = if archive { OldData::Aside } else { OldData::Remove };
+        Task::Install { identity, archive: is_foreign, fork } => {
+            let has_diverged = !is_foreign && fork < replica.log.appended();
+            if has_diverged && let Err(error) = archive(fork, driver, (replica, disk)) {
+                return Ok(Outcome::Failed(error.to_string()));
+            }
+            // Diverged records that have left the log remain only in the old snapshot.
+            let keeps_files = is_foreign || (has_diverged && fork < replica.log.state().floor);
+            let old = if keeps_files { OldData::Aside } else { OldData::Remove };
             let part = Some(INCOMING.to_owned());
             let with = Replacement { part, identity, used_epoch: used_epoch(replica), old };
             replace(&with, driver, (replica, disk), options)

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{ClusterId, Identity, Lsn, NodeId, Origin};
+use trefoil_clock::{ClusterId, EpochTable, Identity, Lsn, NodeId, Origin};
 use trefoil_log::{Disk, RunList};
 use trefoil_replication::single_leader::{
     AfterCut, Follower, FollowerAction, FollowerCloseReason, FollowerEvent, FollowerLog,
     FollowerOptions, LinkId, RunHead,
 };
 use trefoil_store::record::Stamp;
-use trefoil_wire::peer::{Append, Fence, Message, RefuseReason};
+use trefoil_wire::peer::{Append, Fence, Message, Offer, RefuseReason};
 
 use super::snapshots::Incoming;
 use super::tail::Tail;
@@ -457,9 +457,15 @@ impl<D: Disk> Peers<D> {
         });
     }
 
-    fn begin_install(&mut self, _offer: trefoil_wire::peer::Offer) {
+    fn begin_install(&mut self, offer: Offer) {
         let Part::Following(following) = &mut self.part else { return };
-        self.change = Some(Transition::install(following.adopting.take()));
+        let theirs = EpochTable::from_entries(offer.epochs).unwrap_or_default();
+        let fork = self.replica.replication.epochs().fork(
+            following.core.end().lsn,
+            &theirs,
+            Lsn(u64::MAX),
+        );
+        self.change = Some(Transition::install(following.adopting.take(), fork));
     }
 
     fn on_follower_event(&mut self, event: &FollowerEvent) {

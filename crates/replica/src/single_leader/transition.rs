@@ -26,8 +26,8 @@ pub(super) enum Transition {
     Depose,
     /// Truncate a diverged log tail.
     Cut { to: Lsn, rebuild: bool, stage: Stage },
-    /// Install a received snapshot.
-    Install { adopting: Option<ClusterId>, stage: Stage },
+    /// Install a received snapshot, and archive any records after `fork`.
+    Install { adopting: Option<ClusterId>, fork: Lsn, stage: Stage },
     /// Join another cluster with an empty log.
     Adopt { cluster: ClusterId, stage: Stage },
 }
@@ -64,8 +64,8 @@ impl Transition {
         Transition::Cut { to, rebuild, stage: Stage::Begun }
     }
 
-    pub(super) fn install(adopting: Option<ClusterId>) -> Transition {
-        Transition::Install { adopting, stage: Stage::Begun }
+    pub(super) fn install(adopting: Option<ClusterId>, fork: Lsn) -> Transition {
+        Transition::Install { adopting, fork, stage: Stage::Begun }
     }
 
     pub(super) fn adopt(cluster: ClusterId) -> Transition {
@@ -176,7 +176,9 @@ impl<D: Disk> Peers<D> {
                 Ok(())
             }
             Transition::Cut { to, rebuild, stage } => self.go_on_cutting(to, rebuild, stage),
-            Transition::Install { adopting, stage } => self.go_on_installing(adopting, stage),
+            Transition::Install { adopting, fork, stage } => {
+                self.go_on_installing(adopting, fork, stage)
+            }
             Transition::Adopt { cluster, stage } => self.go_on_adopting(cluster, stage),
         }
     }
@@ -411,9 +413,10 @@ impl<D: Disk> Peers<D> {
     fn go_on_installing(
         &mut self,
         adopting: Option<ClusterId>,
+        fork: Lsn,
         stage: Stage,
     ) -> Result<(), Transition> {
-        let again = |stage| Err(Transition::Install { adopting, stage });
+        let again = |stage| Err(Transition::Install { adopting, fork, stage });
         match stage {
             Stage::Begun | Stage::Quiet => {
                 if !self.replica.applier.try_pause() || !self.stand_still() {
@@ -425,7 +428,7 @@ impl<D: Disk> Peers<D> {
                 self.adopt_level(cluster);
                 let identity = Identity { cluster, ..own };
                 let archive = adopting.is_some();
-                let task = Task::Install { identity, archive };
+                let task = Task::Install { identity, archive, fork };
                 again(Stage::Asked(self.replica.log.submit_task(task), None))
             }
             Stage::Asked(ticket, _) => match ticket.take() {

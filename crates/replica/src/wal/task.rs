@@ -32,6 +32,8 @@ pub enum Task {
         identity: Identity,
         /// The old files belong to another history, and are set aside instead of deleted.
         archive: bool,
+        /// The last record that the log has in common with the snapshot's history.
+        fork: Lsn,
     },
     /// Sets the old files aside and starts an empty log under a new identity.
     Adopt {
