@@ -56,6 +56,8 @@ pub enum Defect {
     OldCopyTrusted,
     /// An asynchronous leader ignores `max-loss`.
     LossUnbounded,
+    /// A node has the leader role until its replication driver has started.
+    StartsAsLeader,
 }
 
 thread_local! {

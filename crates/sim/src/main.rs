@@ -56,11 +56,15 @@ enum Mode {
     Sharded,
     /// One node on a disk that loses unsynced writes.
     Durability,
-    /// Several regions that write the same keys.
+    /// Regions of several nodes, with live membership.
     Regions,
-    /// Five to nine leaderless replicas with quorum reads and writes.
+    /// A leaderless cluster with live membership.
     Leaderless,
-    /// Leaderless nodes whose clients race for a lock and for jobs.
+    /// A model of the merging of all data types between regions.
+    Merges,
+    /// A model of five to nine replicas with varied quorums.
+    Quorums,
+    /// A model of leaderless clients that race for a lock and for jobs.
     Races,
 }
 
@@ -137,9 +141,11 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
         Mode::Replicaof => Topology::Manual,
         Mode::Sharded => Topology::Sharded,
         Mode::Durability => return model(durability::run(seed, Sabotage::Nothing).err()),
-        Mode::Regions => return model(regions::run(seed, regions::Defect::None).err()),
+        Mode::Regions => Topology::Regions,
+        Mode::Leaderless => Topology::Leaderless,
+        Mode::Merges => return model(regions::run(seed, regions::Defect::None).err()),
         Mode::Races => return model(regions::run_races(seed, regions::Defect::None).err()),
-        Mode::Leaderless => return model(regions::run_leaderless(seed).err()),
+        Mode::Quorums => return model(regions::run_leaderless(seed).err()),
     };
     let outcome =
         trefoil_sim::run(topology, seed, None, if options.trace { Keep::Text } else { Keep::Hash });

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, EpochTable, Identity, Lsn, NodeId};
 use trefoil_replication::multi_leader::SKEW_MS_MAX;
 
@@ -134,8 +135,9 @@ impl Replication {
     /// Creates the state of a node that has no role yet.
     #[must_use]
     pub fn new(identity: Identity, epochs: EpochTable) -> Replication {
+        let role = if is_planted(Defect::StartsAsLeader) { Role::Leading } else { Role::Loading };
         Replication {
-            role: AtomicU8::new(Role::Loading as u8),
+            role: AtomicU8::new(role as u8),
             // New sessions carry generation 0, which must not pass for a checked one.
             role_generation: AtomicU64::new(1),
             parting: Mutex::new((u64::MAX, Lsn::ZERO)),

@@ -11,14 +11,18 @@ use trefoil_cluster::state::Shard;
 use trefoil_node::node::Node;
 
 use super::Judge;
+use super::observe::group_of;
 use crate::world::{Host, Micros, World};
 
-/// What nodes have reported. A recovery starts a new Raft group, so indexes and terms are paired with the number of
-/// recoveries. Epochs must be unique across them.
+/// A region, and the number of its recoveries.
+type RaftGroup = (u32, u64);
+
+/// What nodes have reported. Each region has its own Raft group, and a recovery starts a new one. Epochs must be unique
+/// across recoveries.
 #[derive(Default)]
 pub(crate) struct Agreed {
-    states: BTreeMap<(u64, Index), Arc<ControlView>>,
-    raft_leaders: BTreeMap<(u64, Term), NodeId>,
+    states: BTreeMap<(RaftGroup, Index), Arc<ControlView>>,
+    raft_leaders: BTreeMap<(RaftGroup, Term), NodeId>,
     pub(super) granted: BTreeMap<(ShardId, Epoch), NodeId>,
     /// The view that each machine was last checked with.
     checked: BTreeMap<Host, Arc<ControlView>>,
@@ -27,7 +31,7 @@ pub(crate) struct Agreed {
 }
 
 impl Agreed {
-    /// The newest view of any node.
+    /// The newest view of any node. It is meaningful only where there is one Raft group.
     pub(crate) fn newest(&self) -> Option<&Arc<ControlView>> {
         self.states.last_key_value().map(|(_, view)| view)
     }
@@ -49,7 +53,8 @@ impl Judge {
         if before.is_none_or(|before| before.voters != view.voters) {
             self.agreed.voters_changed_at = world.now;
         }
-        let (group, index) = (view.state.incarnation.count, view.index);
+        let region = if node.regions.is_some() { group_of(node).0 } else { 0 };
+        let (group, index) = ((region, view.state.incarnation.count), view.index);
         let first = self.agreed.states.entry((group, index)).or_insert_with(|| Arc::clone(&view));
         if first.state != view.state {
             let text = format!(
@@ -69,7 +74,11 @@ impl Judge {
         }
         for (&id, shard) in &view.state.shards {
             for grant in &shard.reigns {
-                let known = *self.agreed.granted.entry((id, grant.epoch)).or_insert(grant.leader);
+                let known = *self
+                    .agreed
+                    .granted
+                    .entry((ShardId(id.0 + region), grant.epoch))
+                    .or_insert(grant.leader);
                 if known != grant.leader {
                     let text = format!(
                         "epoch {} was granted to {known} and {}",

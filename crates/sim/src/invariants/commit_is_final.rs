@@ -69,7 +69,11 @@ impl Judge {
 
     /// Safety rule 10: an election under the agreed electable set could not miss this commit.
     fn check_election_rule(&mut self, host: Host, node: &Node, core: &Leader) {
-        let Some(agreed) = self.agreed.shard(node.sharding.shard()) else { return };
+        let Some(agreed) =
+            self.agreed.shard(node.sharding.shard()).filter(|_| !self.promises.is_merging)
+        else {
+            return;
+        };
         let Some(needed) = core.needed_acks().filter(|_| agreed.epoch == core.epoch()) else {
             return;
         };
@@ -89,8 +93,10 @@ impl Judge {
     }
 
     pub(super) fn check_commits_survive(&mut self, survivors: &[Survivor]) {
-        let mut epochs =
-            self.epochs.iter().filter(|(_, it)| it.shard.is_none_or(|it| !self.promises.retired.contains(&it)));
+        let mut epochs = self
+            .epochs
+            .iter()
+            .filter(|(_, it)| it.shard.is_none_or(|it| !self.promises.retired.contains(&it)));
         let lost = epochs.find(|(epoch, it)| it.protected > Survivor::last_of(survivors, **epoch));
         if let Some(((epoch, leader), progress)) = lost.filter(|_| self.promises.keeps_commits) {
             let text =

@@ -1,4 +1,4 @@
-//! P6 and P8: a linearizable read shows every write that was acknowledged before it began, and a bounded read every
+//! P6, P8 and P14: a linearizable or quorum read shows every write that was acknowledged before it began, and a bounded read every
 //! write that was acknowledged before its bound began. Writes that a failover has lost do not count.
 //!
 //! The lists only grow, and a write's reply gives its place. Together with
@@ -26,9 +26,10 @@ impl Judge {
                 matches!(self.history.writes[**id].outcome, Outcome::Acknowledged { at, .. } if at < time)
             };
             let common = list.iter().zip(&read.elements).take_while(|(kept, shown)| kept == shown).count();
-            let missed = list[common..].iter().find(is_owed)?;
+            let is_shown = |id: &&WriteId| self.promises.is_merging && read.elements.contains(id);
+            let missed = list[common..].iter().filter(is_owed).find(|id| !is_shown(id))?;
             let text = format!("a read on n{} misses write {missed}, acknowledged before {time} µs", read.host);
-            Some((if read.is_bounded { "P8" } else { "P6" }, text))
+            Some((if self.promises.has_quorums { "P14" } else if read.is_bounded { "P8" } else { "P6" }, text))
         });
         if let Some((invariant, text)) = finding {
             self.fail(invariant, text);

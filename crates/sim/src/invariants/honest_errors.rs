@@ -6,7 +6,7 @@ use super::Judge;
 use super::history::{Outcome, WriteId};
 
 /// The errors that promise that a command was not executed.
-const REFUSALS: [&str; 12] = [
+const REFUSALS: [&str; 13] = [
     "NOREPLICAS",
     "NOQUORUM",
     "MASTERDOWN",
@@ -19,6 +19,7 @@ const REFUSALS: [&str; 12] = [
     "READONLY",
     "CLUSTERDOWN",
     "ERR this node is a witness",
+    "ERR invalid session token",
 ];
 
 /// Whether an error promises that its command was not executed.

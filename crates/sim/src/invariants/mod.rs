@@ -8,6 +8,7 @@ mod acknowledged_survive;
 mod agreement;
 mod bounded_loss;
 mod commit_is_final;
+mod convergence;
 mod fresh_reads;
 mod history;
 mod honest_errors;
@@ -25,6 +26,7 @@ use std::collections::BTreeSet;
 use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
 use crate::world::{Micros, World};
+pub(crate) use convergence::diverged_key;
 pub(crate) use history::{
     History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
 };
@@ -38,6 +40,12 @@ pub(crate) struct Promises {
     /// The cluster elects its leaders.
     pub(crate) is_managed: bool,
     pub(crate) is_sharded: bool,
+    /// Several leaders merge their writes, so an element has no fixed place in its list.
+    pub(crate) is_merging: bool,
+    /// Reads and writes use majority quorums.
+    pub(crate) has_quorums: bool,
+    /// The members that have been removed while they were running.
+    pub(crate) departed: BTreeSet<NodeId>,
     /// The shards that have been removed.
     pub(crate) retired: BTreeSet<ShardId>,
     /// Failovers follow the election rule, so a record that followers acknowledged survives (P3, P4).
@@ -93,14 +101,13 @@ impl Judge {
     /// The checks that need hindsight. The nodes have converged.
     pub(crate) fn finish(&mut self, world: &mut World) {
         let nodes = world.machines.iter().filter_map(|machine| machine.node());
-        let leaders: Vec<_> = nodes.filter(|node| node.replication.is_leading()).collect();
+        let leaders: Vec<_> =
+            nodes.map(|node| &**node).filter(|node| node.replication.is_leading()).collect();
         let survivors: Vec<_> = leaders
             .iter()
             .map(|node| Survivor { epochs: node.replication.epochs(), end: node.log.appended() })
             .collect();
-        let list =
-            |key| leaders.iter().flat_map(|node| history::list(&node.keyspace, key)).collect();
-        let lists: Vec<Vec<WriteId>> = (0..KEYS).map(list).collect();
+        let lists: Vec<_> = (0..KEYS).map(|key| convergence::final_list(&leaders, key)).collect();
         self.check_errors(&lists);
         self.check_commits_survive(&survivors);
         let lost = self.check_acknowledged_survive(&lists);

@@ -41,7 +41,7 @@ impl Judge {
             format_args!("n{host} shows write {id} (epoch {}, LSN {lsn} or later)", epoch.0);
         if progress.logged_by(epoch.1).appended < lsn {
             self.fail("P2", format!("{shown} before its leader logged it"));
-        } else if progress.committed < lsn {
+        } else if progress.committed < lsn && !self.promises.is_merging {
             self.fail("P3", format!("{shown} before it is committed"));
         }
     }

@@ -79,6 +79,13 @@ pub(super) fn ends(epochs: &EpochTable, end: Lsn) -> impl Iterator<Item = (Epoch
     )
 }
 
+/// A node's group of one leader and its followers: its shard, or else its region.
+pub(super) fn group_of(node: &Node) -> ShardId {
+    node.regions
+        .as_ref()
+        .map_or(node.sharding.shard(), |regions| ShardId(regions.map().own().0.into()))
+}
+
 impl Judge {
     /// Checks a machine after one of its threads has run.
     pub(crate) fn on_step(&mut self, world: &mut World, host: Host, thread: Thread) {
@@ -93,9 +100,6 @@ impl Judge {
             self.check_agreement(world, host, &node);
             self.check_revocations(world, host);
         }
-        if matches!(thread, Thread::Control | Thread::Peers) {
-            self.check_leases(world);
-        }
         let Some(peers) = world.machines[host].peers() else { return };
         // A leader may commit and step down within one step.
         self.observe_commit(host, &node, peers.leader());
@@ -109,6 +113,9 @@ impl Judge {
         self.observe_log(host, &node);
         self.check_snapshot(host, &node, thread);
         self.check_state(host, &node);
+        if matches!(thread, Thread::Control | Thread::Peers) {
+            self.check_leases(world);
+        }
     }
 
     fn observe_role(&mut self, world: &mut World, host: Host, node: &Node) {
@@ -126,7 +133,7 @@ impl Judge {
         observed.leading =
             epoch.map(|epoch| Leading { epoch, written, commit, is_gated: true, strict: None });
         if let Some(epoch) = epoch {
-            self.epochs.entry(epoch).or_default().shard = Some(node.sharding.shard());
+            self.epochs.entry(epoch).or_default().shard = Some(group_of(node));
             self.check_new_leader(world, host, epoch);
             self.check_loss(world, host, node);
             let core = world.machines[host].peers().and_then(|peers| peers.leader());

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::{Epoch, ShardId};
 
 use super::Judge;
-use super::observe::EpochId;
-use crate::world::{Host, Micros, World};
+use super::observe::{EpochId, group_of};
+use crate::world::{Host, Micros, NEVER, World};
 
 /// A lease with less time left than this has missed a renewal.
 const MARGIN_MS: u64 = 200;
@@ -18,7 +18,7 @@ pub(super) struct Leaders {
     led: BTreeSet<(ShardId, EpochId)>,
     /// Two nodes have led in epochs of the same number, which REPLICAOF cannot prevent.
     pub(super) has_shared_epoch: bool,
-    /// The last time at which a node led although another had started a later epoch.
+    /// Until when a node has led although another had started a later epoch.
     pub(super) stale_at: Option<Micros>,
     /// For each shard, the epoch whose lease has been renewed without a gap, and since when.
     pub(super) steady_since: BTreeMap<ShardId, (Epoch, Micros)>,
@@ -29,7 +29,7 @@ pub(super) struct Leaders {
 impl Judge {
     pub(super) fn check_new_leader(&mut self, world: &World, host: Host, (epoch, leader): EpochId) {
         let Some(node) = world.machines[host].node() else { return };
-        let (shard, led) = (node.sharding.shard(), &mut self.leaders.led);
+        let (shard, led) = (group_of(node), &mut self.leaders.led);
         let is_new = led.insert((shard, (epoch, leader)));
         let is_shared = led.iter().any(|it| it.0 == shard && it.1.0 == epoch && it.1.1 != leader);
         self.leaders.has_shared_epoch |= is_shared && !self.promises.is_managed;
@@ -47,12 +47,13 @@ impl Judge {
 
     pub(super) fn check_leases(&mut self, world: &World) {
         let mut holders: BTreeMap<ShardId, Host> = BTreeMap::new();
+        self.leaders.stale_at = self.leaders.stale_at.map(|at| at.min(world.now));
         let steady = std::mem::take(&mut self.leaders.steady_since);
         for (host, machine) in world.machines.iter().enumerate() {
             let Some(node) = machine.node().filter(|node| node.replication.is_leading()) else {
                 continue;
             };
-            let (shard, epoch) = (node.sharding.shard(), node.replication.epoch());
+            let (shard, epoch) = (group_of(node), node.replication.epoch());
             let own = (shard, (epoch, node.replication.identity().node));
             if self
                 .leaders
@@ -60,7 +61,7 @@ impl Judge {
                 .iter()
                 .any(|other| other.0 == shard && other.1.0 >= epoch && *other != own)
             {
-                self.leaders.stale_at = Some(world.now);
+                self.leaders.stale_at = Some(NEVER);
             }
             let (lease, now_ms) = (&node.control_plane.lease, machine.clock.uptime_ms(world.now));
             if lease.is_valid_at(now_ms + MARGIN_MS) {

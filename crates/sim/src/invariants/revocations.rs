@@ -6,6 +6,7 @@ use trefoil_cluster::state::{Command, RevokeReason};
 use trefoil_replica::control::storage::StorageJob;
 
 use super::Judge;
+use super::observe::group_of;
 use crate::world::{Host, Micros, SECOND, World};
 
 /// After this long, no voter's report of an earlier silence is still current.
@@ -23,6 +24,10 @@ impl Judge {
             let Ok(Command::Revoke { shard, epoch, reason, .. }) = Command::decode(bytes) else {
                 continue;
             };
+            let shard = world.machines[host]
+                .node()
+                .filter(|it| it.regions.is_some())
+                .map_or(shard, |it| group_of(it));
             if !self.leaders.revoked.insert((shard, epoch)) || reason != RevokeReason::Silent {
                 continue;
             }

@@ -20,7 +20,10 @@ impl Judge {
         id: WriteId,
     ) {
         let before = session.0[key].replace((index, id));
-        self.check_session(host, before.filter(|(seen, _)| *seen >= index));
+        self.check_session(
+            host,
+            before.filter(|(seen, _)| *seen >= index && !self.promises.is_merging),
+        );
     }
 
     /// A session has read a list.
@@ -33,7 +36,7 @@ impl Judge {
     ) {
         let before =
             std::mem::replace(&mut session.0[key], list.iter().copied().enumerate().next_back());
-        self.check_session(host, before.filter(|(index, id)| list.get(*index) != Some(id)));
+        self.check_session(host, before.filter(|(index, id)| !self.has(list, *index, *id)));
     }
 
     fn check_session(&mut self, host: Host, missed: Option<(usize, WriteId)>) {

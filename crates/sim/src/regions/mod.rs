@@ -141,7 +141,7 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
         _ if has_quorums && dice.one_in(4) => draw_place(5 + dice.below(5), &mut dice),
         _ => draw_place(2 + dice.below(3), &mut dice),
     };
-    run_in(("regions", seed), defect, Plan { place, fsync, has_quorums }, dice)
+    run_in(("merges", seed), defect, Plan { place, fsync, has_quorums }, dice)
 }
 
 /// Runs a seed with five to nine replicas, whose clients need quorums.
@@ -152,7 +152,7 @@ pub fn run_leaderless(seed: u64) -> Result<Met, Failure> {
     let mut dice = Dice::new(seed);
     let place = draw_place(5 + dice.below(5), &mut dice);
     let plan = Plan { place, fsync: Fsync::Always, has_quorums: true };
-    run_in(("leaderless", seed), Defect::None, plan, dice)
+    run_in(("quorums", seed), Defect::None, plan, dice)
 }
 
 /// Runs a seed in which clients race for a lock and for jobs on three to five leaderless nodes.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use trefoil_wire::resp::client::Value;
 
+use super::Topology;
 use super::plan::Plan;
 use super::workload::{Request, draw_request};
 use crate::invariants::{Judge, Read, Session, WriteId, is_refusal, parse_element};
@@ -19,6 +20,7 @@ enum Level {
     },
     Bounded(u64),
     Linearizable,
+    Quorum,
 }
 
 /// One client with at most one connection.
@@ -39,19 +41,23 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(number: usize, world: &mut World) -> Client {
+    pub(super) fn new(number: usize, world: &mut World, plan: &Plan) -> Client {
         let bounded = Level::Bounded(world.dice.one_of([20, 150, 600]));
         let [named, token] = [false, true].map(|has_token| Level::Session { has_token });
         Client {
             number,
-            level: world.dice.one_of([
-                Level::Eventual,
-                named,
-                token,
-                token,
-                bounded,
-                Level::Linearizable,
-            ]),
+            level: match plan.topology {
+                Topology::Leaderless => Level::Quorum,
+                Topology::Regions => world.dice.one_of([Level::Eventual, named, token, token]),
+                _ => world.dice.one_of([
+                    Level::Eventual,
+                    named,
+                    token,
+                    token,
+                    bounded,
+                    Level::Linearizable,
+                ]),
+            },
             connection: None,
             pending: VecDeque::new(),
             sent_at: 0,
@@ -106,6 +112,7 @@ impl Client {
             Level::Session { .. } => "SESSION".to_owned(),
             Level::Bounded(ms) => format!("BOUNDED {ms}"),
             Level::Linearizable => "LINEARIZABLE".to_owned(),
+            Level::Quorum => "QUORUM".to_owned(),
         };
         self.ask(Request::Other, &format!("CONSISTENCY {level}"), commands);
         // Without a token, a new connection covers what the leader has acknowledged and not lost.
@@ -257,7 +264,7 @@ impl Client {
                 None
             }
             Level::Bounded(ms) => self.sent_at.checked_sub(ms * MS + plan.drift_over(ms * MS)),
-            Level::Linearizable => Some(self.sent_at),
+            Level::Linearizable | Level::Quorum => Some(self.sent_at),
         };
         let is_bounded = matches!(self.level, Level::Bounded(_));
         judge.on_read(Read { host, key, fresh_as_of, is_bounded, elements });

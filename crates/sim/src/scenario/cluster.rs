@@ -36,8 +36,7 @@ impl Cluster {
         let mut judge = Judge::default();
         judge.promises = plan.promises();
         let shard_of = world.hosts().map(|host| ShardId((host / plan.shard_size) as u32)).collect();
-        let spare =
-            if plan.shards > 1 { plan.nodes - plan.shard_size } else { plan.nodes }..plan.nodes;
+        let spare = plan.nodes - plan.spare_nodes()..plan.nodes;
         let mut cluster = Cluster {
             plan,
             world,
@@ -66,9 +65,11 @@ impl Cluster {
     pub(super) fn unpark(&mut self, host: Host, shard: ShardId) {
         self.parked.remove(&host);
         self.shard_of[host] = shard;
-        let flags = &mut self.world.machines[host].config.flags;
-        flags.retain(|flag| !flag.starts_with("shard "));
-        flags.push(format!("shard {}", shard.0));
+        for flag in &mut self.world.machines[host].config.flags {
+            if flag.starts_with("shard ") {
+                *flag = format!("shard {}", shard.0);
+            }
+        }
         self.restart_later(host);
     }
 
@@ -96,12 +97,11 @@ impl Cluster {
         self.world.hosts().find(|host| self.node_id(*host) == Some(node))
     }
 
-    /// The node that leads a shard in the newest epoch.
+    /// The node that leads a shard or a region in the newest epoch.
     pub(super) fn leader_of(&self, shard: ShardId) -> Option<Host> {
-        let nodes =
-            self.world.hosts().filter_map(|host| Some((host, self.world.machines[host].node()?)));
-        let leaders = nodes
-            .filter(|(_, node)| node.replication.is_leading() && node.sharding.shard() == shard);
+        let hosts = self.world.hosts().filter(|host| self.shard_of[*host] == shard);
+        let nodes = hosts.filter_map(|host| Some((host, self.world.machines[host].node()?)));
+        let leaders = nodes.filter(|(_, node)| node.replication.is_leading());
         leaders.max_by_key(|(_, node)| node.replication.epoch()).map(|(host, _)| host)
     }
 
@@ -119,10 +119,7 @@ impl Cluster {
             .collect::<Vec<_>>()
         {
             self.start_at[host] = NEVER;
-            if let Err(error) = self.world.start(host) {
-                self.world.trace(format_args!("n{host} cannot start: {error}"));
-                self.on_exit(host, &Exit::Failed(error));
-            }
+            self.world.start(host);
         }
     }
 
@@ -156,6 +153,11 @@ impl Cluster {
             .config
             .flags
             .retain(|flag| !flag.starts_with("join") && !flag.starts_with("replicaof"));
+        if self.plan.is_merging() {
+            // A member's name is never used again.
+            machine.config.flags.retain(|flag| !flag.starts_with("region "));
+            machine.config.flags.push(format!("region r{host}-{}", machine.boots));
+        }
         machine.config.flags.push(match self.plan.is_managed() {
             true => self.plan.join_flag(),
             false => format!("replicaof {} {CLIENT_PORT}", ip_of(leader)),
@@ -172,6 +174,9 @@ impl Cluster {
             _ if has_failed_sync => self.power_off(host),
             Exit::Stopped => self.kill(host),
             Exit::Failed(_) if is_disk_faulty => self.kill(host),
+            Exit::Failed(error) if error.contains("removed") && host + 1 == self.plan.nodes => {
+                self.kill(host)
+            }
             Exit::Failed(error) if error.contains("fenced") && self.judge.promises.is_forced => {
                 self.note("old members fenced", host);
                 self.replace_disk(host, FaultDisk::new());

@@ -57,6 +57,10 @@ pub enum Topology {
     Managed,
     /// A sharded cluster, whose slots move all the time.
     Sharded,
+    /// Two regions of three nodes, and a third region that joins and leaves.
+    Regions,
+    /// Leaderless nodes with majority quorums, of which one joins and leaves.
+    Leaderless,
 }
 
 /// The result of a run.
@@ -199,20 +203,26 @@ impl Run {
 
     /// Starts the clients and the faults once the cluster has formed. Otherwise returns what is missing.
     fn form(&mut self) -> Option<String> {
+        let change = self.unfinished_change().filter(|_| self.cluster.plan.is_merging());
         let cluster = &mut self.cluster;
         let mut nodes = cluster.world.machines.iter().filter_map(|machine| machine.node());
         let is_configured = nodes.all(|node| node.settings.policy() == cluster.plan.policy)
-            && (!cluster.plan.is_managed() || Operator::is_configured(cluster))
+            && (!cluster.plan.is_managed()
+                || cluster.plan.is_merging()
+                || Operator::is_configured(cluster))
             && self.operator.is_idle();
-        let missing =
-            cluster.complaint().or((!is_configured).then(|| "the policies are not set".to_owned()));
+        let missing = cluster
+            .complaint()
+            .or(change)
+            .or((!is_configured).then(|| "the policies are not set".to_owned()));
         if missing.is_none() {
             cluster.world.trace(format_args!("*** the cluster has formed"));
             cluster.judge.promises.max_loss = cluster.plan.max_loss;
             cluster.judge.promises.is_failover_manual = cluster.plan.is_failover_manual;
             self.stage = Stage::Faults;
-            self.clients =
-                (0..cluster.plan.clients).map(|it| Client::new(it, &mut cluster.world)).collect();
+            self.clients = (0..cluster.plan.clients)
+                .map(|it| Client::new(it, &mut cluster.world, &cluster.plan))
+                .collect();
             self.nemesis
                 .begin(cluster.world.now + 200 * MS, cluster.world.now + cluster.plan.faults_for);
         }
@@ -226,20 +236,33 @@ impl Run {
         let missing = self
             .cluster
             .complaint()
-            .or_else(|| self.operator.unfinished_resharding(&self.cluster))
+            .or_else(|| self.unfinished_change())
             .or(unserved.map(|client| format!("c{client} cannot write")));
         self.healed_at = missing.is_none().then_some(self.cluster.world.now);
         missing
     }
 
+    fn unfinished_change(&self) -> Option<String> {
+        match self.cluster.plan.topology {
+            Topology::Manual | Topology::Managed => None,
+            Topology::Sharded => self.operator.unfinished_resharding(&self.cluster),
+            Topology::Regions | Topology::Leaderless => Operator::unfinished_change(&self.cluster),
+        }
+    }
+
     /// Ends the run once all nodes have the same data. Otherwise returns what is missing.
     fn converge(&mut self) -> Option<String> {
+        let change = self.unfinished_change();
         let cluster = &mut self.cluster;
         let is_busy = !self.clients.iter().all(Client::is_idle) || !self.operator.is_idle();
-        let missing =
-            is_busy.then(|| "a request is unanswered".to_owned()).or_else(|| cluster.complaint());
+        let missing = is_busy
+            .then(|| "a request is unanswered".to_owned())
+            .or(change)
+            .or_else(|| cluster.complaint());
         let missing =
             missing.or_else(|| Some(format!("n{} differs from its leader", cluster.laggard()?)));
+        let missing =
+            missing.or_else(|| Some(format!("the replicas of {} differ", cluster.diverged_key()?)));
         if missing.is_none() {
             cluster.judge.finish(&mut cluster.world);
             self.check_at = NEVER;

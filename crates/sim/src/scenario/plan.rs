@@ -1,6 +1,7 @@
 //! What a seed decides before the run starts: the cluster's shape, its policies and the pace of faults.
 
 use trefoil_cluster::control::ControlOptions;
+use trefoil_config::settings::Settings;
 use trefoil_log::{Allocate, WriterOptions};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
@@ -20,7 +21,7 @@ const DRIFT_PPM_USUAL: u64 = 200;
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) topology: Topology,
-    /// The number of machines, and of shards when all machines are in use.
+    /// The number of machines, and of shards or full regions when all machines are in use.
     pub(super) nodes: usize,
     pub(super) shards: usize,
     pub(super) shard_size: usize,
@@ -54,10 +55,17 @@ impl Plan {
             Topology::Manual => (1, dice.one_of([2, 3, 3, 3, 4, 5])),
             Topology::Managed => (1, dice.one_of([3, 3, 3, 4, 5])),
             Topology::Sharded => dice.one_of([(2, 3), (3, 2)]),
+            Topology::Regions => (2, 3),
+            Topology::Leaderless => (dice.one_of([3, 4]), 1),
         };
-        let (nodes, is_plain) = (shards * shard_size, topology == Topology::Managed);
+        let is_merging = matches!(topology, Topology::Regions | Topology::Leaderless);
+        let (nodes, is_plain) =
+            (shards * shard_size + usize::from(is_merging), topology == Topology::Managed);
         let witness = (is_plain && nodes == 3 && dice.one_in(5)).then_some(2);
-        let policy = draw_policy(shard_size - witness.iter().len(), dice);
+        let policy = match topology {
+            Topology::Leaderless => Settings::default().policy(),
+            _ => draw_policy(shard_size - witness.iter().len(), dice),
+        };
         let bounds_loss = is_plain && policy.acks == Acks::Async;
         let max_loss = dice.one_of([None, Some(0), Some(2), Some(20)]).filter(|_| bounds_loss);
         Plan {
@@ -67,8 +75,8 @@ impl Plan {
             shard_size,
             clients: dice.within(2..6) as usize,
             policy,
-            alters_policy: dice.one_in(4) && max_loss.is_none(),
-            is_reckless: dice.one_in(4),
+            alters_policy: dice.one_in(4) && max_loss.is_none() && !is_merging,
+            is_reckless: dice.one_in(4) && !is_merging,
             syncs_always: dice.one_in(3),
             voters: if nodes == 5 && dice.one_in(2) { 5 } else { 3 },
             witness,
@@ -79,8 +87,8 @@ impl Plan {
             },
             is_failover_manual: is_plain && dice.one_in(10),
             max_loss,
-            discovers: is_plain && dice.one_in(2),
-            drifts_most: dice.one_in(2),
+            discovers: (is_plain || is_merging) && dice.one_in(2),
+            drifts_most: dice.one_in(2) && !is_merging,
             faults_for: dice.within(4 * SECOND..9 * SECOND),
             fault_gap: dice.within(150 * MS..SECOND),
             action_gap: dice.within(300 * MS..2_500 * MS),
@@ -93,6 +101,19 @@ impl Plan {
         self.topology != Topology::Manual
     }
 
+    pub(super) fn is_merging(&self) -> bool {
+        matches!(self.topology, Topology::Regions | Topology::Leaderless)
+    }
+
+    /// The number of machines that the operator adds later.
+    pub(super) fn spare_nodes(&self) -> usize {
+        if self.topology == Topology::Sharded {
+            self.shard_size
+        } else {
+            usize::from(self.is_merging())
+        }
+    }
+
     /// The number of nodes with data in a shard.
     pub(super) fn data_nodes(&self) -> usize {
         self.shard_size - self.witness.iter().len()
@@ -102,9 +123,11 @@ impl Plan {
         let blocks = self.policy.acks != Acks::Async && self.policy.on_lost == OnLost::Block;
         Promises {
             is_managed: self.is_managed(),
-            is_sharded: self.shards > 1,
+            is_sharded: self.topology == Topology::Sharded,
+            is_merging: self.is_merging(),
+            has_quorums: self.topology == Topology::Leaderless,
             keeps_commits: true,
-            is_always_strict: blocks && !self.alters_policy,
+            is_always_strict: blocks && !self.alters_policy && !self.is_merging(),
             syncs_always: self.syncs_always,
             ..Promises::default()
         }
@@ -158,6 +181,13 @@ impl Plan {
             flags.extend((host > 0).then(|| format!("replicaof {} {CLIENT_PORT}", ip_of(0))));
             return flags;
         }
+        if self.is_merging() {
+            let mode =
+                if self.topology == Topology::Regions { "multi-leader" } else { "leaderless" };
+            flags.extend([format!("mode {mode}"), format!("region r{}", host / self.shard_size)]);
+            flags.extend((self.discovers || host > 0).then(|| self.join_flag()));
+            return flags;
+        }
         flags.push(format!("region {}", if host < self.far_from { "near" } else { "far" }));
         flags.extend((self.witness == Some(host)).then(|| "member-kind witness".to_owned()));
         if self.shards > 1 {
@@ -171,7 +201,7 @@ impl Plan {
     }
 
     pub(super) fn join_flag(&self) -> String {
-        (0..self.nodes)
+        (0..self.nodes - self.spare_nodes())
             .fold("join".to_owned(), |flag, host| format!("{flag} {}", peer_address(host)))
     }
 

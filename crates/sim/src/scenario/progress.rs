@@ -4,7 +4,7 @@ use trefoil_replica::readiness::readiness;
 use trefoil_replica::replication::FollowerState;
 
 use super::cluster::Cluster;
-use crate::invariants::{digest, has_foreign_keys};
+use crate::invariants::{digest, diverged_key, has_foreign_keys};
 use crate::world::Host;
 
 impl Cluster {
@@ -24,7 +24,7 @@ impl Cluster {
             return Some(format!("{reason} ({})", trouble.unwrap_or_default()));
         }
         let own = node.replication.identity().node;
-        if self.plan.is_managed() {
+        if self.plan.is_managed() && !self.plan.is_merging() {
             let view = node.control_plane.view().filter(|view| view.raft_leader.is_some());
             let Some(view) = view.filter(|view| view.state.members.contains_key(&own)) else {
                 return Some("not part of a control plane with a leader".to_owned());
@@ -55,6 +55,14 @@ impl Cluster {
             _ if self.plan.witness == Some(host) || is_streaming => None,
             _ => Some(format!("not streaming from n{leader}")),
         }
+    }
+
+    /// A key on which regions or leaderless replicas disagree, if there is one.
+    pub(super) fn diverged_key(&self) -> Option<String> {
+        let nodes =
+            self.world.machines.iter().filter_map(|machine| machine.node().map(|node| &**node));
+        let leaders: Vec<_> = nodes.filter(|node| node.replication.is_leading()).collect();
+        diverged_key(&leaders).filter(|_| self.plan.is_merging())
     }
 
     /// A node that has not reached its leader's data, if there is one.

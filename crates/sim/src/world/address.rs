@@ -28,10 +28,11 @@ pub(crate) fn host_of(ip: &str) -> Option<Host> {
     number.checked_sub(1).filter(|host| *host < OUTSIDE)
 }
 
-/// Finds another node as the server does: through the replication link or the member list.
+/// Finds another node as the server does: through the replication link or a member list.
 pub(super) fn host_of_node(own: &Node, other: NodeId) -> Option<Host> {
     let leader = own.replication.leader().filter(|link| link.node == Some(other));
     let member =
         || Some(own.control_plane.view()?.state.members.get(&other)?.addresses.peers.host());
-    host_of(&leader.map(|link| link.host).or_else(member)?)
+    let replica = || Some(own.regions.as_ref()?.peer_addresses(other).into_iter().next()?.0);
+    host_of(&leader.map(|link| link.host).or_else(member).or_else(replica)?)
 }

@@ -7,6 +7,8 @@ use trefoil_replica::link::{Dial, Disconnect, LinkDriver, Now};
 use super::clock::{uptime_ms, wall_ms};
 use super::{Socket, Thread};
 
+const STEPS_PER_TURN: usize = 16;
+
 /// The time of the machine whose clock has been entered.
 pub(super) fn now() -> Now {
     Now { uptime_us: uptime_ms() * 1_000, wall_ms: wall_ms() }
@@ -30,13 +32,20 @@ impl Carrier {
         Carrier { driver: Box::new(driver), socket: accepted, thread }
     }
 
-    /// Runs one step of each driver, and drops those that have finished. Returns the time of the next step.
+    /// Runs a few steps of each driver, and drops those that have finished. Returns the time of the next step.
     pub(super) fn step_all(
         carriers: &mut Vec<Carrier>,
         dial: impl Fn(Dial) -> Option<Socket>,
     ) -> Option<u64> {
-        carriers.retain(|carrier| !carrier.driver.is_finished());
-        carriers.iter_mut().map(|carrier| carrier.step(&dial)).min()
+        let mut next_ms = None;
+        for _ in 0..STEPS_PER_TURN {
+            carriers.retain(|carrier| !carrier.driver.is_finished());
+            next_ms = carriers.iter_mut().map(|carrier| carrier.step(&dial)).min();
+            if next_ms.is_none_or(|at_ms| at_ms > uptime_ms()) {
+                break;
+            }
+        }
+        next_ms
     }
 
     fn step(&mut self, dial: impl Fn(Dial) -> Option<Socket>) -> u64 {

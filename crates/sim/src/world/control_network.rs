@@ -9,15 +9,18 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_replica::control::network::{ControlNetwork, Members, Received};
 
 use super::address::{host_of, peer_address};
+use super::network::{Datagram, Plane};
 use super::{Host, Network};
 
 /// The node that runs on each host.
 pub(super) type Directory = Rc<RefCell<BTreeMap<Host, NodeId>>>;
 
 /// One process's access to the others.
+#[derive(Clone)]
 pub(super) struct Datagrams {
     pub(super) network: Network,
     pub(super) directory: Directory,
+    pub(super) plane: Plane,
     pub(super) host: Host,
     pub(super) node: NodeId,
     pub(super) generation: u64,
@@ -41,7 +44,8 @@ impl ControlNetwork for Datagrams {
         let Some(to) = self.destination(node, address) else { return };
         let (address, body) = (peer_address(self.host).into(), body.to_vec());
         let message = Received { node: self.node, is_outdated: false, address, channel, body };
-        self.network.lock().send_datagram(self.host, to, self.generation, &message);
+        let (plane, from, generation) = (self.plane, self.host, self.generation);
+        self.network.lock().send_datagram(to, &Datagram { plane, from, generation, message });
     }
 
     fn deliver(

@@ -7,7 +7,7 @@ use trefoil_log::{Disk as _, DiskFile as _, FaultDisk, FaultPlan, WriterOptions}
 use trefoil_node::node::Node;
 use trefoil_replica::single_leader::Peers;
 
-use super::process::Process;
+use super::process::{Booting, Process};
 use super::threads::Schedule;
 use super::{Clock, Micros, Thread};
 
@@ -43,6 +43,7 @@ pub(crate) struct Machine {
     pub(crate) boots: u64,
     /// The number of processes that have started on it.
     pub(crate) starts: u64,
+    pub(super) booting: Option<Box<Booting>>,
     pub(super) process: Option<Box<Process>>,
     pub(super) schedule: Schedule,
 }
@@ -58,6 +59,7 @@ impl Machine {
             clock,
             boots: 0,
             starts: 0,
+            booting: None,
             process: None,
             schedule: Schedule::default(),
         }

@@ -35,8 +35,9 @@ pub(crate) use clock::{Clock, START_MS};
 pub(crate) use connection::{Connection, words};
 use control_network::Directory;
 pub(crate) use machine::{Config, Machine};
-use network::{Arrival, Service, Socket};
+use network::{Arrival, Plane, Service, Socket};
 pub(crate) use network::{Host, LATENCY, Network, OUTSIDE};
+use process::Booting;
 pub(crate) use process::Exit;
 use threads::Schedule;
 pub(crate) use threads::Thread;
@@ -120,7 +121,7 @@ impl World {
 
     fn run(&mut self, host: Host, thread: Thread) {
         let (now, machine) = (self.now, &mut self.machines[host]);
-        let process = machine.process.as_mut().expect("only a running process is scheduled");
+        let Some(process) = &mut machine.process else { return self.boot(host) };
         let syncs = match thread {
             Thread::Log => process.node.log.needs_blocking_sync(),
             thread => Thread::WRITERS.contains(&thread),
@@ -134,19 +135,23 @@ impl World {
         self.trace.mix(now << 8 | (host as u64) << 4 | thread as u64);
         let result = process.run(thread);
         self.happened.push_back(Happening::Ran(host, thread));
+        self.carry_level_polls(host);
+        self.finish_step(host, thread, result);
+    }
+
+    /// Schedules what follows a step of a thread.
+    fn finish_step(&mut self, host: Host, thread: Thread, result: Result<Option<u64>, Exit>) {
+        self.collect_logs(host);
+        let (now, clock) = (self.now, self.machines[host].clock);
         match result {
             Ok(next_ms) => {
-                let wait_ms =
-                    next_ms.map(|at_ms| at_ms.saturating_sub(machine.clock.uptime_ms(now)));
-                let wait = wait_ms.map(|ms| machine.clock.true_duration(ms));
+                let wait =
+                    next_ms.map(|ms| clock.true_duration(ms.saturating_sub(clock.uptime_ms(now))));
                 let at = wait.map_or(NEVER, |wait| now + wait + self.delay(host, thread));
                 self.machines[host].schedule.set(thread, at);
-                self.carry_level_polls(host);
                 self.schedule_woken(host);
-                self.collect_logs(host);
             }
             Err(exit) => {
-                self.collect_logs(host);
                 self.trace(format_args!("n{host} exits: {exit:?}"));
                 self.machines[host].stall(&Thread::ALL, NEVER);
                 self.happened.push_back(Happening::Exited(host, exit));
@@ -218,6 +223,14 @@ impl World {
             (Arrival::Ready { watcher, .. }, _) if host == OUTSIDE => {
                 return self.happened.push_back(Happening::Readable(watcher.token));
             }
+            (Arrival::Datagram(datagram), None) if datagram.plane == Plane::Membership => {
+                if let Some(booting) =
+                    self.machines.get_mut(host).and_then(|it| it.booting.as_mut())
+                {
+                    booting.input.messages.push(datagram.message);
+                    self.wake(host, Thread::Membership);
+                }
+            }
             (_, None) => return,
             (Arrival::Ready { watcher, has_ended }, Some(process)) => {
                 process.on_ready(watcher, has_ended);
@@ -226,8 +239,9 @@ impl World {
             (Arrival::Connection { service, from, socket }, Some(process)) => {
                 process.on_connection(service, from, socket);
             }
-            (Arrival::Datagram { message, from, generation }, Some(process)) => {
-                if let Err(rejection) = process.on_datagram(message, generation)
+            (Arrival::Datagram(datagram), Some(process)) => {
+                let (from, generation) = (datagram.from, datagram.generation);
+                if let Err(rejection) = process.on_datagram(datagram)
                     && let Some(sender) = &mut self.machines[from].process
                 {
                     sender.on_rejected(rejection, generation);
@@ -237,29 +251,53 @@ impl World {
         self.schedule_woken(host);
     }
 
-    /// Starts the node of a machine that runs none.
-    pub(crate) fn start(&mut self, host: Host) -> Result<(), String> {
+    /// Starts a process on a machine that runs none.
+    pub(crate) fn start(&mut self, host: Host) {
         self.network.lock().is_powered[host] = true;
+        let machine = &self.machines[host];
+        assert!(
+            machine.process.is_none() && machine.booting.is_none(),
+            "a machine runs one process"
+        );
+        self.wake(host, Thread::Membership);
+    }
+
+    /// Runs a step of a process that has no node yet.
+    fn boot(&mut self, host: Host) {
+        self.machines[host].clock.enter(self.now);
+        let result = self.try_boot(host).map_err(|error| Exit::Failed(error.to_string()));
+        self.finish_step(host, Thread::Membership, result);
+    }
+
+    fn try_boot(&mut self, host: Host) -> Result<Option<u64>, Box<dyn std::error::Error>> {
         let machine = &mut self.machines[host];
-        assert!(machine.process.is_none(), "a machine runs one process");
-        machine.clock.enter(self.now);
-        let started = process::start(host, machine, &self.network, &self.directory, &mut self.dice);
-        self.collect_logs(host);
-        let process = started.map_err(|error| error.to_string())?;
+        let mut booting = match machine.booting.take() {
+            Some(booting) => booting,
+            None => Box::new(Booting::open(
+                host,
+                machine,
+                &self.network,
+                &self.directory,
+                &mut self.dice,
+            )?),
+        };
+        if let Some(next_ms) = booting.step()? {
+            machine.booting = Some(booting);
+            return Ok(Some(next_ms));
+        }
+        let process = process::start(*booting, &machine.config, &mut self.dice)?;
         let node = process.node.replication.identity().node;
-        self.trace(format_args!("n{host} starts as node {node}"));
-        self.directory.borrow_mut().insert(host, node);
-        let machine = &mut self.machines[host];
+        for thread in
+            [Thread::Log, Thread::Control, Thread::Snapshots, Thread::Slots, Thread::Peers]
+        {
+            process.wakeups.wake(thread);
+        }
         (machine.process, machine.starts) = (Some(Box::new(process)), machine.starts + 1);
         // The other threads may run for a while before the node has a role.
         let peers_delay = self.dice.one_of([MS, MS, 20 * MS, 200 * MS]);
         machine.stall(&[Thread::Peers], self.now + self.dice.below(peers_delay));
-        for thread in
-            [Thread::Log, Thread::Control, Thread::Snapshots, Thread::Slots, Thread::Peers]
-        {
-            self.wake(host, thread);
-        }
-        Ok(())
+        self.trace(format_args!("n{host} starts as node {node}"));
+        Ok(None)
     }
 
     /// Sends SIGTERM.
@@ -274,7 +312,7 @@ impl World {
         self.directory.borrow_mut().remove(&host);
         self.happened.retain(|it| !matches!(it, Happening::Exited(exited, _) if *exited == host));
         let machine = &mut self.machines[host];
-        (machine.process, machine.schedule) = (None, Schedule::default());
+        (machine.booting, machine.process, machine.schedule) = (None, None, Schedule::default());
         machine.plan_disk(|faults| (faults.power_off_after, faults.fail_sync) = (None, None));
     }
 

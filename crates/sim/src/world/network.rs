@@ -32,6 +32,22 @@ pub(crate) enum Service {
     Shard { from: NodeId, to: NodeId },
 }
 
+/// The protocol that a datagram belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Plane {
+    Control,
+    Membership,
+}
+
+/// A control message, and the process that has sent it.
+#[derive(Clone)]
+pub(super) struct Datagram {
+    pub(super) plane: Plane,
+    pub(super) from: Host,
+    pub(super) generation: u64,
+    pub(super) message: Received,
+}
+
 /// One direction between two hosts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Route {
@@ -59,11 +75,7 @@ pub(super) enum Arrival {
         from: Host,
         socket: Socket,
     },
-    Datagram {
-        message: Received,
-        from: Host,
-        generation: u64,
-    },
+    Datagram(Datagram),
 }
 
 enum Segment {
@@ -221,14 +233,8 @@ impl State {
         self.agenda.put(self.now + 1, Event::Ready(id));
     }
 
-    /// Sends a control message from a process of the given generation.
-    pub(super) fn send_datagram(
-        &mut self,
-        from: Host,
-        to: Host,
-        generation: u64,
-        message: &Received,
-    ) {
+    pub(super) fn send_datagram(&mut self, to: Host, datagram: &Datagram) {
+        let from = datagram.from;
         let blocked_for = self.routes[from][to].datagrams_blocked_until.saturating_sub(self.now);
         let copies = match self.dice.below(1_000) {
             roll if blocked_for > 0 => u64::from(roll < 20),
@@ -238,7 +244,7 @@ impl State {
         };
         for _ in 0..copies {
             let at = self.arrival_time(from, to) + blocked_for;
-            let arrival = Arrival::Datagram { message: message.clone(), from, generation };
+            let arrival = Arrival::Datagram(datagram.clone());
             self.agenda.put(at, Event::Datagram(to, arrival));
         }
     }

@@ -10,6 +10,9 @@ use trefoil_replication::single_leader::LinkId;
 use super::address::{host_of, ip_of};
 use super::{Host, Network, Service, Socket, Thread};
 
+/// A driver that has more to do at once gets this many further turns in one step.
+const TURNS_MAX: usize = 16;
+
 /// The replication driver and its connections.
 pub(super) struct PeerLinks {
     pub(super) peers: Peers<FaultDisk>,
@@ -38,6 +41,12 @@ impl PeerLinks {
     pub(super) fn step(&mut self, now_ms: u64, network: &Network, host: Host) -> Option<u64> {
         let is_backed_up = self.read();
         self.peers.step(now_ms);
+        for _ in 0..TURNS_MAX {
+            if self.peers.deadline().is_none_or(|at_ms| at_ms > now_ms) {
+                break;
+            }
+            self.peers.step(now_ms);
+        }
         self.dial(network, host);
         self.write();
         self.peers.deadline().into_iter().chain(is_backed_up.then_some(now_ms + 1)).min()

@@ -2,6 +2,8 @@
 //!
 //! This module stands in for the server's threads: it calls one driver at a time, and passes on the wake-ups.
 
+mod boot;
+mod merging;
 mod start;
 
 use std::cell::{Cell, RefCell};
@@ -18,7 +20,7 @@ use trefoil_node::event_loop::{
 use trefoil_node::node::Node;
 use trefoil_node::shutdown::{FollowerDrain, Handover};
 use trefoil_replica::applier::Applier;
-use trefoil_replica::control::network::{Received, Rejection};
+use trefoil_replica::control::network::Rejection;
 use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, StorageJob};
 use trefoil_replica::level_poller::{LevelPoll, LevelPoller};
 use trefoil_replica::link::Dial;
@@ -31,11 +33,13 @@ use super::carrier::Carrier;
 use super::clock::uptime_ms;
 use super::control_network::Datagrams;
 use super::log_writer::LogWriter;
-use super::network::Watcher;
+use super::network::{Datagram, Plane, Watcher};
 use super::peer_links::PeerLinks;
 use super::threads::Wakeups;
 use super::worker::WorkerThread;
 use super::{Host, Network, Service, Socket, Thread};
+pub(super) use boot::Booting;
+use merging::Merging;
 pub(super) use start::start;
 
 /// A snapshot thread copies this many pieces in one step.
@@ -74,6 +78,7 @@ pub(super) struct Process {
     snapshotter: Snapshotter<FaultDisk>,
     snapshot_pace: Pace,
     links: Option<PeerLinks>,
+    merging: Option<Merging>,
     slots: Arc<SlotContext>,
     slot_links: Vec<Carrier>,
     pub(super) level_poller: LevelPoller,
@@ -113,6 +118,14 @@ impl Process {
             Thread::Control => Some(self.run_control(now_ms)?),
             Thread::FeatureLevel => Some(self.run_level_poller(now_ms)),
             Thread::Slots => self.run_slots(),
+            // These threads start after the node has a role.
+            Thread::Receivers | Thread::Membership => match (&mut self.merging, &self.links) {
+                (Some(merging), Some(_)) if thread == Thread::Receivers => {
+                    merging.run_receivers(&self.node)
+                }
+                (Some(merging), Some(_)) => merging.run_membership(&self.node, now_ms)?,
+                _ => None,
+            },
         };
         self.collect_wakeups(thread)?;
         Ok(next_ms)
@@ -158,7 +171,13 @@ impl Process {
         {
             self.links = Some(PeerLinks::new(create(now_ms)));
             Thread::WORKERS.into_iter().for_each(|worker| self.wakeups.wake(worker));
-            self.wakeups.wake(Thread::FeatureLevel);
+            for thread in [Thread::FeatureLevel, Thread::Receivers, Thread::Membership] {
+                self.wakeups.wake(thread);
+            }
+            if let Some(merging) = &mut self.merging {
+                // Clients need the member table.
+                _ = merging.run_membership(&self.node, now_ms);
+            }
         }
         self.links.as_mut()?.step(now_ms, &self.network, self.host)
     }
@@ -237,6 +256,7 @@ impl Process {
             }
             Phase::StoppingWorkers => {
                 self.workers.clear();
+                self.merging = None;
                 Phase::Draining(FollowerDrain::new(&node, now_ms))
             }
             Phase::Draining(drain) => {
@@ -296,11 +316,15 @@ impl Process {
     }
 
     /// Takes a control message, unless this node knows of a later start of the sender.
-    pub(super) fn on_datagram(
-        &mut self,
-        message: Received,
-        generation: u64,
-    ) -> Result<(), Rejection> {
+    pub(super) fn on_datagram(&mut self, datagram: Datagram) -> Result<(), Rejection> {
+        let Datagram { plane, message, generation, .. } = datagram;
+        if plane == Plane::Membership {
+            if let Some(merging) = &mut self.merging {
+                merging.input.messages.push(message);
+                self.wakeups.wake(Thread::Membership);
+            }
+            return Ok(());
+        }
         let members = &self.control.network_mut().members;
         if let Some(rejection) = Rejection::if_superseded(members, message.node, generation) {
             return Err(rejection);

@@ -21,6 +21,10 @@ pub(crate) enum Thread {
     FeatureLevel,
     /// The export, import and purge of slots, and the catalog.
     Slots,
+    /// The WAL receivers of the merging modes.
+    Receivers,
+    /// Live membership, and the start of the process.
+    Membership,
     /// The graceful shutdown.
     Main,
 }
@@ -44,6 +48,8 @@ impl Thread {
         Thread::Snapshots,
         Thread::FeatureLevel,
         Thread::Slots,
+        Thread::Receivers,
+        Thread::Membership,
         Thread::Main,
     ];
 }

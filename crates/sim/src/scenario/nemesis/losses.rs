@@ -6,6 +6,7 @@ use trefoil_replica::control::storage;
 use trefoil_replication::single_leader::{AckLevel, Acks};
 
 use super::Nemesis;
+use crate::scenario::Topology;
 use crate::scenario::cluster::Cluster;
 use crate::world::{Host, SECOND};
 
@@ -35,7 +36,9 @@ impl Nemesis {
                 self.copies[host] = None;
                 cluster.replace_disk(host, FaultDisk::new());
             }
-            7..=10 if cluster.plan.is_managed() => self.restore_old_copy(cluster, host),
+            7..=10 if cluster.plan.is_managed() && !cluster.plan.is_merging() => {
+                self.restore_old_copy(cluster, host)
+            }
             11 => self.strike_disaster(cluster),
             _ => {}
         }
@@ -44,7 +47,9 @@ impl Nemesis {
     /// Counts a loss, unless the policy covers no further one.
     fn take_loss(&mut self, cluster: &Cluster) -> bool {
         let plan = &cluster.plan;
-        let is_promised = plan.policy.acks != Acks::Async || plan.alters_policy;
+        let is_promised = plan.policy.acks != Acks::Async
+            || plan.alters_policy
+            || plan.topology == Topology::Leaderless;
         self.losses += 1;
         !(is_promised && cluster.judge.promises.keeps_commits) || self.losses <= plan.losses_max()
     }
@@ -69,6 +74,14 @@ impl Nemesis {
     /// Whether the cluster can lose this node for good, and needs no recovery.
     fn may_lose_disk(&mut self, cluster: &Cluster, host: Host) -> bool {
         let Some(node) = cluster.world.machines[host].node() else { return false };
+        if cluster.plan.is_merging() {
+            // Removing a member by force needs a majority of the others.
+            let is_whole = cluster.active_hosts().all(|host| cluster.is_running(host))
+                && host + 1 < cluster.plan.nodes;
+            return cluster.plan.topology == Topology::Leaderless
+                && is_whole
+                && self.take_loss(cluster);
+        }
         let lost = &cluster.judge.promises.lost;
         let is_other_holder = |other: Host| {
             let holder =

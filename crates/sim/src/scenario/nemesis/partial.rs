@@ -4,6 +4,15 @@ use super::{Delayed, Nemesis};
 use crate::scenario::cluster::Cluster;
 use crate::world::{Host, MS, Thread};
 
+const BACKGROUND: [Thread; 6] = [
+    Thread::Applier,
+    Thread::Peers,
+    Thread::Control,
+    Thread::Slots,
+    Thread::Receivers,
+    Thread::Membership,
+];
+
 impl Nemesis {
     pub(super) fn fail_in_part(&mut self, cluster: &mut Cluster, host: Host) {
         let until = self.draw_end(cluster);
@@ -21,10 +30,7 @@ impl Nemesis {
                 "stuck workers"
             }
             4 | 5 => {
-                machine.stall(
-                    &[dice.one_of([Thread::Applier, Thread::Peers, Thread::Control])],
-                    until,
-                );
+                machine.stall(&[dice.one_of(BACKGROUND)], until);
                 "stuck background threads"
             }
             6 => {
@@ -47,6 +53,8 @@ impl Nemesis {
                 self.delay(until, Delayed::FreeDisk(host));
                 "full disks"
             }
+            // The merging modes rely on the timekeeper, which is not simulated.
+            _ if cluster.plan.is_merging() => return,
             _ => {
                 let offset_ms = dice.below(6_000) as i64 - 3_000;
                 let before = std::mem::replace(&mut machine.clock.offset_ms, offset_ms);

@@ -87,7 +87,9 @@ impl Operator {
     /// The end of a node's log, unless the node has another history than the leaders that the operator chose.
     fn report(&self, cluster: &Cluster, node: &Node) -> Option<Position> {
         let (epochs, end) = (node.replication.epochs(), node.log.appended());
-        let last = epochs.entry_of(end).filter(|_| end > Lsn::ZERO)?;
+        let Some(last) = epochs.entry_of(end).filter(|_| end > Lsn::ZERO) else {
+            return Some(Position::default());
+        };
         let is_known = self.history.entries().contains(&last)
             || cluster.node_id(cluster.intended) == Some(last.leader);
         (is_known || !cluster.judge.promises.keeps_commits).then(|| epochs.position(end))

@@ -4,6 +4,7 @@
 
 mod managed;
 mod manual;
+mod members;
 mod sharded;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use trefoil_clock::EpochTable;
 use trefoil_node::node::Node;
 use trefoil_replication::single_leader::{AckPolicy, OnLost};
 
+use super::Topology;
 use super::cluster::Cluster;
 use super::plan::draw_policy;
 use crate::world::{Connection, Host, MS, Micros, Thread, words};
@@ -39,7 +41,8 @@ pub(super) struct Operator {
     /// The policy that it wants.
     policy: AckPolicy,
     next_action_at: Micros,
-    wants_last_shard: bool,
+    /// Whether the spare machines are to be part of the cluster.
+    wants_spares: bool,
     /// Under REPLICAOF: the intended leader's last known history, and since when it has not been seen leading.
     history: EpochTable,
     missing_since: Option<Micros>,
@@ -52,7 +55,7 @@ impl Operator {
             awaited: None,
             policy: cluster.plan.policy,
             next_action_at: 0,
-            wants_last_shard: false,
+            wants_spares: false,
             history: EpochTable::default(),
             missing_since: None,
         }
@@ -79,9 +82,10 @@ impl Operator {
                 self.policy = draw_policy(cluster.plan.data_nodes(), &mut cluster.world.dice);
             }
         }
-        let order = match cluster.plan.is_managed() {
-            true => self.tend_managed(cluster, stage, acts),
-            false => self.tend_manual(cluster, stage, acts),
+        let order = match cluster.plan.topology {
+            Topology::Manual => self.tend_manual(cluster, stage, acts),
+            Topology::Managed | Topology::Sharded => self.tend_managed(cluster, stage, acts),
+            Topology::Regions | Topology::Leaderless => self.tend_members(cluster, stage, acts),
         };
         let Some((host, line)) = order.or_else(|| snapshot(cluster, stage)) else { return };
         cluster.world.trace(format_args!("operator tells n{host}: {line}"));

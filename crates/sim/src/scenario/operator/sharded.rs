@@ -17,7 +17,7 @@ impl Operator {
         view: &ControlView,
     ) -> Option<Order> {
         if view.state.sharding.rebalance.is_none() {
-            self.wants_last_shard ^= true;
+            self.wants_spares ^= true;
             return None;
         }
         cluster.world.dice.one_in(3).then(|| {
@@ -57,7 +57,7 @@ impl Operator {
     }
 
     fn wanted_shards(&self, cluster: &Cluster) -> usize {
-        cluster.plan.shards - usize::from(cluster.plan.shards > 1 && !self.wants_last_shard)
+        cluster.plan.shards - usize::from(cluster.plan.shards > 1 && !self.wants_spares)
     }
 
     /// Why the slots are not where the operator wants them, if they are not.

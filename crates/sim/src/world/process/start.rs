@@ -7,29 +7,30 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_cluster::control::ControlOptions;
-use trefoil_cluster::state::Addresses;
-use trefoil_config::Loader;
-use trefoil_config::settings::Settings;
 use trefoil_log::FaultDisk;
 use trefoil_node::control::{ControlDriver, ControlInput};
 use trefoil_node::event_loop::{Mailboxes, ProcessHooks, Waker};
-use trefoil_node::startup::{Endpoints, Environment, Opened, Started};
+use trefoil_node::startup::{Endpoints, LiveRegion, Opened, Started};
 use trefoil_replica::applier::Applier;
+use trefoil_replica::membership::Admitted;
+use trefoil_replica::regions::Home;
 use trefoil_replica::single_leader::Peers;
 use trefoil_replica::slots::{CatalogSender, Exporter, SlotContext};
 use trefoil_replica::snapshot::{Pace, Snapshotter};
 use trefoil_replica::wal_tasks::LogTasks;
 
-use super::{Phase, Process};
+use super::boot::addresses;
+use super::{Booting, Merging, Phase, Process};
 use crate::dice::Dice;
-use crate::world::address::{CLIENT_PORT, PEER_PORT, ip_of, peer_address};
+use crate::world::address::{CLIENT_PORT, PEER_PORT, ip_of};
 use crate::world::carrier::Carrier;
 use crate::world::clock::{uptime_ms, wall_ms};
-use crate::world::control_network::{Datagrams, Directory};
+use crate::world::control_network::Datagrams;
 use crate::world::log_writer::LogWriter;
+use crate::world::network::Plane;
 use crate::world::threads::Wakeups;
 use crate::world::worker::{Surroundings, WorkerThread};
-use crate::world::{Config, Host, Machine, Network, Thread};
+use crate::world::{Config, Host, Thread};
 
 impl ProcessHooks for Wakeups {
     fn wake_peers(&self) {
@@ -49,32 +50,30 @@ impl ProcessHooks for Wakeups {
     }
 }
 
-/// Starts the node of a machine whose clock has been entered.
+/// Recovers the data of a process that has been admitted, and creates its drivers.
 pub(in crate::world) fn start(
-    host: Host,
-    machine: &Machine,
-    network: &Network,
-    directory: &Directory,
+    booting: Booting,
+    config: &Config,
     dice: &mut Dice,
 ) -> Result<Process, Box<dyn Error>> {
+    let Booting { opened, admitted, datagrams, .. } = booting;
+    let (host, network) = (datagrams.host, datagrams.network.clone());
     let wakeups = Wakeups::default();
     let waker = |thread: &Thread| -> Waker {
         let (wakeups, thread) = (wakeups.clone(), *thread);
         Box::new(move || wakeups.wake(thread))
     };
-    let wakers = Thread::WORKERS[..machine.config.workers].iter().map(waker).collect();
+    let wakers = Thread::WORKERS[..config.workers].iter().map(waker).collect();
     let mailboxes = Arc::new(Mailboxes::new(wakers, Box::new(wakeups.clone())));
     let Started { node, disk, loaded, options, peers, role, members, control, control_storage } =
-        recover(host, machine, &mailboxes, dice)?;
+        recover(host, opened, admitted.as_ref(), config, &mailboxes)?;
+    let merging = admitted.map(|admitted| Merging::new(disk.clone(), admitted, datagrams.clone()));
+    node.regions
+        .iter()
+        .for_each(|regions| regions.redial.on_subscribe.set(waker(&Thread::Receivers)));
 
-    let datagrams = Datagrams {
-        network: network.clone(),
-        directory: Rc::clone(directory),
-        host,
-        node: control.own.node,
-        generation: control.own.generation,
-        members: Default::default(),
-    };
+    let datagrams =
+        Datagrams { plane: Plane::Control, generation: control.own.generation, ..datagrams };
     let control =
         ControlDriver::new(Arc::clone(&node), control, datagrams, dice.roll(), uptime_ms())?;
     let replica = || Arc::clone(&node.replica);
@@ -104,19 +103,20 @@ pub(in crate::world) fn start(
     node.sharding.on_change.set(waker(&Thread::Slots));
     Ok(Process {
         host,
-        network: network.clone(),
+        network,
         mailboxes,
         wakeups,
         phase: Phase::Starting(Box::new(move |now_ms| {
             Peers::new(for_peers, disk, peers, (role, members), now_ms)
         })),
-        workers: (0..machine.config.workers).map(worker).collect(),
+        workers: (0..config.workers).map(worker).collect(),
         writes_inline: surroundings.writes_log,
         log: surroundings.log,
         applier: Applier::new(replica(), Box::new(move || on_applied.on_applied())),
         snapshotter,
         snapshot_pace: Pace::Idle,
         links: None,
+        merging,
         slots,
         slot_links,
         level_poller: Default::default(),
@@ -131,48 +131,30 @@ pub(in crate::world) fn start(
 
 fn recover(
     host: Host,
-    machine: &Machine,
+    opened: Opened<FaultDisk>,
+    admitted: Option<&Admitted>,
+    config: &Config,
     mailboxes: &Arc<Mailboxes>,
-    dice: &mut Dice,
 ) -> Result<Started<FaultDisk>, Box<dyn Error>> {
-    let config = &machine.config;
-    let mut random = Dice::new(dice.roll());
-    let environment = Environment {
-        uptime_ms,
-        wall_ms,
-        random: Box::new(move || std::array::from_fn(|_| random.roll() as u8)),
-        workers: config.workers,
-        log: config.log.clone(),
-        boot: Some(format!("boot-{}", machine.boots)),
-        dir: format!("n{host}").into(),
-    };
-    let addresses = Addresses {
-        peers: peer_address(host).into(),
-        client_host: ip_of(host).to_string(),
-        client_port: CLIENT_PORT,
-        client_tls_port: 0,
-    };
-    trefoil_admin::install_commands();
-    let opened = Opened::open(settings(config)?, machine.disk.clone(), environment)?;
-    let recovered =
-        opened.recover(Endpoints { addresses, has_peer_listener: true, region: None })?;
+    let own = opened.identity.node;
+    let region =
+        admitted.map(|it| LiveRegion { cluster: it.cluster(), seeds: it.region_seeds(own) });
+    let recovered = opened.recover(Endpoints {
+        addresses: addresses(host),
+        has_peer_listener: true,
+        region,
+    })?;
     let mut started = recovered.into_node(Arc::clone(mailboxes) as _)?;
     started.node.replication.peer_port.store(PEER_PORT, Relaxed);
     started.node.replication.transfer_shift.store(config.transfer_shift, Relaxed);
+    if let Some(regions) = &started.node.regions {
+        regions.set_home(
+            regions.map().own(),
+            Home { node: own, host: ip_of(host).to_string(), port: CLIENT_PORT },
+        );
+    }
     let ControlOptions { request_ms, compact_entries, controller, .. } = config.control;
     started.control.options =
         ControlOptions { request_ms, compact_entries, controller, ..started.control.options };
     Ok(started)
-}
-
-fn settings(config: &Config) -> Result<Settings, String> {
-    let settings = Settings::default();
-    let mut loader = Loader::new(&settings);
-    for flag in &config.flags {
-        let words: Vec<&str> = flag.split(' ').collect();
-        loader.flag(words[0], &words[1..]);
-    }
-    loader.finish().map_err(|errors| errors.join("; "))?;
-    settings.replication.max_retained_log.store(config.retained_bytes_max, Relaxed);
-    Ok(settings)
 }
