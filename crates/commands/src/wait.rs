@@ -1,11 +1,10 @@
 //! Commands that wait for an element if there is none: BLPOP and its relatives.
 //!
-//! None of them waits by itself. One that finds nothing says in [`Call::wait`] what it would wait for, and answers
+//! None of them waits by itself. One that finds nothing says in [`crate::Call::wait`] what it would wait for, and answers
 //! what those hear that can't wait. Whoever runs it may run it again, once one of its keys has such a value.
 
 use trefoil_store::Kind;
 
-use crate::call::Call;
 use crate::error::CommandError;
 use crate::numbers::parse_f64;
 
@@ -22,9 +21,9 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// The argument at `at` says for how long, in seconds.
-    pub(crate) fn parse(call: &Call<'_, '_>, at: usize, kind: Kind) -> Result<Wait, CommandError> {
-        let seconds = parse_seconds(call.arg(at))
+    /// Parses a timeout in seconds.
+    pub(crate) fn parse(timeout: &[u8], now_ms: u64, kind: Kind) -> Result<Wait, CommandError> {
+        let seconds = parse_seconds(timeout)
             .ok_or(CommandError::Other("ERR timeout is not a float or out of range"))?;
         let millis = (seconds * 1_000.0).ceil();
         if millis >= i64::MAX as f64 {
@@ -33,22 +32,18 @@ impl Wait {
         if millis < 0.0 {
             return Err(NEGATIVE);
         }
-        Wait::lasting(call, millis as u64, kind)
+        Wait::lasting(now_ms, millis as u64, kind)
     }
 
-    /// The argument at `at` is the timeout in whole milliseconds.
-    pub(crate) fn parse_ms(
-        call: &Call<'_, '_>,
-        at: usize,
-        kind: Kind,
-    ) -> Result<Wait, CommandError> {
-        let millis = crate::numbers::parse_i64(call.arg(at))
+    /// Parses a timeout in whole milliseconds.
+    pub(crate) fn parse_ms(timeout: &[u8], now_ms: u64, kind: Kind) -> Result<Wait, CommandError> {
+        let millis = crate::numbers::parse_i64(timeout)
             .ok_or(CommandError::Other("ERR timeout is not an integer or out of range"))?;
-        Wait::lasting(call, u64::try_from(millis).map_err(|_| NEGATIVE)?, kind)
+        Wait::lasting(now_ms, u64::try_from(millis).map_err(|_| NEGATIVE)?, kind)
     }
 
-    fn lasting(call: &Call<'_, '_>, millis: u64, kind: Kind) -> Result<Wait, CommandError> {
-        let until_ms = call.txn.now_ms().saturating_add(millis);
+    fn lasting(now_ms: u64, millis: u64, kind: Kind) -> Result<Wait, CommandError> {
+        let until_ms = now_ms.saturating_add(millis);
         if i64::try_from(until_ms).is_err() {
             return Err(OUT_OF_RANGE);
         }

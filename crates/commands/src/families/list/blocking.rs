@@ -52,7 +52,7 @@ pub(super) const BRPOP: Command<DataHandler> = Command::new(
 
 fn pop(call: &mut Call<'_, '_>, end: End) -> Result<(), CommandError> {
     let last = call.len() - 1;
-    let wait = Wait::parse(call, last, Kind::List)?;
+    let wait = Wait::parse(call.arg(last), call.txn.now_ms(), Kind::List)?;
     for at in 1..last {
         let key = call.key(at);
         if call.txn.list(&key)?.is_some() {
@@ -80,7 +80,7 @@ pub(super) const BLMPOP: Command<DataHandler> = Command::new(
     },
     |call| {
         let several = Several::parse(call, 2)?;
-        let wait = Wait::parse(call, 1, Kind::List)?;
+        let wait = Wait::parse(call.arg(1), call.txn.now_ms(), Kind::List)?;
         if !several.pop(call)? {
             call.wait = Some(wait);
         }
@@ -122,7 +122,7 @@ fn carry_or_wait(
     to: End,
     timeout_at: usize,
 ) -> Result<(), CommandError> {
-    let wait = Wait::parse(call, timeout_at, Kind::List)?;
+    let wait = Wait::parse(call.arg(timeout_at), call.txn.now_ms(), Kind::List)?;
     if !carry(call, from, to)? {
         call.wait = Some(wait);
     }

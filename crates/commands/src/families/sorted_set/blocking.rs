@@ -46,7 +46,7 @@ pub(super) const BZPOPMAX: Command<DataHandler> = Command::new(
 
 fn pop(call: &mut Call<'_, '_>, direction: Direction) -> Result<(), CommandError> {
     let last = call.len() - 1;
-    let wait = Wait::parse(call, last, Kind::SortedSet)?;
+    let wait = Wait::parse(call.arg(last), call.txn.now_ms(), Kind::SortedSet)?;
     for at in 1..last {
         let key = call.key(at);
         let gone = take_out(call, &key, direction, |_| Part { start: 0, count: 1 })?;
@@ -76,7 +76,7 @@ pub(super) const BZMPOP: Command<DataHandler> = Command::new(
     },
     |call| {
         let several = Several::parse(call, 2)?;
-        let wait = Wait::parse(call, 1, Kind::SortedSet)?;
+        let wait = Wait::parse(call.arg(1), call.txn.now_ms(), Kind::SortedSet)?;
         if !several.pop(call)? {
             call.wait = Some(wait);
         }

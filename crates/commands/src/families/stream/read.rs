@@ -136,7 +136,10 @@ impl<'c> Options<'c> {
                 }
                 Keyword::NoAck => options.no_ack = true,
                 Keyword::Count => options.count = clamped(call.integer(at + 1)?),
-                Keyword::Block => options.wait = Some(Wait::parse_ms(call, at + 1, Kind::Stream)?),
+                Keyword::Block => {
+                    options.wait =
+                        Some(Wait::parse_ms(call.arg(at + 1), call.txn.now_ms(), Kind::Stream)?);
+                }
                 Keyword::Streams => {
                     options.keys = keys_after(call.args, at).ok_or_else(|| unbalanced(reader))?;
                 }
