@@ -15,14 +15,14 @@ use trefoil_clock::{Epoch, Hlc, Lsn};
 
 use crate::disk::{Disk, DiskFile, read_full_at, write_all_at};
 use crate::error::{Fault, WriteError};
-use crate::frame::{FrameBody, FrameHeader, FrameKind, FrameMix};
+use crate::frame::{FrameBody, FrameHeader, FrameMix, put_run_prefix};
+use crate::frame_kind::FrameKind;
 use crate::note::Note;
 use crate::position::{FrameSeq, Identity, SegmentNo, Stream};
 use crate::run::Run;
 use crate::scan::SegmentScan;
 use crate::segment::{SegmentHeader, digits_at_start};
 use crate::version::FormatVersion;
-use crate::writer::put_run_prefix;
 
 const PART: &str = "diverged.part";
 const BUFFER_BYTES: usize = 1 << 20;

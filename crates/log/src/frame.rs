@@ -11,6 +11,7 @@
 //!   holds a frame, of a copy of this log or of another node's, is never taken for one.
 
 use crate::cursor::Cursor;
+use crate::frame_kind::FrameKind;
 use crate::note::Note;
 use crate::position::{FrameSeq, Identity, SegmentNo};
 use crate::run::{Run, RunHeader};
@@ -25,31 +26,6 @@ const CRC_BYTES: usize = 4;
 
 /// Bytes in front of a run's payload: its header and the payload's length.
 pub(crate) const RUN_PREFIX_BYTES: usize = RunHeader::BYTES + 4;
-
-/// What a frame's body is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum FrameKind {
-    /// One or more runs of records, all or nothing.
-    Runs = 1,
-    /// [`Note::EpochStart`].
-    EpochStart = 2,
-    /// [`Note::CleanStop`].
-    CleanStop = 3,
-    /// [`Note::Truncate`].
-    Truncate = 4,
-    /// [`Note::SnapshotMark`].
-    SnapshotMark = 5,
-}
-
-impl FrameKind {
-    fn from_byte(byte: u8) -> Option<FrameKind> {
-        use FrameKind::{CleanStop, EpochStart, Runs, SnapshotMark, Truncate};
-        [Runs, EpochStart, CleanStop, Truncate, SnapshotMark]
-            .into_iter()
-            .find(|kind| *kind as u8 == byte)
-    }
-}
 
 /// A frame's header without the checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -237,4 +213,12 @@ pub struct Frame<'a> {
     pub offset: u64,
     /// Its content.
     pub body: FrameBody<'a>,
+}
+
+/// Appends a run's header and the length of its payload.
+pub(crate) fn put_run_prefix(run: &Run<'_>, out: &mut Vec<u8>) {
+    run.header.encode(out);
+    let payload_bytes =
+        u32::try_from(run.payload.len()).expect("a body beyond the limit was refused");
+    out.extend_from_slice(&payload_bytes.to_le_bytes());
 }

@@ -22,6 +22,7 @@ mod diverged;
 mod error;
 mod fault_disk;
 mod frame;
+mod frame_kind;
 mod fs_disk;
 mod note;
 mod position;
@@ -46,9 +47,10 @@ pub use diverged::{ArchiveError, DivergedName, DivergedReader, list_diverged, re
 pub use error::{Damage, Fault, Lost, RecoverError, ScanError, WriteError};
 pub use fault_disk::{FaultDisk, FaultFile, FaultPlan};
 pub use frame::{
-    FRAME_BODY_MAX, FRAME_HEADER_BYTES, Frame, FrameBody, FrameHeader, FrameKind, FrameMix, Runs,
+    FRAME_BODY_MAX, FRAME_HEADER_BYTES, Frame, FrameBody, FrameHeader, FrameMix, Runs,
     checksum_holds,
 };
+pub use frame_kind::FrameKind;
 pub use fs_disk::{DirError, FsDisk, FsFile, create_private_dir, private_file};
 pub use note::{EpochCause, EpochEntry, Note};
 pub use position::{ClusterId, FrameSeq, Identity, Positions, SegmentNo, Stream};

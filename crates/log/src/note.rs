@@ -6,7 +6,7 @@ pub use trefoil_clock::EpochEntry;
 use trefoil_clock::{Epoch, Lsn, NodeId, Origin, ShardId};
 
 use crate::cursor::Cursor;
-use crate::frame::FrameKind;
+use crate::frame_kind::FrameKind;
 use crate::position::{Positions, Stream};
 
 /// Why an epoch began.

@@ -1,9 +1,8 @@
 //! Runs outside of frames: one after another, each as it stands in a frame. So they travel to followers.
 
 use crate::cursor::Cursor;
-use crate::frame::decode_run;
+use crate::frame::{decode_run, put_run_prefix};
 use crate::run::Run;
-use crate::writer::put_run_prefix;
 
 /// Appends a run: header, length, payload.
 ///

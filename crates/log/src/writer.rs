@@ -39,8 +39,9 @@ pub(crate) use self::waypoint::Waypoints;
 use crate::disk::{Disk, write_all_at};
 use crate::error::WriteError;
 use crate::frame::{
-    FRAME_BODY_MAX, FRAME_HEADER_BYTES, FrameHeader, FrameKind, FrameMix, RUN_PREFIX_BYTES,
+    FRAME_BODY_MAX, FRAME_HEADER_BYTES, FrameHeader, FrameMix, RUN_PREFIX_BYTES, put_run_prefix,
 };
+use crate::frame_kind::FrameKind;
 use crate::note::Note;
 use crate::position::{FrameSeq, Identity, SegmentNo, Stream};
 use crate::recover::LogEnd;
@@ -386,11 +387,4 @@ impl<D: Disk> Writer<D> {
             self.streams.mark_written(end, self.options.segment_bytes / WAYPOINTS);
         }
     }
-}
-
-pub(crate) fn put_run_prefix(run: &Run<'_>, out: &mut Vec<u8>) {
-    run.header.encode(out);
-    let payload_bytes =
-        u32::try_from(run.payload.len()).expect("a body beyond the limit was refused");
-    out.extend_from_slice(&payload_bytes.to_le_bytes());
 }
