@@ -12,12 +12,9 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::greeting;
-use crate::plan::Target;
+use crate::plan::{CHANNEL, Target};
 use crate::replies::ReplyCounter;
 use crate::stats::Tally;
-
-/// Where the load publishes.
-pub(crate) const CHANNEL: &str = "bench:channel";
 
 /// Bytes read at once.
 const SCRATCH_BYTES: usize = 64 << 10;

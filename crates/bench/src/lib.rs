@@ -10,7 +10,7 @@
 //! * Every reply is matched to a request; a reply too many, or none for `--timeout`, ends the run.
 //! * What is held is bounded: outstanding requests, unsent bytes, distinct error messages.
 //!
-//! The journey of a run: [`BenchArgs`] becomes a `Plan` (everything checked), `run` opens the
+//! The journey of a run: [`BenchArgs`] becomes a `Plan` (everything checked), `drive` opens the
 //! connections and starts a `Worker` per thread, each worker drives its `Connection`s with what its
 //! `Workload` encodes, and the collected `stats` become a [`Report`].
 
@@ -20,6 +20,7 @@ mod args;
 mod audience;
 mod connection;
 mod cpu;
+mod drive;
 mod greeting;
 mod keys;
 mod plan;

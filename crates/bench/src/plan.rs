@@ -5,9 +5,10 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 
 use crate::args::{Arrival, BenchArgs, Distribution, Ratio, ValueSize};
-use crate::audience;
-use crate::report::ConfigReport;
 use crate::workload::Mix;
+
+/// Where the load publishes.
+pub(crate) const CHANNEL: &str = "bench:channel";
 
 /// The longest batch that is encoded at once, in bytes.
 const BATCH_BYTES_MAX: usize = 256 << 20;
@@ -137,40 +138,6 @@ impl Plan {
             server_pid: args.server_pid,
         })
     }
-
-    /// What the report says about the settings; never the password.
-    pub(crate) fn describe(&self) -> ConfigReport {
-        let load = &self.load;
-        ConfigReport {
-            server: self.target.address(),
-            resp: self.target.resp,
-            db: self.target.db,
-            commands: load.mix.describe(),
-            keys: load.keys,
-            distribution: load.distribution.to_string(),
-            value_size: load.value_size.to_string(),
-            connections: load.connections,
-            threads: load.threads,
-            pipeline: load.pipeline,
-            subscribers: load.subscribers,
-            closing: load.closing.as_ref().map(|closing| closing.words.join(" ")),
-            closing_apart: load
-                .closing
-                .as_ref()
-                .is_some_and(|closing| closing.when == ClosingTime::Answered),
-            seed: load.seed,
-            warmup_s: load.warmup_ns as f64 / 1e9,
-            seconds: match load.length {
-                Length::Nanoseconds(ns) => Some(ns as f64 / 1e9),
-                Length::Requests(_) => None,
-            },
-            requests: match load.length {
-                Length::Requests(requests) => Some(requests),
-                Length::Nanoseconds(_) => None,
-            },
-            expect_hits: self.expect_hits,
-        }
-    }
 }
 
 fn load(args: &BenchArgs) -> anyhow::Result<Load> {
@@ -200,7 +167,7 @@ fn load(args: &BenchArgs) -> anyhow::Result<Load> {
 
 fn mix(args: &BenchArgs) -> anyhow::Result<Mix> {
     if args.subscribers > 0 {
-        let words = ["PUBLISH", audience::CHANNEL, "__value__"];
+        let words = ["PUBLISH", CHANNEL, "__value__"];
         return Ok(Mix::single(words.map(str::to_owned).to_vec()));
     }
     if !args.template.is_empty() {
@@ -321,7 +288,7 @@ mod tests {
     #[test]
     fn the_password_stays_out_of_the_report() {
         let plan = plan(&["--password", "sesame"]).expect("valid");
-        let json = serde_json::to_string(&plan.describe()).expect("plain data");
+        let json = serde_json::to_string(&crate::ConfigReport::of(&plan)).expect("plain data");
         assert!(!json.contains("sesame"), "{json}");
     }
 }

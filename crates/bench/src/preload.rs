@@ -7,10 +7,10 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 
 use crate::args::{Distribution, Ratio};
+use crate::drive::drive;
 use crate::greeting;
 use crate::plan::{Length, Load, Plan, Target};
 use crate::report::PreloadReport;
-use crate::run::drive;
 use crate::workload::Mix;
 
 /// Bytes and requests in one batch: large enough to be fast, small enough for any server's limits.

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::args::Arrival;
 use crate::cpu::{spent_ns, tick_ns};
-use crate::plan::{Plan, Waiting};
-use crate::run::Outcome;
+use crate::drive::Outcome;
+use crate::plan::{ClosingTime, Length, Plan, Waiting};
 use crate::stats::Stats;
 
 /// Above this share of its core the client is what was measured.
@@ -100,6 +100,42 @@ pub struct ConfigReport {
     pub requests: Option<u64>,
     /// Whether a miss fails the run.
     pub expect_hits: bool,
+}
+
+impl ConfigReport {
+    /// The settings of `plan`, without the password.
+    pub(crate) fn of(plan: &Plan) -> ConfigReport {
+        let load = &plan.load;
+        ConfigReport {
+            server: plan.target.address(),
+            resp: plan.target.resp,
+            db: plan.target.db,
+            commands: load.mix.describe(),
+            keys: load.keys,
+            distribution: load.distribution.to_string(),
+            value_size: load.value_size.to_string(),
+            connections: load.connections,
+            threads: load.threads,
+            pipeline: load.pipeline,
+            subscribers: load.subscribers,
+            closing: load.closing.as_ref().map(|closing| closing.words.join(" ")),
+            closing_apart: load
+                .closing
+                .as_ref()
+                .is_some_and(|closing| closing.when == ClosingTime::Answered),
+            seed: load.seed,
+            warmup_s: load.warmup_ns as f64 / 1e9,
+            seconds: match load.length {
+                Length::Nanoseconds(ns) => Some(ns as f64 / 1e9),
+                Length::Requests(_) => None,
+            },
+            requests: match load.length {
+                Length::Requests(requests) => Some(requests),
+                Length::Nanoseconds(_) => None,
+            },
+            expect_hits: plan.expect_hits,
+        }
+    }
 }
 
 /// What `--preload` did.
@@ -217,7 +253,7 @@ impl Report {
         let stats = outcome.map_or(&empty, |outcome| &outcome.stats);
         let elapsed_seconds = outcome.map_or(0.0, |outcome| outcome.elapsed_ns as f64 / 1e9);
         let mut report = Self {
-            config: plan.describe(),
+            config: ConfigReport::of(plan),
             preload,
             requests: stats.completed,
             elapsed_seconds,
