@@ -3,24 +3,17 @@
 //! Every replica must reach the same result, including the same failure. Each run therefore gets a
 //! new VM without clocks, randomness, addresses or hash order, and all limits count work, not time.
 
-use std::cell::Cell;
-
+use crate::budget::Budget;
 use crate::convert::exact_integer;
 use crate::host::Abort;
 use crate::stack::{GLOBALS, Native, Stack, Value, native};
-use crate::vm::{HOOK_INTERVAL, Vm};
+use crate::vm::Vm;
 
-const INSTRUCTIONS_MAX: usize = 250_000;
-/// Work in library functions. A step is one call, comparison or element, or 64 bytes.
-const STEPS_MAX: usize = 1_000_000;
+/// Library functions are charged one step for this many bytes.
 const BYTES_PER_STEP: usize = 64;
-/// One instruction can copy or compare a whole string, so each is charged the longest one.
-const STRING_BYTES_MAX: usize = 4 << 30;
 /// Total allocation, in addition to a multiple of the input size.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 const MEMORY_PER_INPUT_BYTE: usize = 8;
-/// Comparators are a handler's only way to recurse on the native stack.
-const SORT_DEPTH_MAX: usize = 32;
 
 /// One of several concurrently written values.
 pub struct Sibling<'a> {
@@ -95,45 +88,11 @@ fn set_input(stack: Stack<'_>, conflict: &Conflict<'_>) {
     stack.set_field(GLOBALS, "siblings");
 }
 
-/// The work that a handler has done so far.
-#[derive(Default)]
-pub(crate) struct Budget {
-    instructions: Cell<usize>,
-    steps: Cell<usize>,
-    string_bytes: Cell<usize>,
-    longest_string: Cell<usize>,
-    sort_depth: Cell<usize>,
-}
-
-impl Budget {
-    /// Tracks the longest string. The only other large new blocks are hash tables and buffers,
-    /// whose size is a power of two or three times one.
-    pub(crate) fn note_allocation(&self, len: usize) {
-        let slots = if len.is_multiple_of(3) { len / 3 } else { len };
-        if !slots.is_power_of_two() {
-            self.longest_string.update(|longest| longest.max(len));
-        }
-    }
-
-    pub(crate) fn charge_interval(&self, stack: Stack<'_>) {
-        let interval = HOOK_INTERVAL as usize;
-        if add(&self.instructions, interval) > INSTRUCTIONS_MAX {
-            stack.abort(Abort("the handler exceeded its instruction limit"));
-        }
-        if add(&self.string_bytes, interval * self.longest_string.get()) > STRING_BYTES_MAX {
-            stack.abort(Abort("the handler exceeded its instruction limit for long strings"));
-        }
-    }
-}
-
-fn add(counter: &Cell<usize>, amount: usize) -> usize {
-    counter.update(|count| count.saturating_add(amount));
-    counter.get()
-}
-
 fn charge(stack: Stack<'_>, steps: usize) {
-    if stack.context().budget.as_ref().is_some_and(|budget| add(&budget.steps, steps) > STEPS_MAX) {
-        stack.abort(Abort("the handler exceeded its limit for work in library functions"));
+    if let Some(budget) = &stack.context().budget
+        && let Err(reason) = budget.charge_steps(steps)
+    {
+        stack.abort(reason);
     }
 }
 
@@ -255,11 +214,11 @@ fn sort(stack: Stack<'_>) -> i32 {
         stack.push_native(native!(metered), 1);
     }
     let Some(budget) = &stack.context().budget else { return metered(stack) };
-    if add(&budget.sort_depth, 1) > SORT_DEPTH_MAX {
+    if !budget.enter_sort() {
         stack.abort(Abort("the handler exceeded its limit for nested calls of table.sort"));
     }
     let results = metered(stack);
-    budget.sort_depth.update(|depth| depth - 1);
+    budget.leave_sort();
     results
 }
 

@@ -4,9 +4,11 @@ use trefoil_wire::Args;
 use trefoil_wire::resp::Reply;
 
 use crate::convert::write_reply;
+use crate::function::Function;
 use crate::host::Host;
-use crate::libs::{self, RunOptions};
-use crate::source::{Script, dialect, shebang};
+use crate::libs;
+use crate::options::RunOptions;
+use crate::source::{Script, shebang};
 use crate::stack::{REGISTRY, Stack, Value, native};
 use crate::vm::{MEMORY_LIMIT_ERROR, OUT_OF_MEMORY, Vm};
 
@@ -20,14 +22,6 @@ pub struct Engine {
     globals: i32,
     /// Registry slot of the function that records the line of an error.
     error_handler: i32,
-}
-
-/// A compiled script or function. It is valid in its engine until [`Engine::release`].
-#[derive(Clone, Copy, Debug)]
-pub struct Function {
-    pub(crate) slot: i32,
-    /// Library functions take keys and arguments as parameters instead of `KEYS` and `ARGV`.
-    pub(crate) is_in_library: bool,
 }
 
 /// One call of a script or function.
@@ -75,7 +69,7 @@ impl Engine {
     /// Compiles a script, or returns the error reply.
     pub fn compile(&mut self, script: &Script) -> Result<Function, String> {
         let compiled = self.vm.enter(|stack| {
-            dialect::load(stack, shebang::split(&script.source).1, c"@user_script")?;
+            stack.load_lua51(shebang::split(&script.source).1, c"@user_script")?;
             Ok(Function { slot: stack.register(), is_in_library: false })
         });
         compiled.flatten().map_err(|error| {

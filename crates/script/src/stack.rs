@@ -13,7 +13,8 @@ use std::marker::PhantomData;
 
 use mlua::ffi;
 
-use crate::vm::Context;
+use crate::context::Context;
+use crate::source::dialect;
 
 pub(crate) const GLOBALS: c_int = ffi::LUA_GLOBALSINDEX;
 pub(crate) const REGISTRY: c_int = ffi::LUA_REGISTRYINDEX;
@@ -269,6 +270,11 @@ impl<'a> Stack<'a> {
 
     pub(crate) fn unregister(self, slot: i32) {
         api!(self.luaL_unref(REGISTRY, slot));
+    }
+
+    /// Compiles Lua 5.1 source and pushes the function.
+    pub(crate) fn load_lua51(self, source: &[u8], name: &CStr) -> Result<(), String> {
+        self.load(&dialect::translate(source, name)?, name)
     }
 
     /// Compiles source text, never bytecode, and pushes the function.

@@ -4,17 +4,15 @@
 //! the compiler stays off, which the instruction hook depends on.
 
 use std::alloc::{Layout, alloc, dealloc, realloc};
-use std::cell::{Cell, RefCell};
 use std::ffi::{c_int, c_void};
 use std::ptr::{NonNull, null_mut};
 use std::rc::Rc;
 
 use mlua::ffi;
 
-use crate::conflict::Budget;
+use crate::budget::Budget;
+use crate::context::Context;
 use crate::host::{Abort, Host};
-use crate::library::LibraryFunction;
-use crate::libs::{CallBuffers, RunOptions};
 use crate::stack::{Native, Stack, Value};
 
 /// Instructions between two calls of the hook.
@@ -35,38 +33,6 @@ const UPVALUE_LEN: usize = 48;
 pub(crate) const OUT_OF_MEMORY: &str = "not enough memory";
 pub(crate) const MEMORY_LIMIT_ERROR: &str =
     "ERR not enough memory: the script exceeded lua-memory-limit.";
-
-/// State that the allocator, the hook and native functions share.
-#[derive(Default)]
-pub(crate) struct Context {
-    pub(crate) memory_bytes: Cell<usize>,
-    pub(crate) memory_bytes_max: Cell<usize>,
-    /// Set while a host is attached and not in use.
-    host: Cell<Option<NonNull<dyn Host>>>,
-    pub(crate) aborted: Cell<Option<Abort>>,
-    stack_base: Cell<usize>,
-    /// The line on which the last uncaught error was raised.
-    pub(crate) error_line: Cell<Option<i32>>,
-    pub(crate) options: Cell<RunOptions>,
-    pub(crate) buffers: RefCell<CallBuffers>,
-    pub(crate) random: Cell<u64>,
-    /// The functions registered so far, while a library loads.
-    pub(crate) registered: RefCell<Option<Vec<LibraryFunction>>>,
-    /// Present in the VM of a conflict handler.
-    pub(crate) budget: Option<Budget>,
-}
-
-impl Context {
-    /// Calls the attached host, if there is one.
-    pub(crate) fn with_host<T>(&self, call: impl FnOnce(&mut dyn Host) -> T) -> Option<T> {
-        let mut host = self.host.take()?;
-        // SAFETY: `Vm::enter_with` borrows the host for as long as it is attached, and taking the
-        // pointer out of the cell makes this the only reference.
-        let result = call(unsafe { host.as_mut() });
-        self.host.set(Some(host));
-        Some(result)
-    }
-}
 
 /// An owned Lua state with the base, table, string, math and bit libraries.
 pub(crate) struct Vm {
@@ -214,7 +180,11 @@ unsafe extern "C-unwind" fn hook(state: *mut ffi::lua_State, _: *mut ffi::lua_De
     }
     stack.check_native_depth();
     match &context.budget {
-        Some(budget) => budget.charge_interval(stack),
+        Some(budget) => {
+            if let Err(reason) = budget.charge_instructions(HOOK_INTERVAL as usize) {
+                stack.abort(reason);
+            }
+        }
         None => stack.poll(),
     }
     if context.memory_bytes.get() > context.memory_bytes_max.get() {

@@ -3,49 +3,10 @@
 use std::ops::RangeInclusive;
 
 use super::{json_decode, json_encode};
+use crate::options::{JsonOptions, Switch};
 use crate::stack::{Stack, Value, native};
 
-/// The default nesting limit. It also caps the configured one, because the codecs recurse.
-pub(super) const DEPTH_MAX: usize = 1_000;
-
 const INTEGER_MAX: usize = i32::MAX as usize;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Switch {
-    Off,
-    On,
-    /// Encode NaN and infinity as `null`.
-    Null,
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct Options {
-    pub(super) encode_depth: usize,
-    pub(super) decode_depth: usize,
-    pub(super) precision: usize,
-    pub(super) sparse_convert: Switch,
-    pub(super) sparse_ratio: usize,
-    pub(super) sparse_safe: usize,
-    pub(super) encode_invalid: Switch,
-    pub(super) decode_invalid: Switch,
-    keep_buffer: Switch,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            encode_depth: DEPTH_MAX,
-            decode_depth: DEPTH_MAX,
-            precision: 14,
-            sparse_convert: Switch::Off,
-            sparse_ratio: 2,
-            sparse_safe: 10,
-            encode_invalid: Switch::Off,
-            decode_invalid: Switch::On,
-            keep_buffer: Switch::On,
-        }
-    }
-}
 
 pub(super) fn push_module(stack: Stack<'_>) {
     stack.push_module(&[
@@ -71,7 +32,7 @@ fn sparse_array(stack: Stack<'_>) -> i32 {
 }
 
 /// Stores `value` if there is one, and returns the setting.
-fn update<T: Copy>(stack: Stack<'_>, value: Option<T>, field: fn(&mut Options) -> &mut T) -> T {
+fn update<T: Copy>(stack: Stack<'_>, value: Option<T>, field: fn(&mut JsonOptions) -> &mut T) -> T {
     let mut options = stack.context().options.get();
     let value = value.unwrap_or(*field(&mut options.json));
     *field(&mut options.json) = value;
@@ -83,7 +44,7 @@ fn integer(
     stack: Stack<'_>,
     index: i32,
     range: RangeInclusive<usize>,
-    field: fn(&mut Options) -> &mut usize,
+    field: fn(&mut JsonOptions) -> &mut usize,
 ) -> i32 {
     let value = stack.optional_integer(index).map(|value| value as usize);
     if value.is_some_and(|value| !range.contains(&value)) {
@@ -93,7 +54,7 @@ fn integer(
     1
 }
 
-fn switch(stack: Stack<'_>, field: fn(&mut Options) -> &mut Switch) -> i32 {
+fn switch(stack: Stack<'_>, field: fn(&mut JsonOptions) -> &mut Switch) -> i32 {
     let value = match stack.get(1) {
         Value::Nil => None,
         Value::Boolean(false) | Value::String(b"off") => Some(Switch::Off),

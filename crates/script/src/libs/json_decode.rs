@@ -3,7 +3,7 @@
 //! A standard JSON parser would not do: cjson accepts strings that are not UTF-8 and numbers such
 //! as `0x10` and `nan`, and scripts see its error messages.
 
-use super::json::{DEPTH_MAX, Options, Switch};
+use crate::options::{JSON_DEPTH_MAX, JsonOptions, Switch};
 use crate::stack::Stack;
 
 pub(super) fn decode(stack: Stack<'_>) -> i32 {
@@ -55,7 +55,7 @@ impl Token {
 
 struct Decoder<'a> {
     stack: Stack<'a>,
-    options: Options,
+    options: JsonOptions,
     input: &'a [u8],
     at: usize,
     token_start: usize,
@@ -92,7 +92,7 @@ impl Decoder<'_> {
     }
 
     fn container(&mut self, close: u8, depth: usize) {
-        if depth > self.options.decode_depth.min(DEPTH_MAX) {
+        if depth > self.options.decode_depth.min(JSON_DEPTH_MAX) {
             let at = self.at;
             self.stack
                 .fail(format!("Found too many nested data structures ({depth}) at character {at}"));

@@ -1,7 +1,7 @@
 //! `cjson.encode`.
 
-use super::json::{DEPTH_MAX, Options, Switch};
 use super::{Shape, for_each_sorted};
+use crate::options::{JSON_DEPTH_MAX, JsonOptions, Switch};
 use crate::stack::{Stack, Value};
 
 pub(super) fn encode(stack: Stack<'_>) -> i32 {
@@ -17,7 +17,7 @@ pub(super) fn encode(stack: Stack<'_>) -> i32 {
 
 struct Encoder<'a> {
     stack: Stack<'a>,
-    options: Options,
+    options: JsonOptions,
     out: Vec<u8>,
 }
 
@@ -44,8 +44,9 @@ impl Encoder<'_> {
 
     /// Checks that a table can be encoded. Returns 0 if it is an object.
     fn array_len(&self, table: i32, depth: usize) -> usize {
-        let Options { encode_depth, sparse_convert, sparse_ratio, sparse_safe, .. } = self.options;
-        if depth > encode_depth.min(DEPTH_MAX) {
+        let JsonOptions { encode_depth, sparse_convert, sparse_ratio, sparse_safe, .. } =
+            self.options;
+        if depth > encode_depth.min(JSON_DEPTH_MAX) {
             self.stack.fail(format!("Cannot serialise, excessive nesting ({depth})"));
         }
         self.stack.poll();

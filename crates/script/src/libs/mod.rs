@@ -5,22 +5,11 @@ mod json_decode;
 mod json_encode;
 mod msgpack;
 mod redis;
+mod register;
 mod standard;
 mod structs;
 
-use trefoil_wire::resp::Protocol;
-
 use crate::stack::{GLOBALS, Stack, Value};
-
-pub(crate) use redis::{CallBuffers, raise_error};
-
-/// Settings that a script can change. They are reset before every run.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct RunOptions {
-    /// The protocol chosen by `redis.setresp`.
-    pub(crate) protocol: Protocol,
-    json: json::Options,
-}
 
 pub(crate) fn install(stack: Stack<'_>, seed: u32, redis_version: &str) {
     redis::push_module(stack, redis_version);

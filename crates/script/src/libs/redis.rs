@@ -1,12 +1,13 @@
 //! The `redis` table, which is also available as `server`.
 
-use trefoil_wire::resp::{Protocol, Reply, ReplyBuf, format_double};
+use trefoil_wire::resp::{Protocol, Reply, format_double};
 use trefoil_wire::{Args, Span};
 
-use super::RunOptions;
+use super::register::register_function;
+use crate::context::CallBuffers;
 use crate::convert::{exact_integer, push_reply};
 use crate::host::LogLevel;
-use crate::library::register_function;
+use crate::options::RunOptions;
 use crate::source::sha1_hex;
 use crate::stack::{Stack, Value, native};
 
@@ -28,14 +29,6 @@ const CONSTANTS: [(&str, u8); 9] = [
     ("REPL_REPLICA", 2),
     ("REPL_ALL", 3),
 ];
-
-/// Buffers that `redis.call` reuses, so that it does not allocate.
-#[derive(Default)]
-pub(crate) struct CallBuffers {
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
-    reply: ReplyBuf,
-}
 
 pub(super) fn push_module(stack: Stack<'_>, version: &str) {
     stack.push_module(&[

@@ -2,7 +2,6 @@
 
 use std::ffi::CString;
 
-use crate::source::dialect;
 use crate::stack::{GLOBALS, Stack, native};
 
 pub(super) fn install(stack: Stack<'_>, seed: u32) {
@@ -53,7 +52,7 @@ fn random(stack: Stack<'_>) -> i32 {
 fn load_string(stack: Stack<'_>) -> i32 {
     let source = stack.check_string(1);
     let name = CString::new(stack.to_text(2).unwrap_or(source)).unwrap_or_default();
-    let Err(message) = dialect::load(stack, source, &name) else { return 1 };
+    let Err(message) = stack.load_lua51(source, &name) else { return 1 };
     stack.push_nil();
     stack.push_string(message);
     2

@@ -9,15 +9,13 @@ use std::ffi::CStr;
 
 use super::check_len;
 use super::lexer::{Kind, Tokens};
-use crate::stack::Stack;
 
-/// Compiles Lua 5.1 source and pushes the function.
-pub(crate) fn load(stack: Stack<'_>, source: &[u8], name: &CStr) -> Result<(), String> {
+/// Checks Lua 5.1 source and returns it in LuaJIT's dialect. Errors begin with the chunk's `name`.
+pub(crate) fn translate(source: &[u8], name: &CStr) -> Result<Vec<u8>, String> {
     check_len(source)?;
-    let adapted = adapt(source).map_err(|error| {
+    adapt(source).map_err(|error| {
         format!("{}:{error}", name.to_string_lossy().trim_start_matches(['@', '=']))
-    })?;
-    stack.load(&adapted, name)
+    })
 }
 
 fn adapt(source: &[u8]) -> Result<Vec<u8>, String> {
