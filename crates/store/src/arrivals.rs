@@ -3,7 +3,7 @@
 //! Noted where effects are encoded, so that no command can forget it, and only while anybody waits. Who is
 //! served, and when, is the node's.
 
-use crate::entry::Kind;
+use crate::kind::Kind;
 use crate::record::Effect;
 
 /// A place to look at.

@@ -14,40 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use trefoil_clock::Dot;
 
+pub use crate::record::Namespace;
 use crate::record::{CatalogEntries, CatalogEntry, Note};
 use crate::sync::{Mutex, MutexGuard, lock};
-
-/// The feature that owns an entry. The discriminants are part of the stored format.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Namespace {
-    /// ACL users.
-    Users = 0,
-    /// Function libraries.
-    Functions = 1,
-    /// Cluster-wide keyspace options.
-    Policies = 2,
-    /// The Redis server that the cluster follows, and the position in its replication stream.
-    RedisSource = 3,
-    /// The claims of shard primaries in leaderless mode.
-    Primaries = 4,
-    /// The slots for which a shard of a single-leader cluster has complete data.
-    Slots = 5,
-}
-
-impl Namespace {
-    pub(crate) const ALL: [Namespace; 6] = [
-        Namespace::Users,
-        Namespace::Functions,
-        Namespace::Policies,
-        Namespace::RedisSource,
-        Namespace::Primaries,
-        Namespace::Slots,
-    ];
-
-    /// The namespaces that are the same in all shards of a cluster.
-    pub const SHARED: [Namespace; 3] =
-        [Namespace::Users, Namespace::Functions, Namespace::Policies];
-}
 
 /// A requested change to one entry.
 #[derive(Clone, PartialEq, Eq, Debug)]

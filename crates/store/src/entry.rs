@@ -16,19 +16,18 @@
 //! [`Kind::String`] with SHARED owns one count of its `Arc`.
 
 mod attributes;
-mod kind;
-mod size;
+mod varint;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-pub use kind::{Kind, Marks};
-pub use size::size_class;
-use size::{read_varint, varint_len, write_varint};
+use varint::{read_varint, varint_len, write_varint};
 
 use crate::collection::SharedLarge;
 use crate::item::Item;
+use crate::kind::{Kind, Marks};
+use crate::size_class::size_class;
 
 /// A large value that the store, replies and snapshots share without copying.
 pub type SharedBytes = Arc<Vec<u8>>;

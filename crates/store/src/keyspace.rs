@@ -6,6 +6,8 @@
 //! Lock order: (table, stripe) ascending. Whoever holds the node's exclusive gate, or at most one
 //! stripe at a time, need not care.
 
+pub(crate) mod release;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 
@@ -323,7 +325,7 @@ impl Keyspace {
     /// other thread changes data or counts.
     pub fn reset(&self) {
         self.observer.on_all_changed();
-        crate::txn::drop_entries(self);
+        release::drop_entries(self);
         self.catalog.reset();
         if let Some(crdt) = self.crdt() {
             crdt.reset();
@@ -430,7 +432,7 @@ impl Keyspace {
 
 impl Drop for Keyspace {
     fn drop(&mut self) {
-        crate::txn::drop_entries(self);
+        release::drop_entries(self);
     }
 }
 

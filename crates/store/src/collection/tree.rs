@@ -15,8 +15,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::{Direction, ROW_LEN_MAX};
-use crate::entry::size_class;
 use crate::prefetch::{prefetch, prefetch_all};
+use crate::size_class::size_class;
 use crate::toil;
 
 /// Children of a branch.

@@ -9,7 +9,7 @@ use std::ops::{Deref, DerefMut};
 
 use super::cell::Cell;
 use super::{Place, Write};
-use crate::entry::size_class;
+use crate::size_class::size_class;
 
 /// A cell's share of the B-tree. Nodes are about half full after ascending inserts.
 const SLOT_BYTES: usize = 2 * size_of::<(Place, Box<Cell>)>();

@@ -15,7 +15,7 @@ use trefoil_clock::VersionVector;
 use super::DotMap;
 use super::arena_map::ArenaMap;
 use super::codec::{Compaction, preview_compaction};
-use crate::entry::size_class;
+use crate::size_class::size_class;
 
 /// Larger metadata stays decoded: every write to its key would copy all of it twice.
 const PACKED_BYTES_MAX: usize = 2 << 10;

@@ -42,6 +42,7 @@ use std::collections::BTreeMap;
 use trefoil_clock::{Dot, Hlc, VersionVector};
 
 use crate::Kind;
+pub use crate::ownership::ShardOwnership;
 use crate::record::DecodeError;
 pub use amount::Amount;
 use cell::Cell;
@@ -54,7 +55,7 @@ pub use conflicts::{Conflict, Conflicts};
 use effects::PlaceValue;
 pub use expiry_limits::{ExpiryLimit, ExpiryLimits};
 pub use handler::{Compile, Handler, Resolver, Siblings};
-pub use progress::{RegionProgress, ShardOwnership};
+pub use progress::RegionProgress;
 pub use sketch::Class;
 pub use state::LastWrites;
 pub(crate) use state::{CrdtState, StripeMeta};

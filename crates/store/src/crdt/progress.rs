@@ -1,34 +1,10 @@
 //! A replica's replication progress and shard ownership, as stored in its log and snapshots.
 
-use trefoil_clock::{Origin, Shards, VersionVector};
+use trefoil_clock::{Origin, VersionVector};
 
 use super::{clock_of_bytes, clock_to_bytes};
+use crate::ownership::ShardOwnership;
 use crate::record::{DecodeError, Note};
-
-/// The shards that a replica stores under partial replication.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ShardOwnership {
-    /// Shards that it serves to clients.
-    pub serves: Shards,
-    /// Shards that are moving to it: merged, but not yet served.
-    pub takes: Shards,
-    /// Shards whose records it only logs, for hinted handoff to unavailable replicas.
-    pub keeps: Shards,
-}
-
-impl ShardOwnership {
-    /// The shards whose records are merged into its keyspace.
-    #[must_use]
-    pub fn merges(self) -> Shards {
-        self.serves.with(self.takes)
-    }
-
-    /// All shards that it receives, including the common shard.
-    #[must_use]
-    pub fn all(self) -> Shards {
-        self.merges().with(self.keeps).with(Shards::COMMON)
-    }
-}
 
 /// The version vectors that a region or leaderless node periodically logs and announces.
 #[derive(Clone, PartialEq, Eq, Debug)]

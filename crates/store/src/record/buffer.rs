@@ -10,7 +10,7 @@
 
 use trefoil_clock::{Hlc, Lsn};
 
-use super::varint;
+use crate::varint;
 
 /// Bytes kept for the length of a record: a varint of two bytes, padded if need be.
 const LENGTH_SHORT: usize = 2;

@@ -4,15 +4,16 @@
 //! deadlines are absolute, results are included, no effect reads another key. A new release may add
 //! opcodes, it never changes what one means.
 
-use thiserror::Error;
 use trefoil_clock::Origin;
 
 use super::edits::Edits;
 use super::note::MERGED;
 use super::note::Note;
-use super::varint;
 use crate::collection::Content;
+pub use crate::decode_error::DecodeError;
 use crate::hyperloglog::{Encoding, Updates};
+use crate::varint;
+pub(crate) use crate::varint::{put_bytes, take_bytes};
 use crate::{Item, Kind, Marks};
 
 /// One of the sixteen tables of a keyspace. `SWAPDB` swaps names, tables stay.
@@ -177,35 +178,6 @@ pub enum Effect<'a> {
     },
     /// Something for other regions that write the same keys, or about them. It changes nothing.
     Note(Note<'a>),
-}
-
-/// Why bytes are not effects.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum DecodeError {
-    /// The bytes end in the middle of an effect.
-    #[error("the record ends in the middle of an effect")]
-    Truncated,
-    /// An integer is longer than it may be.
-    #[error("the record holds an overlong integer")]
-    Overlong,
-    /// A newer release, or damage that the checksum missed.
-    #[error("the record holds an unknown effect (opcode {0}); was it written by a newer release?")]
-    UnknownOpcode(u8),
-    /// A table or database number out of range.
-    #[error("the record names database {0}, but there are only 16")]
-    UnknownTable(u64),
-    /// A snapshot holds values, not changes.
-    #[error("the snapshot holds an effect that is not a value")]
-    NotAPut,
-    /// The elements of a collection are not whole, or not of its kind.
-    #[error("the record holds a malformed collection")]
-    NotAValue,
-    /// As an unknown opcode, within a change of a collection.
-    #[error(
-        "the record holds an unknown change of a collection (code {0}); was it written by a newer \
-         release?"
-    )]
-    UnknownEdit(u8),
 }
 
 const PUT_STRING: u8 = 1;
@@ -481,12 +453,6 @@ pub fn decode_version(input: &mut &[u8]) -> Result<u64, DecodeError> {
     varint::take(input)
 }
 
-#[inline]
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    varint::put(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
 pub(crate) fn take_origin(input: &mut &[u8]) -> Result<Origin, DecodeError> {
     u32::try_from(varint::take(input)?).map(Origin).map_err(|_| DecodeError::Overlong)
 }
@@ -511,15 +477,6 @@ fn take_kind(input: &mut &[u8]) -> Result<Kind, DecodeError> {
 fn take_content<'a>(kind: Kind, input: &mut &'a [u8]) -> Result<Content<'a>, DecodeError> {
     let elements = take_bytes(input)?;
     Content::new(kind, elements).filter(|_| !elements.is_empty()).ok_or(DecodeError::NotAValue)
-}
-
-#[inline(always)]
-pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
-    let len = varint::take(input)?;
-    let len = usize::try_from(len).map_err(|_| DecodeError::Truncated)?;
-    let (bytes, rest) = input.split_at_checked(len).ok_or(DecodeError::Truncated)?;
-    *input = rest;
-    Ok(bytes)
 }
 
 #[cfg(test)]

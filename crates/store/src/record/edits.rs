@@ -3,10 +3,10 @@
 //! A byte says what an edit is, then its fields follow. They are told in the order in which they were made.
 
 use super::codec::DecodeError;
-use super::varint;
 use crate::Kind;
 use crate::collection::Score;
 use crate::stream::{Element, Name};
+use crate::varint;
 
 /// A change within a collection.
 ///

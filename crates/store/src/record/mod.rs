@@ -8,10 +8,9 @@ mod catalog;
 pub mod codec;
 mod edits;
 mod note;
-pub(crate) mod varint;
 
 pub use buffer::{LogBatch, LogBuffer, Run, Stamp};
-pub use catalog::{CatalogEntries, CatalogEntry};
+pub use catalog::{CatalogEntries, CatalogEntry, Namespace};
 pub use codec::{Cause, DecodeError, Effect, Scope};
 pub use edits::{Edit, Edits};
 pub use note::Note;

@@ -6,9 +6,9 @@ use super::catalog::CatalogEntries;
 use super::codec::{
     DecodeError, Effect, Scope, Table, put_bytes, take_byte, take_bytes, take_origin,
 };
-use super::varint;
-use crate::crdt::ShardOwnership;
 use crate::key::STRIPES;
+use crate::ownership::ShardOwnership;
+use crate::varint;
 
 /// See the module. Clocks, sums and what is remembered are encoded as [`crate::crdt`] does it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

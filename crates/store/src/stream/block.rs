@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use super::StreamId;
 use super::bytes::{put_bytes, put_varint, take_bytes, take_varint};
-use crate::size_class;
+use crate::size_class::size_class;
 
 /// From this many items on, appends only fill up the block's allocation. Lookups scan a block linearly.
 const ITEMS_TARGET: u64 = 56;

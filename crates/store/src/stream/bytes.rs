@@ -1,10 +1,9 @@
 //! Encoding primitives of streams. The `take_` functions return `None` on truncated input.
 
 use super::StreamId;
-use crate::record::codec;
-pub(super) use crate::record::codec::put_bytes;
-use crate::record::varint;
-pub(super) use crate::record::varint::put as put_varint;
+use crate::varint;
+pub(super) use crate::varint::put as put_varint;
+pub(super) use crate::varint::put_bytes;
 
 #[inline(always)]
 pub(super) fn take_varint(input: &mut &[u8]) -> Option<u64> {
@@ -18,7 +17,7 @@ pub(super) fn take_varint(input: &mut &[u8]) -> Option<u64> {
 
 #[inline(always)]
 pub(super) fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
-    codec::take_bytes(input).ok()
+    varint::take_bytes(input).ok()
 }
 
 pub(super) fn take_array<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {

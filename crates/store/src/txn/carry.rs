@@ -1,9 +1,10 @@
 //! Whole values on their way from one key to another: RENAME, COPY, MOVE.
 
 use crate::collection::Content;
-use crate::entry::{Entry, Marks, Payload, SharedBytes, Value};
+use crate::entry::{Entry, Payload, SharedBytes, Value};
 use crate::item::Item;
 use crate::key::Key;
+use crate::kind::Marks;
 use crate::record::Effect;
 use crate::record::codec::Table;
 

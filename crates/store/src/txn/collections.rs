@@ -1,8 +1,9 @@
 //! Read views of collections.
 
 use crate::collection::{Content, Large, ListView, SharedLarge, SortedView, TableView};
-use crate::entry::{Entry, Kind, Payload};
+use crate::entry::{Entry, Payload};
 use crate::key::{Key, KeyHasher};
+use crate::kind::Kind;
 
 use super::edit::passed;
 use super::{Txn, WrongType};

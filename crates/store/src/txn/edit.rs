@@ -10,9 +10,10 @@
 use std::sync::Arc;
 
 use crate::collection::{Field, Large, Placed, Rubble, Score, SortedView, TableView};
-use crate::entry::{Entry, Kind, Marks, Payload};
+use crate::entry::{Entry, Payload};
 use crate::index::Found;
 use crate::key::Key;
+use crate::kind::{Kind, Marks};
 use crate::record::{Cause, Edit, Edits, Effect, Stamp};
 
 use super::merged::{Addition, Reach, Removal};

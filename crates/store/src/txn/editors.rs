@@ -2,8 +2,8 @@
 
 use crate::collection::{Field, ListView, Placed, Score, SortedView, TableView};
 use crate::crdt::Amount;
-use crate::entry::Kind;
 use crate::key::Key;
+use crate::kind::Kind;
 
 use super::edit::Editor;
 use super::{RecordTooLong, Txn, WrongType};

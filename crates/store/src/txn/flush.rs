@@ -3,12 +3,13 @@
 use crate::entry::Entry;
 use crate::key::STRIPES;
 use crate::keyspace::Keyspace;
+use crate::keyspace::release::{drop_all, free, uncount};
 use crate::record::codec::{TABLES, Table};
 use crate::record::{Effect, Stamp};
 use crate::stripe::{StripeState, place_of};
 
 use super::Txn;
-use super::mutate::{forget_deadline, free, mutation, uncount};
+use super::mutate::{forget_deadline, mutation};
 
 impl Txn<'_> {
     /// Empties the table of a database. The caller holds the exclusive gate.
@@ -93,19 +94,6 @@ impl Txn<'_> {
     }
 }
 
-/// Empties a stripe.
-fn drop_all(state: &mut StripeState, keyspace: &Keyspace, worker: usize, table: u8) {
-    let tally = keyspace.tally(worker);
-    state.index.for_each(|pointer| {
-        let entry = Entry::from_pointer(pointer);
-        uncount(tally, table, entry);
-        // SAFETY: both indexes are cleared below, before the lock is released.
-        unsafe { free(keyspace, entry) };
-    });
-    state.index.clear();
-    state.deadlines.clear();
-}
-
 /// Deletes the entries of a stripe whose version is below a flush's. Only replay needs it: a
 /// snapshot piece may be younger than the flush.
 fn drop_older(
@@ -136,16 +124,5 @@ fn drop_older(
         uncount(tally, table, entry);
         // SAFETY: out of both indexes, so this is the last handle; the stripe is locked.
         unsafe { free(keyspace, entry) };
-    }
-}
-
-/// Empties every stripe of a keyspace that nobody else uses, as if nothing had ever been there.
-pub(crate) fn drop_entries(keyspace: &Keyspace) {
-    for table in (0..TABLES).filter(|&table| keyspace.has_table(table)) {
-        for stripe in 0..STRIPES as u16 {
-            let mut held = keyspace.hold(table, stripe);
-            drop_all(held.state_mut(), keyspace, 0, table);
-            held.state_mut().last_delete = 0;
-        }
     }
 }

@@ -28,7 +28,7 @@ mod sketch;
 mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
-mod walks;
+pub mod walk;
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
@@ -44,22 +44,21 @@ use crate::stripe::Held;
 use crate::tally::Tally;
 use crate::toil;
 
+pub use crate::keyspace::release::INDEX_BYTES;
 pub use apart::Apart;
 pub use carry::Carried;
 pub use collections::Kept;
 pub(crate) use edit::EXPIRED_PER_STEP;
 pub use editors::{HashEditor, ListEditor, SetEditor, SortedSetEditor};
-pub(crate) use flush::drop_entries;
 pub use import::{import_effects, purge_step};
 pub use item::{ItemView, SCHEDULED_FLUSH};
 pub use merged::catalog::{change_catalog, merge_catalog_state};
-pub(crate) use merged::keep;
 pub use merged::{
     Comparison, Fit, Foreign, KeyDigest, KeySample, Merged, begin_reign, clear_strays, compare,
     hold, key_digests, merge, merge_state, prefetch_told, set_handler, stand, stripe_digest,
     tell_digest, tell_holdings, tell_stripe,
 };
-pub use mutate::{Deadline, INDEX_BYTES, NewString};
+pub use mutate::{Deadline, NewString};
 pub use read::{Meta, StringView, WrongType};
 pub(crate) use replay::Touch;
 pub use room::RecordTooLong;

@@ -3,22 +3,19 @@
 use std::sync::Arc;
 
 use crate::arrivals;
-use crate::collection::{Content, Rubble};
-use crate::entry::{self, Entry, Kind, Marks, Payload, SHARED_LEN_MIN, Value};
+use crate::collection::Content;
+use crate::entry::{self, Entry, Payload, SHARED_LEN_MIN, Value};
 use crate::index::Found;
 use crate::item::Item;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
+use crate::keyspace::release::{INDEX_BYTES, free, uncount};
+use crate::kind::{Kind, Marks};
 use crate::record::{Cause, Effect, Note, Stamp};
 use crate::stripe::{StripeState, place_of};
-use crate::tally::Tally;
 
 use super::merged::{Addition, Reach, Removal};
 use super::{Kept, Mode, Txn};
-
-/// Bytes that a key costs in the index, counted for `maxmemory`: a slot of a bucket at its usual
-/// fill. A key with a deadline costs it twice.
-pub const INDEX_BYTES: i64 = 12;
 
 /// What becomes of a key's deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -534,21 +531,6 @@ pub(super) fn edited_item(old: Option<Entry>) -> Option<Item> {
     old?.item().map(Item::edited)
 }
 
-/// Frees an entry; a large collection is left to be cleared away a little at a time.
-///
-/// # Safety
-/// As of [`Entry::free`].
-#[inline]
-pub(super) unsafe fn free(keyspace: &Keyspace, entry: Entry) {
-    if let Payload::Large(large) = entry.payload()
-        && large.memory() >= Rubble::MEMORY_MIN
-    {
-        keyspace.leave(Arc::clone(large));
-    }
-    // SAFETY: the caller's promise is the one that is asked for.
-    unsafe { entry.free() };
-}
-
 /// Writes into a string that is made longer, with zeros, if need be.
 pub(super) fn write_range(value: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
@@ -574,13 +556,4 @@ pub(super) fn forget_deadline(
 ) {
     let found = deadline_of(state, key, entry);
     state.deadlines.remove(key.place(), found, place_of(keyspace.hasher()));
-}
-
-/// Takes an entry that is about to be freed out of the counters.
-pub(super) fn uncount(tally: &Tally, table: u8, entry: Entry) {
-    let timed = i64::from(entry.is_timed());
-    tally.keys(table).add(-1);
-    tally.deadlines(table).add(-i64::from(entry.deadline().is_some()));
-    tally.timed(table).add(-timed);
-    tally.bytes.add(-(entry.memory() as i64) - INDEX_BYTES * (1 + timed));
 }

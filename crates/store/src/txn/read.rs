@@ -1,9 +1,10 @@
 //! Read views: what a handler may know of a key. Expired keys are not there.
 
 use crate::access::PastUse;
-use crate::entry::{Entry, Kind, Marks, SharedBytes, Value};
+use crate::entry::{Entry, SharedBytes, Value};
 use crate::index::Found;
 use crate::key::Key;
+use crate::kind::{Kind, Marks};
 use crate::record::Cause;
 
 use super::merged::Removal;

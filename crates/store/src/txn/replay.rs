@@ -7,10 +7,11 @@
 use trefoil_clock::{Hlc, Lsn};
 
 use crate::collection::{Content, Large, ROW_LEN_MAX, SharedLarge};
-use crate::entry::{Entry, Marks, Payload, Value};
+use crate::entry::{Entry, Payload, Value};
 use crate::index::Found;
 use crate::key::Key;
 use crate::keyspace::Keyspace;
+use crate::kind::Marks;
 use crate::record::{DecodeError, Effect, Stamp};
 
 use super::mutate::{NewValue, mutation, write_range};

@@ -1,9 +1,10 @@
 //! Reads and changes HyperLogLog sketches. A change logs only the registers that rise.
 
-use crate::entry::{Entry, Marks, Value};
+use crate::entry::{Entry, Value};
 use crate::hyperloglog::{EMPTY, Encoding, Invalid, Sketch, Update, Updates, raise_dense};
 use crate::index::Found;
 use crate::key::Key;
+use crate::kind::Marks;
 use crate::record::{Effect, Stamp};
 
 use super::mutate::mutation;

@@ -4,8 +4,9 @@
 
 use crate::arrivals::Arrival;
 use crate::collection::Large;
-use crate::entry::{Entry, Kind, Payload};
+use crate::entry::{Entry, Payload};
 use crate::key::Key;
+use crate::kind::Kind;
 use crate::record::Edit;
 use crate::stream::{
     Activity, Counters, Cursor, Element, Name, Pending, Position, Source, Stream, StreamEntry,

@@ -6,11 +6,12 @@ use crate::crdt::effects::{
 };
 use crate::crdt::sketch::held_by;
 use crate::crdt::{Amount, CellValue, Changes, Class, DotMap, Place, StoredValue};
-use crate::entry::{Entry, Kind};
+use crate::entry::Entry;
 use crate::hyperloglog::Sketch;
 use crate::index::Found;
 use crate::item::{self, Item};
 use crate::key::{Key, KeyHasher};
+use crate::kind::Kind;
 use crate::txn::collections::{list_of, sorted_of, table_of};
 use crate::txn::edit::Editor;
 use crate::txn::stream::stream_of;

@@ -1,18 +1,4 @@
-//! Sizes of entries: the allocator's classes, and lengths as varints.
-//!
-//! Only arithmetic and bytes; what lies behind the lengths is the entry's.
-
-/// The allocator's good size for `len` bytes: steps of 16 up to 128, then four steps an octave, as
-/// in mimalloc. An overwrite within one class needs no new allocation.
-#[inline]
-#[must_use]
-pub fn size_class(len: usize) -> usize {
-    if len <= 128 {
-        return len.next_multiple_of(16);
-    }
-    let octave = (len - 1).ilog2();
-    len.next_multiple_of(1 << (octave - 2))
-}
+//! The lengths inside an entry: LEB128 integers, read and written through raw pointers.
 
 pub(super) fn varint_len(value: usize) -> usize {
     if value < 0x80 { 1 } else { (value.ilog2() / 7 + 1) as usize }
@@ -51,27 +37,6 @@ pub(super) unsafe fn read_varint(at: *const u8) -> (usize, usize) {
         len += 1;
         if byte < 0x80 {
             return (value, len);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn classes_are_the_allocators() {
-        for (len, class) in [
-            (1, 16),
-            (93, 96),
-            (97, 112),
-            (129, 160),
-            (160, 160),
-            (161, 192),
-            (257, 320),
-            (1025, 1280),
-        ] {
-            assert_eq!(size_class(len), class, "{len}");
         }
     }
 }

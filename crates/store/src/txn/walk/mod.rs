@@ -4,21 +4,24 @@
 //! language can carry it. What is there during a whole walk is met at least once, however the index
 //! grows or shrinks meanwhile.
 
+mod in_txn;
+
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use trefoil_clock::{Lsn, ShardId, Shards};
 
 use crate::collection::{Content, ROW_LEN_MAX, SharedLarge};
-use crate::entry::{Entry, Kind, Marks, Payload, SharedBytes};
+use crate::entry::{Entry, Payload, SharedBytes};
 use crate::item::Item;
 use crate::key::{Key, STRIPES, shard_of_stripe};
 use crate::keyspace::Keyspace;
+use crate::kind::{Kind, Marks};
 use crate::record::Effect;
 use crate::record::codec::{Table, encode_version};
 use crate::slot::{SLOTS, slot_of};
 use crate::stripe::place_of;
-use crate::txn::{self, Writer};
+use crate::txn::{Writer, merged};
 
 const STRIPE_SHIFT: u32 = 38;
 const PLACE_DROPPED_BITS: u32 = 64 - STRIPE_SHIFT;
@@ -416,7 +419,7 @@ pub fn piece(
         key.place() >= place && next_place.is_none_or(|next_place| key.place() < next_place)
     };
     let lsn = keyspace.sequencer().last_lsn();
-    txn::keep(keyspace, (table, stripe), (changed, lsn), is_in, out);
+    merged::keep(keyspace, (table, stripe), (changed, lsn), is_in, out);
     Piece { entries, large, next_place, lsn }
 }
 

@@ -1,6 +1,6 @@
-//! LEB128 integers, as the log writes them.
+//! LEB128 integers and length-prefixed byte strings, as the log writes them.
 
-use super::codec::DecodeError;
+use crate::decode_error::DecodeError;
 
 #[inline]
 pub(crate) fn put(out: &mut Vec<u8>, value: u64) {
@@ -45,4 +45,19 @@ fn take_long(input: &mut &[u8]) -> Result<u64, DecodeError> {
         }
     }
     Err(if input.len() < 10 { DecodeError::Truncated } else { DecodeError::Overlong })
+}
+
+#[inline]
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+#[inline(always)]
+pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
+    let len = take(input)?;
+    let len = usize::try_from(len).map_err(|_| DecodeError::Truncated)?;
+    let (bytes, rest) = input.split_at_checked(len).ok_or(DecodeError::Truncated)?;
+    *input = rest;
+    Ok(bytes)
 }

@@ -5,9 +5,8 @@
 
 use trefoil_clock::Shards;
 
-use crate::walk::{Met, count_within, each_key_of_table, random_key_of_table, scan_table};
-
-use super::Txn;
+use super::{Met, count_within, each_key_of_table, random_key_of_table, scan_table};
+use crate::txn::Txn;
 
 impl Txn<'_> {
     /// One step over the keys of the selected database, see [`crate::walk::scan`].
