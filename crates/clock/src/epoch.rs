@@ -1,46 +1,48 @@
-//! Positions of single-leader shards, and the tables that say which epoch a record belongs to.
+//! Log positions in single-leader mode, and the epoch table that relates two logs.
 //!
-//! `(epoch, lsn)` names one record (rule 3). LSNs run on over epochs, so a table of first records is
-//! enough to know the epoch of every record, and where two histories part.
+//! An epoch corresponds to a Raft term. It has one leader, which uses each LSN once (safety rule
+//! 1), so `(epoch, lsn)` identifies a record and everything before it (rule 3). LSNs continue
+//! across epochs. The first LSN of each epoch therefore suffices to find any record's epoch, and
+//! the point at which two logs diverge.
 
 use serde::{Deserialize, Serialize};
 
 use crate::defect::{Defect, is_planted};
 use crate::id::{Epoch, Lsn, NodeId};
 
-/// A record of a single-leader shard, or (LSN 0) the beginning. Ordered by epoch, then LSN: of two
-/// logs the one with the greater last position is the newer one.
+/// A record in a single-leader log; LSN 0 is the start of the log. Positions compare by epoch and
+/// then by LSN, so the log with the greater last position is more up to date in Raft's sense.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct Position {
-    /// The epoch in which the record was made.
+    /// The epoch in which the record was written.
     pub epoch: Epoch,
-    /// Its number.
+    /// The record's sequence number.
     pub lsn: Lsn,
 }
 
-/// An entry of an epoch table: the epoch's first record, and who led.
+/// The start of one epoch in an [`EpochTable`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EpochEntry {
     /// The epoch.
     pub epoch: Epoch,
-    /// The node that led in it. Two nodes that lead in one epoch, by a mistake of people, make two
-    /// histories, which this tells apart.
+    /// The epoch's leader. Without a control plane, operators can promote two nodes to the same
+    /// epoch number. This field tells the two histories apart.
     pub leader: NodeId,
-    /// LSN of the first record of that epoch (which need not exist yet).
+    /// The LSN of the epoch's first record, which need not exist yet.
     pub first_lsn: Lsn,
 }
 
-/// The epochs of a history, ascending by epoch and by first record.
+/// The epochs of one log, oldest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EpochTable {
-    /// Invariant: epochs and first records strictly increase.
+    /// Invariant: epochs and first LSNs strictly increase.
     entries: Vec<EpochEntry>,
 }
 
 impl EpochTable {
-    /// A table from entries as a file or a peer has them. None: they do not ascend.
+    /// Validates entries from a file or a peer. Returns `None` unless they strictly increase.
     #[must_use]
     pub fn from_entries(entries: Vec<EpochEntry>) -> Option<EpochTable> {
         let ascends = |pair: &[EpochEntry]| {
@@ -49,22 +51,23 @@ impl EpochTable {
         entries.windows(2).all(ascends).then_some(EpochTable { entries })
     }
 
-    /// The entries, ascending.
+    /// The entries, oldest first.
     #[must_use]
     pub fn entries(&self) -> &[EpochEntry] {
         &self.entries
     }
 
-    /// The last epoch that began.
+    /// The newest epoch.
     #[must_use]
     pub fn last(&self) -> Option<EpochEntry> {
         self.entries.last().copied()
     }
 
-    /// Adds an epoch. Earlier ones that begin at or behind the same record have none of their own.
+    /// Appends an epoch. Entries that start at or after its first LSN have no records left, and are
+    /// dropped.
     ///
     /// # Panics
-    /// If it is not above all that remain.
+    /// If the epoch is not newer than all remaining entries.
     pub fn push(&mut self, entry: EpochEntry) {
         self.entries.retain(|other| other.first_lsn < entry.first_lsn);
         assert!(
@@ -74,13 +77,13 @@ impl EpochTable {
         self.entries.push(entry);
     }
 
-    /// The entry of the epoch that the record belongs to, or would belong to.
+    /// The epoch that contains `lsn`, or will contain it once it is written.
     #[must_use]
     pub fn entry_of(&self, lsn: Lsn) -> Option<EpochEntry> {
         self.entries.iter().rev().find(|entry| entry.first_lsn <= lsn).copied()
     }
 
-    /// The position of a record of this history; LSN 0 is the beginning.
+    /// The position of `lsn` in this log.
     #[must_use]
     pub fn position(&self, lsn: Lsn) -> Position {
         if lsn == Lsn::ZERO {
@@ -90,20 +93,21 @@ impl EpochTable {
         Position { epoch, lsn }
     }
 
-    /// Whether a record is part of this history, which ends at `end`.
+    /// Whether this log, which ends at `end`, contains the record at `position`.
     #[must_use]
     pub fn holds(&self, position: Position, end: Lsn) -> bool {
         position.lsn <= end && self.position(position.lsn) == position
     }
 
-    /// Forgets epochs that begin behind `end`: their records were cut off. An epoch that begins right
-    /// behind it stays, its records are yet to come.
+    /// Drops the epochs whose records a truncation to `end` removed. An epoch that starts at `end +
+    /// 1` stays, because its records are still to be written.
     pub fn cut(&mut self, end: Lsn) {
         self.entries.retain(|entry| entry.first_lsn <= end.next());
     }
 
-    /// The last record that two histories have in common: this one ends at `end`, the other at
-    /// `other_end`. Histories agree as far as their tables say so, because an epoch has one leader.
+    /// Returns the last LSN that this log (ending at `end`) shares with another (ending at
+    /// `other_end`). Equal entries mean the same leader and so the same records: the logs match up
+    /// to the shorter of their parts of the last common epoch.
     #[must_use]
     pub fn fork(&self, end: Lsn, other: &EpochTable, other_end: Lsn) -> Lsn {
         if is_planted(Defect::PreviousNotChecked) {
@@ -119,7 +123,7 @@ impl EpochTable {
         common
     }
 
-    /// The last record of the epoch at an index, in a history that ends at `end`.
+    /// The last LSN of the epoch at index `at`, in a log that ends at `end`.
     fn last_of(&self, at: usize, end: Lsn) -> Lsn {
         self.entries.get(at + 1).map_or(end, |next| Lsn(next.first_lsn.0 - 1)).min(end)
     }
@@ -152,15 +156,15 @@ mod tests {
     #[test]
     fn histories_part_where_their_tables_do() {
         let leader = table(&[(1, 7, 1), (3, 8, 10)]);
-        // Behind, but on the same branch.
+        // A lagging follower on the same branch.
         assert_eq!(leader.fork(Lsn(20), &table(&[(1, 7, 1)]), Lsn(5)), Lsn(5));
-        // The old leader went on after record 9.
+        // The old leader kept writing after record 9.
         assert_eq!(leader.fork(Lsn(20), &table(&[(1, 7, 1)]), Lsn(15)), Lsn(9));
-        // It restarted and led on in epoch 2.
+        // The old leader restarted and led again in epoch 2.
         assert_eq!(leader.fork(Lsn(20), &table(&[(1, 7, 1), (2, 7, 12)]), Lsn(15)), Lsn(9));
         // Two nodes led in epoch 3.
         assert_eq!(leader.fork(Lsn(20), &table(&[(1, 7, 1), (3, 9, 10)]), Lsn(15)), Lsn(9));
-        // In the same epoch, further than we are.
+        // The other log is longer, in the same epoch.
         assert_eq!(leader.fork(Lsn(12), &leader.clone(), Lsn(20)), Lsn(12));
         assert_eq!(leader.fork(Lsn(20), &EpochTable::default(), Lsn::ZERO), Lsn::ZERO);
     }

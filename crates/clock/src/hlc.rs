@@ -1,54 +1,54 @@
-//! Hybrid logical clock stamps: 48 bits of Unix milliseconds, 16 bits of counter.
+//! Hybrid logical clock (HLC) timestamps: 48 bits of Unix milliseconds and a 16-bit counter.
 //!
-//! After Kulkarni, Demirbas, Madappa, Avva and Leone, "Logical Physical Clocks" (OPODIS 2014).
-//! The wall clock is passed in, so that a simulation can drive it.
+//! See Kulkarni, Demirbas, Madappa, Avva and Leone, "Logical Physical Clocks" (OPODIS 2014). A
+//! timestamp is greater than every one that its node has issued or observed, so timestamp order
+//! respects causality whatever the wall clock does. The caller passes the wall clock in.
 
-/// A stamp. Ordered like the pair (milliseconds, counter).
+/// An HLC timestamp, ordered by milliseconds and then by counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Hlc(pub u64);
 
 const COUNTER_BITS: u32 = 16;
 
 impl Hlc {
-    /// The first stamp of a millisecond.
+    /// The smallest timestamp of a millisecond.
     #[must_use]
     pub fn from_millis(unix_ms: u64) -> Hlc {
         Hlc(unix_ms << COUNTER_BITS)
     }
 
-    /// The physical part, Unix milliseconds.
+    /// The physical part, in Unix milliseconds.
     #[must_use]
     pub fn millis(self) -> u64 {
         self.0 >> COUNTER_BITS
     }
 }
 
-/// The physical part of a stamp that is taken at `time_ms`.
+/// The physical part of a timestamp that is issued at `time_ms`.
 ///
-/// Stamps can't go back, so after a fast clock they stay ahead of the time. Until `paced_until_ms`
-/// they advance at half speed, which closes the gap and still orders concurrent writes by time.
+/// Timestamps cannot decrease, so they stay ahead of the time after a fast clock is corrected.
+/// Until `paced_until_ms` they advance at half speed, which closes the gap and still orders
+/// concurrent writes by time.
 #[inline]
 #[must_use]
 pub fn paced_ms(time_ms: u64, paced_until_ms: u64) -> u64 {
     time_ms + paced_until_ms.saturating_sub(time_ms) / 2
 }
 
-/// Hands out stamps that strictly increase, whatever the wall clock does.
-///
-/// `last` is the highest stamp handed out or observed; the next one is above it.
+/// Issues strictly increasing timestamps, even if the wall clock steps back.
 #[derive(Debug, Default)]
 pub struct HlcClock {
     last: Hlc,
 }
 
 impl HlcClock {
-    /// A clock that continues above `last`, for instance above the last stamp found in the log.
+    /// A clock whose timestamps exceed `last`, which is typically the newest one in the log.
     #[must_use]
     pub fn starting_after(last: Hlc) -> HlcClock {
         HlcClock { last }
     }
 
-    /// The next stamp. A counter that overflows borrows from the next millisecond.
+    /// Issues the next timestamp. A counter overflow carries into the milliseconds.
     #[inline]
     pub fn tick(&mut self, wall_ms: u64) -> Hlc {
         let wall = Hlc::from_millis(wall_ms).0;
@@ -56,12 +56,12 @@ impl HlcClock {
         self.last
     }
 
-    /// Takes note of a stamp from elsewhere, so that later ones are above it.
+    /// Records another node's timestamp, so that later local ones exceed it.
     pub fn observe(&mut self, seen: Hlc) {
         self.last = self.last.max(seen);
     }
 
-    /// The highest stamp handed out or observed.
+    /// The highest timestamp issued or observed.
     #[must_use]
     pub fn last(&self) -> Hlc {
         self.last

@@ -1,29 +1,34 @@
-//! What everybody holds, and what everybody knows to be held by everybody, as far as one region has heard.
+//! A matrix clock: one replica's knowledge of which records the other replicas have.
 //!
-//! The first is known of a record once all have told a clock that covers it: nobody will write without having seen it.
-//! The second once all have told that they know the first: nobody will go on with what others may have forgotten. It is
-//! the matrix clock of Wuu and Bernstein, "Efficient Solutions to the Replicated Log and Dictionary Problems" (1984), as far
-//! as it is needed.
+//! See Wuu and Bernstein, "Efficient Solutions to the Replicated Log and Dictionary Problems"
+//! (1984). Each peer reports two version vectors, which yield two frontiers:
 //!
-//! Invariant: what a region tells of its clock is heard behind all records that it had made itself by then.
+//! * *Held*: the minimum of all replicas' version vectors. Every replica has these records, so no
+//!   future write can be concurrent with them.
+//! * *Stable*: the minimum of all replicas' held frontiers. Every replica knows that all replicas
+//!   have these records, so none still refers to their CRDT metadata, and it can be dropped.
+//!
+//! The caller must deliver a peer's report only after all records that the peer wrote before it.
+//! Otherwise a write concurrent with a held record could still be in flight. A change of members
+//! never moves a frontier back, because metadata may already have been dropped.
 
 use std::collections::BTreeMap;
 
 use crate::{RegionId, Shards, VersionVector};
 
-/// See the module.
+/// The latest reports of all other regions or leaderless nodes.
 #[derive(Clone, Default, Debug)]
 pub struct Horizon {
-    /// What each of the other regions told last.
+    /// One row for each peer.
     others: BTreeMap<RegionId, Told>,
-    /// What was held by everybody, and settled, when the others last changed. Neither ever goes back: somebody may have
-    /// acted on it. Who is new begins with a state that has it.
+    /// The two frontiers at the last change of members, which are lower bounds from then on. A new
+    /// peer does not invalidate them, because it starts from a state transfer that includes them.
     floor: Told,
 }
 
 #[derive(Clone, Debug)]
 struct Told {
-    /// What lies there. Of anything else it has no say.
+    /// The shards that the peer stores. It holds back the frontiers of these shards only.
     shards: Shards,
     holds: VersionVector,
     knows: VersionVector,
@@ -37,8 +42,8 @@ impl Default for Told {
 }
 
 impl Horizon {
-    /// That of a leader who takes over: what was held by everybody, and settled, as far as his predecessor may have told. The
-    /// other regions have told him nothing yet.
+    /// The clock of a new leader. It starts from the frontiers that the previous leader may have
+    /// announced, and has no reports from `others` yet.
     pub fn continuing(
         held: VersionVector,
         stable: VersionVector,
@@ -48,15 +53,15 @@ impl Horizon {
         Horizon { others, floor: Told { holds: held, knows: stable, ..Told::default() } }
     }
 
-    /// Only these shards lie in another region.
+    /// Sets the shards that a peer stores.
     pub fn set_shards(&mut self, other: RegionId, shards: Shards) {
         if let Some(told) = self.others.get_mut(&other) {
             told.shards = shards;
         }
     }
 
-    /// The other regions that write. One that is new has told nothing: nothing more is held by everybody before it has.
-    /// `own` is what is held here.
+    /// Replaces the set of peers; `own` is this replica's version vector. A new peer starts with an
+    /// empty row, so the frontiers stand still until it reports.
     pub fn set_others(&mut self, own: &VersionVector, others: impl IntoIterator<Item = RegionId>) {
         self.floor = Told { holds: self.held(own), knows: self.stable(own), ..Told::default() };
         let mut known = std::mem::take(&mut self.others);
@@ -64,21 +69,22 @@ impl Horizon {
         self.others = others.into_iter().map(with).collect();
     }
 
-    /// Another region holds this. Who is no member is not heard.
+    /// Records a peer's version vector. Reports from non-members are ignored.
     pub fn on_holds(&mut self, other: RegionId, holds: &VersionVector) {
         if let Some(told) = self.others.get_mut(&other) {
             told.holds.join(holds);
         }
     }
 
-    /// Another region knows that everybody holds this.
+    /// Records a peer's held frontier. Reports from non-members are ignored.
     pub fn on_knows(&mut self, other: RegionId, knows: &VersionVector) {
         if let Some(told) = self.others.get_mut(&other) {
             told.knows.join(knows);
         }
     }
 
-    /// What was said of some shards does not count any more: it is heard anew, behind records that have not come.
+    /// Discards all reports and frontiers for `shards`. This replica has not received the records
+    /// that precede those reports, so it has to collect them again.
     pub fn forget(&mut self, shards: Shards) {
         let others = Shards::ALL.without(shards);
         for told in self.others.values_mut().chain([&mut self.floor]) {
@@ -86,18 +92,19 @@ impl Horizon {
         }
     }
 
-    /// What a region has said that it holds.
+    /// The version vector that a peer has reported.
     #[must_use]
     pub fn holds(&self, other: RegionId) -> Option<&VersionVector> {
         self.others.get(&other).map(|told| &told.holds)
     }
 
-    /// What each of the other regions has said that it holds, and of what.
+    /// Each peer's reported version vector and the shards that it stores, in order of region id.
     pub fn told(&self) -> impl Iterator<Item = (&VersionVector, Shards)> {
         self.others.values().map(|told| (&told.holds, told.shards))
     }
 
-    /// What everybody is known to hold. `own` is what is held here.
+    /// The held frontier: the records that all replicas are known to have. `own` is this replica's
+    /// version vector.
     #[must_use]
     pub fn held(&self, own: &VersionVector) -> VersionVector {
         let mut held = own.clone();
@@ -106,7 +113,7 @@ impl Horizon {
         held
     }
 
-    /// What everybody is known to know that everybody holds it.
+    /// The stable frontier: every replica knows that all replicas have these records.
     #[must_use]
     pub fn stable(&self, own: &VersionVector) -> VersionVector {
         let mut stable = self.held(own);

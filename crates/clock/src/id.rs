@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A node's identity: random, kept on disk, never reused. A node that lost its disk is a new node.
+/// A node's id. It is random, stored on disk and never reused: a node that loses its disk rejoins
+/// with a new one (safety rule 4).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct NodeId(pub u128);
 
@@ -14,7 +15,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A cluster's identity: random, drawn when its first node is formatted.
+/// A cluster's id, chosen at random when its first data directory is created.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
@@ -24,7 +25,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Whose log or snapshot a file is. A file of another node or cluster is refused.
+/// The owner of a log or snapshot file. A node rejects files of another node or cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Identity {
     /// The node.
@@ -33,23 +34,25 @@ pub struct Identity {
     pub cluster: ClusterId,
 }
 
-/// A run of slots with its own replica set, epoch, LSNs and clock.
+/// A partition of the keys with its own sequence of records. In single-leader mode it is a leader
+/// with its followers; in leaderless mode it is one of the [`SHARDS`](crate::SHARDS) partitions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ShardId(pub u32);
 
-/// Who numbers records: in a single-leader shard the leader's seat, always [`Origin::LEADER`]; where several regions write,
-/// who leads one of them in an epoch, for each shard by itself.
+/// The source of a sequence of records. Single-leader mode has only [`Origin::LEADER`]. The other
+/// modes have one origin for each region, epoch and shard, packed as 6 bits of shard, 18 of epoch
+/// and 8 of region.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Origin(pub u32);
 
 impl Origin {
-    /// The seat of a single-leader shard's leader; its LSNs run on over epochs.
+    /// The origin of all records in single-leader mode. Its LSNs continue across epochs.
     pub const LEADER: Origin = Origin(0);
 
-    /// Who leads a region in this epoch of it, for what is common to all shards.
+    /// The origin of a region's leader in `epoch`, for the common shard.
     ///
     /// # Panics
-    /// If the region has a number above 255, or the epoch one above 2^18.
+    /// If the region is 256 or more, or the epoch is 2^18 or more.
     #[must_use]
     pub fn of_region(region: RegionId, epoch: Epoch) -> Origin {
         assert!(
@@ -60,44 +63,45 @@ impl Origin {
         Origin(((epoch.0 as u32) << EPOCH_SHIFT) | region.0)
     }
 
-    /// The same one for a shard. Origins are in the order of their shards.
+    /// The origin of the same region and epoch in `shard`. Origins sort by shard first.
     #[inline]
     #[must_use]
     pub fn in_shard(self, shard: ShardId) -> Origin {
         Origin((shard.0 << SHARD_SHIFT) | (self.0 & ((1 << SHARD_SHIFT) - 1)))
     }
 
-    /// The shard that such an origin numbers records of.
+    /// The shard of this origin's records.
     #[inline]
     #[must_use]
     pub fn shard(self) -> ShardId {
         ShardId(self.0 >> SHARD_SHIFT)
     }
 
-    /// The epoch in which such an origin leads its region.
+    /// The epoch of the region's leader.
     #[must_use]
     pub fn epoch(self) -> Epoch {
         Epoch(u64::from(self.in_shard(ShardId(0)).0 >> EPOCH_SHIFT))
     }
 
-    /// The region that such an origin leads.
+    /// The region that writes this origin's records.
     #[must_use]
     pub fn region(self) -> RegionId {
         RegionId(self.0 & ((1 << EPOCH_SHIFT) - 1))
     }
 }
 
-/// Where the epoch begins in such an origin, above the region, and the shard above that.
+/// The bit offsets of the epoch and the shard in an [`Origin`].
 const EPOCH_SHIFT: u32 = 8;
 const SHARD_SHIFT: u32 = 26;
 
-/// A region: nodes with one leader, whose clients write without asking other regions. Counts from 0.
+/// A region, or a node in leaderless mode: a replica that accepts writes independently. Ids start
+/// at 0.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
 )]
 pub struct RegionId(pub u32);
 
-/// A leadership generation of a shard. Starts at 1; 0 means "none yet".
+/// One node's period as leader, like a Raft term. Epochs start at 1; 0 means "none yet".
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
@@ -111,7 +115,8 @@ impl Epoch {
     }
 }
 
-/// A position in one `(shard, origin)` sequence. Dense, from 1; 0 means "before the first record".
+/// A log sequence number within one shard and origin. LSNs start at 1 and have no gaps; 0 means
+/// "before the first record".
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]

@@ -1,12 +1,17 @@
-//! Identities and clocks: who wrote a record, where it stands in its origin's order, and when.
+//! Identifiers, log positions and logical clocks.
 //!
-//! This crate depends on nothing of ours and does no I/O. Every number that could be confused with
-//! another is a type of its own, so that an LSN is never passed where an epoch is meant.
+//! This crate depends on no other Trefoil crate and does no I/O. Each kind of number has its own
+//! type, so an LSN cannot be passed where an epoch is expected.
+//!
+//! * Single-leader mode names a record by its [`Position`], as Raft does by term and index.
+//! * Multi-leader and leaderless modes name a record by its [`Dot`], summarize a replica with a
+//!   [`VersionVector`], and find causally stable records with a [`Horizon`].
+//! * [`HlcClock`] issues the timestamps, and [`Timekeeper`] decides the time that it follows.
 //!
 //! Invariants:
-//! * `(shard, origin, lsn)` names one record; LSNs of one origin are dense and start at 1.
-//! * A restart is a new [`Epoch`] unless the stop before it was clean (marker synced last).
-//! * Stamps that one [`HlcClock`] hands out strictly increase.
+//! * `(shard, origin, lsn)` identifies one record. An origin's LSNs start at 1 and have no gaps.
+//! * A restart begins a new [`Epoch`], unless the last synced write was a clean-stop marker.
+//! * The timestamps of one [`HlcClock`] strictly increase.
 
 #![forbid(unsafe_code)]
 

@@ -1,88 +1,89 @@
-//! Parts of a keyspace that do not lie on every node.
+//! Sets of shards, for leaderless clusters in which a node stores only some of the keys.
 //!
-//! A record is in one shard, or [common](Shards::COMMON) to all. Records of a shard are numbered apart from others of the same node
-//! ([`crate::Origin`]), so each shard is replicated as if there was nothing else.
+//! A record belongs to one data shard or to the [common](Shards::COMMON) shard. Each shard has its
+//! own [origins](crate::Origin) and thus its own entries in a version vector, so shards replicate
+//! independently of each other.
 
 use crate::ShardId;
 
-/// Data is divided into so many, numbered from 1.
+/// The number of data shards. Their ids start at 1.
 pub const SHARDS: u32 = 32;
 
-/// Some of them.
+/// A set of shards, as a bitmap.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Shards(u64);
 
 impl Shards {
-    /// None of them.
+    /// The empty set.
     pub const NONE: Shards = Shards(0);
-    /// What concerns every node, whatever lies on it.
+    /// Shard 0, which holds the metadata that every node stores.
     pub const COMMON: Shards = Shards(1);
-    /// All that data can be in.
+    /// All data shards.
     pub const DATA: Shards = Shards(((1 << SHARDS) - 1) << 1);
-    /// Everything.
+    /// The common shard and all data shards.
     pub const ALL: Shards = Shards(Shards::COMMON.0 | Shards::DATA.0);
 
-    /// Those with a bit in a number, the common one at the lowest. Others are none.
+    /// The set in which bit `n` stands for shard `n`. Bits of shards that do not exist are ignored.
     #[must_use]
     pub fn of_bits(bits: u64) -> Shards {
         Shards(bits & Shards::ALL.0)
     }
 
-    /// The other way round.
+    /// The inverse of [`Shards::of_bits`].
     #[must_use]
     pub fn bits(self) -> u64 {
         self.0
     }
 
-    /// Whether a shard is one of them.
+    /// Whether the set contains `shard`.
     #[inline]
     #[must_use]
     pub fn has(self, shard: ShardId) -> bool {
         self.includes(shard.into())
     }
 
-    /// Whether all of others are among them.
+    /// Whether `others` is a subset of this set.
     #[inline]
     #[must_use]
     pub fn includes(self, others: Shards) -> bool {
         others.0 & !self.0 == 0
     }
 
-    /// These and others.
+    /// The union.
     #[inline]
     #[must_use]
     pub fn with(self, others: Shards) -> Shards {
         Shards(self.0 | others.0)
     }
 
-    /// Those of these that are among others.
+    /// The intersection.
     #[inline]
     #[must_use]
     pub fn among(self, others: Shards) -> Shards {
         Shards(self.0 & others.0)
     }
 
-    /// These without others.
+    /// The difference.
     #[inline]
     #[must_use]
     pub fn without(self, others: Shards) -> Shards {
         Shards(self.0 & !others.0)
     }
 
-    /// How many there are.
+    /// The number of shards in the set.
     #[must_use]
     pub fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     #[inline]
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Each of them, ascending.
+    /// The shards in ascending order.
     #[inline]
     pub fn iter(self) -> impl Iterator<Item = ShardId> {
         let mut left = self.0;

@@ -1,67 +1,69 @@
-//! Clocks of shards that several origins write at once: which records of which origin somebody holds.
+//! Dots and version vectors, for data that several origins write concurrently.
 //!
-//! A record is named by its [`Dot`]: when it was made, and where. The stamps of one origin strictly increase and its
-//! records travel in their order, so the last one that somebody holds tells all that he holds. Version vectors are
-//! those of Parker et al., "Detection of Mutual Inconsistency in Distributed Systems" (1983), with stamps for counters.
+//! See Parker et al., "Detection of Mutual Inconsistency in Distributed Systems" (1983). Here HLC
+//! timestamps take the place of counters. An origin's timestamps strictly increase and its records
+//! are delivered in order, so the newest timestamp that a replica has from an origin stands for all
+//! of that origin's earlier records.
 
 use crate::{Hlc, Origin, ShardId, Shards};
 
-/// So many origins a shard has as a rule, or fewer.
+/// The usual upper bound on the origins in one shard. It only tunes capacities and searches.
 const FEW: usize = 4;
 
-/// The name of a record among all of its shard. Ordered by time, so that the greater of two was made later or, of two
-/// that nobody had seen both of, is the one that everybody takes for the later one.
+/// The unique id of a record. Dots are totally ordered by timestamp and then by origin. That order
+/// extends causal order, and decides last-write-wins between concurrent writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Dot {
-    /// When it was made.
+    /// The record's HLC timestamp.
     pub stamp: Hlc,
-    /// Who made it.
+    /// The origin that wrote the record.
     pub origin: Origin,
 }
 
 impl Dot {
-    /// Before all records: the name of what everybody has long known.
+    /// The dot of a causally stable write whose metadata was dropped. It is less than all other
+    /// dots, and every version vector covers it.
     pub const STABLE: Dot = Dot { stamp: Hlc(0), origin: Origin(0) };
 }
 
-/// How far somebody holds the records of each origin.
+/// A set of records, represented by the newest timestamp from each origin.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct VersionVector {
-    /// The last record of each origin, ascending by origin. Invariant: no stamp is 0.
+    /// Invariant: origins strictly increase, and no timestamp is 0.
     ends: Vec<(Origin, Hlc)>,
 }
 
 impl VersionVector {
-    /// The stamp of the last record of an origin; 0 if there is none.
+    /// The newest timestamp from `origin`, or 0 if there is none.
     #[must_use]
     pub fn end(&self, origin: Origin) -> Hlc {
         self.place(origin).map_or(Hlc(0), |at| self.ends[at].1)
     }
 
-    /// The last record that is held of each origin, ascending by origin.
+    /// The newest dot of each origin, in order of origin.
     pub fn ends(&self) -> impl ExactSizeIterator<Item = Dot> {
         self.ends.iter().map(|&(origin, stamp)| Dot { stamp, origin })
     }
 
-    /// Where its memory lies, for who fetches that ahead.
+    /// The address of the entries, for prefetching.
     #[must_use]
     pub fn address(&self) -> *const u8 {
         self.ends.as_ptr().cast()
     }
 
-    /// Whether it holds a record.
+    /// Whether the set contains the record `dot`.
     #[must_use]
     pub fn covers(&self, dot: Dot) -> bool {
         dot.stamp <= self.end(dot.origin)
     }
 
-    /// Whether it holds all that another one holds.
+    /// Whether this vector dominates or equals `other`.
     #[must_use]
     pub fn includes(&self, other: &VersionVector) -> bool {
         self.covers_all(other.ends())
     }
 
-    /// What of it is about some shards.
+    /// The entries that belong to `shards`.
     #[must_use]
     pub fn within(&self, shards: Shards) -> VersionVector {
         let mut ends = Vec::with_capacity(self.ends.len().min(FEW * shards.len()));
@@ -69,13 +71,14 @@ impl VersionVector {
         VersionVector { ends }
     }
 
-    /// Becomes what of another one is about some shards, in the memory that it has.
+    /// Assigns `other.within(shards)`, reusing this vector's allocation.
     pub fn set_within(&mut self, other: &VersionVector, shards: Shards) {
         self.ends.clear();
         other.parts(shards).for_each(|part| self.ends.extend_from_slice(part));
     }
 
-    /// The ends of each run of neighbours among some shards. Origins are in the order of their shards.
+    /// The entries of each run of consecutive shards in `shards`. They are contiguous, because
+    /// origins sort by shard first.
     fn parts(&self, shards: Shards) -> impl Iterator<Item = &[(Origin, Hlc)]> {
         let before = |shard| match self.ends.last() {
             _ if shard == 0 => 0,
@@ -91,7 +94,7 @@ impl VersionVector {
         })
     }
 
-    /// Whether it holds all of these records, which ascend by origin.
+    /// Whether the set contains all `dots`, which must be in order of origin.
     fn covers_all(&self, mut dots: impl Iterator<Item = Dot>) -> bool {
         let mut next = 0;
         dots.all(|dot| {
@@ -101,7 +104,7 @@ impl VersionVector {
         })
     }
 
-    /// Whether it holds all that another one holds of some shards.
+    /// Whether this vector dominates or equals `other` in `shards`.
     #[must_use]
     pub fn includes_within(&self, other: &VersionVector, shards: Shards) -> bool {
         other
@@ -109,14 +112,14 @@ impl VersionVector {
             .all(|part| self.covers_all(part.iter().map(|&(origin, stamp)| Dot { stamp, origin })))
     }
 
-    /// Holds a record as well, and those that its origin made before.
+    /// Adds `dot`, and with it all earlier records of its origin.
     pub fn advance(&mut self, dot: Dot) {
         if dot.stamp > Hlc(0) {
             self.advance_near(self.ends.len(), dot);
         }
     }
 
-    /// The same with a guess of its place, which is returned.
+    /// Like `advance`, with a guess of the entry's index. Returns the actual index.
     fn advance_near(&mut self, guess: usize, dot: Dot) -> usize {
         let place = self.place_near(guess, dot.origin);
         match place {
@@ -126,17 +129,17 @@ impl VersionVector {
         place.unwrap_or_else(|at| at)
     }
 
-    /// Holds nothing any more, and keeps its memory.
+    /// Empties the vector and keeps its allocation.
     pub fn clear(&mut self) {
         self.ends.clear();
     }
 
-    /// Holds what either holds.
+    /// Takes the pointwise maximum with `other`.
     pub fn join(&mut self, other: &VersionVector) {
         other.ends().fold(0, |next, end| self.advance_near(next, end) + 1);
     }
 
-    /// Holds what both hold of some shards, and of others what it held.
+    /// Takes the pointwise minimum with `other` in `shards`. Entries of other shards are unchanged.
     pub fn meet(&mut self, other: &VersionVector, shards: Shards) {
         let within = self.ends.iter_mut().filter(|(origin, _)| shards.has(origin.shard()));
         for (origin, stamp) in within {
@@ -145,7 +148,8 @@ impl VersionVector {
         self.ends.retain(|&(_, stamp)| stamp > Hlc(0));
     }
 
-    /// Clocks mostly have the same origins, and are made in their order: so there is seldom need to search.
+    /// Finds an origin like a binary search, but tries `guess` and the end first. Vectors mostly
+    /// have the same origins and are built in order, so a search is rarely needed.
     fn place_near(&self, guess: usize, origin: Origin) -> Result<usize, usize> {
         match self.ends.get(guess) {
             Some((there, _)) if *there == origin => Ok(guess),

@@ -1,7 +1,19 @@
-//! Who belongs to the cluster, what it has agreed upon, and who leads: pure state machines.
+//! The control plane of a single-leader cluster: membership, leases, failover and the slot map.
 //!
-//! No clock, no randomness, no socket, no disk: time is milliseconds of a monotonic clock that the caller
-//! passes in, bytes and side effects are actions that it carries out.
+//! The design follows Vertical Paxos (Lamport, Malkhi and Zhou, 2009). A small Raft group acts as
+//! the configuration master. It decides each shard's epoch, leader and electable set, and carries
+//! no user data. In this crate, "the leader" is a shard's data leader, and the leader of the Raft
+//! group is always called "the Raft leader". "Rule N" refers to docs/safety-rules.md.
+//!
+//! A failover is safe for three reasons, each of which is argued in one module:
+//! * `lease`: two leaders never serve at the same time (rule 11).
+//! * `controller::choose`: the new leader has every acknowledged write (rule 9).
+//! * `control::electable`: commits and elections use intersecting quorums, even while the electable
+//!   set changes (rule 10).
+//!
+//! [`state`] is the replicated state machine, [`controller`] makes the Raft leader's decisions, and
+//! [`control::Control`] combines all parts for one node. Nothing here does I/O: the caller passes
+//! in the time as milliseconds of a monotonic clock, and carries out the returned actions.
 
 #![forbid(unsafe_code)]
 

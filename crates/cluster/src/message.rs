@@ -1,8 +1,9 @@
-//! What the controls of two nodes say to each other: one datagram, one message.
+//! The messages between the control planes of two nodes, one in each datagram.
 //!
-//! Loss, doubling and reordering are normal: whoever needs an answer asks again. Sealing is the shell's
-//! part, so a datagram comes from a member or from somebody who wants to be one; it may still be of an
-//! old start, of another cluster, or nonsense, and is judged by its receiver.
+//! Messages may be lost, duplicated or reordered, so a sender that needs a reply retries. The
+//! transport authenticates datagrams, which shows that the sender is a member or a joining node. A
+//! datagram may still be malformed, or come from an earlier process or another cluster, so the
+//! receiver validates it. postcard encodes variants and fields by position: do not reorder them.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +15,15 @@ use crate::control::{Done, Region, Request, RequestError, RequestId};
 use crate::raft;
 use crate::state::{Incarnation, Member, PeerAddress, ResignReason};
 
-/// The first byte of a datagram; another one is of another release.
+/// The first byte of a datagram. Other values belong to incompatible releases.
 const VERSION: u8 = 2;
-/// The longest datagram, bytes.
+/// The largest datagram, in bytes.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 32 << 20;
 
-/// See the module.
+/// A message with its envelope.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Datagram {
-    /// The sender's cluster. Of a node that wants to join: the one that it gives up.
+    /// The sender's cluster. A joining node names the cluster of one that it is leaving.
     pub(crate) cluster: ClusterId,
     /// That cluster's incarnation, once the sender knows it.
     pub(crate) incarnation: Option<Incarnation>,
@@ -30,58 +31,59 @@ pub(crate) struct Datagram {
     pub(crate) from: NodeId,
     /// The intended receiver, if the sender knows it. Another node may have taken over its address.
     pub(crate) to: Option<NodeId>,
-    /// Up to where its disk has, or had since it started, the control log.
+    /// The highest control log index that the sender has had on disk since it started.
     pub(crate) held: raft::Index,
-    /// What it says.
+    /// The content.
     pub(crate) message: Message,
 }
 
-/// What is said.
+/// The content of a datagram.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Between the cores of consensus.
+    /// A message between two Raft instances.
     Raft {
         message: raft::Message,
-        /// The recipient is known to have had the log up to here. With less it is an old copy, and
-        /// drops the message, because catching up would hide that.
+        /// The index that the recipient is known to have synced. A recipient with less was restored
+        /// from an old copy. It drops the message, because catching up would hide that.
         known_held: raft::Index,
     },
-    /// A leader to the voters: may I go on?
+    /// Leader to voters: requests a lease renewal.
     Renew(Renew),
-    /// A voter to a leader: yes.
+    /// Voter to leader: grants the renewal.
     Renewed(Renewed),
-    /// A voter to the raft leader: how long it has not answered a leader.
+    /// Voter to Raft leader: the time since the voter last renewed a shard's lease.
     Heard(Heard),
-    /// A member to the raft leader: where it stands.
+    /// Member to Raft leader: the member's replication state.
     Report(Report),
-    /// A leader to the raft leader: its lease is given back.
+    /// Leader to Raft leader: the leader has given up its lease.
     Resign(Resign),
-    /// The raft leader to a leader: hand over.
+    /// Raft leader to leader: starts, continues or aborts a planned handover.
     Handover(Handover),
-    /// A leader to the raft leader: it could not hand over, and leads on.
+    /// Leader to Raft leader: the handover failed, and the leader continues.
     Kept(Kept),
-    /// A node to a member: take me in, or: I have started again.
+    /// Node to member: requests admission, or registers a restart.
     Join(Join),
-    /// The raft leader to a node: you are a member.
+    /// Raft leader to node: the node is a member.
     Joined,
-    /// A member to a node that asked for the raft leader: it is there.
+    /// Member to joining node: the Raft leader's address.
     Redirect(PeerAddress),
-    /// The raft leader to a node: not as you are.
+    /// Raft leader to node: the join is refused.
     JoinRefused(JoinRefused),
-    /// A member to the raft leader: somebody wants this.
+    /// Member to Raft leader: a request.
     Ask {
-        /// Who asked, and which of its questions it is.
+        /// The id by which retries are deduplicated.
         id: RequestId,
-        /// The epoch that the asker knew of: what has happened since is not done again.
+        /// The shard's epoch when the request was made. A failover request is complete once a later
+        /// epoch is granted, so a retry does not cause a second failover.
         epoch: Epoch,
-        /// What.
+        /// The request.
         request: Request,
     },
-    /// The raft leader to a member.
+    /// Raft leader to member: the response to a request.
     Answer {
-        /// Which question.
+        /// The request's id.
         id: RequestId,
-        /// What came of it.
+        /// Its result.
         result: Result<Done, RequestError>,
     },
     /// A lone node to a member of another cluster that sends to its address.
@@ -95,31 +97,31 @@ pub(crate) enum Message {
     Rejoin(NodeId),
     /// The Raft leader to a learner: no vote has to be handed over to it.
     StaysLearner {
-        /// The start of the learner's process that this is meant for.
+        /// The generation of the learner's process that this applies to.
         generation: u64,
     },
     /// The reply to any message from an earlier incarnation of the cluster.
     Fenced,
 }
 
-/// See [`Message::Renew`].
+/// A request to renew a lease. See the `lease` module.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Renew {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
-    /// The start of the leader's process.
+    /// The generation of the leader's process.
     pub(crate) generation: u64,
-    /// Rises with each.
+    /// Increases with each request of that process.
     pub(crate) id: u64,
-    /// The leader's clock when it was sent; said back as it is.
+    /// The leader's clock when it sent the request. The voter echoes it and never interprets it.
     pub(crate) sent_ms: u64,
-    /// The voters as the leader knows them: whoever knows others does not answer.
+    /// The leader's Raft configuration. A voter with a different one does not respond.
     pub(crate) voters: raft::Quorum,
-    /// Where the leader's log ends.
+    /// The end of the leader's log.
     pub(crate) end: Position,
 }
 
-/// See [`Message::Renewed`].
+/// A voter's renewal, which echoes the fields of the [`Renew`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Renewed {
     pub(crate) shard: ShardId,
@@ -129,66 +131,67 @@ pub(crate) struct Renewed {
     pub(crate) sent_ms: u64,
 }
 
-/// See [`Message::Heard`].
+/// A voter's input to failure detection for one shard's leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Heard {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
     pub(crate) silent_ms: u64,
-    /// The furthest end of its log that the leader told this voter.
+    /// The highest log end that the leader has reported to this voter.
     pub(crate) leader_end: Position,
 }
 
-/// See [`Message::Report`].
+/// A member's replication state. `LocalReport` describes the fields that come from the replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) shard: ShardId,
-    /// The start of the member's process.
+    /// The generation of the member's process.
     pub(crate) generation: u64,
-    /// Rises with each report of that start.
+    /// Increases with each report of that process.
     pub(crate) seq: u64,
-    /// The entry of the control log up to which the member knows.
+    /// The last control log entry that the member has applied.
     pub(crate) index: raft::Index,
     pub(crate) led: Option<Epoch>,
-    /// It takes nothing of this epoch or an older one.
+    /// The member accepts no more records of this epoch or an older one.
     pub(crate) fenced: Option<Epoch>,
     pub(crate) end: Position,
     pub(crate) applied: Lsn,
-    /// It holds every record up to `end`.
+    /// The member has every record up to `end`.
     pub(crate) whole: bool,
-    /// It still has all that it ever acknowledged: since the power went, if it did, it has caught up.
+    /// The member still has every record that it has acknowledged.
     pub(crate) intact: bool,
-    /// Its disk and its loop are well.
+    /// Its disk and event loop are healthy.
     pub(crate) healthy: bool,
-    /// Of a leader: the electable ones that lack next to nothing.
+    /// On a leader: the electable followers that have nearly caught up.
     pub(crate) caught_up: BTreeSet<NodeId>,
 }
 
-/// See [`Message::Resign`].
+/// A leader's promise never to acknowledge another write in `epoch` (ADR 18).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Resign {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
     pub(crate) generation: u64,
-    /// Nothing of this epoch was acknowledged behind it, except where the start was unclean.
+    /// No record after this was acknowledged in the epoch. With [`ResignReason::Unclean`] that does
+    /// not hold, because the log may have lost its tail.
     pub(crate) end: Position,
-    /// Who is to lead next, if somebody was asked for.
+    /// The requested successor, if any.
     pub(crate) to: Option<NodeId>,
     pub(crate) reason: ResignReason,
 }
 
-/// See [`Message::Handover`].
+/// An order to hand leadership to `to`. `within_ms` is the time left, and 0 aborts the handover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Handover {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
-    /// The request behind it: the same each time that it is said again.
+    /// The operator's request. Retransmissions carry the same id.
     pub(crate) id: RequestId,
     pub(crate) to: NodeId,
     pub(crate) within_ms: u64,
 }
 
-/// See [`Message::Kept`].
+/// The leader's notice that it has abandoned the handover `id`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Kept {
     pub(crate) shard: ShardId,
@@ -196,7 +199,7 @@ pub(crate) struct Kept {
     pub(crate) id: RequestId,
 }
 
-/// See [`Message::Join`].
+/// A node's request to store its member record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Join {
     pub(crate) member: Member,
@@ -205,36 +208,37 @@ pub(crate) struct Join {
     pub(crate) shard: Option<ShardId>,
 }
 
-/// Whether a node is known already.
+/// Whether a joining node claims to be a member already.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Admission {
-    /// It gives up what it was and knows nothing.
+    /// The node has discarded its control log.
     New,
-    /// It is a member that has started again.
+    /// The node is a member that has restarted.
     Known,
     /// Like `New`, from a node that is configured for a region.
     NewInRegion(Region),
 }
 
-/// Why a node is not taken in.
+/// Why a node is not admitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
 pub enum JoinRefused {
-    /// It votes: if it forgets what it voted for, two may lead.
+    /// A voter has discarded its control log. Having forgotten its votes, it could help to elect
+    /// two leaders.
     #[error("this node is still a voter: remove it from the cluster before it rejoins")]
     Voter,
-    /// A person removed it.
+    /// The node was removed from the cluster.
     #[error("this node was removed from the cluster")]
     Removed,
-    /// A newer start of it is known.
+    /// A later process of the same node has registered.
     #[error("the cluster knows a newer generation of this node")]
     OldGeneration,
-    /// It had the control log up to this entry, and has less now.
+    /// The node had synced the control log up to this index, and now has less.
     #[error(
         "this node's data directory is an old copy and lacks its later votes; remove the node \
          from the cluster and start it with an empty directory"
     )]
     OldCopy(raft::Index),
-    /// There are as many as there can be.
+    /// The cluster has [`MEMBERS_MAX`](crate::state::MEMBERS_MAX) members.
     #[error("the cluster has reached its member limit")]
     Full,
     /// Its topology flags differ from the cluster's, so it could not take over as leader.
@@ -251,16 +255,16 @@ pub enum JoinRefused {
     NoShard(u32),
 }
 
-/// Why a datagram is not understood. Nothing was changed.
+/// Why a datagram cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub(crate) enum DecodeError {
-    /// Longer than any that is sent.
+    /// It exceeds [`DATAGRAM_BYTES_MAX`].
     #[error("a datagram of {0} bytes exceeds the size limit")]
     TooLong(usize),
-    /// Of another release.
+    /// It has another version byte.
     #[error("unsupported datagram version {0}")]
     Version(u8),
-    /// Nothing that this release sends.
+    /// It is empty, invalid or has trailing bytes.
     #[error("malformed datagram")]
     Malformed,
 }

@@ -72,7 +72,7 @@ impl SavedClock {
     }
 }
 
-/// The worst thing that is known about a node's clock.
+/// The most serious known problem with a node's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ClockState {
     /// Nothing is wrong.
@@ -105,7 +105,7 @@ impl ClockState {
 /// The result of the last step.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ClockStatus {
-    /// What an operator should know.
+    /// The state to show to operators.
     pub state: ClockState,
     /// The time's offset from the monotonic clock.
     pub offset_us: i64,
@@ -412,7 +412,8 @@ impl Timekeeper {
         }
     }
 
-    /// The peers that have seen the same operator commands. The others are about to.
+    /// The peers that know the same `ACCEPT-CLOCK` generation. The others will soon converge on
+    /// one.
     fn equals(&self) -> impl Iterator<Item = &Sample> {
         self.samples.iter().filter(|peer| peer.generation == self.generation)
     }

@@ -14,7 +14,7 @@ const ROUND_TRIP_US_MAX: i64 = 2 * SECOND_US;
 /// Half the range of a stamp, which leaves room for pacing.
 const MS_MAX: i64 = 1 << 47;
 
-/// One node's clocks, as it tells them to a peer.
+/// One node's clocks, as it reports them to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ClockReport {
     /// The node's time in Unix microseconds.

@@ -1,4 +1,4 @@
-//! What a control wants done: every side effect is listed here.
+//! The side effects that a [`Control`](super::Control) requests from its driver.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,82 +10,83 @@ use super::{ControlView, Done, Event, RequestError, RequestId};
 use crate::raft;
 use crate::state::{Directive, PeerAddress};
 
-/// Names a write; they ascend over the life of a process, also over a reset.
+/// Identifies a write. Tickets increase for the life of a process, even across a reset.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Ticket(pub u64);
 
-/// Something to be written down, synced, in the order of the tickets.
+/// A change of the control log. Writes must be stored and synced in the order of their tickets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly every value is the large variant")]
 pub enum ControlWrite {
-    /// A change of what consensus remembers.
+    /// A change of Raft's persistent state.
     Raft(raft::Write),
-    /// All of it is given up: the node begins anew in another cluster.
+    /// Erases the control log, because the node is joining another cluster.
     Reset,
 }
 
-/// Something for the shell to do, in order.
+/// A side effect. The driver carries out actions in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Seal it and send it. It may be lost.
+    /// Send a datagram over the authenticated transport. It may be lost.
     Send {
         /// The receiver's last known address.
         to: PeerAddress,
         /// The receiver, if known. A connection to this node takes precedence over the address.
         node: Option<NodeId>,
-        /// What.
+        /// The encoded datagram.
         datagram: Vec<u8>,
     },
-    /// Write and sync, then [`super::Control::on_persisted`].
+    /// Write and sync, then call [`super::Control::on_persisted`].
     Persist {
-        /// Its name.
+        /// The write's id.
         ticket: Ticket,
-        /// What.
+        /// The change to store.
         write: ControlWrite,
     },
-    /// The node was taken into this cluster. A node that joins says so before any [`Directive`].
+    /// A cluster has admitted this node. This precedes any [`Directive`] from that cluster.
     Admitted {
-        /// Which.
+        /// The cluster's id.
         cluster: ClusterId,
     },
-    /// What this node is to do now. Only of a node that is not alone in its cluster.
+    /// Give the replica this role. An unmanaged node gets no directives.
     Directive(Directive),
-    /// Replies may leave while the shell's clock is before this. It only rises while this node leads in
-    /// one epoch; `u64::MAX` as long as nobody else can take over, and then it falls once, to a time
-    /// that is still ahead. 0: not any more.
+    /// The leader may reply to clients while the driver's clock is below `until_ms`; 0 ends the
+    /// lease. Within an epoch the value only rises, with one exception: it is `u64::MAX` while this
+    /// node is the only voter, and falls to a time in the future when other voters are added.
     Lease {
-        /// Milliseconds of the clock that is passed in.
+        /// The expiry, on the monotonic clock that the driver passes in.
         until_ms: u64,
     },
-    /// The set that was proposed last with these values is agreed upon.
+    /// The latest proposal of an electable set is committed. The leader may stop enforcing the
+    /// previous set and rule.
     Electable {
-        /// The epoch.
+        /// The leader's epoch.
         epoch: Epoch,
-        /// The set, this node in it.
+        /// The set, including this node.
         electable: BTreeSet<NodeId>,
-        /// The rule.
+        /// The `acks` rule.
         acks: Acks,
     },
-    /// Let writes wait until `to` has everything, then [`super::Control::resign`]; if that can't be,
-    /// [`super::Control::keep_leading`].
+    /// Pause writes until `to` has all records, then call [`super::Control::resign`]. If that is
+    /// impossible, call [`super::Control::keep_leading`].
     Pause {
-        /// Who leads next.
+        /// The successor.
         to: NodeId,
-        /// At this time the control says [`Action::Resume`].
+        /// The time at which [`Action::Resume`] follows.
         deadline_ms: u64,
     },
-    /// It is too late to hand over: writes go on here, and [`super::Control::keep_leading`] says so. Whoever
-    /// has resigned already ignores it.
+    /// The handover has timed out or was aborted: resume writes and call
+    /// [`super::Control::keep_leading`]. A leader that has already resigned ignores this.
     Resume,
-    /// What came of a request of this node.
+    /// The result of a [`super::Control::request`].
     Answer {
-        /// Which.
+        /// The request's id.
         id: RequestId,
-        /// What.
+        /// Its result.
         result: Result<Done, RequestError>,
     },
-    /// What a status command shows.
+    /// A new view for status commands.
     Published(Arc<ControlView>),
-    /// Something a person may want to know.
+    /// An event to log or act on.
     Event(Event),
 }

@@ -1,4 +1,7 @@
-//! What this node asks the raft leader: again until it is answered, or for long enough.
+//! This node's requests to the Raft leader. Each is retried until it is answered or times out.
+//!
+//! Retries carry the same [`RequestId`] and the same epoch, by which the Raft leader recognizes
+//! them. A timeout does not mean that the request had no effect.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +10,16 @@ use trefoil_clock::Epoch;
 use super::{Action, Control, Done, Request, RequestError, RequestId};
 use crate::message::Message;
 
-/// Who wants the answer.
+/// The recipient of a request's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Origin {
-    /// The shell.
+    /// The driver, through [`Action::Answer`].
     Person,
-    /// This node's wish for another electable set.
+    /// The pending proposal of an electable set.
     Wish,
 }
 
-/// See the module.
+/// The unanswered requests, by sequence number.
 #[derive(Debug, Default)]
 pub(super) struct Asks {
     last: u64,
@@ -27,14 +30,14 @@ pub(super) struct Asks {
 struct Asked {
     request: Request,
     origin: Origin,
-    /// What the asker knew of.
+    /// The shard's epoch when the request was made.
     epoch: Epoch,
     next_ms: u64,
     until_ms: u64,
 }
 
 impl Asks {
-    /// Somebody else leads consensus, who was not asked yet.
+    /// Schedules a retry of all requests, because the Raft leader has changed.
     pub(super) fn ask_at_once(&mut self, now_ms: u64) {
         self.open.values_mut().for_each(|asked| asked.next_ms = now_ms);
     }
@@ -43,7 +46,7 @@ impl Asks {
         self.open.values().map(|asked| asked.next_ms.min(asked.until_ms)).min()
     }
 
-    /// Nobody wants the answer any more.
+    /// Stops retrying a request, which may still take effect.
     pub(super) fn withdraw(&mut self, seq: u64) {
         self.open.remove(&seq);
     }
@@ -64,7 +67,7 @@ impl Control {
         RequestId { node: self.own.node, generation: self.own.generation, seq }
     }
 
-    /// Asks what is due to be asked, and gives up what took too long.
+    /// Fails the requests that have timed out, and sends those that are due.
     pub(super) fn ask_again(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         let over = |_: &u64, asked: &mut Asked| asked.until_ms <= now_ms;
         let over: Vec<(u64, Asked)> = self.asks.open.extract_if(.., over).collect();
@@ -86,7 +89,7 @@ impl Control {
         }
     }
 
-    /// What came of a question.
+    /// Handles the Raft leader's answer. Duplicates and answers to an earlier process are ignored.
     pub(super) fn on_answer(
         &mut self,
         now_ms: u64,

@@ -1,8 +1,9 @@
-//! Where other nodes are reached.
+//! Finds the peer address of another node.
 //!
-//! Members say it themselves, and that is agreed upon. It is not known yet to a node that was just taken
-//! in, and may be old on one that has just started: then it goes by where others speak from. If all have
-//! just started nobody speaks, and what was proposed has to do: without it nobody could ask for votes.
+//! The committed member record is the authority, but a new member does not have it yet, and a
+//! restarted node may have an outdated one. Such a node prefers the address that the peer last sent
+//! from. If all nodes have restarted, none is sending, so it falls back on the records in its log,
+//! committed or not. Otherwise no node could request votes.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +13,22 @@ use super::Control;
 use crate::raft::{Payload, Start};
 use crate::state::{Command, PeerAddress};
 
-/// Nodes that are no members and were heard lately.
+/// The most addresses kept for senders, and separately for joining nodes.
 const STRANGERS_MAX: usize = 64;
 
-/// See the module.
+/// Addresses from sources other than the committed state.
 #[derive(Debug, Default)]
 pub(super) struct Book {
-    /// Where members of this cluster speak from.
+    /// The source address of each node's latest message within this cluster.
     heard: BTreeMap<NodeId, PeerAddress>,
-    /// Where nodes speak from that ask to be taken in.
+    /// The source addresses of join requests.
     asking: BTreeMap<NodeId, PeerAddress>,
-    /// What members said that was in the log at the start, agreed upon or not.
+    /// The addresses in the log at startup, committed or not.
     written: BTreeMap<NodeId, PeerAddress>,
 }
 
 impl Book {
-    /// Of a log as it is found.
+    /// Collects the addresses in a stored log.
     pub(super) fn new(start: &Start) -> Book {
         let mut written = BTreeMap::new();
         for entry in &start.entries {
@@ -54,7 +55,7 @@ impl Book {
         self.asking.insert(node, from.clone());
     }
 
-    /// Where a node waits to be told whether it is taken in.
+    /// The address from which a node has asked to join.
     pub(super) fn asking(&self, node: NodeId) -> Option<PeerAddress> {
         self.asking.get(&node).cloned()
     }

@@ -1,19 +1,24 @@
-//! The core of consensus, driven: its writes get this control's tickets, what it commits is applied.
+//! Carries out the Raft instance's actions: sends its messages, passes its writes to the driver,
+//! and applies what it commits.
+//!
+//! Revocations and synced indexes are noted as soon as their entries are appended, before any later
+//! message is handled. The lease's safety depends on that.
 
 use super::{Action, Control, ControlWrite, Event, Ticket, snapshot};
 use crate::message::Message;
 use crate::raft;
 
-/// Which tickets are whose: a node that gives up its cluster begins a new core, whose tickets begin anew.
+/// Maps Raft's tickets to the driver's. A reset creates a new Raft instance whose tickets restart
+/// at 1, and it must not take the completion of an old write for one of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Tickets {
-    /// Up to this one they are not of the present core.
+    /// The last ticket that does not belong to the current Raft instance.
     before: u64,
     last: u64,
 }
 
 impl Tickets {
-    /// A write that is not of a core: no core wrote before it.
+    /// Issues the ticket of a write that precedes a new Raft instance.
     pub(super) fn begin_anew(&mut self) -> Ticket {
         self.last += 1;
         self.before = self.last;
@@ -25,7 +30,7 @@ impl Tickets {
         Ticket(self.last)
     }
 
-    /// The core's name of a write; none: it is not of the present one.
+    /// Translates a ticket for Raft. Returns `None` if it predates the current instance.
     pub(super) fn of_raft(self, ticket: Ticket) -> Option<raft::Ticket> {
         let ticket = ticket.0.min(self.last).checked_sub(self.before)?;
         (ticket > 0).then_some(raft::Ticket(ticket))
@@ -33,7 +38,7 @@ impl Tickets {
 }
 
 impl Control {
-    /// Does what the core wants.
+    /// Carries out Raft's pending actions.
     pub(super) fn carry_out_wanted(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         for action in std::mem::take(&mut self.wanted) {
             if self.mute {
@@ -58,11 +63,11 @@ impl Control {
     }
 
     fn on_role(&mut self, now_ms: u64, role: raft::Role, out: &mut Vec<Action>) {
-        // A controller is of one term.
+        // A controller lasts for one term.
         self.controller = None;
         self.leading.forget_proposals();
         if let raft::Role::Follower { leader: Some(_) } | raft::Role::Leader = role {
-            // Whoever leads now knows nothing of what was told to the one before.
+            // A new Raft leader has none of the reports that were sent to the previous one.
             self.asks.ask_at_once(now_ms);
             self.reporting.report_at_once(now_ms);
             self.votes.values_mut().for_each(|vote| vote.report_at_once(now_ms));
@@ -73,12 +78,12 @@ impl Control {
         }
     }
 
-    /// Entries that are applied long since are replaced by what they came to.
+    /// Replaces the applied entries with a snapshot once there are enough of them.
     pub(super) fn compact(&mut self) {
         let kept = self.raft.snapshot_index().0;
         if self.applied.0.saturating_sub(kept) >= self.options.compact_entries {
             let data = snapshot::encode(&self.state);
-            // One that is refused now is made after the next entries.
+            // If Raft refuses, this is retried after the next commit.
             let _ = self.raft.compact(self.applied, data, &mut self.wanted);
         }
     }

@@ -1,4 +1,4 @@
-//! The raft leader's decisions, carried out.
+//! Runs the controller on the Raft leader, and carries out its decisions.
 
 use super::{Action, Control};
 use crate::controller::{Controller, Decision, Purpose, Sight};
@@ -6,7 +6,8 @@ use crate::message::Message;
 use crate::state::Command;
 
 impl Control {
-    /// A controller is there while this node leads consensus and knows all that is agreed upon.
+    /// Creates the controller once this node leads Raft and has applied all entries of earlier
+    /// terms, and drops it otherwise. It thus never decides on stale state.
     pub(super) fn keep_controller(&mut self, now_ms: u64) {
         if !self.raft.is_ready() {
             self.controller = None;
@@ -21,7 +22,7 @@ impl Control {
         }
     }
 
-    /// Does nothing if this node does not lead consensus.
+    /// Calls `act` with the controller and its input. Does nothing if there is no controller.
     pub(super) fn with_controller(
         &mut self,
         now_ms: u64,
@@ -35,7 +36,8 @@ impl Control {
     }
 
     fn sight(&self, now_ms: u64) -> Sight<'_> {
-        // A founder whose epoch or start is not agreed upon yet would be told the wrong one.
+        // A join makes the cluster managed. The founder's own epoch and generation must be
+        // committed first, or it would be directed into an outdated epoch.
         let is_settled = !self.leading.is_advancing() && self.is_start_agreed();
         Sight {
             now_ms,
@@ -89,7 +91,8 @@ impl Control {
         }
     }
 
-    /// Whoever asked to be taken in is told so where it asked from.
+    /// Sends a message of the controller. The reply to a join goes to the address that the request
+    /// came from.
     fn tell(&mut self, to: trefoil_clock::NodeId, message: Message, out: &mut Vec<Action>) {
         let is_of_joining = matches!(message, Message::Joined | Message::JoinRefused(_));
         match self.book.asking(to).filter(|_| is_of_joining) {

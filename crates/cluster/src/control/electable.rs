@@ -1,8 +1,13 @@
-//! This node, leading the shard, wants another electable set or rule (rule 10).
+//! The leader's side of a change of the electable set or the `acks` rule (rule 10).
 //!
-//! Each proposal says which change of the set it is; of two with the same number the first that is
-//! agreed upon counts, the other is refused. So what was asked for and given up can't come into force
-//! later than what is told to the shell.
+//! As in joint consensus, the replica satisfies both the old and the new quorum from the proposal
+//! until [`Action::Electable`]. An election uses whichever is committed, so it intersects every
+//! commit in between.
+//!
+//! Each proposal carries the shard's next version, and only the first proposal with a given version
+//! takes effect. The driver is notified only when the committed version and values are those of the
+//! pending proposal. An abandoned proposal has that version or a lower one, so it cannot take
+//! effect after the notification.
 
 use std::collections::BTreeSet;
 
@@ -12,15 +17,15 @@ use trefoil_replication::single_leader::Acks;
 use super::{Action, Control, Origin, Request};
 use crate::state::Granted;
 
-/// See the module.
+/// The electable set and rule that the leader wants committed.
 #[derive(Debug)]
 pub(super) struct Wish {
     epoch: Epoch,
     electable: BTreeSet<NodeId>,
     acks: Acks,
-    /// The number under which it was asked for.
+    /// The version under which it was last requested.
     version: Option<u64>,
-    /// The question that is under way.
+    /// The sequence number of the request in flight.
     asked: Option<u64>,
     next_ms: u64,
 }
@@ -38,19 +43,19 @@ impl Control {
         }
     }
 
-    /// When it is to be asked for again.
+    /// When the proposal is next sent.
     pub(super) fn wish_ms(&self) -> Option<u64> {
         self.wish.as_ref().filter(|wish| wish.asked.is_none()).map(|wish| wish.next_ms)
     }
 
-    /// Sees whether the wish has come true, and asks for it otherwise.
+    /// Notifies the driver if the proposal is committed, and otherwise sends it when it is due.
     pub(super) fn pursue_wish(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         let Some(mut wish) = self.wish.take() else { return };
         let Some(shard) = self.state.shards.get(&self.shard) else { return };
         let in_force = shard.epoch == wish.epoch
             && shard.granted == Granted::Yes
             && shard.leader == self.own.node;
-        // In an epoch that this node does not know of yet it may be right.
+        // A proposal for an epoch that this node has not applied yet stays pending.
         if !in_force && shard.epoch >= wish.epoch {
             self.withdraw(&mut wish);
             return;
@@ -65,7 +70,7 @@ impl Control {
                 out.push(Action::Electable { epoch, electable, acks });
                 return;
             }
-            // Another one, asked for before, was faster.
+            // An earlier proposal has taken this version.
             self.withdraw(&mut wish);
             wish.next_ms = now_ms;
         }
@@ -92,8 +97,8 @@ impl Control {
         }
     }
 
-    /// What was asked for is agreed upon, which is seen when it is applied here; or it is refused, and
-    /// asked for again.
+    /// Schedules a retry of a refused proposal. A successful one is noticed when this node applies
+    /// it.
     pub(super) fn on_wish_answered(&mut self, now_ms: u64, seq: u64, agreed: bool) {
         let again_ms = now_ms.saturating_add(self.options.ask_ms);
         if let Some(wish) = self.wish.as_mut().filter(|wish| wish.asked == Some(seq) && !agreed) {

@@ -1,4 +1,4 @@
-//! What happened, for people: to be logged, counted, published.
+//! The events of the control plane, and their log messages.
 
 use std::fmt;
 
@@ -9,59 +9,59 @@ use crate::message::JoinRefused;
 use crate::raft::Index;
 use crate::state::{Migration, PeerAddress, RevokeReason};
 
-/// See the module.
+/// An event for the driver to log, count or act on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A leader leads no more.
+    /// An epoch was revoked.
     Revoked {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// In which epoch it led.
+        /// The revoked epoch.
         epoch: Epoch,
-        /// Who.
+        /// Its leader.
         leader: NodeId,
-        /// Why.
+        /// The reason.
         reason: RevokeReason,
     },
-    /// Another one leads, or the same one again, in a new epoch.
+    /// A new epoch was granted, possibly to the previous leader.
     Granted {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
         /// The new epoch.
         epoch: Epoch,
-        /// Who led in the one before.
+        /// The previous leader.
         from: NodeId,
-        /// Who leads.
+        /// The new leader.
         to: NodeId,
     },
-    /// Nobody can be elected yet. Said by the raft leader when the reason is another one than before.
+    /// No node can be elected yet. The Raft leader reports this whenever the reason changes.
     ElectionWaits {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Why.
+        /// The reason.
         lack: Lack,
     },
-    /// A leader is elected that may lack what was acknowledged.
+    /// The elected node may lack acknowledged writes.
     MayLack {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Who.
+        /// The elected node.
         node: NodeId,
-        /// Records that the leader before it is known to have had and this one lacks.
+        /// The number of the previous leader's records that it is known to lack.
         records: u64,
     },
-    /// The leader is silent, but there were too many failovers lately.
+    /// The leader is unreachable, and the failover is delayed because of recent ones.
     Damped {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// For how long it waits.
+        /// The remaining delay.
         hold_ms: u64,
     },
-    /// A leader could not hand over in time, and leads on.
+    /// A handover has failed, and the leader continues.
     HandoverUndone {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Who was to lead.
+        /// The intended successor.
         to: NodeId,
     },
     /// A migration has committed.
@@ -70,15 +70,15 @@ pub enum Event {
     MigrationAborted(Migration, String),
     /// A drained shard has been removed.
     ShardRemoved(ShardId),
-    /// A node belongs to the cluster.
+    /// A node has become a member.
     MemberJoined(NodeId),
-    /// A member has started again, or moved.
+    /// A member has restarted or changed its address.
     MemberStarted(NodeId),
-    /// A node belongs to the cluster no more.
+    /// A member was removed.
     MemberLeft(NodeId),
-    /// A node votes.
+    /// A node has become a voter.
     VoterAdded(NodeId),
-    /// A node votes no more.
+    /// A node is no longer a voter.
     VoterRemoved(NodeId),
     /// An electable node has taken over an unreachable node's vote. The data leader should drop the
     /// old node from the electable set, unless it is connected again.
@@ -93,13 +93,15 @@ pub enum Event {
         /// A member of the recovered cluster.
         by: PeerAddress,
     },
-    /// A member has less of the control log than it had: its votes and reports count for nothing here.
+    /// A member has less of the control log than it had synced, so its votes and reports are
+    /// ignored.
     OldCopy(NodeId),
-    /// This node leads the control plane.
+    /// This node has become the Raft leader.
     RaftLeader(NodeId),
-    /// This node is not taken in.
+    /// The cluster has refused this node's join.
     JoinRefused(JoinRefused),
-    /// Another release agreed upon something that this one can't read: it takes part no more.
+    /// This release cannot decode the committed entry at this index, so the node has stopped taking
+    /// part.
     Unreadable(Index),
     /// This lone node has replaced a member of an existing cluster. It must stop serving at once.
     Rejoining {

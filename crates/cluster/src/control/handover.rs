@@ -1,5 +1,9 @@
-//! The raft leader asks this node, which leads the shard, to hand over: writes wait here until the next
-//! leader has everything, or it is too late.
+//! The leader's side of a planned handover: it pauses writes until the successor has caught up or
+//! the time is up.
+//!
+//! The pause is bounded even if the Raft leader fails, because the order expires unless it is
+//! repeated. Only the replica decides whether it resigns or continues, so a timeout cannot
+//! contradict a resignation that has already happened.
 
 use trefoil_clock::NodeId;
 
@@ -7,11 +11,11 @@ use super::{Action, Control};
 use crate::message::{Handover, Kept, Message};
 use crate::state::Granted;
 
-/// The raft leader repeats an order many times within this; one that is silent for so long is gone, or has
-/// forgotten it.
+/// An order that is not repeated for this long has been lost with its Raft leader, which otherwise
+/// repeats it many times a second.
 const FORGOTTEN_MS: u64 = 1_000;
 
-/// See the module.
+/// The latest handover order and its progress.
 #[derive(Debug)]
 pub(super) struct Handing {
     order: Handover,
@@ -20,16 +24,16 @@ pub(super) struct Handing {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// Writes wait.
+    /// Writes are paused.
     Waits { heard_ms: u64, deadline_ms: u64 },
-    /// It was told that it is too late. It may have handed over just before.
+    /// The replica has been told to resume, but may have resigned just before.
     TooLate,
-    /// This node leads on.
+    /// The replica has confirmed that it continues to lead.
     Kept,
 }
 
 impl Control {
-    /// When it is too late.
+    /// When the pause ends.
     pub(super) fn handing_ms(&self) -> Option<u64> {
         match self.handing.as_ref()?.stage {
             Stage::Waits { heard_ms, deadline_ms } => {
@@ -64,9 +68,9 @@ impl Control {
                 Stage::TooLate => {}
                 Stage::Kept => self.say_kept(from, order, out),
             },
-            // Somebody else asks: the one before has to come to its end.
+            // Another order has to wait until the current one has ended.
             Some(handing) if handing.stage != Stage::Kept => {}
-            // The order itself may come after its end: it is not to begin then.
+            // The abort may overtake the order, which must not start when it arrives.
             _ if is_aborted => {
                 self.handing = Some(Handing { order, stage: Stage::Kept });
                 self.say_kept(from, order, out);
@@ -79,7 +83,7 @@ impl Control {
         }
     }
 
-    /// Too late: this node leads on, unless it has handed over by now.
+    /// Tells the replica to resume writes once the time is up.
     pub(super) fn give_handover_up(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         if self.handing_ms().is_some_and(|until_ms| until_ms <= now_ms) {
             self.handing.iter_mut().for_each(|handing| handing.stage = Stage::TooLate);

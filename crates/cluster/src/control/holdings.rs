@@ -1,8 +1,13 @@
-//! Up to where others are known to have had the control log on their disks. Whoever comes with less is an old
-//! copy of itself: it has forgotten votes, entries and records, and counts for nothing.
+//! Detects members that were restored from an old copy of their disk.
 //!
-//! What stands in this node's log is believed at once, agreed upon or not: who said it had seen it. So a
-//! restart, after which nothing is known to be agreed upon yet, forgets none of it.
+//! Raft and the data log assume that a node never forgets what it has synced. A restored node has
+//! forgotten votes, entries and records, so it must not count in any quorum. The Raft leader
+//! periodically commits each member's synced index ([`Command::Held`]), and every datagram carries
+//! its sender's. A member that reports less than its recorded index is ignored.
+//!
+//! Such an entry counts as soon as it is in the local log, because it states an observed fact
+//! whether or not it commits. A restarted node, which knows no commit index yet, is therefore
+//! protected at once.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +17,20 @@ use trefoil_clock::defect::{Defect, is_planted};
 use crate::raft::{Entry, Index, Payload, Start};
 use crate::state::{Command, ControlState};
 
-/// A datagram that was under way for long says less than its sender has by now; one that says so for this
-/// long has less.
+/// A delayed datagram can carry an outdated index, so a member is reported only after it has lagged
+/// for this long.
 const DOUBT_MS: u64 = 1_000;
 
-/// See the module.
+/// The control log index that each member is known to have synced.
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
     known: BTreeMap<NodeId, Index>,
-    /// Who is not listened to, since when; none: people know.
+    /// The members whose index has regressed, and since when; `None` once that has been reported.
     ignored: BTreeMap<NodeId, Option<u64>>,
 }
 
 impl Holdings {
-    /// Of a log as it is found, and the state before its entries.
+    /// Collects the indexes in a stored log, and in the `state` of its snapshot.
     pub(super) fn new(state: &ControlState, start: &Start) -> Holdings {
         let mut holdings = Holdings::default();
         holdings.learn(state);
@@ -33,10 +38,10 @@ impl Holdings {
         holdings
     }
 
-    /// These entries are in the log.
+    /// Takes the indexes from newly appended entries.
     pub(super) fn note(&mut self, entries: &[Entry]) {
         for entry in entries {
-            // What can't be read is dealt with when it is agreed upon.
+            // An entry that cannot be decoded is handled when it commits.
             if let Payload::Command(bytes) = &entry.payload
                 && let Ok(Command::Held { upto, nodes }) = Command::decode(bytes)
             {
@@ -45,12 +50,12 @@ impl Holdings {
         }
     }
 
-    /// This is agreed upon.
+    /// Takes the indexes from a snapshot's state.
     pub(super) fn learn(&mut self, state: &ControlState) {
         state.held.iter().for_each(|(&node, &upto)| self.raise(node, upto));
     }
 
-    /// Who was removed may begin anew.
+    /// Forgets the nodes that are no longer members.
     pub(super) fn retain_members(&mut self, state: &ControlState) {
         self.known.retain(|node, _| state.members.contains_key(node));
         self.ignored.retain(|node, _| state.members.contains_key(node));
@@ -66,7 +71,7 @@ impl Holdings {
         self.known.get(&node).copied().unwrap_or_default()
     }
 
-    /// What a node had, if it has less now.
+    /// The node's recorded index, if the `synced` index that it reports is lower.
     pub(super) fn lost_by(&self, node: NodeId, held: Index) -> Option<Index> {
         self.known
             .get(&node)
@@ -74,12 +79,12 @@ impl Holdings {
             .filter(|&known| held < known && !is_planted(Defect::OldCopyTrusted))
     }
 
-    /// It has all that it had.
+    /// Records a datagram whose index has not regressed.
     pub(super) fn on_heard(&mut self, node: NodeId) {
         self.ignored.remove(&node);
     }
 
-    /// It has less, and is not listened to. Whether people are to be told now.
+    /// Records a datagram whose index has regressed. Returns whether to report the node now.
     pub(super) fn on_ignored(&mut self, now_ms: u64, node: NodeId) -> bool {
         let since_ms = self.ignored.entry(node).or_insert(Some(now_ms));
         since_ms.take_if(|since_ms| now_ms >= since_ms.saturating_add(DOUBT_MS)).is_some()

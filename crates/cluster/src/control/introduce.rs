@@ -1,6 +1,8 @@
-//! A node makes itself known: to a cluster that is to take it in, or as a new start of a member.
+//! Registers this process with a cluster, either as a new member or as a restarted one.
 //!
-//! Said again and again until it is agreed upon. Who does not lead consensus says who does.
+//! The node repeats its join request until its member record is committed. Members other than the
+//! Raft leader answer with a redirect. Until the record is committed, the process requests no lease
+//! and no election counts its reports (ADR 18).
 
 use trefoil_clock::{ClusterId, NodeId};
 
@@ -9,20 +11,20 @@ use crate::message::{Admission, Join, JoinRefused, Message};
 use crate::raft::Index;
 use crate::state::{MemberKind, PeerAddress};
 
-/// How soon it is said to somebody who was named.
+/// The delay before following a redirect.
 const REDIRECT_MS: u64 = 20;
-/// Who was refused asks that much more rarely.
+/// A refused node retries this many times more slowly.
 const REFUSED_TIMES: u64 = 10;
 
-/// See the module.
+/// The state of this node's join requests.
 #[derive(Debug)]
 pub(super) struct Introduction {
-    /// Whom to ask to be taken in; none: this node belongs to a cluster.
+    /// The addresses to ask for admission; `None` once this node belongs to a cluster.
     seeds: Option<Vec<PeerAddress>>,
-    /// Somebody said that the raft leader is there.
+    /// The Raft leader's address from the latest redirect.
     named: Option<PeerAddress>,
     next_ms: u64,
-    /// Why it was refused last, so that people are told once.
+    /// The latest refusal, so that each reason is reported once.
     refused: Option<JoinRefused>,
 }
 
@@ -47,13 +49,13 @@ impl Control {
         self.introduction.is_joining()
     }
 
-    /// Whether this start of this node, where it is reached now, is agreed upon.
+    /// Whether this process's member record, with its generation and addresses, is committed.
     #[must_use]
     pub fn is_start_agreed(&self) -> bool {
         self.state.members.get(&self.own.node) == Some(&self.own)
     }
 
-    /// When it is to be said again.
+    /// When the next join request is due, if one is needed.
     pub(super) fn introduction_ms(&self) -> Option<u64> {
         let needed = self.introduction.is_joining() || !self.is_start_agreed();
         needed.then_some(self.introduction.next_ms)
@@ -89,7 +91,7 @@ impl Control {
         self.options.region.map_or(Admission::New, Admission::NewInRegion)
     }
 
-    /// Somebody else makes itself known.
+    /// Handles a join request. `address` is `None` for this node's own.
     pub(super) fn on_join(
         &mut self,
         now_ms: u64,
@@ -121,7 +123,8 @@ impl Control {
         }
     }
 
-    /// A member's disk was replaced by what it had been before. Only who knows all that is agreed upon says so.
+    /// Refuses the join of a member that was restored from an old copy. Only the Raft leader does,
+    /// because another node's state may be stale.
     pub(super) fn refuse_old_copy(
         &mut self,
         address: &PeerAddress,
@@ -133,7 +136,7 @@ impl Control {
         }
     }
 
-    /// The raft leader is there.
+    /// Follows a redirect to the Raft leader.
     pub(super) fn on_redirect(&mut self, now_ms: u64, there: PeerAddress) {
         if self.introduction_ms().is_some() {
             self.introduction.named = Some(there);
@@ -141,7 +144,7 @@ impl Control {
         }
     }
 
-    /// This cluster has taken the node in.
+    /// Handles this node's admission to `cluster`.
     pub(super) fn on_joined(&mut self, cluster: ClusterId, out: &mut Vec<Action>) {
         if self.introduction.seeds.take().is_some() {
             self.become_nobody(cluster);
@@ -150,7 +153,7 @@ impl Control {
     }
 
     pub(super) fn on_join_refused(&mut self, now_ms: u64, why: JoinRefused, out: &mut Vec<Action>) {
-        // What it said before it had that much may arrive late.
+        // The refusal may answer a delayed request, which was sent before this node had that index.
         let is_late = matches!(why, JoinRefused::OldCopy(known) if known <= self.held);
         if is_late || self.introduction_ms().is_none() {
             return;

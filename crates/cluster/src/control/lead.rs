@@ -1,7 +1,10 @@
-//! This node as the shard's leader: it asks for its lease, and gives it back.
+//! This node as a shard's leader: it renews its lease, and resigns.
 //!
-//! Invariant: what was given back is not taken again in this process, and a leader that has given back
-//! says so until its epoch is revoked.
+//! Invariants:
+//! * A process requests a lease only after its generation is committed. `controller::elect` relies
+//!   on that when it skips the lease wait.
+//! * A process never takes a resigned lease again, and repeats its resignation until the epoch is
+//!   revoked.
 
 use trefoil_clock::{Epoch, NodeId, Position};
 
@@ -10,17 +13,17 @@ use crate::message::{Message, Renewed, Resign};
 use crate::raft::Index;
 use crate::state::{Command, Granted, ResignReason};
 
-/// So long after a grant the replication side may still be on its way to lead.
+/// The time that the replica has to start leading after a grant.
 const BEGIN_MS: u64 = 2_000;
 
-/// See the module.
+/// The state of this node's leadership, apart from the lease itself.
 #[derive(Debug, Default)]
 pub(super) struct Leading {
-    /// The epoch that was granted to this node last, and when it learned of it.
+    /// The epoch granted to this node, and when it learned of the grant.
     granted: Option<(Epoch, u64)>,
-    /// What it says until the epoch is revoked, and when next.
+    /// The resignation that is repeated until the epoch is revoked.
     parting: Option<Parting>,
-    /// Of a node that is alone: the epoch that it begins, until that is agreed upon.
+    /// In an unmanaged cluster: the epoch that this node has started, until that is committed.
     advance: Option<Epoch>,
     advancing: Option<Index>,
 }
@@ -40,7 +43,7 @@ impl Leading {
         self.advance.is_some()
     }
 
-    /// Proposals of another term may be lost.
+    /// Forgets the proposal in flight, which a change of term may have lost.
     pub(super) fn forget_proposals(&mut self) {
         self.advancing = None;
     }
@@ -55,14 +58,15 @@ impl Leading {
 }
 
 impl Control {
-    /// The epoch in which this node is to lead.
+    /// The current epoch, if it is granted to this node and not revoked.
     fn granted_epoch(&self) -> Option<Epoch> {
         let shard = self.own_shard()?;
         let is_ours = shard.granted == Granted::Yes && shard.leader == self.own.node;
         is_ours.then_some(shard.epoch)
     }
 
-    /// The replication side leads, or was told to a moment ago. Alone it need not say so.
+    /// Whether the replica leads in `epoch` or still has time to start. An unmanaged node need not
+    /// report that it leads.
     fn may_lead(&self, now_ms: u64, epoch: Epoch) -> bool {
         !self.state.is_managed()
             || self.local.led == Some(epoch)
@@ -74,7 +78,8 @@ impl Control {
         Some(since_ms.saturating_add(BEGIN_MS))
     }
 
-    /// When a leader that has not begun to lead gives up, and when it asks for its lease again.
+    /// The next deadline: for the replica to start leading, for a renewal, or for repeating the
+    /// resignation.
     pub(super) fn leading_ms(&self) -> Option<u64> {
         let epoch = self.granted_epoch().filter(|&epoch| !self.holder.has_given_back(epoch));
         let waits = epoch.filter(|_| self.state.is_managed() && self.local.led != epoch);
@@ -82,7 +87,8 @@ impl Control {
         [begin_ms, self.holder.deadline(), self.leading.parting_ms()].into_iter().flatten().min()
     }
 
-    /// Asks for the lease where this node leads.
+    /// Updates the lease from the replicated state, and sends any renewal or resignation that is
+    /// due.
     pub(super) fn lead(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         let granted = self.granted_epoch();
         if !self.state.is_managed() {
@@ -105,7 +111,8 @@ impl Control {
         self.say_parting(now_ms, granted, out);
     }
 
-    /// It was told to lead, and does not: its process has started again and can't go on, or it is stuck.
+    /// Resigns an epoch in which the replica has not started to lead in time, because the process
+    /// has restarted or is stuck.
     fn give_up_if_unled(&mut self, now_ms: u64, granted: Option<Epoch>) {
         if let Some(epoch) = granted
             && !self.holder.has_given_back(epoch)
@@ -148,12 +155,13 @@ impl Control {
         }
     }
 
-    /// A voter lets this node go on.
+    /// Handles a voter's renewal.
     pub(super) fn on_renewed(&mut self, now_ms: u64, from: NodeId, renewed: &Renewed) {
         self.holder.on_renewed(now_ms, from, renewed);
     }
 
-    /// A node that is alone begins epochs by itself; that is agreed upon before anybody may join it.
+    /// Commits the epoch that an unmanaged node has started by itself. No node is admitted until
+    /// that is done.
     pub(super) fn say_advance(&mut self, now_ms: u64) {
         let Some(epoch) = self.leading.advance else { return };
         let is_done = self

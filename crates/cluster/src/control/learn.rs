@@ -1,5 +1,8 @@
-//! What is agreed upon is applied, and told to people; revocations are noticed as soon as they are in the
-//! log.
+//! Applies committed entries and snapshots, and turns them into events.
+//!
+//! This module also tracks revocations that are appended and not yet applied, because a voter must
+//! stop renewing a lease at the append (rule 11). A node that cannot decode a committed entry
+//! halts, since its state would otherwise diverge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +19,7 @@ pub(super) struct Revocations {
 }
 
 impl Revocations {
-    /// Of a log as it is found.
+    /// Collects the revocations in a stored log, so that a restart does not forget them.
     pub(super) fn new(start: &Start) -> Revocations {
         let mut revocations = Revocations::default();
         start.entries.iter().for_each(|entry| revocations.note(entry));
@@ -24,7 +27,7 @@ impl Revocations {
     }
 
     fn note(&mut self, entry: &Entry) {
-        // What can't be read is dealt with when it is agreed upon.
+        // An entry that cannot be decoded is handled when it commits.
         if let Payload::Command(bytes) = &entry.payload
             && let Ok(Command::Revoke { shard, epoch, .. }) = Command::decode(bytes)
         {
@@ -32,7 +35,7 @@ impl Revocations {
         }
     }
 
-    /// The log changes so; it counts from now on, synced or not.
+    /// Tracks a change of the log. It counts immediately, before it is synced.
     pub(super) fn on_write(&mut self, write: &Write, applied: Index) {
         if let Some(from) = write.truncate_from {
             self.at.split_off(&from);
@@ -44,7 +47,7 @@ impl Revocations {
         self.at = self.at.split_off(&applied.next());
     }
 
-    /// The newest epoch that is revoked, or is about to be.
+    /// The shard's newest epoch whose revocation is applied or in the log.
     pub(super) fn newest(&self, id: ShardId, shard: Option<&Shard>) -> Option<Epoch> {
         let agreed = shard.filter(|shard| shard.granted == Granted::Revoked);
         let appended = self.at.values().filter(|(of, _)| *of == id).map(|(_, epoch)| *epoch);
@@ -96,7 +99,7 @@ impl Control {
         if matches!(command, Command::Leave(_) | Command::Held { .. }) {
             self.holdings.retain_members(&self.state);
         }
-        // What happened before this start is no news, and no sign of trouble now.
+        // Entries replayed after a start are history: they cause no events and no damping.
         if self.informed {
             if let Command::Revoke { shard, reason, .. } = command {
                 let damping = self.damping.entry(*shard).or_default();
@@ -107,7 +110,7 @@ impl Control {
         Ok(())
     }
 
-    /// Who votes is another set than before.
+    /// Reports the differences once a new set of voters is committed.
     pub(super) fn tell_voters(&mut self, out: &mut Vec<Action>) {
         if !self.raft.is_config_committed() || self.told.voters == self.raft.config().voters {
             return;

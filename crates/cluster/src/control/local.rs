@@ -1,27 +1,29 @@
-//! Where the replication side of a node stands, as it tells the agreement.
+//! The replica's state, as the driver passes it to the control plane. Elections rely on these
+//! fields being true.
 
 use std::collections::BTreeSet;
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
 
-/// See the module.
+/// The state of this node's replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LocalReport {
-    /// The epoch that it leads in.
+    /// The epoch in which it leads.
     pub led: Option<Epoch>,
-    /// It takes and gives no record of this epoch or an older one any more, and all that it took is in
-    /// the log.
+    /// It neither accepts nor sends records of this epoch or an older one, and `end` includes all
+    /// that it has accepted.
     pub fenced: Option<Epoch>,
-    /// Where its log ends.
+    /// The end of its log.
     pub end: Position,
-    /// What its readers see.
+    /// The last record that its clients can see.
     pub applied: Lsn,
-    /// It holds every record up to `end`: no snapshot is being installed, nothing is damaged.
+    /// It has every record up to `end`: no snapshot is being installed, and nothing is damaged.
     pub whole: bool,
-    /// It still has all that it ever acknowledged: since the power went, if it did, it has caught up.
+    /// It still has every record that it has acknowledged. After a power failure this is false
+    /// until it has caught up.
     pub intact: bool,
-    /// Its disk and its loop are well.
+    /// Its disk and event loop are healthy.
     pub healthy: bool,
-    /// Of a leader: the electable followers that lack next to nothing.
+    /// On a leader: the electable followers that have nearly caught up.
     pub caught_up: BTreeSet<NodeId>,
 }

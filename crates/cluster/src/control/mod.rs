@@ -1,23 +1,24 @@
-//! One node's part in the agreement: consensus, what is agreed upon, the lease on both of its ends, and
-//! the raft leader's decisions, in one state machine without I/O.
+//! One node's control plane, as a state machine without I/O. It combines Raft, the replicated
+//! state, both sides of the lease, and on the Raft leader the controller.
 //!
-//! A node founds a cluster of one, or gives that up and asks to be taken into another one. From the
-//! second member on who leads is agreed upon: each node is told by directives what to do, the leader
-//! of the shard holds a lease ([`Action::Lease`]), and tells where it stands ([`Control::on_local`]).
+//! A node founds a cluster of one, and may discard it to join another cluster. Once a cluster has a
+//! second member it is *managed*: only Raft grants epochs. The caller, "the driver", then gives its
+//! replica the role in each [`Action::Directive`], enforces [`Action::Lease`], and reports the
+//! replica's state through [`Control::on_local`].
 //!
-//! Each entry point does what it was called for, then `settle` looks at everything that may follow,
-//! until nothing does.
+//! Each entry point handles its event and then calls `settle`, which runs all consequences to a
+//! fixed point.
 //!
 //! Invariants:
-//! * Nothing leaves before what it depends on is synced; a write of a cluster that was given up counts
-//!   for nothing.
-//! * A lease is asked for only in a granted epoch, by a start of the process that is agreed upon, while
-//!   the replication side leads in it (or has just been told to).
-//! * A voter with a revocation in its log, committed or not, does not answer its leader.
-//! * A member whose log ends before what it is known to have had counts for nothing: not as a voter, not as
-//!   a witness in an election.
-//! * Directives follow from what is agreed upon, never from an opinion; a node that has started again
-//!   gives none before its start is agreed upon, since what an earlier start reported counts until then.
+//! * No message is sent before the writes that it depends on are synced. The completion of a write
+//!   from a discarded cluster is ignored.
+//! * A process requests a lease only after its generation is committed, in an epoch granted to its
+//!   node, and while its replica leads in that epoch or has just been directed to.
+//! * A voter does not renew a lease whose revocation is in its log, committed or not.
+//! * A member that has less of the control log than it is known to have synced is ignored, both as
+//!   a voter and in elections.
+//! * Directives follow only from committed state. A restarted node issues none until its generation
+//!   is committed, because elections count its previous process's report until then.
 
 mod action;
 mod asks;
@@ -79,7 +80,7 @@ use report::Reporting;
 use settle::Told;
 use vote::Vote;
 
-/// See the module.
+/// One node's control plane.
 #[derive(Debug)]
 pub struct Control {
     options: ControlOptions,
@@ -87,13 +88,14 @@ pub struct Control {
     shard: ShardId,
     raft: Raft,
     tickets: Tickets,
-    /// What is agreed upon up to `applied`.
+    /// The state after applying the entries up to `applied`.
     state: ControlState,
     applied: Index,
-    /// Up to where the disk has had the log since this start.
+    /// The highest log index that has been on disk since this process started.
     held: Index,
     holdings: Holdings,
-    /// Something was agreed upon since this control began: what comes now is news.
+    /// Whether an entry or snapshot has been applied since the start or the last reset. Until then
+    /// `state` may be stale. The first batch replays history, so it causes no events.
     informed: bool,
     /// The node is fenced or cannot read the log, and no longer takes part.
     mute: bool,
@@ -111,21 +113,21 @@ pub struct Control {
     handing: Option<Handing>,
     asks: Asks,
     reporting: Reporting,
-    /// While this node leads consensus and knows all that is agreed upon.
+    /// Present while this node leads Raft and has applied all entries of earlier terms.
     controller: Option<Controller>,
     damping: BTreeMap<ShardId, Damping>,
-    /// When this node last handed consensus on.
+    /// When this node last transferred Raft leadership away.
     transferred_ms: Option<u64>,
     told: Told,
-    /// What the core of consensus wants and did not get yet.
+    /// Raft's actions that have not been carried out yet.
     wanted: Vec<raft::Action>,
-    /// What this node says to itself.
+    /// Messages from this node to itself.
     inbox: VecDeque<Message>,
     decisions: Vec<Decision>,
 }
 
 impl Control {
-    /// A datagram came, unsealed.
+    /// Handles a datagram that the transport has authenticated.
     pub fn on_datagram(
         &mut self,
         now_ms: u64,
@@ -139,7 +141,7 @@ impl Control {
         }
     }
 
-    /// What [`Action::Persist`] asked for is synced, and everything before it.
+    /// Reports that the [`Action::Persist`] with this ticket is synced, and all earlier ones too.
     pub fn on_persisted(&mut self, now_ms: u64, ticket: Ticket, out: &mut Vec<Action>) {
         if !self.mute
             && let Some(ticket) = self.tickets.of_raft(ticket)
@@ -150,7 +152,7 @@ impl Control {
         }
     }
 
-    /// [`Control::deadline`] has come.
+    /// Runs the timers. Call it when [`Control::deadline`] has passed.
     pub fn on_timeout(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         if !self.mute {
             self.raft.on_timeout(now_ms, &mut self.wanted);
@@ -158,14 +160,14 @@ impl Control {
         }
     }
 
-    /// The replication side stands elsewhere than before.
+    /// Takes the replica's current state.
     pub fn on_local(&mut self, now_ms: u64, report: LocalReport, out: &mut Vec<Action>) {
         self.local = report;
         self.settle(now_ms, out);
     }
 
-    /// This node, leading in `epoch`, wants this set and rule; answered by [`Action::Electable`]. One at
-    /// a time: a newer wish takes the place of the one before.
+    /// Proposes a new electable set and rule, as the leader of `epoch`. [`Action::Electable`]
+    /// reports the commit. A new proposal replaces one that is pending.
     pub fn propose_electable(
         &mut self,
         now_ms: u64,
@@ -178,21 +180,22 @@ impl Control {
         self.settle(now_ms, out);
     }
 
-    /// A node that is alone is about to begin this epoch.
+    /// Records the epoch that the only member of an unmanaged cluster is about to start.
     pub fn advance(&mut self, now_ms: u64, epoch: Epoch, out: &mut Vec<Action>) {
         self.leading.advance_to(epoch);
         self.settle(now_ms, out);
     }
 
-    /// Asks the raft leader for something; answered by [`Action::Answer`].
+    /// Sends a request to the Raft leader. [`Action::Answer`] carries the result.
     pub fn request(&mut self, now_ms: u64, request: Request, out: &mut Vec<Action>) -> RequestId {
         let id = self.ask(now_ms, request, Origin::Person);
         self.settle(now_ms, out);
         id
     }
 
-    /// This node acknowledges nothing more in `epoch`, ever; its log ends at `end`. Said until the epoch
-    /// is revoked.
+    /// Gives up the lease of `epoch`. The caller must never acknowledge another write in that
+    /// epoch, and `end` is the end of its log. The resignation is repeated until the epoch is
+    /// revoked.
     pub fn resign(
         &mut self,
         now_ms: u64,
@@ -206,13 +209,13 @@ impl Control {
         self.settle(now_ms, out);
     }
 
-    /// This node could not hand over, and leads on.
+    /// Reports that a handover has failed, and that this node continues to lead.
     pub fn keep_leading(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         self.keep(out);
         self.settle(now_ms, out);
     }
 
-    /// Automatic failovers are held up from the next one on after so many within a minute; 0: never.
+    /// Sets the number of automatic failovers per minute that are not delayed; 0 for no limit.
     pub fn limit_failovers(&mut self, now_ms: u64, free: usize, out: &mut Vec<Action>) {
         if self.options.controller.flaps_free != free {
             self.options.controller.flaps_free = free;
@@ -220,7 +223,7 @@ impl Control {
         }
     }
 
-    /// What is agreed upon, as far as this node knows.
+    /// The committed state that this node has applied.
     #[must_use]
     pub fn state(&self) -> &ControlState {
         &self.state
@@ -242,17 +245,17 @@ impl Control {
         self.damping.get(&self.shard)?.held_until_ms(now_ms, &self.options.controller)
     }
 
-    /// The shard, if anything is agreed upon.
+    /// The state of this node's shard, if it is known.
     fn own_shard(&self) -> Option<&Shard> {
         self.state.shards.get(&self.shard)
     }
 
-    /// Its epoch; the first one if nothing is agreed upon.
+    /// The epoch of this node's shard; 0 if it is not known.
     fn epoch(&self) -> Epoch {
         self.own_shard().map_or(Epoch::default(), |shard| shard.epoch)
     }
 
-    /// Panics where an invariant of this or of a part is broken. For tests.
+    /// Panics if an invariant does not hold.
     #[cfg(test)]
     fn validate(&self) {
         self.state.validate();

@@ -1,4 +1,4 @@
-//! Settings of a node's control, and what it starts from.
+//! The settings and the initial state of a node's control plane.
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, Epoch, ShardId};
@@ -18,10 +18,10 @@ pub struct Region {
     pub member_table: Option<ClusterId>,
 }
 
-/// Times and bounds.
+/// The settings of a [`Control`](super::Control).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ControlOptions {
-    /// Where consensus starts its dice; different on every node and at every start.
+    /// The seed of Raft's election timeouts. It must differ between nodes and between starts.
     pub seed: u64,
     /// When the node's data directory was created, in Unix milliseconds. 0: unknown.
     pub created_ms: u64,
@@ -33,25 +33,26 @@ pub struct ControlOptions {
     pub shard_size: u8,
     /// The shard that this node asks for when it joins. `None` lets the cluster choose.
     pub wanted_shard: Option<ShardId>,
-    /// How often a leader asks the voters for its lease.
+    /// The interval of a leader's renewal requests.
     pub renew_ms: u64,
-    /// For how long an answer lets a leader go on, counted from its question. The same on all nodes.
+    /// The length of a lease, counted from the request. Safety requires the same value on all
+    /// nodes.
     pub lease_ms: u64,
-    /// How often a voter tells the raft leader how long it has not heard the shard's leader.
+    /// The interval of a voter's reports on the silence of each leader.
     pub heard_ms: u64,
-    /// How often a member says where it stands.
+    /// The interval of a member's reports on its replica.
     pub report_ms: u64,
-    /// The same while nobody leads.
+    /// The same interval while the shard's epoch is revoked.
     pub fenced_report_ms: u64,
-    /// How soon a question that was not answered is asked again.
+    /// The retry interval of requests and joins.
     pub ask_ms: u64,
-    /// For how long.
+    /// The timeout of a request.
     pub request_ms: u64,
-    /// Commands between two snapshots of the agreed state.
+    /// The number of entries between two snapshots of the replicated state.
     pub compact_entries: u64,
-    /// How often the view is published though nothing but silence has changed.
+    /// The interval at which the view is published when only its times have changed.
     pub view_ms: u64,
-    /// Of the raft leader.
+    /// The settings that apply while this node leads Raft.
     pub controller: ControllerOptions,
 }
 
@@ -78,19 +79,19 @@ impl Default for ControlOptions {
     }
 }
 
-/// Who a node is and what it knows when it starts.
+/// A node's identity and stored state at startup.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlStart {
-    /// This node, with the generation of this start.
+    /// This node, with the generation of this process.
     pub own: Member,
-    /// What was written down. None, or nothing in it: the node founds a cluster of one.
+    /// The stored control log. If it is missing or empty, the node founds a cluster of one.
     pub raft: Option<raft::Start>,
-    /// The cluster that the node's data belongs to; for a founder and one that joins.
+    /// The cluster that the node's data belongs to. It is used only if the log has no snapshot.
     pub cluster: ClusterId,
     /// The first shard of a cluster that this node founds.
     pub shard: ShardId,
-    /// Of a founder: the epoch that it has reached alone.
+    /// For a founder: the epoch that it has reached as a standalone node.
     pub epoch: Epoch,
-    /// Of a founder: the keyspace `default`.
+    /// For a founder: the policy of the keyspace `default`.
     pub policy: KeyspacePolicy,
 }

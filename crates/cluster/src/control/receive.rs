@@ -1,4 +1,8 @@
-//! What comes from others: judged, and handed to whom it is for.
+//! Validates incoming datagrams and dispatches them, and wraps outgoing messages.
+//!
+//! A Raft, lease or election message is handled only if it comes from the same cluster and
+//! incarnation, is addressed to this node, and its sender has not been restored from an old copy.
+//! Joins and split-brain protection are the only exchanges between clusters.
 
 use trefoil_clock::NodeId;
 
@@ -45,7 +49,7 @@ impl Control {
         bytes: &[u8],
         out: &mut Vec<Action>,
     ) {
-        // What is not understood is of another release, or no datagram of this program.
+        // A datagram that cannot be decoded comes from another release or another program.
         let Ok(Datagram { cluster, incarnation, from, to, held, message }) =
             Datagram::decode(bytes)
         else {
@@ -63,7 +67,7 @@ impl Control {
         let lost = self.holdings.lost_by(from, held);
         match message {
             Message::Join(_) if lost.is_some() => self.refuse_old_copy(address, lost, out),
-            // Of these the sender is, or may be, of another cluster.
+            // The senders of the following messages may belong to another cluster.
             Message::Join(join) => self.on_join(now_ms, from, Some(address), join, out),
             Message::Joined | Message::JoinRefused(_)
                 if to.is_some_and(|to| to != self.own.node) => {}
@@ -78,7 +82,7 @@ impl Control {
             _ if to.is_some_and(|to| to != self.own.node) => {}
             message => {
                 let is_ours = !self.introduction.is_joining();
-                // Its votes, and its word on what it has, may contradict what it said before.
+                // A restored node's votes and reports may contradict its earlier ones.
                 if is_ours && lost.is_none() {
                     self.holdings.on_heard(from);
                     self.book.note_heard(from, address);
@@ -90,7 +94,7 @@ impl Control {
         }
     }
 
-    /// A message of this cluster, or of this node to itself.
+    /// Dispatches a validated message from this cluster, or one that this node sent to itself.
     pub(super) fn on_message(
         &mut self,
         now_ms: u64,
@@ -125,7 +129,7 @@ impl Control {
         }
     }
 
-    /// What only the raft leader goes by, and only from members.
+    /// Passes a member's message to the controller. Only the Raft leader has one.
     fn on_message_to_leader(&mut self, now_ms: u64, from: NodeId, message: Message) {
         if !self.state.members.contains_key(&from) {
             return;

@@ -1,4 +1,8 @@
-//! Where this node stands, told to the raft leader: at once when it matters, and every now and then.
+//! Reports the replica's state to the Raft leader: periodically, and at once when a field changes
+//! that decides an election.
+//!
+//! Reports carry the generation and a sequence number, so the Raft leader can discard reordered
+//! ones.
 
 use trefoil_clock::Epoch;
 
@@ -6,16 +10,16 @@ use super::{Action, Control};
 use crate::message::{Message, Report};
 use crate::state::Granted;
 
-/// See the module.
+/// The schedule of this node's reports.
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
-    /// Rises with each report.
+    /// The sequence number of the last report.
     seq: u64,
     next_ms: u64,
     told: Option<Standing>,
 }
 
-/// What the raft leader has to know at once.
+/// The fields whose change is reported immediately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Standing {
     led: Option<Epoch>,
@@ -26,7 +30,7 @@ struct Standing {
 }
 
 impl Reporting {
-    /// Somebody else leads consensus.
+    /// Schedules a report for a new Raft leader.
     pub(super) fn report_at_once(&mut self, now_ms: u64) {
         self.next_ms = now_ms;
     }

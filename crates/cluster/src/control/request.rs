@@ -1,4 +1,4 @@
-//! What a node asks of the raft leader, and what comes of it.
+//! The requests that a member sends to the Raft leader, and their results.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,65 +12,65 @@ use crate::controller::{Lack, Plan};
 use crate::raft::Refused;
 use crate::state::{KeyspacePolicy, Refusal, ShardCommand};
 
-/// Names a request over the whole cluster, so that asking again does not do it again.
+/// A request's id, unique in the cluster, by which retries are deduplicated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct RequestId {
-    /// Who asks.
+    /// The requesting node.
     pub node: NodeId,
-    /// Which start of its process.
+    /// The generation of its process.
     pub generation: u64,
-    /// Which of its requests.
+    /// A counter within that process.
     pub seq: u64,
 }
 
-/// What is asked.
+/// A request to the Raft leader.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Another node is to lead.
+    /// Replace the leader of the requester's shard.
     Failover {
-        /// Who; none: whoever is fit.
+        /// The successor; `None` for any eligible node.
         to: Option<NodeId>,
-        /// Whether also if the leader can't hand over, or records may be lost.
+        /// Whether to proceed even if the leader cannot hand over, or writes may be lost.
         force: Force,
-        /// How long the leader may try to hand over, milliseconds; none: as long as usual.
+        /// The time limit of the handover; `None` for the default.
         within_ms: Option<u64>,
     },
-    /// What would a failover do?
+    /// Predict the result of a failover.
     Plan,
-    /// How a keyspace is to be replicated.
+    /// Set a keyspace's replication policy.
     SetPolicy {
-        /// Its name.
+        /// The keyspace's name.
         keyspace: String,
-        /// All of it.
+        /// The complete new policy.
         policy: KeyspacePolicy,
     },
-    /// A member is to vote.
+    /// Make a member a voter, or lift its bar.
     AddVoter(NodeId),
-    /// A member is not to vote.
+    /// Bar a member from voting.
     RemoveVoter(NodeId),
-    /// A node is not to be a member.
+    /// Remove a member from the cluster.
     RemoveMember(NodeId),
-    /// How many voters there are to be: 1, 3, 5 or 7.
+    /// Set the target number of voters: 1, 3, 5 or 7.
     SetVoters(u8),
-    /// Asked by [`super::Control::propose_electable`].
+    /// Change the electable set. Only [`crate::control::Control::propose_electable`] sends this.
     Electable {
-        /// The epoch that the asker leads in.
+        /// The epoch in which the requester leads.
         epoch: Epoch,
-        /// Counts the changes in that epoch.
+        /// The number of this change within that epoch.
         version: u64,
-        /// The set.
+        /// The new set, including the leader.
         electable: BTreeSet<NodeId>,
-        /// The rule.
+        /// The new `acks` rule.
         acks: Acks,
     },
-    /// The failover that is under way is not wanted any more.
+    /// Abort the planned failover in progress.
     AbortFailover,
     /// A change of the shards or the slot map.
     Shards(ShardCommand),
 }
 
 impl Request {
-    /// How long it takes by its own nature, milliseconds.
+    /// The time that the request may take in addition to the usual timeout.
     pub(super) fn takes_ms(&self) -> u64 {
         match self {
             Request::Failover { within_ms, .. } => within_ms.unwrap_or(0),
@@ -79,79 +79,79 @@ impl Request {
     }
 }
 
-/// Whether a person takes the loss of records upon them.
+/// Whether an operator accepts the loss of acknowledged writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Force {
-    /// No.
+    /// The failover is refused or abandoned if it cannot be done safely.
     No,
-    /// Yes.
+    /// The failover proceeds regardless.
     Yes,
 }
 
-/// What came of it.
+/// The result of a successful request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Done {
-    /// It is agreed upon.
+    /// The change is committed.
     Agreed,
-    /// It was so already.
+    /// The state was already as requested.
     Unchanged,
-    /// This node leads.
+    /// The failover is complete.
     Leads {
-        /// Who.
+        /// The new leader.
         node: NodeId,
-        /// In which epoch.
+        /// Its epoch.
         epoch: Epoch,
     },
     /// The answer to [`Request::Plan`].
     Plan(Box<Plan>),
 }
 
-/// Why nothing came of it.
+/// Why a request failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
 pub enum RequestError {
-    /// The raft leader did not answer in time: it may be done or not.
+    /// The request timed out, and may or may not take effect.
     #[error("the control plane did not respond in time; the request may still take effect")]
     Unanswered,
-    /// It does not fit what is agreed upon.
+    /// The command was committed and refused.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The members can't be changed so.
+    /// The change of voters is not possible, for this reason.
     #[error("{0}")]
     Members(String),
-    /// Not a member.
+    /// The node is not a member.
     #[error("node {0} is not a member")]
     NoMember(NodeId),
-    /// It does not hold data.
+    /// The node is a witness, and cannot lead.
     #[error("node {0} holds no data")]
     Witness(NodeId),
-    /// It leads.
+    /// The requested successor is the leader.
     #[error("node {0} is already the leader")]
     LeadsAlready(NodeId),
-    /// Who leads must be asked to stop first.
+    /// The node is the leader or electable, so it cannot be removed yet.
     #[error("node {0} cannot be removed while it is the leader or electable")]
     Needed(NodeId),
-    /// The majority that is left would be too small.
+    /// The remaining reachable voters would not be a majority.
     #[error("without node {0} the reachable voters would not form a majority")]
     Quorum(NodeId),
-    /// Another one is under way.
+    /// Another planned failover is in progress.
     #[error("another failover is in progress")]
     Busy,
-    /// Nobody is fit.
+    /// No successor is eligible.
     #[error("cannot fail over: {0}")]
     NotFit(Lack),
-    /// The leader leads on.
+    /// The handover failed, and the leader continues.
     #[error("node {0} could not take over in time; the leader is unchanged")]
     HandoverUndone(NodeId),
-    /// The node is alone.
+    /// The cluster has no other member.
     #[error("this node is alone in its cluster")]
     Alone,
-    /// There is nothing to be aborted.
+    /// There is no failover to abort.
     #[error("No failover in progress.")]
     NoFailover,
-    /// The old leader leads no more.
+    /// The failover has gone too far to be aborted.
     #[error("the failover cannot be aborted: the leader has already stepped down")]
     TooLate,
-    /// Somebody did not want it any more.
+    /// Another request has aborted this failover.
     #[error("the failover was aborted; the leader is unchanged")]
     Aborted,
 }

@@ -1,4 +1,7 @@
-//! After each event: everything that follows from it, until nothing does; then what changed is told.
+//! Runs the consequences of an event to a fixed point, and then tells the driver what has changed.
+//!
+//! The directive and the lease are derived from the final state, so the driver never acts on an
+//! intermediate one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,10 +13,10 @@ use crate::controller::Stage;
 use crate::raft::{Config, Index, Term};
 use crate::state::Directive;
 
-/// An event that is not at rest after so many rounds goes on as the next one.
+/// Bounds the work for one event. If more remains, the deadline is immediate.
 const ROUNDS_MAX: usize = 64;
 
-/// What the shell was told.
+/// What the driver has been told, so that only changes are announced.
 #[derive(Debug, Default)]
 pub(super) struct Told {
     directive: Option<Directive>,
@@ -25,7 +28,7 @@ pub(super) struct Told {
     view_ms: u64,
 }
 
-/// What makes a view worth publishing.
+/// The fields whose change causes a new view to be published.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Seen {
     index: Index,
@@ -79,7 +82,7 @@ impl Control {
         self.tell_standing(now_ms, out);
     }
 
-    /// When [`Control::on_timeout`] is to be called.
+    /// When to call [`Control::on_timeout`] next.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         if self.mute {
@@ -105,12 +108,12 @@ impl Control {
         times.into_iter().flatten().min()
     }
 
-    /// Says what this node is to do, if that is news. That the electable set of its own epoch is another
-    /// one a leader learns by [`Action::Electable`].
+    /// Announces this node's directive if it has changed. A leader learns of changes to its own
+    /// electable set through [`Action::Electable`] instead.
     fn direct(&mut self, out: &mut Vec<Action>) {
         let is_needed = self.state.is_managed() || self.told.directive.is_some();
-        // What an earlier start reported is not counted any more once this one is agreed upon: before
-        // that, nothing may change here.
+        // Elections count the previous process's report until this generation is committed. Until
+        // then, the log must stay as that report describes it.
         let known = self.state.members.get(&self.own.node);
         let is_awaited = known.is_some_and(|known| known.generation != self.own.generation);
         if !self.informed || !is_needed || is_awaited {

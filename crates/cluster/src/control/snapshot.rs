@@ -1,4 +1,4 @@
-//! What is agreed upon, as bytes: what consensus keeps instead of its oldest entries.
+//! Encodes the replicated state for Raft's snapshots.
 
 use crate::state::ControlState;
 
@@ -10,7 +10,7 @@ pub(super) fn encode(state: &ControlState) -> Vec<u8> {
         .expect("a state has nothing that cannot be encoded")
 }
 
-/// None: of another release, or damaged.
+/// Returns `None` if the snapshot is damaged or has an unknown version.
 pub(super) fn decode(bytes: &[u8]) -> Option<ControlState> {
     let (&version, rest) = bytes.split_first()?;
     let (state, rest) = postcard::take_from_bytes(rest).ok()?;

@@ -1,4 +1,8 @@
-//! How a control begins: from what was written down, by founding a cluster of one, or by giving that up.
+//! Starts a control plane from its stored log or as a new cluster of one, and resets it to join
+//! another cluster.
+//!
+//! Only the sole member of an unmanaged cluster ever discards its control log, so no other node
+//! depends on the votes that it forgets.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -43,10 +47,10 @@ impl Control {
             .is_some_and(|state| state.incarnation.count > 0 || !state.sharding.assigned.is_empty())
     }
 
-    /// A control that goes on from what was written down, or founds a cluster of one.
+    /// Resumes from the stored log, or founds a cluster of one.
     ///
     /// # Errors
-    /// What was written down makes no sense.
+    /// The stored log is invalid, or a name in `start` is too long.
     pub fn new(
         options: ControlOptions,
         start: ControlStart,
@@ -81,7 +85,7 @@ impl Control {
         out: &mut Vec<Action>,
     ) -> Result<Control, StartError> {
         let own = start.own.clone();
-        // A node that was to be taken in and got nothing yet has at most a term.
+        // A node that stopped while joining may have stored a term and nothing else.
         let found =
             start.raft.as_ref().filter(|it| it.snapshot.is_some() || !it.entries.is_empty());
         let (written, state) = match found {
@@ -137,8 +141,8 @@ impl Control {
         Ok(control)
     }
 
-    /// Gives up the cluster of one and asks these to be taken in. Nothing happens to a member of a
-    /// cluster of several.
+    /// Discards the cluster of one and asks `seeds` for admission. Does nothing in a cluster with
+    /// other members.
     pub fn join(&mut self, now_ms: u64, seeds: Vec<PeerAddress>, out: &mut Vec<Action>) {
         let is_own = |node| node == self.own.node;
         let is_alone = self.raft.config().members().all(is_own) && !self.state.is_managed();
@@ -168,7 +172,7 @@ impl Control {
         }
     }
 
-    /// Nothing is known of what that cluster agreed upon.
+    /// Resets to the empty state of `cluster`, which Raft then fills.
     pub(super) fn become_nobody(&mut self, cluster: ClusterId) {
         self.state = ControlState::new(cluster);
         self.applied = Index::ZERO;
@@ -204,7 +208,7 @@ fn founded(start: &ControlStart, options: &ControlOptions) -> Result<ControlStat
     Ok(state)
 }
 
-/// What was agreed upon before the entries that are kept.
+/// The state in the log's snapshot, before any of its entries.
 fn state_of(start: &Start, cluster: ClusterId) -> Result<ControlState, StartError> {
     match &start.snapshot {
         None => Ok(ControlState::new(cluster)),

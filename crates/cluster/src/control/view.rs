@@ -1,4 +1,4 @@
-//! What a status command shows of the agreement, as one node sees it.
+//! One node's view of the control plane, for status commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,33 +8,33 @@ use crate::controller::Stage;
 use crate::raft::{Index, Term};
 use crate::state::ControlState;
 
-/// See the module.
+/// A copy of the replicated state, with this node's view of Raft and of its lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlView {
     /// This node.
     pub own: NodeId,
     /// This node's shard.
     pub shard: ShardId,
-    /// What is agreed upon, as far as this node knows.
+    /// The committed state that this node has applied.
     pub state: ControlState,
-    /// Who leads the control plane, if known.
+    /// The Raft leader, if it is known.
     pub raft_leader: Option<NodeId>,
-    /// Its term.
+    /// The current Raft term.
     pub term: Term,
-    /// The entry up to which this node knows what is agreed upon.
+    /// The last entry that `state` includes.
     pub index: Index,
-    /// Who votes.
+    /// The voters. During joint consensus, these are the outgoing ones.
     pub voters: BTreeSet<NodeId>,
-    /// Who only listens.
+    /// The members that receive the log without voting.
     pub learners: BTreeSet<NodeId>,
     /// Whether this node has just started and may still have to take over another node's vote.
     pub awaits_vote: bool,
-    /// On the raft leader: for how long each other member was not heard, milliseconds.
+    /// On the Raft leader: the time since each other member last responded.
     pub silent_ms: BTreeMap<NodeId, u64>,
-    /// On the raft leader: what it is doing about this node's shard.
+    /// On the Raft leader: the failover state of this node's shard.
     pub stage: Option<Stage>,
-    /// The next automatic failover waits until then, milliseconds of the clock that is passed in.
+    /// The time until which the next automatic failover is delayed, on the driver's clock.
     pub damped_until_ms: Option<u64>,
-    /// Of this node as the shard's leader: until when replies may leave.
+    /// The expiry of this node's lease, on the driver's clock; 0 if it has none.
     pub lease_until_ms: u64,
 }

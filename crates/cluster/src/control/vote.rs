@@ -1,5 +1,8 @@
-//! This node as a voter: it renews the leases of the shards' leaders, and tells the Raft leader how
-//! long it has not heard each of them.
+//! This node as a voter: it renews the leases of the shards' leaders, and reports to the Raft
+//! leader how long each has been silent.
+//!
+//! The renewal rule is in `lease::Voter`. This module gives it the revocations in the log,
+//! including uncommitted ones.
 
 use trefoil_clock::{Epoch, NodeId, ShardId};
 
@@ -33,7 +36,7 @@ impl Control {
             && self.raft.leader().is_some()
     }
 
-    /// When the next report is due, unless a leader is heard first.
+    /// When the next report is due, unless a renewal arrives first.
     pub(super) fn voting_ms(&self) -> Option<u64> {
         let times = self.votes.iter().map(|(shard, vote)| self.report_due_ms(*shard, vote));
         self.watches().then(|| times.min())?

@@ -1,23 +1,31 @@
-//! Who leads next: one pure function of the reports.
+//! Chooses the next leader, as a pure function of the electable nodes' reports (rule 9).
 //!
-//! A record is committed by the leader and `k` others of the electable set E, so at most `|E| - k - 1`
-//! of E lack it. Whoever ends no earlier than `|E| - k` reporters of E (itself among them) therefore
-//! holds every committed record: ends are ordered, and a history that ends later holds what an earlier
-//! one holds of the common branch. Reports count only if the reporter takes nothing of the revoked
-//! epoch any more, and still has all that it acknowledged, which it may not if its power went before it had
-//! synced it. Such a one may be elected, if others prove that it lacks nothing. If all of E have reported
-//! and it is still not proved, nothing more can come: the one that ends last is taken. Whoever is loading a
-//! snapshot can't be elected, and is a witness all the same: a snapshot begins no earlier than its log ended.
+//! **Quorum intersection.** A commit needs the leader and `k` other members of the electable set
+//! `E`, so any `|E| - k` members of `E` include one that has a given committed record. As in Raft's
+//! election restriction, a log whose last position is at least as high as that member's also has
+//! the record. A candidate whose log ends no earlier than those of `|E| - k` reporters, possibly
+//! including itself, therefore has every committed record.
 //!
-//! A leader that has given its lease back, or that reports with a log that lost nothing, said where its
-//! log ends: whoever ends no earlier holds everything, however many have reported.
+//! A report counts towards that quorum only if its sender is:
+//! * *fenced*: it accepts no more records of the revoked epoch, so it cannot contribute to a later
+//!   commit. The caller passes no other reports.
+//! * *intact*: it still has all records that it acknowledged. A node that may have lost unsynced
+//!   records in a power failure can be elected, but only on the evidence of others.
 //!
-//! Without acknowledgements (`async`, or degraded) only all of E prove anything. Then the best of those
-//! that are heard is taken: when all but the old leader have reported, or after a while at least half of
-//! them. That half is no safety, it only keeps the loss small. With `max-loss` all but the old leader
-//! have to report: the leader stops acknowledging when its *best* follower lacks so much (rule 8), and
-//! who is the best of them is known only then, and another one (the best may stand in another region) lacks
-//! more. What the leader last said of its end is a second check.
+//! A node that is loading a snapshot cannot be elected. Its report still counts, because the
+//! snapshot starts no earlier than its log ended. If all of `E` have reported and too few are
+//! intact, no more evidence can arrive, and the most advanced node is elected with a warning.
+//!
+//! **The old leader's end.** A leader commits only records that it has. If it has resigned cleanly,
+//! or reports with an intact log, any log that reaches its end is complete, however few nodes have
+//! reported.
+//!
+//! **Without acknowledgements** (`async`, or a degraded leader), `k` is 0 and only all of `E` prove
+//! anything. The most advanced reporter is elected once all followers have reported, or after a
+//! timeout once half of them have. That half only limits the likely loss, and guarantees nothing.
+//! `max-loss` requires all followers: the leader bounds the lag of its *best* follower (rule 8),
+//! which is known only then. The candidate may lag further, for example if the best follower is in
+//! another region. The leader's last reported end is a second check.
 
 use std::collections::BTreeMap;
 
@@ -26,65 +34,66 @@ use trefoil_clock::{NodeId, Position};
 use super::Lack;
 use crate::state::{ControlState, MemberKind, Place, Shard};
 
-/// Where an electable node stands, after the revocation.
+/// The report of an electable node that has fenced the revoked epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ballot {
-    /// The start of its process that said so.
+    /// The generation of the reporting process.
     pub(super) generation: u64,
-    /// Where its log ends.
+    /// The end of its log.
     pub(super) end: Position,
-    /// It holds everything up to there.
+    /// It has every record up to `end`.
     pub(super) whole: bool,
-    /// It still has all that it acknowledged.
+    /// It still has every record that it has acknowledged.
     pub(super) intact: bool,
-    /// Its disk and loop are well.
+    /// Its disk and event loop are healthy.
     pub(super) healthy: bool,
-    /// It was heard a moment ago.
+    /// The report is recent, so the node is probably still up.
     pub(super) present: bool,
 }
 
-/// Who is looked for.
+/// The requested successor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wanted {
-    /// Whoever is fit.
+    /// Any eligible node.
     Anybody,
-    /// This one, if it is as good as any.
+    /// This node, unless another has a more advanced log.
     Rather(NodeId),
-    /// This one and nobody else; it may be in another region.
+    /// This node or none. It may be in another region.
     Only(NodeId),
 }
 
-/// What an election goes by.
+/// The inputs of an election besides the reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Terms {
     pub(super) wanted: Wanted,
-    /// A person takes a loss, and another region, upon them.
+    /// An operator accepts the loss of writes, and a leader in another region.
     pub(super) forced: bool,
-    /// Not this one: it has just resigned because it can't lead.
+    /// A leader that has just resigned because it cannot lead.
     pub(super) excluded: Option<NodeId>,
-    /// Where the old leader's log ended when it gave its lease back.
+    /// The end of the old leader's log, if it resigned cleanly.
     pub(super) final_end: Option<Position>,
-    /// The furthest end that it was heard to have.
+    /// The highest log end that the old leader is known to have had.
     pub(super) leader_end: Position,
     pub(super) max_loss: Option<u64>,
-    /// Others were awaited long enough.
+    /// The timeout for further reports under `async` has passed.
     pub(super) waited: bool,
-    /// Who decides here: it is better if that one does not lead.
+    /// The Raft leader. It loses ties, so that one failure does not remove both kinds of leader.
     pub(super) controller: NodeId,
 }
 
-/// What comes of it.
+/// The result of an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Choice {
-    /// It holds all that was acknowledged.
+    /// This node provably has every acknowledged write.
     Elect(NodeId),
-    /// It may lack some.
+    /// This node is the best available, and may lack acknowledged writes.
     ElectLacking(NodeId),
-    /// Nobody.
+    /// No node can be elected yet.
     Nobody(Lack),
 }
 
-/// See the module.
+/// Returns the best eligible node that provably has every acknowledged write. If there is none,
+/// decides whether a loss is acceptable.
 pub(super) fn choose(
     state: &ControlState,
     shard: &Shard,
@@ -104,12 +113,13 @@ pub(super) fn choose(
     }
 }
 
-/// Records that a log lacks of one that ended there, at least.
+/// A lower bound on the records that a log ending at `end` lacks of one ending at `leader_end`.
 pub(super) fn lacks(leader_end: Position, end: Position) -> u64 {
     if end >= leader_end { 0 } else { leader_end.lsn.0.saturating_sub(end.lsn.0) }
 }
 
-/// The same at most: how much of its history one that ended in another epoch shares nobody has said.
+/// An upper bound on the same. If the epochs differ, the fork point is unknown, and every record
+/// may be missing.
 fn may_lack(leader_end: Position, end: Position) -> u64 {
     let is_comparable = end >= leader_end || end.epoch == leader_end.epoch;
     if is_comparable { lacks(leader_end, end) } else { leader_end.lsn.0 }
@@ -123,12 +133,13 @@ struct Election<'a> {
 }
 
 impl Election<'_> {
-    /// Those whose data is whole.
+    /// The reporters that have complete data, and so could lead.
     fn reporters(&self) -> impl Iterator<Item = NodeId> + '_ {
         let counts = |node: &&NodeId| self.ballots.get(node).is_some_and(|ballot| ballot.whole);
         self.shard.electable.iter().filter(counts).copied()
     }
 
+    /// Whether policy and liveness allow `node` to lead, regardless of its log's end.
     fn is_fit(&self, node: NodeId) -> bool {
         let is_data = |kind| kind == MemberKind::Data;
         self.ballots[&node].present
@@ -146,12 +157,13 @@ impl Election<'_> {
         self.state.members.get(&node).map(|member| &member.place)
     }
 
+    /// Whether `node` is in the old leader's region.
     fn is_near(&self, node: NodeId) -> bool {
         let region = |node| self.place(node).map(|place| &place.region);
         region(node) == region(self.shard.leader)
     }
 
-    /// The greater the better.
+    /// Orders candidates; the greatest wins. The log's end comes before all preferences.
     fn rank(&self, node: NodeId) -> impl Ord {
         let ballot = self.ballots[&node];
         (
@@ -166,7 +178,7 @@ impl Election<'_> {
         )
     }
 
-    /// Whether it is proved to hold all that was acknowledged.
+    /// Whether `node` provably has every acknowledged write.
     fn holds_all(&self, node: NodeId) -> bool {
         let end = self.ballots[&node].end;
         let behind = self.witnesses().filter(|other| self.ballots[other].end <= end).count();
@@ -174,38 +186,41 @@ impl Election<'_> {
         behind >= self.shard.reports_needed() || all.is_some_and(|all| all <= end)
     }
 
-    /// Those who still have all that they acknowledged.
+    /// The reporters that count towards the election quorum.
     fn witnesses(&self) -> impl Iterator<Item = NodeId> + '_ {
         let counts = |node: &&NodeId| self.ballots.get(node).is_some_and(|ballot| ballot.intact);
         self.shard.electable.iter().filter(counts).copied()
     }
 
-    /// Those who have reported at all.
+    /// All electable nodes that have reported.
     fn heard(&self) -> impl Iterator<Item = NodeId> + '_ {
         let heard = |node: &&NodeId| self.ballots.contains_key(node);
         self.shard.electable.iter().filter(heard).copied()
     }
 
-    /// Where the old leader ends, if it says so itself and has lost nothing: it committed no record that
-    /// it did not have. One that did not begin its epoch says nothing about it.
+    /// The end of the old leader's log, if it has reported and is intact: it committed no record
+    /// that it did not have. An end in an earlier epoch is not used, because the leader then never
+    /// started this one.
     fn old_leader_end(&self) -> Option<Position> {
         let old = self.witnesses().find(|&node| node == self.shard.leader)?;
         Some(self.ballots[&old].end).filter(|end| end.epoch == self.shard.epoch)
     }
 
-    /// Whether all have reported, and nobody ends later.
+    /// Whether all electable nodes have reported, and none is ahead of `node`.
     fn is_last_of_all(&self, node: NodeId) -> bool {
         let end = self.ballots[&node].end;
         self.heard().count() == self.shard.electable.len()
             && self.heard().all(|other| self.ballots[&other].end <= end)
     }
 
+    /// Whether commits needed no acknowledgement from a follower.
     fn is_unacknowledged(&self) -> bool {
         let followers = self.shard.electable.len().saturating_sub(1);
         self.shard.acks.needed(followers) == Some(0)
     }
 
-    /// Nobody is proved to hold everything; `best` has most.
+    /// Decides whether to elect `best`, the most advanced eligible node, although no node provably
+    /// has every acknowledged write.
     fn settle_for(&self, best: NodeId) -> Choice {
         let (have, need) = (self.heard().count(), self.shard.reports_needed());
         if !self.is_unacknowledged() {
@@ -233,9 +248,11 @@ impl Election<'_> {
         }
     }
 
-    /// Records that may be lost with `best`. A leader that is silent, or has lost some of its log, may have
-    /// acknowledged `allowed` more than the best of the others has, also behind the end that was last heard of it;
-    /// and as many more than it began with, if `best` never followed it.
+    /// An upper bound on the records lost by electing `best`.
+    ///
+    /// A leader that is silent or not intact may have acknowledged `allowed` records more than its
+    /// best follower has, even beyond its last reported end. If `best` never followed this leader,
+    /// the leader may also have acknowledged `allowed` records beyond the log that it started with.
     fn may_lack(&self, best: NodeId, allowed: u64) -> u64 {
         let (old, end) = (self.shard.leader, self.ballots[&best].end);
         let knows = self.witnesses().any(|node| node == old);
@@ -248,7 +265,7 @@ impl Election<'_> {
         unheard.max(known)
     }
 
-    /// Why nobody is fit.
+    /// Explains why no node is eligible.
     fn nobody(&self) -> Lack {
         let (have, need) = (self.reporters().count(), self.shard.reports_needed());
         if let Wanted::Only(asked) = self.terms.wanted {

@@ -1,26 +1,26 @@
-//! Failovers that follow each other too quickly are held up: a leader that comes and goes must not drag
-//! the cluster along.
+//! Delays automatic failovers that follow each other quickly, so that a flapping node does not keep
+//! the cluster in elections. This affects only availability.
 //!
-//! Every member counts the revocations that it sees, so that a new raft leader knows them too.
+//! Every member counts the revocations that it applies, so a new Raft leader has the same history.
 
 use super::ControllerOptions;
 use crate::state::{ResignReason, RevokeReason};
 
-/// See the module.
+/// One shard's current series of automatic failovers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Damping {
-    /// When the first automatic failover of a row began.
+    /// When the series began.
     first_ms: u64,
-    /// When the last one began.
+    /// When its last failover began.
     last_ms: u64,
-    /// How many there were in that row.
+    /// The number of failovers in the series.
     count: usize,
-    /// How long the next one waits, from the last one on.
+    /// The delay of the next failover, counted from `last_ms`.
     hold_ms: u64,
 }
 
 impl Damping {
-    /// A leader was revoked.
+    /// Counts a revocation if a crash or a partition caused it.
     pub(crate) fn on_revoked(
         &mut self,
         now_ms: u64,
@@ -42,7 +42,7 @@ impl Damping {
         }
     }
 
-    /// Until when the next one waits. None: it need not.
+    /// The time until which the next automatic failover is delayed, if it is.
     pub(crate) fn held_until_ms(&self, now_ms: u64, options: &ControllerOptions) -> Option<u64> {
         let until_ms = self.last_ms.saturating_add(self.hold_ms);
         (self.is_flapping(options) && now_ms < until_ms).then_some(until_ms)

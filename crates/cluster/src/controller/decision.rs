@@ -1,4 +1,4 @@
-//! What a controller sees, and what it wants done.
+//! The inputs and outputs of a controller.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,28 @@ use crate::message::Message;
 use crate::raft::{Config, Index, ProgressRow, Quorum};
 use crate::state::{Command, ControlState};
 
-/// What a controller goes by besides what it was told.
+/// A view of the node's Raft instance and replicated state, valid for one call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sight<'a> {
     pub(crate) now_ms: u64,
-    /// All that is agreed upon.
+    /// The state after all committed entries.
     pub(crate) state: &'a ControlState,
     pub(crate) config: &'a Config,
     pub(crate) quorum: &'a Quorum,
-    /// Whether the configuration is agreed upon, and another one may be proposed.
+    /// Whether Raft accepts a configuration change: the last one is committed, and no transfer of
+    /// leadership is in progress.
     pub(crate) may_reconfigure: bool,
-    /// Up to here everything is agreed upon.
+    /// Raft's commit index.
     pub(crate) committed: Index,
-    /// This node's own log is on its disk up to here.
+    /// The index up to which this node's own log is synced.
     pub(crate) durable: Index,
-    /// What the raft leader knows of the others.
+    /// The Raft leader's replication progress for each other node.
     pub(crate) progress: &'a [ProgressRow],
     /// Each shard's recent failovers.
     pub(crate) damping: &'a BTreeMap<ShardId, Damping>,
     /// The current options, which may have changed since the controller was built.
     pub(crate) options: &'a ControllerOptions,
-    /// Whether strangers may be taken in now.
+    /// Whether new members may be admitted now.
     pub(crate) may_admit: bool,
 }
 
@@ -41,20 +42,20 @@ impl Sight<'_> {
     }
 }
 
-/// What is to be done, in this order.
+/// An action that the controller requests. Decisions are carried out in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Decision {
-    /// Have it agreed upon.
+    /// Append a command to the Raft log.
     Propose {
         command: Command,
         purpose: Purpose,
     },
-    /// Have other members take part.
+    /// Change Raft's voters and learners.
     Reconfigure {
         config: Config,
         asker: Option<RequestId>,
     },
-    /// Hand leadership of the control plane on.
+    /// Transfer Raft leadership.
     Transfer(NodeId),
     Tell {
         to: NodeId,
@@ -67,16 +68,16 @@ pub(crate) enum Decision {
     Event(Event),
 }
 
-/// What a proposal is for.
+/// The reason for a proposal, which determines who is notified of its result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// A revocation or a grant; one at a time in each shard.
     Failover(ShardId),
     /// A step of a rebalance; one at a time.
     Rebalance,
-    /// Somebody waits for it.
+    /// A member's request, which is answered when the entry is applied.
     Asked(RequestId),
-    /// A node wants to be a member, as it now is.
+    /// A node's admission or restart.
     Joining(NodeId),
     /// Maintenance that is proposed again if it is lost.
     Upkeep,

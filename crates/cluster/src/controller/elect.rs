@@ -1,4 +1,13 @@
-//! While nobody leads: wait until the old lease is over, gather reports, choose, grant.
+//! The second half of a failover: after a revocation, wait out the lease, elect and grant.
+//!
+//! The next epoch is proposed only once the old leader can no longer serve (rule 11). One of these
+//! proves it:
+//! * The lease plus the clock drift has passed since this controller saw the revocation committed.
+//! * The old leader's newest process has resigned (ADR 18).
+//! * The old leader reports that it has fenced the epoch.
+//!
+//! The grant names the generation whose report won, so it is refused if that node has registered a
+//! restart in the meantime.
 
 use std::collections::BTreeMap;
 
@@ -11,25 +20,27 @@ use super::{Decision, Lack, ShardController, Sight, Stage};
 use crate::control::{Event, Force};
 use crate::state::{Command, Failover, ResignReason, Shard};
 
-/// A revocation that this controller knows to be agreed upon.
+/// A revocation that this controller knows to be committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Fence {
     epoch: Epoch,
-    /// When it learned that. The wait counts from here, whoever waited before (rule 11).
+    /// When this controller first saw it. The wait counts from here, even if an earlier Raft leader
+    /// has already waited (rule 11).
     learned_ms: u64,
-    /// The old leader gave its lease back before: there is nothing to wait for.
+    /// The old leader had resigned by then, so no lease remains.
     given_back: bool,
 }
 
 impl ShardController {
+    /// Advances the election in a shard whose epoch is revoked.
     pub(super) fn elect(&mut self, sight: &Sight<'_>, shard: &Shard, out: &mut Vec<Decision>) {
         if self.proposed.is_some() {
             return;
         }
         let fence = self.fence(sight, shard);
         let ballots = self.ballots(sight, shard);
-        // Who takes nothing of an epoch any more acknowledges nothing in it either, so the old leader's
-        // own report is as good as the end of its lease.
+        // A node that has fenced an epoch acknowledges nothing more in it, so the old leader's own
+        // report is as good as the expiry of its lease.
         let is_over = fence.given_back || ballots.contains_key(&shard.leader);
         let until_ms = fence.learned_ms.saturating_add(self.wait_ms);
         if !is_over && sight.now_ms < until_ms {
@@ -68,13 +79,13 @@ impl ShardController {
         self.propose_failover(grant, out);
     }
 
-    /// The revocation, from when it was first seen here.
+    /// Returns the current revocation, and records it on first sight.
     fn fence(&mut self, sight: &Sight<'_>, shard: &Shard) -> Fence {
         if let Some(fence) = self.fence.filter(|fence| fence.epoch == shard.epoch) {
             return fence;
         }
-        // A process renews its lease only after its start was agreed upon. So if the start that gave
-        // the lease back is the newest one known at the revocation, no later one has a lease.
+        // A process requests a lease only after its generation is committed. If the process that
+        // resigned is the newest one at the revocation, no later process can hold a lease.
         let generation = sight.state.members.get(&shard.leader).map_or(0, |it| it.generation);
         let given_back =
             self.resigned(shard.epoch).is_some_and(|resign| resign.generation >= generation);
@@ -82,11 +93,12 @@ impl ShardController {
         *self.fence.insert(fence)
     }
 
-    /// What the electable nodes said of their ends since they stopped taking records of the epoch.
+    /// The reports of the electable nodes that have fenced the revoked epoch.
     fn ballots(&self, sight: &Sight<'_>, shard: &Shard) -> BTreeMap<NodeId, Ballot> {
         let fenced = |node: &NodeId| {
             let told = self.reports.get(node)?;
-            // Another start may hold less than the one that is known, and can't be elected yet.
+            // Another process than the registered one may have a different log, and cannot be
+            // granted the epoch.
             let generation = sight.state.members.get(node).map_or(0, |it| it.generation);
             if told.what.generation != generation {
                 return None;
@@ -108,7 +120,7 @@ impl ShardController {
         let resign = self.resigned(shard.epoch);
         let asked = resign.and_then(|resign| resign.to);
         let policy = policy(sight);
-        // Whoever left the electable set since a person asked for it can't lead in any case.
+        // The requested node cannot lead if it has left the electable set since the request.
         let is_possible = |order: &&Order| order.to.is_none_or(|to| shard.electable.contains(&to));
         let order = self.order.as_ref().filter(is_possible);
         let forced = order.is_some_and(|order| order.force == Force::Yes);
@@ -116,7 +128,7 @@ impl ShardController {
             (Some(to), true) => Wanted::Only(to),
             (Some(to), false) => Wanted::Rather(to),
             (None, _) if order.is_some() => Wanted::Anybody,
-            // The old leader wants to go on; that another one leads would be a person's decision.
+            // Under manual failover, only an operator may choose a node other than the old leader.
             (None, _) if policy.failover == Failover::Manual => Wanted::Only(shard.leader),
             (None, _) => Wanted::Anybody,
         };
@@ -137,7 +149,8 @@ impl ShardController {
         }
     }
 
-    /// Whether a leader that resigned is not to be elected at once: its process ends, or it is not well.
+    /// Whether a leader that resigned must not be re-elected yet, because its process is stopping
+    /// or it is still unhealthy.
     fn is_unfit(&self, leader: NodeId, reason: ResignReason, generation: u64) -> bool {
         let Some(told) = self.reports.get(&leader) else { return false };
         match reason {
@@ -147,7 +160,7 @@ impl ShardController {
         }
     }
 
-    /// The furthest end that the old leader is known to have had.
+    /// The highest log end that the old leader is known to have had.
     pub(super) fn leader_end(&self, shard: &Shard) -> Position {
         let heard = self.heard.values().map(|told| told.what.leader_end);
         let report = self.reports.get(&shard.leader).map(|told| told.what.end);
@@ -155,7 +168,8 @@ impl ShardController {
         heard.chain(report).chain(resigned).max().unwrap_or_default()
     }
 
-    /// Until when reports beyond those that suffice are awaited.
+    /// The time until which to wait for more reports, although `chosen` could be elected now. They
+    /// may reveal a better or the requested candidate.
     fn settled_ms(
         &self,
         fence: Fence,

@@ -1,11 +1,12 @@
-//! The Raft leader's watch over one shard: it revokes a silent leader, elects and grants.
+//! The Raft leader's failover state for one shard. `watch` decides on a revocation, and `elect` on
+//! the next grant.
 //!
 //! Invariants:
-//! * A leader is revoked if a majority of the voters has not heard it, if it resigned, or on an
-//!   operator's order; never on this node's view alone.
-//! * A grant is proposed once the previous lease has run out since this controller learned of the
-//!   revocation, or the old leader has proved that it no longer uses the lease.
-//! * One revocation or grant is under way at a time.
+//! * A leader is revoked only if a majority of the voters reports it silent, if it has resigned, or
+//!   on an operator's order. This node's own view is never enough.
+//! * A grant is proposed only after the lease has run out since this controller learned of the
+//!   revocation, or after the old leader has proved that it no longer uses the lease.
+//! * At most one revocation or grant is in flight.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ pub(super) struct ShardController {
     resigned: Option<Resign>,
     pub(super) fence: Option<Fence>,
     pub(super) order: Option<Order>,
-    /// The revocation or grant that is under way.
+    /// The log index of the revocation or grant in flight.
     pub(super) proposed: Option<Index>,
     pub(super) stage: Stage,
     /// Results of operators' requests, for the controller to send.
@@ -68,7 +69,8 @@ impl ShardController {
         }
     }
 
-    /// Records that the leader has given its lease back.
+    /// Records a resignation, if it comes from the current epoch's leader and not from an outdated
+    /// process.
     pub(super) fn on_resign(&mut self, from: NodeId, resign: Resign, sight: &Sight<'_>) {
         let Some(shard) = sight.state.shards.get(&self.shard) else { return };
         let is_leaders = shard.leader == from
@@ -80,7 +82,7 @@ impl ShardController {
         }
     }
 
-    /// Decides on the shard's leader.
+    /// Advances the shard's failover.
     pub(super) fn step(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
         self.next_ms = None;
         let Some(shard) = sight.state.shards.get(&self.shard) else { return };

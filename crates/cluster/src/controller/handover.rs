@@ -1,7 +1,9 @@
-//! A failover that a person asked for.
+//! The Raft leader's side of a planned failover (ADR 18).
 //!
-//! A leader that is well hands over by itself: it lets writes wait, sees that the next one has
-//! everything, gives its lease back. If it can't in time it leads on, unless the person forced it.
+//! A reachable leader hands over by itself: it pauses writes, waits until its successor has all
+//! records, and resigns. If it runs out of time it continues to lead, unless the operator forced
+//! the failover. Either way the change of leader is an ordinary revocation and election, so safety
+//! does not depend on this module.
 
 use trefoil_clock::{Epoch, NodeId};
 
@@ -10,32 +12,32 @@ use crate::control::{Done, Event, Force, RequestError, RequestId};
 use crate::message::{Handover, Kept, Message};
 use crate::state::{Granted, MemberKind, Shard};
 
-/// See the module.
+/// An operator's failover request that is in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Order {
     id: RequestId,
-    /// The epoch that is to end.
+    /// The epoch to end.
     epoch: Epoch,
-    /// Who is to lead; none: whoever is fit.
+    /// The requested successor; `None` for any eligible node.
     pub(super) to: Option<NodeId>,
     pub(super) force: Force,
     phase: Phase,
-    /// Who does not want it any more.
+    /// The request that asked to abort this failover.
     aborter: Option<RequestId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// The leader was told to hand over.
+    /// The leader has been asked to hand over.
     Told { to: NodeId, until_ms: u64, next_ms: u64 },
-    /// It could not.
+    /// The leader could not hand over.
     Kept { to: NodeId },
-    /// It is not asked.
+    /// The epoch is revoked without the leader's cooperation.
     Revoke,
 }
 
 impl ShardController {
-    /// A person asks for another leader. What can be answered at once is.
+    /// Starts a planned failover. Returns the result if it is known at once.
     pub(super) fn order_failover(
         &mut self,
         sight: &Sight<'_>,
@@ -71,8 +73,8 @@ impl ShardController {
         None
     }
 
-    /// A person does not want another leader any more. What can be answered at once is; else it is when the
-    /// leader has said that it leads on.
+    /// Aborts the planned failover. Returns the result if it is known at once; otherwise the answer
+    /// follows when the leader confirms that it continues.
     pub(super) fn abort_failover(
         &mut self,
         sight: &Sight<'_>,
@@ -93,7 +95,7 @@ impl ShardController {
         }
     }
 
-    /// Why that node can't lead, whatever a person says.
+    /// The reason why `to` cannot lead even in a forced failover, if there is one.
     fn cannot_lead(&self, sight: &Sight<'_>, shard: &Shard, to: NodeId) -> Option<RequestError> {
         let Some(member) = sight.state.members.get(&to) else {
             return Some(RequestError::NoMember(to));
@@ -112,7 +114,7 @@ impl ShardController {
         matches!(fitness, Fitness::Fit | Fitness::Sick | Fitness::OtherRegion)
     }
 
-    /// Whom a leader that is well hands over to, if nobody was named.
+    /// Chooses the successor when the operator has named none.
     fn target(&self, sight: &Sight<'_>, shard: &Shard) -> Option<NodeId> {
         let caught_up = self.reports.get(&shard.leader).map(|told| &told.what.caught_up);
         let rank = |node: &NodeId| {
@@ -124,7 +126,7 @@ impl ShardController {
         shard.electable.iter().copied().filter(fit).max_by_key(rank)
     }
 
-    /// The leader could not hand over.
+    /// Records that the leader has abandoned the handover.
     pub(super) fn on_kept(&mut self, from: NodeId, kept: Kept, sight: &Sight<'_>) {
         let is_leaders =
             sight.state.shards.get(&self.shard).is_some_and(|shard| shard.leader == from);
@@ -137,7 +139,7 @@ impl ShardController {
         }
     }
 
-    /// An order is over when somebody leads in a later epoch.
+    /// Answers the order once a later epoch has been granted.
     pub(super) fn close_order(&mut self, shard: &Shard) {
         let over = |order: &mut Order| shard.granted == Granted::Yes && shard.epoch > order.epoch;
         if let Some(order) = self.order.take_if(over) {
@@ -149,7 +151,7 @@ impl ShardController {
         }
     }
 
-    /// Goes on with an order while the old leader leads. Whether it is to be revoked.
+    /// Advances the order while the old epoch is in force. Returns whether to revoke that epoch.
     pub(super) fn follow_order(
         &mut self,
         sight: &Sight<'_>,
@@ -161,7 +163,7 @@ impl ShardController {
         let (to, until_ms, next_ms) = match order.phase {
             Phase::Revoke => return true,
             Phase::Kept { to } => return self.end_handover(order, to, out),
-            // Somebody wanted another leader, and now there is none.
+            // The leader has become unreachable during the handover.
             Phase::Told { .. } if silent && order.aborter.is_none() => return true,
             Phase::Told { to, until_ms, next_ms } => (to, until_ms, next_ms),
         };
@@ -172,7 +174,7 @@ impl ShardController {
         if sight.now_ms >= next_ms && (sight.now_ms < until_ms || order.aborter.is_some()) {
             let next_ms = sight.now_ms.saturating_add(self.options.repeat_ms);
             order.phase = Phase::Told { to, until_ms, next_ms };
-            // None left: the leader is to stop trying.
+            // Zero tells the leader to abort.
             let within_ms = until_ms.saturating_sub(sight.now_ms);
             let (shard_id, epoch) = (self.shard, shard.epoch);
             let handover = Handover { shard: shard_id, epoch, id: order.id, to, within_ms };
@@ -185,7 +187,7 @@ impl ShardController {
         false
     }
 
-    /// The leader did not hand over. Whether it is revoked all the same.
+    /// Ends a handover that did not happen. Returns whether to revoke the epoch anyway.
     fn end_handover(&mut self, order: Order, to: NodeId, out: &mut Vec<Decision>) -> bool {
         if order.force == Force::Yes {
             self.order = Some(Order { phase: Phase::Revoke, ..order });

@@ -1,4 +1,7 @@
-//! Nodes that want to be members, and members that have started again.
+//! Admits new members, and registers the restarts of existing ones.
+//!
+//! A voter that has discarded its control log is refused, because it has forgotten its votes (rule
+//! 4). So is a process older than the registered one.
 
 use trefoil_clock::{NodeId, ShardId};
 
@@ -8,7 +11,8 @@ use crate::sharding::{Resident, choose_shard};
 use crate::state::{Command, FIRST_SHARD, MEMBERS_MAX, Member, MemberKind};
 
 impl Controller {
-    /// Answered when it is agreed upon, and asked again until the answer has come.
+    /// Handles a join request. The node retries until it is answered, which happens once its record
+    /// is committed and it is in Raft's configuration.
     pub(crate) fn on_join(
         &mut self,
         from: NodeId,
@@ -69,7 +73,7 @@ impl Controller {
         if let Some(lost) = data().find(|it| it.addresses.peers == member.addresses.peers) {
             return Some(state.shard_of(lost.node));
         }
-        // A member that has never been heard has only just joined.
+        // A member that has never responded has only just joined.
         let is_gone = |node| {
             sight.progress.iter().any(|row| row.node == node && row.heard_ms.is_some())
                 && self.silent_ms(sight, node) >= self.options.alive_ms
@@ -84,7 +88,8 @@ impl Controller {
         choose_shard(&state.sharding, &residents, &member.place.zone)
     }
 
-    /// Tells those who were taken in as soon as they take part: they need not ask again.
+    /// Notifies admitted nodes as soon as they are in Raft's configuration, which saves them a
+    /// retry.
     pub(super) fn welcome(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
         let takes_part = |node: &NodeId| sight.config.members().any(|member| member == *node);
         for node in self.joined.extract_if(.., |node| takes_part(node)) {

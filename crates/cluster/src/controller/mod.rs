@@ -1,8 +1,13 @@
-//! The Raft leader's decisions: failover in each shard, membership, rebalancing, and members' requests.
+//! The Raft leader's decisions: failover in each shard, membership, rebalancing and requests.
 //!
-//! A controller is built whenever this node becomes the Raft leader, so everything that must last is
-//! in the replicated state. It collects facts as they arrive, and `Controller::step` decides. It sends
-//! and proposes nothing itself.
+//! A controller exists for one term of Raft leadership, from the moment that the node has applied
+//! all earlier committed entries. Everything that must outlast the term is in the replicated state.
+//! The controller collects reports as they arrive, and `Controller::step` returns decisions; it
+//! sends and proposes nothing itself.
+//!
+//! A deposed controller is harmless. Its proposals either fail to commit, or are checked against
+//! the current epoch when they are applied. A new controller restarts every lease wait from the
+//! beginning.
 
 mod choose;
 mod damping;
@@ -56,11 +61,11 @@ pub(crate) struct Controller {
     stepped: Option<Index>,
     /// The generation and sequence number of each member's latest report.
     reported: BTreeMap<NodeId, Told<(u64, u64)>>,
-    /// Members whose start has been proposed.
+    /// Members whose join has been proposed, and the index of that entry.
     joining: BTreeMap<NodeId, Index>,
     /// The shard and zone of those that are new.
     placing: BTreeMap<NodeId, (ShardId, String)>,
-    /// Members whose start is committed, and that have not been told yet.
+    /// Members whose join is committed, and that have not been notified yet.
     joined: BTreeSet<NodeId>,
     desk: Desk,
     upkeep: Upkeep,
@@ -69,7 +74,7 @@ pub(crate) struct Controller {
     next_ms: Option<u64>,
 }
 
-/// A message, and when it came.
+/// A value and the time at which it arrived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Told<T> {
     what: T,
@@ -77,7 +82,8 @@ struct Told<T> {
 }
 
 impl Controller {
-    /// Of a node that begins to lead the control plane; it handed that on last at `transferred_ms`.
+    /// The controller of a new term. `transferred_ms` is when this node last transferred Raft
+    /// leadership away.
     pub(crate) fn new(
         options: ControllerOptions,
         own: NodeId,
@@ -121,7 +127,7 @@ impl Controller {
         shard
     }
 
-    /// Records how long a voter has not heard a shard's leader.
+    /// Records a voter's report on the silence of a shard's leader.
     pub(crate) fn on_heard(&mut self, from: NodeId, heard: Heard, sight: &Sight<'_>) {
         let told = Told { what: heard, at_ms: sight.now_ms };
         self.shard(heard.shard, sight).heard.insert(from, told);
@@ -148,7 +154,7 @@ impl Controller {
         self.shard(report.shard, sight).reports.insert(from, Told { what: report, at_ms });
     }
 
-    /// Records that a leader has given its lease back.
+    /// Records a leader's resignation.
     pub(crate) fn on_resign(&mut self, from: NodeId, resign: Resign, sight: &Sight<'_>) {
         self.shard(resign.shard, sight).on_resign(from, resign, sight);
     }
@@ -158,7 +164,7 @@ impl Controller {
         self.shard(kept.shard, sight).on_kept(from, kept, sight);
     }
 
-    /// An entry of the log is agreed upon, and this is what it did.
+    /// Completes whatever waited for the entry at `index`, which was applied with `result`.
     pub(crate) fn on_applied(
         &mut self,
         index: Index,
@@ -176,8 +182,8 @@ impl Controller {
         self.desk.on_applied(index, result, out);
     }
 
-    /// What became of a proposal: where it stands in the log. None: it was not taken, and is decided
-    /// upon anew.
+    /// Records the log index of a proposal. `None` means that Raft rejected it, and that it has to
+    /// be decided again.
     pub(crate) fn on_proposed(&mut self, purpose: Purpose, index: Option<Index>) {
         match (purpose, index) {
             (Purpose::Failover(shard), index) => {
@@ -196,7 +202,7 @@ impl Controller {
         }
     }
 
-    /// What became of a change of members.
+    /// Records the log index of a Raft configuration change, or why Raft rejected it.
     pub(crate) fn on_reconfigured(
         &mut self,
         asker: Option<crate::control::RequestId>,
@@ -211,12 +217,12 @@ impl Controller {
         }
     }
 
-    /// Leadership of the control plane is being handed on.
+    /// Records the start of a transfer of Raft leadership.
     pub(crate) fn on_transferring(&mut self, now_ms: u64) {
         self.upkeep.on_transferring(now_ms);
     }
 
-    /// Looks at everything, and decides.
+    /// Makes all decisions that are due.
     pub(crate) fn step(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
         self.next_ms = None;
         if sight.state.shards.is_empty() {

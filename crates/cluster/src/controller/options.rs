@@ -1,45 +1,48 @@
-//! Settings of the raft leader's controller.
+//! The settings of the Raft leader's controller. Only `drift_ms` is needed for mutual exclusion of
+//! leaders.
 
-/// Times and bounds, milliseconds where nothing else is said.
+/// Timeouts and limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ControllerOptions {
-    /// A leader that a majority of the voters has not heard for so long is revoked.
+    /// A leader is revoked once a majority of the voters has had no renewal request for this long.
     pub failover_ms: u64,
-    /// What two clocks may differ by over one lease.
+    /// The most by which two clocks may drift apart during one lease (rule 11).
     pub drift_ms: u64,
-    /// An election waits so long for reports beyond those that are needed.
+    /// How long an election waits for more reports than it needs, counted from the revocation.
     pub settle_ms: u64,
-    /// It waits so long for the node that is to lead.
+    /// How long it waits for the report of a requested successor.
     pub preferred_ms: u64,
-    /// Without acknowledgements of followers: it waits so long, counted from the revocation, for all that may lead.
+    /// Under `async`, how long it waits for all followers, counted from the revocation.
     pub async_ms: u64,
-    /// Whoever was not heard for so long is not elected.
+    /// A node whose last report is older than this is not elected.
     pub candidate_ms: u64,
-    /// A leader may take so long to hand over.
+    /// The default time limit of a planned handover.
     pub handover_ms: u64,
-    /// And the raft leader waits so much longer for its word.
+    /// How much longer the Raft leader waits for the outcome of a handover.
     pub handover_slack_ms: u64,
-    /// How soon an order that was not answered is given again.
+    /// The retransmission interval of handover orders and resignations.
     pub repeat_ms: u64,
-    /// Leadership of the control plane is handed on at most this often.
+    /// The shortest interval between two transfers of Raft leadership by one node.
     pub transfer_ms: u64,
-    /// It is looked this often whether a voter is too many, and who is to lead the control plane.
+    /// The interval of checks for surplus voters and for a better Raft leader.
     pub maintain_ms: u64,
-    /// It is agreed upon this often who has what of the control log. An older copy of a disk is recognized.
+    /// The interval at which the members' synced indexes are committed. A restored disk is detected
+    /// if it predates such an entry.
     pub held_ms: u64,
     /// A node counts as unreachable after this long, and a learner in its zone takes over its vote.
     pub alive_ms: u64,
     /// After this long any learner may take over an unreachable node's vote.
     pub dead_ms: u64,
-    /// An even number of voters is kept for so long for want of another one.
+    /// How long an even number of voters is kept while no further voter is available.
     pub even_ms: u64,
-    /// So many failovers within `flap_window_ms` are not held up; 0: any number.
+    /// The number of automatic failovers within `flap_window_ms` that are not delayed; 0 for no
+    /// limit.
     pub flaps_free: usize,
-    /// See `flaps_free`.
+    /// The window of `flaps_free`.
     pub flap_window_ms: u64,
-    /// How long the one after that waits; doubled each time.
+    /// The delay of the first failover beyond the limit. It doubles with each further one.
     pub flap_hold_ms: u64,
-    /// At most.
+    /// The longest delay.
     pub flap_hold_max_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! FAILOVER PLAN: what would happen if the leader were gone, and why.
+//! The reply to FAILOVER PLAN: what would happen if the leader failed now, and why.
 
 use std::fmt;
 
@@ -7,70 +7,70 @@ use trefoil_clock::{Epoch, NodeId, Position};
 
 use super::{Lack, Stage};
 
-/// See the module.
+/// A dry run of an election in one shard.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Plan {
-    /// The present epoch.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// Whose it is.
+    /// Its leader.
     pub leader: NodeId,
-    /// What the raft leader is doing.
+    /// The state of the shard's failover.
     pub stage: Stage,
-    /// Where the leader's log ended when it was last heard.
+    /// The last known end of the leader's log.
     pub leader_end: Position,
-    /// So many of the electable nodes have to report.
+    /// The size of the election quorum.
     pub reports_needed: usize,
-    /// One for each member that holds data.
+    /// One row for each data node of the shard.
     pub rows: Vec<PlanRow>,
-    /// What would happen.
+    /// The predicted result.
     pub outcome: Outcome,
 }
 
-/// A member.
+/// One data node in a [`Plan`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PlanRow {
-    /// Who.
+    /// The node.
     pub node: NodeId,
-    /// Where its log ended when it was last heard. None: it was not heard.
+    /// The last reported end of its log; `None` if it has not reported.
     pub end: Option<Position>,
-    /// Records that it lacks, of those that the leader had when it was last heard.
+    /// The number of records by which that trails the leader's last known end.
     pub lacks: Option<u64>,
-    /// When it was last heard.
+    /// The age of its last report.
     pub silent_ms: Option<u64>,
-    /// Whether it may be elected.
+    /// Whether it can be elected.
     pub fitness: Fitness,
 }
 
-/// Whether a member may be elected.
+/// Whether a member can be elected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fitness {
-    /// It may.
+    /// It can.
     Fit,
-    /// It leads now.
+    /// It is the current leader.
     Leads,
-    /// It has not caught up since it is there, so it may lack what was acknowledged.
+    /// It is outside the electable set, so it may lack acknowledged writes.
     NotElectable,
-    /// A person has to say so.
+    /// It is in another region, so only an operator can choose it.
     OtherRegion,
-    /// Its data is incomplete: it loads a snapshot, or lost a part.
+    /// Its data is incomplete: it is loading a snapshot, or has lost a part.
     NotWhole,
-    /// Its power went before all was synced, and it has not caught up since: it is elected only if others
-    /// prove that it has everything.
+    /// It lost power with unsynced records and has not caught up since. It is elected only if other
+    /// reports prove that it lacks nothing.
     Doubtful,
-    /// Its disk or loop is sick. It is elected for want of another one only.
+    /// Its disk or event loop is unhealthy, so it is a last resort.
     Sick,
-    /// It was not heard lately.
+    /// It has not reported recently.
     Silent,
 }
 
-/// What would happen.
+/// The predicted result of an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
-    /// This one would lead, with everything that was acknowledged.
+    /// This node would lead, with every acknowledged write.
     Leads(NodeId),
-    /// This one would lead after a while, and may lack some.
+    /// This node would lead after a timeout, and may lack acknowledged writes.
     LeadsLacking(NodeId),
-    /// Nobody.
+    /// No node could be elected.
     Nobody(Lack),
 }
 

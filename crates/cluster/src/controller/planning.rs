@@ -1,4 +1,5 @@
-//! FAILOVER PLAN: the election as it would be now, without one.
+//! Builds the reply to FAILOVER PLAN by running the election on the latest reports. It changes
+//! nothing.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::message::Report;
 use crate::state::{Failover, Granted, Shard};
 
 impl ShardController {
-    /// None: there is no shard.
+    /// Returns `None` if the shard does not exist.
     pub(super) fn plan(&self, sight: &Sight<'_>) -> Option<Plan> {
         let shard = sight.state.shards.get(&self.shard)?;
         let leader_end = self.leader_end(shard);
@@ -37,7 +38,7 @@ impl ShardController {
         })
     }
 
-    /// Whether a member may be elected.
+    /// Whether a member can be elected.
     pub(super) fn fitness(&self, sight: &Sight<'_>, shard: &Shard, node: NodeId) -> Fitness {
         let region = |node: NodeId| sight.state.members.get(&node).map(|it| &it.place.region);
         let told = self.reports.get(&node);
@@ -65,7 +66,7 @@ impl ShardController {
         }
     }
 
-    /// What would happen if the leader were gone from now on.
+    /// The result of an election if the leader failed now.
     fn outcome(&self, sight: &Sight<'_>, shard: &Shard) -> Outcome {
         if policy(sight).failover == Failover::Manual {
             return Outcome::Nobody(Lack::Manual);

@@ -1,4 +1,8 @@
-//! What members ask for, each once: asked again it is answered again, not done again.
+//! Handles the requests of members on the Raft leader.
+//!
+//! Members retry until they get an answer. A controller deduplicates retries by id, and answers
+//! them from a bounded cache. That cache does not survive a change of Raft leader, so failovers and
+//! changes of the electable set are also guarded by their epoch and version.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,14 +13,14 @@ use crate::control::{Done, Request, RequestError, RequestId};
 use crate::raft::{Config, Index};
 use crate::state::{Command, Granted, Refusal, Shard};
 
-/// Answers that are kept for those who did not get them.
+/// The number of results that are kept for retries.
 const ANSWERS_MAX: usize = 256;
 
-/// Requests that are under way, and answers.
+/// The requests in progress, and the latest results.
 #[derive(Debug, Default)]
 pub(super) struct Desk {
     open: BTreeSet<RequestId>,
-    /// Those that are done when an entry is agreed upon.
+    /// The requests that complete when the entry at an index is applied.
     waiting: BTreeMap<Index, RequestId>,
     answered: VecDeque<(RequestId, Result<Done, RequestError>)>,
 }
@@ -36,7 +40,8 @@ impl Desk {
         out.push(Decision::Answer { id, result });
     }
 
-    /// Where the proposal that a request led to stands. None: it has to be asked again.
+    /// Records the log index of a request's proposal. `None` means that Raft rejected it, and the
+    /// next retry starts over.
     pub(super) fn on_proposed(&mut self, id: RequestId, index: Option<Index>) {
         match index {
             Some(index) => {
@@ -60,14 +65,14 @@ impl Desk {
     }
 }
 
-/// How a request goes on.
+/// The next step for a request.
 enum Next {
     Answer(Result<Done, RequestError>),
     Propose(Command),
     Reconfigure(Config),
-    /// It is answered later.
+    /// Another part of the controller answers later.
     Wait,
-    /// It is to be asked again.
+    /// Drop the request, and handle its next retry.
     Forget,
 }
 

@@ -1,81 +1,81 @@
-//! What the controller is doing, and why it does not go on: for people.
+//! The progress of a shard's failover and what blocks it, for status commands and logs.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
 
-/// What the raft leader is doing about a shard.
+/// The state of a shard's failover on the Raft leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Stage {
-    /// It has just begun to lead, and does not know yet what was agreed upon before.
+    /// The Raft leader is new, and has not applied all committed entries yet.
     Learning,
-    /// The leader is well.
+    /// The shard's leader is healthy.
     Watching,
-    /// The leader is silent; a person decides.
+    /// The leader is unreachable, and failover is manual.
     Manual,
-    /// The leader is silent; there were too many failovers lately.
+    /// The leader is unreachable, and the failover is delayed because of recent ones.
     Damped {
-        /// It waits until then.
+        /// The end of the delay.
         until_ms: u64,
     },
-    /// The leader is handing over.
+    /// A planned handover is in progress.
     HandingOver {
-        /// To whom.
+        /// The successor.
         to: NodeId,
     },
-    /// The leader is being revoked.
+    /// A revocation has been proposed.
     Revoking,
-    /// The lease of the one that was revoked may still run.
+    /// The revoked leader may still hold its lease.
     LeaseRuns {
-        /// Until then at most.
+        /// The time by which the lease has certainly expired.
         until_ms: u64,
     },
-    /// Reports are gathered.
+    /// The election is waiting for this reason.
     Electing(Lack),
-    /// Somebody was elected, and is told so.
+    /// A grant has been proposed.
     Granting {
-        /// Who.
+        /// The elected node.
         to: NodeId,
     },
 }
 
-/// Why nobody is elected.
+/// Why no node is elected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Lack {
-    /// Others may still report; that is awaited for a moment.
+    /// The election waits briefly for reports beyond its quorum.
     Settling,
-    /// Too few of the electable nodes have said where their logs end.
+    /// Too few electable nodes have reported.
     Reports {
-        /// Have.
+        /// The reports received.
         have: usize,
-        /// Are needed.
+        /// The reports needed.
         need: usize,
     },
-    /// Enough have, but for too few it is certain that they still have what they acknowledged: the power
-    /// of the others went. If all of them report, the best one leads; otherwise a person decides.
+    /// Enough nodes have reported, but too few are intact, because the others lost power. Once all
+    /// electable nodes report, the most advanced one is elected. Otherwise an operator must decide.
     Doubtful {
-        /// Are certain.
+        /// The reports from intact nodes.
         have: usize,
-        /// Are needed.
+        /// The reports needed.
         need: usize,
     },
-    /// Nobody who may be elected is heard.
+    /// No electable node is reachable.
     NoCandidate,
-    /// The one that was asked for is not fit.
+    /// The requested node is not eligible.
     Asked(NodeId),
-    /// Only nodes in other regions have everything.
+    /// The only candidates are in other regions.
     OtherRegion,
-    /// Nobody has all that the others have that may be elected.
+    /// No eligible node has a log as advanced as the election quorum's.
     Behind,
-    /// The best one lacks more than may be lost.
+    /// The best candidate may lack more than `max-loss` allows.
     MaxLoss {
-        /// Records.
+        /// The number of records that it may lack.
         lacks: u64,
-        /// Are allowed.
+        /// The value of `max-loss`.
         allowed: u64,
     },
-    /// A person decides who leads here.
+    /// Failover is manual.
     Manual,
 }
 

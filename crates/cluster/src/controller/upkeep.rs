@@ -1,4 +1,8 @@
-//! Keeps Raft's membership in line with the cluster's, and moves Raft leadership off the data leader.
+//! Keeps Raft's configuration in line with the member list, and moves Raft leadership off the data
+//! leader.
+//!
+//! A member is removed in three steps, so that no quorum depends on a node that has left. It is
+//! demoted to learner, then `Leave` is committed, and then it is dropped from Raft's configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,9 +24,9 @@ pub(super) struct Upkeep {
     /// Since when the number of voters is even.
     pub(super) even_since_ms: Option<u64>,
     transferred_ms: Option<u64>,
-    /// When it is to be agreed upon again who has what of the control log.
+    /// When the members' synced indexes are next committed.
     held_ms: u64,
-    /// Members that are to go, and who asked for it.
+    /// The members to remove, each with the request that asked for it.
     pub(super) leaving: BTreeMap<NodeId, RequestId>,
     /// Members whose removal was proposed, and until when they stay learners.
     pub(super) left: BTreeMap<NodeId, u64>,
@@ -51,6 +55,7 @@ impl Upkeep {
 }
 
 impl Controller {
+    /// Runs membership maintenance. It proposes at most one configuration change per call.
     pub(super) fn keep_up(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
         self.let_go(sight, out);
         let is_steady = self.upkeep.leaving.is_empty() && self.upkeep.left.is_empty();
@@ -64,7 +69,7 @@ impl Controller {
         if !sight.state.is_managed() {
             return;
         }
-        // Until there are enough voters nobody can take over, so this waits for no turn.
+        // Too few voters endanger failover, so this does not wait for the maintenance timer.
         if sight.may_reconfigure
             && let Some(config) = self.more_voters(sight).or_else(|| self.replace_voter(sight))
         {
@@ -93,8 +98,8 @@ impl Controller {
         }
     }
 
-    /// Has it agreed upon who has everything on its disk: now and then, and soon after somebody joined.
-    /// Whoever is alone has nobody who could tell it.
+    /// Commits the members' synced indexes, to detect restored disks. It does so periodically and
+    /// soon after a join. A sole member skips this, because no peer could detect its restore.
     fn note_held(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
         if sight.state.members.len() < 2 {
             return;
@@ -156,7 +161,7 @@ impl Controller {
             .then(|| Config::new(sight.config.voters.clone(), learners))
     }
 
-    /// To whom leadership of the control plane would go.
+    /// The best node to transfer Raft leadership to.
     pub(super) fn successor(&self, sight: &Sight<'_>) -> Option<NodeId> {
         let leads = |node: NodeId| sight.state.shards.values().any(|shard| shard.leader == node);
         let fit =
@@ -167,7 +172,8 @@ impl Controller {
         })
     }
 
-    /// A node that leads the shard should not also decide about it: its death would cost two elections.
+    /// The node to transfer Raft leadership to, if this node is leaving the voters or leads a
+    /// shard. The failure of a node with both roles would take two elections in a row.
     fn must_transfer(&self, sight: &Sight<'_>) -> Option<NodeId> {
         let leads = sight
             .state

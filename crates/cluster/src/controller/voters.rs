@@ -14,7 +14,7 @@ use crate::state::MemberKind;
 const LAG_MAX: u64 = 64;
 
 impl Controller {
-    /// The learners that are fit to vote.
+    /// The learners that have caught up and may become voters.
     pub(super) fn candidates<'a>(
         &'a self,
         sight: &'a Sight<'_>,
@@ -30,6 +30,7 @@ impl Controller {
         sight.progress.iter().filter(is_fit).map(|row| row.node)
     }
 
+    /// Whether a node is reachable and within [`LAG_MAX`] entries of the commit index.
     pub(super) fn is_close(&self, sight: &Sight<'_>, row: &ProgressRow) -> bool {
         self.is_alive(sight, row)
             && row.matched > Index::ZERO

@@ -1,6 +1,8 @@
-//! While somebody leads: is it still there?
+//! The first half of a failover: decides whether to revoke the current epoch.
 //!
-//! Only what voters said since this controller began counts, and only what they said a moment ago.
+//! A leader counts as failed when a majority of the voters has recently reported it silent to this
+//! controller. A wrong verdict costs only a needless failover, because the lease provides the
+//! safety.
 
 use super::{Decision, ShardController, Sight, Stage};
 use crate::state::{
@@ -8,6 +10,7 @@ use crate::state::{
 };
 
 impl ShardController {
+    /// Proposes a revocation if the leader has resigned, is silent, or an operator has ordered one.
     pub(super) fn watch(&mut self, sight: &Sight<'_>, shard: &Shard, out: &mut Vec<Decision>) {
         self.fence = None;
         self.stage = Stage::Watching;
@@ -45,13 +48,13 @@ impl ShardController {
         self.propose_failover(command, out);
     }
 
-    /// Where failover is a person's decision, a leader that stops or is sick stays the leader: it goes
-    /// on when it is back. One that may lack records can't go on in its epoch anyway, nor can one that gave
-    /// its lease back and is well again: each gets the next epoch.
+    /// Whether a resignation leads to a revocation. Under manual failover, a leader that stops or
+    /// is unhealthy stays the leader until it returns. It needs a new epoch if it may have lost
+    /// records, or if it has resigned and is healthy again.
     fn heeds(&self, sight: &Sight<'_>, shard: &Shard, reason: ResignReason) -> bool {
         let is_well = || {
             let report = self.reports.get(&shard.leader).map(|told| &told.what);
-            // What it said before it stepped down does not count.
+            // A report from before it stepped down does not count.
             report.is_some_and(|it| it.healthy && it.fenced.is_some_and(|at| at >= shard.epoch))
         };
         policy(sight).failover == Failover::Automatic
@@ -62,7 +65,7 @@ impl ShardController {
             }
     }
 
-    /// Whether a majority of the voters has not heard the leader for too long.
+    /// Whether a majority of the voters reports that the leader has been silent for `failover_ms`.
     pub(super) fn is_silent(&self, sight: &Sight<'_>, shard: &Shard) -> bool {
         let failover_ms = self.options.failover_ms;
         let misses = |voter| {
@@ -76,7 +79,7 @@ impl ShardController {
     }
 }
 
-/// How the keyspace of the shard is replicated.
+/// The replication policy of the default keyspace.
 pub(super) fn policy(sight: &Sight<'_>) -> KeyspacePolicy {
     let keyspaces = &sight.state.keyspaces;
     keyspaces.get(DEFAULT_KEYSPACE).copied().unwrap_or_else(KeyspacePolicy::alone)

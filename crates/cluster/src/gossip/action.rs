@@ -1,4 +1,4 @@
-//! What gossip tells its caller.
+//! The outputs of gossip: actions, events, member states and statistics.
 
 use std::net::SocketAddr;
 
@@ -7,84 +7,85 @@ use trefoil_clock::ClusterId;
 use super::identity::{Generation, Identity};
 use super::record::NodeRecord;
 
-/// Something for the caller to do.
+/// A side effect for the caller to carry out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Send a datagram; it may get lost.
+    /// Send a datagram. It may be lost.
     Send {
-        /// Where to.
+        /// The receiver.
         to: SocketAddr,
         /// At most [`super::DATAGRAM_BYTES_MAX`] bytes.
         datagram: Vec<u8>,
     },
-    /// This node goes on in another life: keep the number, the next start must be above it. Nobody
-    /// has to wait for that: a number used twice is found out and raised again.
+    /// This node has raised its generation. The caller stores it, so that the next start uses a
+    /// higher one. The write need not be awaited, because a reused generation is detected and
+    /// raised again.
     Renewed {
-        /// The life.
+        /// The new generation.
         generation: Generation,
     },
-    /// Something to know. What follows from it is decided elsewhere.
+    /// An observation. Gossip itself draws no conclusion from it.
     Event(Event),
 }
 
-/// Something to know.
+/// A change in this node's view of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The cluster of the seed that answered first is now ours.
+    /// This node has adopted the cluster id of the first seed that answered.
     ClusterFound(ClusterId),
-    /// A member is new, back in another life, or has refuted a suspicion.
+    /// A member is new, has returned with a higher generation, or has refuted a suspicion.
     MemberUp(Identity),
-    /// A member does not answer.
+    /// A member has failed a probe.
     MemberSuspect(Identity),
-    /// A member has not answered for so long that it is taken for dead.
+    /// A suspect has not refuted the suspicion in time, and is declared dead.
     MemberDown(Identity),
-    /// A member that is gone had said farewell.
+    /// A member has left gracefully.
     MemberLeft(Identity),
-    /// There is a newer record of this member.
+    /// A newer record of this member has arrived.
     MemberUpdated(Identity),
-    /// Another node claims to be this one.
+    /// A node at another address uses this node's id.
     Impostor(Identity),
 }
 
-/// How a member is.
+/// A member's SWIM state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberState {
-    /// It answers, as far as is known.
+    /// It responds, as far as this node knows.
     Alive,
-    /// It does not answer, and may still refute.
+    /// It has failed a probe, and can still refute the suspicion.
     Suspect,
-    /// It is taken for dead. This life does not come back.
+    /// It was declared dead, and can return only with a higher generation.
     Down,
-    /// It said farewell.
+    /// It has left gracefully.
     Left,
 }
 
-/// A member, as seen here.
+/// This node's view of one member.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberRow<'a> {
-    /// Node, life and control address.
+    /// Its id, generation and address.
     pub identity: Identity,
-    /// How it is.
+    /// Its state.
     pub state: MemberState,
-    /// Since when, of this node's monotonic clock.
+    /// When it entered that state, on this node's monotonic clock.
     pub since_ms: u64,
-    /// The newest that it said about itself, perhaps in an earlier life.
+    /// Its newest record, which may stem from an earlier generation.
     pub record: Option<&'a NodeRecord>,
 }
 
-/// What happened so often.
+/// Statistics since the start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Datagrams that came.
+    /// Datagrams received.
     pub received: u64,
-    /// Of these: no gossip datagrams.
+    /// Received datagrams that could not be decoded.
     pub malformed: u64,
-    /// Of these: of another cluster.
+    /// Received datagrams of another cluster.
     pub foreign: u64,
-    /// Of these: refused, there are too many members.
+    /// Received datagrams and records that were dropped because of the member limit.
     pub refused: u64,
-    /// Probes of our own that failed.
+    /// Failed probes by this node.
     pub probes_failed: u64,
-    /// Times we were declared down and came back.
+    /// The number of times that this node has raised its generation.
     pub renewed: u64,
 }

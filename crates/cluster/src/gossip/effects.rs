@@ -1,7 +1,8 @@
-//! Where foca leaves what it wants done: datagrams, timers, and whom it changed its mind about.
+//! The runtime through which foca requests datagrams and timers, and reports changes of members.
 //!
-//! Timers belong to us, which gives two rules that the protocol lacks (after Lifeguard, section IV):
-//! a node that was late itself blames nobody, and one that others suspect gives its peers more time.
+//! Owning the timers allows Lifeguard's local health awareness (section IV of the paper). A node
+//! whose timers fire late postpones them instead of suspecting others. A node that is late or
+//! suspected lengthens its own timeouts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,31 +12,32 @@ use trefoil_clock::NodeId;
 
 use super::identity::Identity;
 
-/// Each step stretches probes by one more of their normal length.
+/// The limit of Lifeguard's local health multiplier. Each step adds one normal length to the probe
+/// and suspicion timeouts.
 const STRAIN_MAX: u64 = 3;
 
-/// A suspicion that a probe of our own has raised.
+/// A suspicion raised by one of this node's probes.
 pub(super) struct Suspicion {
     pub(super) whom: Identity,
     pub(super) incarnation: u16,
     pub(super) timeout_ms: u64,
 }
 
-/// Whether there is anybody to talk to.
+/// Whether any other member is alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Link {
     Up,
     Cut,
 }
 
-/// What foca has asked for since the last look.
+/// foca's pending requests and timers.
 #[derive(Default)]
 pub(super) struct Effects {
     pub(super) now_ms: u64,
-    /// By due time, then by order of asking.
+    /// Ordered by due time, and then by submission.
     timers: BTreeMap<(u64, u64), Timer<Identity>>,
     asked: u64,
-    /// How much this node distrusts itself, 0 to [`STRAIN_MAX`].
+    /// The local health multiplier, from 0 (healthy) to [`HEALTH_PENALTY_MAX`].
     strain: u64,
     pub(super) sends: Vec<(Identity, Vec<u8>)>,
     /// Nodes whose state may have changed.
@@ -57,8 +59,8 @@ impl Effects {
         (first.key().0 <= self.now_ms).then(|| first.remove())
     }
 
-    /// Puts all timers off by as much as the first one is late, if that is more than `slack_ms`: the
-    /// answers we waited for may lie unread in our own socket.
+    /// Postpones all timers by the first one's lateness, if that exceeds `slack_ms`. The awaited
+    /// responses may be unread in this node's own socket.
     pub(super) fn forgive_lateness(&mut self, slack_ms: u64) {
         let late_ms = self.deadline().map_or(0, |due_ms| self.now_ms.saturating_sub(due_ms));
         if late_ms > slack_ms {
@@ -68,17 +70,17 @@ impl Effects {
         }
     }
 
-    /// We may be slow ourselves.
+    /// Records a sign that this node is slow.
     pub(super) fn strain(&mut self) {
         self.strain = (self.strain + 1).min(STRAIN_MAX);
     }
 
-    /// A probe of ours was answered in time.
+    /// Records a successful probe.
     pub(super) fn relax(&mut self) {
         self.strain = self.strain.saturating_sub(1);
     }
 
-    /// Nothing is left to carry out.
+    /// Whether no request is pending.
     pub(super) fn is_settled(&self) -> bool {
         self.sends.is_empty() && self.touched.is_empty() && self.link.is_none() && !self.renewed
     }

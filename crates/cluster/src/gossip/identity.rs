@@ -1,34 +1,35 @@
-//! Who a member is to the protocol: the node, which of its lives, and where it listens.
+//! A member's identity in SWIM: its node id, generation and address.
 //!
-//! Of two identities of one node the one with the higher generation wins, at once and for good. A node
-//! raises its generation at each start (the caller keeps the counter on disk), and when the others have
-//! declared it down although it lives.
+//! Of two identities of one node, the higher generation wins immediately and permanently. A node
+//! raises its generation at each start, and when it is wrongly declared dead. The caller keeps the
+//! counter on disk.
 
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
 
-/// Which life of a node: only increases.
+/// A counter that distinguishes the identities of one node. It only increases.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct Generation(pub u64);
 
-/// A member as the protocol names it. Small, since every datagram carries many of them: what else
-/// there is to know about a node stands in its [`super::NodeRecord`].
+/// The name of a member in the protocol. It is small, because a datagram carries many of them. All
+/// other metadata is in the [`super::NodeRecord`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Identity {
     /// The node.
     pub id: NodeId,
-    /// Its life.
+    /// Its generation.
     pub generation: Generation,
-    /// Where it takes control and gossip datagrams.
+    /// Its address for control and gossip datagrams.
     pub address: SocketAddr,
 }
 
 impl Identity {
-    /// The same node in the life after `generation`. None: the counter is at its end.
+    /// This identity with a generation above both its own and `generation`. Returns `None` on
+    /// overflow.
     pub(super) fn after(&self, generation: Generation) -> Option<Identity> {
         let next = generation.max(self.generation).0.checked_add(1)?;
         Some(Identity { generation: Generation(next), ..*self })
@@ -36,7 +37,7 @@ impl Identity {
 }
 
 impl foca::Identity for Identity {
-    /// What stays over all lives.
+    /// The part that is the same in all generations.
     type Addr = NodeId;
 
     fn addr(&self) -> NodeId {
@@ -47,8 +48,8 @@ impl foca::Identity for Identity {
         self.after(self.generation)
     }
 
-    /// The address decides only between two nodes that claim to be the same one: all others must agree
-    /// on either.
+    /// The address breaks a tie only between two nodes with the same id and generation, so that all
+    /// members pick the same one.
     fn win_addr_conflict(&self, adversary: &Identity) -> bool {
         (self.generation, self.address) > (adversary.generation, adversary.address)
     }

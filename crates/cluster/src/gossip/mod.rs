@@ -1,14 +1,18 @@
-//! Who is there, who seems not to be, and what each says about itself: SWIM membership by foca.
+//! Failure detection and the dissemination of node metadata, by SWIM as implemented in foca.
 //!
-//! Gossip reports and decides nothing: who leads, votes or holds data is agreed upon elsewhere. After Das,
-//! Gupta and Motivala, "SWIM" (2002), with two ideas of Dadgar, Phillips and Currey, "Lifeguard" (2018).
-//! See docs/gossip.md for what it costs in time, docs/adr/0017-gossip-with-foca.md for why so.
+//! See Das, Gupta and Motivala, "SWIM" (2002). Two refinements come from Dadgar, Phillips and
+//! Currey, "Lifeguard" (2018): local health awareness and the buddy system. docs/gossip.md has
+//! measurements, and ADR 17 the design.
+//!
+//! Gossip is informational. Raft and leases decide which nodes lead, vote and store data, so a
+//! false suspicion cannot affect safety. [`Gossip`] does no I/O: the caller passes in datagrams,
+//! time and a seed, and carries out the returned actions.
 //!
 //! Invariants:
-//! * A newer life of a node replaces an older one at once, and no older one comes back.
-//! * Of records about a node the one with the highest (generation, counter) is kept.
-//! * Members, records and datagrams are bounded, whatever comes in.
-//! * Same seed and same calls: same actions.
+//! * A node's newer generation replaces an older one at once, and the older one never returns.
+//! * Of a node's records, the one with the highest (generation, counter) is kept.
+//! * The numbers of members and records and the size of datagrams are bounded for any input.
+//! * The same seed and calls produce the same actions.
 
 mod action;
 mod effects;
@@ -49,36 +53,37 @@ use seek::Seeking;
 use sync::Syncing;
 use wire::{Body, Content};
 
-/// Members and records are swept so often.
+/// The interval at which long-dead members and orphaned records are dropped.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
 
-/// The membership core of one node.
+/// One node's gossip state machine.
 pub struct Gossip {
     options: Options,
-    /// None while only a seed's address is known.
+    /// `None` until a seed has answered, if the options name no cluster.
     cluster: Option<ClusterId>,
     foca: Foca<Identity, PostcardCodec, SplitMix64, News>,
     effects: Effects,
-    /// What the configuration of foca is made for.
+    /// The cluster size that foca is configured for.
     scale: Scale,
     roster: Roster,
     own: Own,
     seeking: Seeking,
     syncing: Syncing,
     random: SplitMix64,
-    /// There is a member to talk to.
+    /// Whether any other member is alive.
     is_connected: bool,
-    /// It said farewell and is silent from then on.
+    /// Whether this node has left, after which it neither sends nor receives.
     has_left: bool,
     sweep_at_ms: u64,
     counters: Counters,
 }
 
 impl Gossip {
-    /// A node alone. Its generation must be above that of all its starts before.
+    /// Starts with no other members. The generation in `own` must exceed those of all earlier
+    /// starts.
     ///
     /// # Errors
-    /// It says too much about itself.
+    /// The record is too large.
     pub fn new(
         options: Options,
         own: NodeRecord,
@@ -110,7 +115,7 @@ impl Gossip {
         Ok(gossip)
     }
 
-    /// The members, this node not among them, by id.
+    /// The other members, in order of id.
     pub fn members(&self) -> impl Iterator<Item = MemberRow<'_>> {
         self.roster.rows()
     }
@@ -121,7 +126,7 @@ impl Gossip {
         self.roster.row(id)
     }
 
-    /// What this node has published about itself.
+    /// This node's last published record.
     #[must_use]
     pub fn own(&self) -> &NodeRecord {
         self.own.record()
@@ -133,14 +138,14 @@ impl Gossip {
         self.cluster
     }
 
-    /// What happened so often.
+    /// The statistics.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// Takes members for alive that are known from elsewhere (what was agreed upon, the last run), until
-    /// probes say otherwise. Not told to others.
+    /// Adds members that are known from another source, such as Raft or the last run. They count as
+    /// alive until probes fail, and are not broadcast.
     pub fn introduce(&mut self, now_ms: u64, records: &[NodeRecord], out: &mut Vec<Action>) {
         self.effects.now_ms = now_ms;
         for record in records {
@@ -149,7 +154,7 @@ impl Gossip {
         self.settle(now_ms, out);
     }
 
-    /// A datagram came in, already unsealed.
+    /// Handles a datagram that the transport has authenticated.
     pub fn on_datagram(
         &mut self,
         now_ms: u64,
@@ -188,7 +193,8 @@ impl Gossip {
         self.settle(now_ms, out);
     }
 
-    /// Who seeks may know no cluster yet, and then the answer tells it.
+    /// Whether a datagram belongs to this cluster. A joining node has no cluster id yet, and learns
+    /// it from the reply to its `Seek`.
     fn is_for_us(&self, cluster: Option<ClusterId>, content: &Content<'_>) -> bool {
         match (content, self.cluster) {
             (Content::Ours(Body::Seek { .. }), Some(_)) if cluster.is_none() => true,
@@ -224,13 +230,13 @@ impl Gossip {
             }
         }
         self.effects.touched.extend(packet.members().map(|member| member.id));
-        // Errors concern this datagram only, which is worth no more than a lost one.
+        // An error affects only this datagram, which then counts as lost.
         if self.foca.handle_data(&packet.with_records(&news), &mut self.effects).is_err() {
             self.counters.malformed += 1;
         }
     }
 
-    /// Keeps a record of another node. Says whether it was news.
+    /// Stores another node's record. Returns whether it was newer than the stored one.
     fn keep(&mut self, now_ms: u64, record: NodeRecord, out: &mut Vec<Action>) -> bool {
         let event = match record.identity.id == self.own.id() {
             true => None,
@@ -240,7 +246,7 @@ impl Gossip {
         event.is_some()
     }
 
-    /// Keeps a record, and takes the node for alive unless more is known. Says whether it was news.
+    /// Like `store_record`, but also adds the node as alive unless foca knows better.
     fn learn(&mut self, now_ms: u64, record: NodeRecord, out: &mut Vec<Action>) -> bool {
         let identity = record.identity;
         if identity.id == self.own.id() {
@@ -260,14 +266,15 @@ impl Gossip {
         is_news
     }
 
-    /// Tells foca about a member, but not through it the others.
+    /// Updates a member in foca without broadcasting the change.
     fn apply(&mut self, member: Member<Identity>) {
         self.effects.touched.push(member.id().id);
-        // Encoding plain data does not fail, and nothing else can.
+        // Only encoding could fail, and the data is plain.
         let _ = self.foca.apply_many(std::iter::once(member), false, &mut self.effects);
     }
 
-    /// Forgets those who are gone for longest until so many more members fit.
+    /// Evicts the longest-dead members until `wanted` more fit. Returns false if that is
+    /// impossible.
     fn make_room(&mut self, wanted: usize) -> bool {
         while self.roster.room() < wanted {
             let Some(identity) = self.roster.longest_gone() else { return false };
@@ -277,12 +284,12 @@ impl Gossip {
     }
 
     fn forget(&mut self, identity: Identity) {
-        // Removing a member has no way to fail.
+        // Removing a member cannot fail.
         let _ = self.foca.handle_timer(Timer::RemoveDown(identity), &mut self.effects);
         self.roster.forget(identity.id);
     }
 
-    /// One of the times has come.
+    /// Runs the timers that are due.
     pub fn on_timeout(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         if self.has_left {
             return;
@@ -312,7 +319,7 @@ impl Gossip {
             return;
         }
         let ends_a_probe = matches!(timer, Timer::ProbeRandomMember(_));
-        // It recovers by itself from what it calls errors here: timers that came late.
+        // foca reports late timers as errors, and recovers from them by itself.
         let _ = self.foca.handle_timer(timer, &mut self.effects);
         match (ends_a_probe, self.effects.suspicions.is_empty()) {
             (true, true) => self.effects.relax(),
@@ -321,8 +328,8 @@ impl Gossip {
         }
     }
 
-    /// Whether a suspect's time is over that has long spoken. foca would change nothing here, but tell it
-    /// that it is dead all the same.
+    /// Whether `timer` ends a suspicion that has been refuted. foca would keep the member alive,
+    /// but still notify it that it is dead.
     fn is_refuted(&self, timer: &Timer<Identity>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         !self.foca.iter_membership_state().any(|member| {
@@ -349,12 +356,12 @@ impl Gossip {
         times.into_iter().flatten().min()
     }
 
-    /// Carries out what foca asked for, until nothing follows from it any more.
+    /// Carries out foca's requests until none remain.
     fn settle(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         loop {
             self.observe(now_ms, out);
             for (to, data) in std::mem::take(&mut self.effects.sends) {
-                // foca may remember our own earlier lives as members.
+                // foca may list this node's earlier generations as members.
                 if to.id != self.own.id() {
                     let datagram = wire::close(self.cluster, &Content::Swim(&data));
                     out.push(Action::Send { to: to.address, datagram });
@@ -376,7 +383,7 @@ impl Gossip {
         self.rescale();
     }
 
-    /// Looks at those members whose state may have changed.
+    /// Updates the roster for the members whose state may have changed.
     fn observe(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         let mut touched = std::mem::take(&mut self.effects.touched);
         touched.sort_unstable();
@@ -384,7 +391,7 @@ impl Gossip {
         touched.retain(|id| *id != self.own.id());
         let known = self.foca.iter_membership_state();
         let observed = known.filter(|member| touched.binary_search(&member.id().id).is_ok());
-        // Each stands there once.
+        // foca lists each node once.
         for member in observed.take(touched.len()) {
             out.extend(self.roster.observe(now_ms, member).map(Action::Event));
         }
@@ -400,7 +407,7 @@ impl Gossip {
         self.seeking.soon(now_ms);
     }
 
-    /// Times and repetitions follow the size of the cluster.
+    /// Adapts timeouts and retransmissions to the size of the cluster.
     fn rescale(&mut self) {
         let scale = Scale::of(self.foca.num_members() + 1);
         if scale != self.scale {
@@ -410,10 +417,10 @@ impl Gossip {
         }
     }
 
-    /// Says what is true at all times.
+    /// Checks that the roster agrees with foca and is within its bounds.
     ///
     /// # Panics
-    /// If it is not.
+    /// If an invariant does not hold.
     pub fn validate(&self) {
         let others = |member: &&Member<Identity>| member.id().id != self.own.id();
         let known = self.foca.iter_membership_state().filter(others).count();

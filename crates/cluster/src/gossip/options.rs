@@ -1,7 +1,7 @@
-//! How often and how long: the protocol's times and limits, and how they follow the cluster's size.
+//! The protocol's timeouts and limits, and how they scale with the size of the cluster.
 //!
-//! Failover does not wait for gossip (leases decide it), so the times favour few false suspicions over
-//! early detection.
+//! Leases decide failover, not gossip, so the defaults favor few false suspicions over fast
+//! detection.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -11,28 +11,29 @@ use trefoil_clock::ClusterId;
 
 use super::wire::{DATAGRAM_BYTES_MAX, ENVELOPE_BYTES};
 
-/// Times and limits. The defaults are for a local network with round trips below 50 ms.
+/// Timeouts and limits. The defaults suit a local network with round trips below 50 ms.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The cluster; datagrams of others are ignored. None: learn it from the seed that is found first.
+    /// The cluster whose datagrams are accepted. `None` adopts that of the first seed that answers.
     pub cluster: Option<ClusterId>,
-    /// A member is probed so often.
+    /// SWIM's protocol period: the interval between two probes.
     pub probe_period_ms: u64,
-    /// How long a probe may take before others are asked to try. Less than half the period.
+    /// The timeout of a direct probe, after which indirect probes are sent. It must be less than
+    /// half the period.
     pub probe_timeout_ms: u64,
-    /// How many others are asked.
+    /// The number of members that are asked to probe indirectly.
     pub indirect_probes: u8,
-    /// How long a suspect has to refute, in probe periods, in a cluster of up to 7 nodes.
+    /// The suspicion timeout in protocol periods, for clusters of up to 7 nodes.
     pub suspicion_periods: u64,
-    /// News are sent so often, while there are any.
+    /// The interval at which pending updates are gossiped.
     pub gossip_interval_ms: u64,
-    /// To so many members.
+    /// The number of members that each such round is sent to.
     pub gossip_fanout: u8,
-    /// Records are compared with a random member's so often.
+    /// The interval of anti-entropy with a random member.
     pub sync_interval_ms: u64,
-    /// Most members, this one and those that are down included.
+    /// The most members, including this node and dead ones.
     pub members_max: usize,
-    /// When a member that is down is forgotten.
+    /// How long a dead member is remembered.
     pub forget_down_ms: u64,
 }
 
@@ -53,7 +54,7 @@ impl Default for Options {
     }
 }
 
-/// The binary logarithm of a cluster's size, rounded up: what spreading takes grows with it.
+/// The binary logarithm of a cluster's size, rounded up. Dissemination time is proportional to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Scale(pub(super) u32);
 
@@ -62,31 +63,32 @@ impl Scale {
         Scale((nodes + 1).next_power_of_two().ilog2())
     }
 
-    /// Nodes of a cluster of this scale, about.
+    /// The approximate size of such a cluster.
     fn nodes(self) -> u64 {
         1 << self.0
     }
 }
 
 impl Options {
-    /// How long a suspect has to refute: long enough for the suspicion to reach it and the answer to
-    /// reach all, so it grows like those.
+    /// The suspicion timeout. It scales like dissemination time, because the suspicion has to reach
+    /// the suspect, and the refutation all members.
     #[must_use]
     pub fn suspicion_ms(&self, nodes: usize) -> u64 {
         let Scale(log) = Scale::of(nodes);
         self.suspicion_periods * self.probe_period_ms * u64::from(log.max(3)) / 3
     }
 
-    /// How often a node sends on one piece of news. A node that is told by nobody is one of e^-sends,
-    /// so that even with every fifth datagram lost nobody of 1,000 is missed in 100,000 spreadings.
+    /// How many times a node retransmits one update. A given node misses it with probability
+    /// e^-sends. Even with 20% loss, no node of 1,000 is then expected to miss one of 100,000
+    /// updates.
     #[must_use]
     pub fn sends(&self, nodes: usize) -> u8 {
         let Scale(log) = Scale::of(nodes);
         u8::try_from(4 + 2 * log).unwrap_or(u8::MAX)
     }
 
-    /// Numbers that always move are told so often: about ten times a second over the whole cluster,
-    /// never more than once a second by one node.
+    /// The publishing interval of fast-changing values. It allows about ten records a second in the
+    /// whole cluster, and at most one a second from each node.
     pub(super) fn numbers_interval_ms(scale: Scale) -> u64 {
         (100 * scale.nodes()).max(1_000)
     }
@@ -101,12 +103,13 @@ impl Options {
             num_indirect_probes: count(self.indirect_probes),
             max_transmissions: NonZeroU8::new(self.sends(nodes)).unwrap_or(NonZeroU8::MIN),
             suspect_to_down_after: Duration::from_millis(self.suspicion_ms(nodes)),
-            // We say ourselves when: a timer per death would make flapping nodes cost memory.
+            // The periodic sweep removes dead members. With a timer for each death, flapping nodes
+            // would use unbounded memory.
             remove_down_after: None,
             max_packet_size: NonZeroUsize::new(DATAGRAM_BYTES_MAX - ENVELOPE_BYTES)
                 .expect("a datagram is longer than its envelope"),
             notify_down_members: true,
-            // Comparing records finds members, too.
+            // Anti-entropy also discovers members.
             periodic_announce: None,
             periodic_announce_to_down_members: Some(PeriodicParams {
                 frequency: Duration::from_millis(announce_down_ms),

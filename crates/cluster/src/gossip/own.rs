@@ -1,4 +1,5 @@
-//! This node's own record and lives: publishing, coming back after being declared dead, farewell.
+//! This node's own record and generation: publishing changes, rejoining after being declared dead,
+//! and leaving.
 
 use super::identity::{Generation, Identity};
 use super::packet::Packet;
@@ -6,23 +7,24 @@ use super::record::{Metadata, NodeRecord, Presence, RecordTooBig};
 use super::{Action, Event, Gossip, Message, Options, State};
 use trefoil_clock::NodeId;
 
-/// News of one node follow each other no faster.
+/// The shortest interval between two records of one node.
 const NEWS_INTERVAL_MS: u64 = 200;
 
-/// A node takes on lives no faster: two that claim to be the same one must not race.
+/// The shortest interval between two increases of the generation, so that two nodes with the same
+/// id do not race.
 const LIVES_INTERVAL_MS: u64 = 1_000;
 
-/// Another node of the same id is reported no more often.
+/// The shortest interval between two reports of a node with the same id.
 const REPORTS_INTERVAL_MS: u64 = 10_000;
 
-/// How often a farewell is told to a few members.
+/// The number of gossip rounds that announce a graceful leave.
 const FAREWELLS: usize = 3;
 
-/// What this node says about itself.
+/// This node's record and its publishing schedule.
 pub(super) struct Own {
-    /// As it was published last.
+    /// The last published record.
     record: NodeRecord,
-    /// As it is.
+    /// The current metadata, which may not be published yet.
     draft: Metadata,
     published_at_ms: u64,
     publish_at_ms: Option<u64>,
@@ -57,18 +59,18 @@ impl Own {
     }
 }
 
-/// A record that stays short enough, however long it counts.
+/// Encodes the record with the largest generation and counter, to check that it will always fit.
 fn with_longest_numbers(record: &NodeRecord, metadata: Metadata) -> Result<Vec<u8>, RecordTooBig> {
     let identity = Identity { generation: Generation(u64::MAX), ..record.identity };
     NodeRecord { identity, counter: u64::MAX, presence: Presence::Leaving, metadata }.encode()
 }
 
 impl Gossip {
-    /// Says something else about this node. Numbers that always move (LSNs, load) are told at leisure,
-    /// everything else within 200 ms.
+    /// Sets this node's metadata. Changes of LSNs and load are rate-limited, and all others are
+    /// published within 200 ms.
     ///
     /// # Errors
-    /// It is too much; what was said before stays.
+    /// The record would be too large. The previous metadata stays in effect.
     pub fn set_own(
         &mut self,
         now_ms: u64,
@@ -98,7 +100,7 @@ impl Gossip {
         }
     }
 
-    /// Hands the record to foca for spreading.
+    /// Passes the next version of the record to foca for dissemination.
     pub(super) fn publish(&mut self, now_ms: u64) {
         self.own.record.metadata = self.own.draft.clone();
         self.own.record.counter += 1;
@@ -108,8 +110,8 @@ impl Gossip {
         self.foca.add_broadcast(&bytes).expect("a record is a valid broadcast");
     }
 
-    /// Looks for news about ourselves: that we are dead, or that another life of ours was seen. True: the
-    /// datagram is done with.
+    /// Handles what a packet says about this node: that it is dead, or has another identity.
+    /// Returns true if the packet must not reach foca.
     pub(super) fn is_about_our_lives(
         &mut self,
         now_ms: u64,
@@ -133,7 +135,8 @@ impl Gossip {
         self.own.renewed_at_ms.is_none_or(|at_ms| at_ms + LIVES_INTERVAL_MS <= now_ms)
     }
 
-    /// Goes on above another life of ours, if it is not an older one. Whether it was such a one.
+    /// Raises this node's generation above that of `seen`, which has the same node id, subject to
+    /// the rate limit. Returns false if `seen` is the current identity or an older one.
     pub(super) fn meet_own_life(
         &mut self,
         now_ms: u64,
@@ -154,14 +157,14 @@ impl Gossip {
             return true;
         }
         if let Some(next) = own.after(seen.generation) {
-            // It differs from the present one and encodes like it: it can't be refused.
+            // This cannot fail: the new identity differs from the current one and encodes like it.
             let _ = self.foca.change_identity(next, &mut self.effects);
             self.effects.renewed = true;
         }
         true
     }
 
-    /// foca goes by another identity now.
+    /// Publishes the record under foca's new identity.
     pub(super) fn after_renewal(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         self.own.renewed_at_ms = Some(now_ms);
         self.own.record.identity = *self.foca.identity();
@@ -172,11 +175,12 @@ impl Gossip {
         self.publish(now_ms);
         self.is_connected = false;
         self.seeking.soon(now_ms);
-        // A new identity begins unconnected; this makes it look at the members it has.
+        // A new identity starts disconnected. An empty update makes foca reconsider its members.
         let _ = self.foca.apply_many(std::iter::empty(), false, &mut self.effects);
     }
 
-    /// Says farewell to a few members, who tell the others. Nothing is sent or taken from then on.
+    /// Announces a graceful leave to a few members, which spread it. The node then neither sends
+    /// nor receives.
     pub fn leave(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         if self.has_left {
             return;
@@ -184,7 +188,7 @@ impl Gossip {
         self.effects.now_ms = now_ms;
         self.own.record.presence = Presence::Leaving;
         self.publish(now_ms);
-        // These only encode and send.
+        // These calls only encode and send.
         let _ = self.foca.leave_cluster(&mut self.effects);
         for _ in 1..FAREWELLS {
             let _ = self.foca.gossip(&mut self.effects);

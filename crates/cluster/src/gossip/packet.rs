@@ -1,7 +1,8 @@
-//! What stands in a datagram of the membership protocol, looked at before the protocol gets it.
+//! Parses a SWIM datagram before foca sees it.
 //!
-//! foca takes any number of members and keeps its broadcast handler to itself. So the limit on members is
-//! kept here, and only records that are news are handed on: foca sends on whatever it is given.
+//! foca accepts any number of members, keeps its broadcast handler private, and rebroadcasts
+//! whatever it is given. Parsing first makes it possible to enforce the member limit, and to strip
+//! the records that are already known.
 
 use foca::{BroadcastHandler, Header, Invalidates, Member, Message};
 use trefoil_clock::NodeId;
@@ -9,18 +10,18 @@ use trefoil_clock::NodeId;
 use super::identity::Identity;
 use super::record::{NodeRecord, RecordVersion};
 
-/// A datagram in parts.
+/// A parsed SWIM datagram.
 pub(super) struct Packet<'a> {
     pub(super) header: Header<Identity>,
     pub(super) updates: Vec<Member<Identity>>,
-    /// Header and updates as they came.
+    /// The encoded header and updates.
     prefix: &'a [u8],
     /// Encoded records.
     pub(super) records: Vec<&'a [u8]>,
 }
 
 impl<'a> Packet<'a> {
-    /// None: malformed.
+    /// Returns `None` if the datagram is malformed.
     pub(super) fn parse(data: &'a [u8]) -> Option<Packet<'a>> {
         let (header, mut rest) = postcard::take_from_bytes::<Header<Identity>>(data).ok()?;
         let mut updates = Vec::new();
@@ -45,12 +46,12 @@ impl<'a> Packet<'a> {
         Some(Packet { header, updates, prefix, records })
     }
 
-    /// Everybody it speaks of as a member.
+    /// The sender and all members in the updates.
     pub(super) fn members(&self) -> impl Iterator<Item = &Identity> {
         std::iter::once(&self.header.src).chain(self.updates.iter().map(Member::id))
     }
 
-    /// The datagram with these records only.
+    /// Encodes the datagram again with only these records.
     pub(super) fn with_records(&self, records: &[&[u8]]) -> Vec<u8> {
         let mut data = self.prefix.to_vec();
         for record in records {
@@ -62,10 +63,10 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// Lets foca spread the records that get this far.
+/// Lets foca rebroadcast every record that it is given.
 pub(super) struct News;
 
-/// Which record a broadcast is.
+/// Identifies a broadcast, so that a newer record replaces an older one in foca's queue.
 pub(super) struct RecordKey {
     id: NodeId,
     version: RecordVersion,
@@ -77,7 +78,7 @@ impl Invalidates for RecordKey {
     }
 }
 
-/// A broadcast that is no record.
+/// A broadcast that is not a valid record.
 #[derive(Debug, thiserror::Error)]
 #[error("a gossip broadcast is not a valid node record")]
 pub(super) struct NotARecord;

@@ -1,7 +1,7 @@
-//! What a node tells about itself, and in which version.
+//! The versioned metadata that each node publishes about itself.
 //!
-//! Only the node itself makes records about it, so (generation, counter) orders them: the newest wins.
-//! An encoded record has at most [`RECORD_BYTES_MAX`] bytes.
+//! Only the node itself writes its records, so (generation, counter) orders them totally and the
+//! newest wins. An encoded record has at most [`RECORD_BYTES_MAX`] bytes.
 
 use std::net::SocketAddr;
 
@@ -10,10 +10,10 @@ use trefoil_clock::{Epoch, Lsn, NodeId, ShardId};
 
 use super::identity::{Generation, Identity};
 
-/// Longest encoded record: it fits into a datagram beside the protocol's own header.
+/// The largest encoded record. It fits in a datagram together with the SWIM header.
 pub const RECORD_BYTES_MAX: usize = 900;
 
-/// What a node is there for.
+/// Whether a node stores data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum NodeKind {
     /// It holds data.
@@ -23,37 +23,37 @@ pub enum NodeKind {
     Witness,
 }
 
-/// What a node thinks of its disk.
+/// The health of a node's disk, by its own account.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum DiskHealth {
-    /// Nothing to tell.
+    /// No known problem.
     #[default]
     Healthy,
-    /// Syncs take long.
+    /// Syncs are slow.
     Slow,
-    /// No space.
+    /// The disk is full.
     Full,
-    /// It returns errors.
+    /// The disk returns errors.
     Failing,
 }
 
-/// A node's part in a shard.
+/// A node's role in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seat {
-    /// It leads, or believes so.
+    /// It considers itself the leader.
     Leader,
     /// It follows.
     Follower,
 }
 
-/// How far a node has come with a shard.
+/// A node's log position in one shard.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardClock {
     /// The shard's keyspace.
     pub keyspace: String,
     /// The shard.
     pub shard: ShardId,
-    /// The node's part in it.
+    /// The node's role in it.
     pub seat: Seat,
     /// The last record's epoch.
     pub epoch: Epoch,
@@ -61,18 +61,18 @@ pub struct ShardClock {
     pub lsn: Lsn,
 }
 
-/// How busy a node is.
+/// A node's load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Load {
     /// Commands per second.
     pub commands_per_second: u32,
-    /// Clients connected.
+    /// Connected clients.
     pub connections: u32,
-    /// Memory in use, of what it may use.
+    /// Memory in use, as a percentage of the limit.
     pub memory_percent: u8,
 }
 
-/// What a node says about itself.
+/// The metadata that a node publishes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Metadata {
     /// Where clients connect.
@@ -85,22 +85,22 @@ pub struct Metadata {
     pub region: String,
     /// Its zone.
     pub zone: String,
-    /// The version of its program.
+    /// Its release.
     pub version: String,
-    /// What it is there for.
+    /// Whether it stores data.
     pub kind: NodeKind,
     /// The shards it holds.
     pub shards: Vec<ShardClock>,
-    /// How busy it is.
+    /// Its load.
     pub load: Load,
-    /// How its disk is.
+    /// The health of its disk.
     pub disk: DiskHealth,
-    /// Who leads the consensus group, as far as it knows.
+    /// The Raft leader, as far as the node knows.
     pub raft_leader: Option<NodeId>,
 }
 
 impl Metadata {
-    /// Whether two differ only in numbers that always move: LSNs and load. Those are told at leisure.
+    /// Whether the two differ at most in LSNs and load, whose changes are rate-limited.
     pub(super) fn differs_in_numbers_only(&self, other: &Metadata) -> bool {
         let still = |metadata: &Metadata| {
             let mut still = metadata.clone();
@@ -112,37 +112,37 @@ impl Metadata {
     }
 }
 
-/// Whether a node means to stay.
+/// Whether a node is leaving.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Presence {
-    /// It does.
+    /// It is not.
     #[default]
     Here,
-    /// It said farewell: its end is no failure.
+    /// It is leaving gracefully, so its disappearance is not a failure.
     Leaving,
 }
 
-/// Which of two records is newer.
+/// Orders the records of one node.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct RecordVersion {
-    /// The node's life.
+    /// The node's generation.
     pub generation: Generation,
-    /// Counts records within it.
+    /// The record's number within that generation.
     pub counter: u64,
 }
 
-/// What is told about a node.
+/// One version of a node's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Who it is.
+    /// The node.
     pub identity: Identity,
-    /// Counts records of this life; 0: none was published yet.
+    /// The record's number within the generation; 0 if none has been published.
     pub counter: u64,
-    /// Whether it means to stay.
+    /// Whether the node is leaving.
     pub presence: Presence,
-    /// What it says about itself.
+    /// The metadata.
     pub metadata: Metadata,
 }
 
@@ -175,7 +175,7 @@ impl NodeRecord {
         }
     }
 
-    /// None: not a record, or too long.
+    /// Returns `None` if the bytes are malformed or too long.
     pub(super) fn decode(bytes: &[u8]) -> Option<NodeRecord> {
         if bytes.len() > RECORD_BYTES_MAX {
             return None;
@@ -217,7 +217,8 @@ mod tests {
     fn a_record_has_a_longest_length() {
         let mut record = record();
         let room = RECORD_BYTES_MAX - record.encode().expect("it is small").len();
-        // Five letters are counted already; a length of 128 and more takes another byte.
+        // The encoding already includes five letters, and a length of 128 or more takes another
+        // byte.
         record.metadata.region = "n".repeat(room + 5 - 1);
         let longest = record.encode().expect("it just fits");
         assert_eq!(longest.len(), RECORD_BYTES_MAX);

@@ -1,6 +1,7 @@
-//! Many cores on a network in virtual time: for tests, and for `cargo xtask gossip`, which measures.
+//! A simulated network of gossip nodes in virtual time, for tests and for `cargo xtask gossip`.
 //!
-//! Datagrams get lost, come late and come twice; nodes die, come back and are cut off. One seed, one run.
+//! Datagrams are lost, delayed and duplicated, and nodes crash, restart and are partitioned. The
+//! seed determines the run.
 
 mod measure;
 
@@ -18,43 +19,43 @@ use super::{
     RecordVersion,
 };
 
-/// The cluster that all nodes belong to, or look for.
+/// The cluster of all simulated nodes.
 pub const CLUSTER: ClusterId = ClusterId(0x7265_6865);
 
-/// How often a condition that is waited for is looked at.
+/// The interval at which an awaited condition is checked.
 const LOOK_MS: u64 = 20;
 
-/// What the network does to datagrams.
+/// The faults and delays of the network.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// Lost, of a thousand.
+    /// Datagrams lost, per thousand.
     pub loss_per_mille: u64,
-    /// Delivered twice, of a thousand.
+    /// Datagrams duplicated, per thousand.
     pub twice_per_mille: u64,
-    /// Shortest way.
+    /// The shortest delay.
     pub delay_min_ms: u64,
-    /// Longest way.
+    /// The longest delay.
     pub delay_max_ms: u64,
 }
 
 impl Weather {
-    /// A local network that loses so many of a thousand datagrams, and doubles every hundredth.
+    /// A local network with this loss rate, which duplicates 1% of the datagrams.
     #[must_use]
     pub fn losing(loss_per_mille: u64) -> Weather {
         Weather { loss_per_mille, twice_per_mille: 10, delay_min_ms: 1, delay_max_ms: 5 }
     }
 }
 
-/// What happened so often, over all nodes.
+/// Totals over all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
     /// Datagrams sent.
     pub datagrams: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// Nodes that took on another life: while none restarts, each was falsely declared dead.
+    /// Increases of a generation. Without restarts, each is a node that was wrongly declared dead.
     pub renewals: u64,
-    /// Times that a node took another for dead.
+    /// The number of times that one node declared another dead.
     pub downs: u64,
 }
 
@@ -78,7 +79,7 @@ pub struct Network {
     weather: Weather,
     random: SplitMix64,
     nodes: Vec<Node>,
-    /// By arrival, then by order of sending.
+    /// Ordered by arrival time, and then randomly.
     flying: BTreeMap<(u64, u64), Flying>,
     deadlines: BTreeSet<(u64, usize)>,
     tally: Tally,
@@ -122,12 +123,12 @@ impl Network {
         network
     }
 
-    /// Adds a node that knows nobody. Its number.
+    /// Adds a node that knows no other, and returns its number.
     pub fn add(&mut self, options: Options) -> usize {
         let number = self.nodes.len();
         let index = u32::try_from(number).expect("fewer nodes than addresses");
         let address = SocketAddr::from(((0x0a00_0001 + index).to_be_bytes(), 7379));
-        // Ids are not in the order of the numbers, as in a real cluster.
+        // As in a real cluster, ids are not in the order of joining.
         let id = NodeId(u128::from(self.random.next_u64()) << 64 | u128::from(index));
         let identity = Identity { id, generation: Generation(1), address };
         self.nodes.push(Node { identity, gossip: None, deadline: None, side: 0 });
@@ -135,7 +136,7 @@ impl Network {
         number
     }
 
-    /// Starts a node in its present generation.
+    /// Starts a node in its current generation.
     fn start(&mut self, node: usize, options: Options) {
         let record = NodeRecord::new(self.nodes[node].identity, Metadata::default());
         let gossip = Gossip::new(options, record, self.random.next_u64(), self.now_ms);
@@ -143,13 +144,13 @@ impl Network {
         self.drive(node, |_, _, _| {});
     }
 
-    /// Starts a node again, in a new generation, knowing nobody.
+    /// Restarts a node in a new generation, with no known members.
     pub fn restart(&mut self, node: usize, options: Options) {
         self.nodes[node].identity.generation.0 += 1;
         self.start(node, options);
     }
 
-    /// Ends a node without a word.
+    /// Crashes a node.
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].gossip = None;
         self.note_deadline(node, None);
@@ -160,7 +161,7 @@ impl Network {
         self.nodes[node].side = side;
     }
 
-    /// Calls a node's core and carries out what it wants. A dead node does nothing.
+    /// Calls a node's state machine and carries out its actions. Does nothing if the node is down.
     pub fn drive(&mut self, node: usize, call: impl FnOnce(&mut Gossip, u64, &mut Vec<Action>)) {
         let Some(gossip) = self.nodes[node].gossip.as_mut() else { return };
         let mut out = Vec::new();
@@ -205,7 +206,7 @@ impl Network {
         }
     }
 
-    /// Lets everything happen up to a time.
+    /// Runs all events up to `end_ms`.
     fn run_until_ms(&mut self, end_ms: u64) {
         loop {
             let arrival = self.flying.first_key_value().map(|(key, _)| key.0);
@@ -231,12 +232,12 @@ impl Network {
         }
     }
 
-    /// Lets some time pass.
+    /// Runs for `ms` milliseconds.
     pub fn run_for(&mut self, ms: u64) {
         self.run_until_ms(self.now_ms + ms);
     }
 
-    /// Lets time pass until something is true. How long that took, None: it did not become true.
+    /// Runs until `is_true` holds, and returns how long that took. Returns `None` after `limit_ms`.
     pub fn run_until(&mut self, limit_ms: u64, is_true: impl Fn(&Network) -> bool) -> Option<u64> {
         let began_ms = self.now_ms;
         while !is_true(self) {
@@ -248,36 +249,36 @@ impl Network {
         Some(self.now_ms - began_ms)
     }
 
-    /// A node's core; None: it is dead.
+    /// A node's state machine; `None` while it is down.
     #[must_use]
     pub fn gossip(&self, node: usize) -> Option<&Gossip> {
         self.nodes[node].gossip.as_ref()
     }
 
-    /// A node's name.
+    /// A node's identity.
     #[must_use]
     pub fn identity(&self, node: usize) -> Identity {
         self.nodes[node].identity
     }
 
-    /// What happened so often.
+    /// The totals so far.
     #[must_use]
     pub fn tally(&self) -> Tally {
         self.tally
     }
 
-    /// All probes that failed, of nodes that live.
+    /// The failed probes of all running nodes.
     #[must_use]
     pub fn probes_failed(&self) -> u64 {
         self.living().map(|gossip| gossip.counters().probes_failed).sum()
     }
 
-    /// All cores that live.
+    /// The state machines of all running nodes.
     pub fn living(&self) -> impl Iterator<Item = &Gossip> {
         self.nodes.iter().filter_map(|node| node.gossip.as_ref())
     }
 
-    /// Whether all others that live see a node, in its present life, in one of these states.
+    /// Whether all other running nodes see the current generation of `node` in one of `states`.
     #[must_use]
     pub fn all_see(&self, node: usize, states: &[MemberState]) -> bool {
         let identity = self.nodes[node].identity;
@@ -287,7 +288,7 @@ impl Network {
         })
     }
 
-    /// Whether all others that live hold a node's record, at least in this version.
+    /// Whether all other running nodes have the record of `node` in this version or a newer one.
     #[must_use]
     pub fn all_hold(&self, node: usize, version: RecordVersion) -> bool {
         let id = self.nodes[node].identity.id;
@@ -295,7 +296,7 @@ impl Network {
         self.others(node).all(|gossip| held(gossip) >= Some(version))
     }
 
-    /// Whether a node sees all others that live, with what they say about themselves.
+    /// Whether `node` sees all other running nodes as alive, and has their records.
     #[must_use]
     pub fn sees_all(&self, node: usize) -> bool {
         let Some(gossip) = self.gossip(node) else { return false };
@@ -305,7 +306,7 @@ impl Network {
         })
     }
 
-    /// Whether any other sees a node in this state.
+    /// Whether any other running node sees `node` in `state`.
     #[must_use]
     pub fn any_sees(&self, node: usize, state: MemberState) -> bool {
         let id = self.nodes[node].identity.id;

@@ -1,7 +1,9 @@
-//! The members as we see them, and the newest that each said about itself.
+//! This node's table of the other members' states and newest records.
 //!
-//! Invariants: this node is not in it; rows are exactly the other nodes that foca knows; at most
-//! `limit` rows and as many records. Records of nodes without a row are dropped at the next sweep.
+//! Invariants:
+//! * The rows are exactly the other nodes that foca knows. This node has none.
+//! * There are at most `limit` rows, and at most `limit` records. A record without a row is dropped
+//!   in the next sweep.
 
 use std::collections::BTreeMap;
 
@@ -51,17 +53,17 @@ impl Roster {
         Some(MemberRow { identity, state, since_ms, record: self.records.get(&id) })
     }
 
-    /// Whether this life of a node is among the living.
+    /// Whether this exact identity is alive or suspect.
     pub(super) fn is_active(&self, identity: &Identity) -> bool {
         self.rows.get(&identity.id).is_some_and(|row| row.identity == *identity && !row.is_gone())
     }
 
-    /// Members that are not gone.
+    /// The members that are alive or suspect.
     pub(super) fn active(&self) -> impl Iterator<Item = Identity> {
         self.rows.values().filter(|row| !row.is_gone()).map(|row| row.identity)
     }
 
-    /// Takes over what foca thinks of a member, and says what is new about that.
+    /// Copies a member's state from foca, and returns the event for the change, if any.
     pub(super) fn observe(&mut self, now_ms: u64, member: &Member<Identity>) -> Option<Event> {
         let identity = *member.id();
         let left = self.said_farewell(&identity);
@@ -103,7 +105,8 @@ impl Roster {
         })
     }
 
-    /// Keeps a record if it is news. A farewell that comes after the death explains it.
+    /// Stores a record if it is newer. A leave that arrives after the death turns `Down` into
+    /// `Left`.
     pub(super) fn keep(&mut self, now_ms: u64, record: NodeRecord) -> Option<Event> {
         let identity = record.identity;
         let held = self.records.get(&identity.id).map(NodeRecord::version);
@@ -123,12 +126,12 @@ impl Roster {
         }
     }
 
-    /// The version of a node's record held here; the default is before all.
+    /// The version of a node's stored record; the lowest version if there is none.
     pub(super) fn version(&self, id: NodeId) -> RecordVersion {
         self.records.get(&id).map(NodeRecord::version).unwrap_or_default()
     }
 
-    /// Records in a run of ids of members that are not gone, ascending.
+    /// The records of alive or suspect members in a range, in order of id.
     pub(super) fn active_records(&self, run: Run) -> impl Iterator<Item = &NodeRecord> {
         let range = (run.first <= run.last).then(|| self.records.range(run.first..=run.last));
         range
@@ -143,18 +146,18 @@ impl Roster {
         self.rows.contains_key(&id)
     }
 
-    /// How many rows there may still be.
+    /// The number of rows that can still be added.
     pub(super) fn room(&self) -> usize {
         self.limit.saturating_sub(self.rows.len())
     }
 
-    /// The member that is gone for longest.
+    /// The member that has been dead or gone for the longest time.
     pub(super) fn longest_gone(&self) -> Option<Identity> {
         let gone = self.rows.values().filter(|row| row.is_gone());
         gone.min_by_key(|row| (row.since_ms, row.identity.id)).map(|row| row.identity)
     }
 
-    /// Members that are gone since then or longer.
+    /// The members that died or left at `ms` or earlier.
     pub(super) fn gone_since(&self, ms: u64) -> Vec<Identity> {
         let gone = self.rows.values().filter(|row| row.is_gone() && row.since_ms <= ms);
         gone.map(|row| row.identity).collect()
@@ -166,7 +169,7 @@ impl Roster {
         self.records.remove(&id);
     }
 
-    /// Drops records of nodes that are no members.
+    /// Drops the records that have no row.
     pub(super) fn sweep(&mut self) {
         let rows = &self.rows;
         self.records.retain(|id, _| rows.contains_key(id));

@@ -1,6 +1,7 @@
-//! Finding members from nothing but addresses: seeds, and after a partition those that were lost.
+//! Finds members by address alone: seeds, and members that were lost in a partition.
 //!
-//! The protocol can only address nodes that it knows by name, so we ask an address for the name first.
+//! SWIM can only address a known identity, so a `Seek` and its `Here` reply first resolve the
+//! address to one.
 
 use std::net::SocketAddr;
 
@@ -12,21 +13,22 @@ use super::identity::Identity;
 use super::wire::{self, Body, Content};
 use super::{Action, Event, Gossip};
 
-/// Most seeds.
+/// The most seed addresses that are kept.
 pub const SEEDS_MAX: usize = 16;
 
-/// Alone, addresses are tried so often.
+/// The retry interval while no other member is alive.
 const ALONE_INTERVAL_MS: u64 = 500;
 
-/// Among others, seeds that are no member are tried so often: two clusters may have formed.
+/// The interval at which a connected node tries the seeds that are not members, in case two
+/// clusters have formed.
 const AMONG_OTHERS_INTERVAL_MS: u64 = 10_000;
 
-/// How many members that are gone are tried at a time.
+/// The number of lost members that an isolated node tries in one round.
 const LOST_TRIED: usize = 3;
 
 pub(super) struct Seeking {
     seeds: Vec<SocketAddr>,
-    /// Told in questions, expected in answers.
+    /// Sent in each `Seek`, and required in its reply.
     nonce: u64,
     at_ms: u64,
 }
@@ -42,8 +44,8 @@ impl Seeking {
 }
 
 impl Gossip {
-    /// Looks for the cluster at an address, now and as long as nobody known is there. Of more than
-    /// [`SEEDS_MAX`] addresses the oldest is forgotten.
+    /// Adds a seed, which is tried now and for as long as no known member has its address. Beyond
+    /// [`SEEDS_MAX`] seeds, the oldest is forgotten.
     pub fn announce(&mut self, now_ms: u64, seed: SocketAddr, out: &mut Vec<Action>) {
         self.seeking.seeds.retain(|known| *known != seed);
         if self.seeking.seeds.len() == SEEDS_MAX {
@@ -105,7 +107,7 @@ impl Gossip {
             self.cluster = cluster;
             out.push(Action::Event(Event::ClusterFound(found)));
         }
-        // It only encodes and sends.
+        // This call only encodes and sends.
         let _ = self.foca.announce(identity, &mut self.effects);
     }
 }

@@ -1,10 +1,12 @@
-//! Anti-entropy: what spreading has missed, and what a newcomer has not heard, is fetched by comparison.
+//! Anti-entropy for the records that dissemination has missed, and for new members.
 //!
-//! Each so often a node pushes its own record to a random member and compares versions of a run of ids with
-//! it. A newcomer holds nothing, so its run is the whole space: the answer comes in portions, and each portion
-//! that brought news is followed by the question for the next.
+//! A node periodically pushes its own record to a random member, and compares the versions in a
+//! range of ids with it. A new node has no records, so its range is the whole id space. The
+//! response comes in batches, and each batch that contains a newer record triggers the request for
+//! the next.
 //!
-//! Also here: a suspect is told of the suspicion by whoever raised it (Lifeguard's buddy system).
+//! This module also has Lifeguard's buddy system: a node that raises a suspicion notifies the
+//! suspect directly.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,20 +20,20 @@ use super::record::{NodeRecord, RecordVersion};
 use super::wire::{self, Body, Content, DIGEST_ENTRIES_MAX, RECORDS_BYTES_MAX, Run};
 use super::{Action, Gossip, MemberState, State};
 
-/// Most datagrams in answer to one.
+/// The most datagrams in one batch.
 const PORTION_DATAGRAMS: usize = 8;
 
-/// A suspect is told so often within the time it has.
+/// The number of notifications that a suspect gets within its suspicion timeout.
 const WARNINGS: u64 = 4;
 
 pub(super) struct Syncing {
     at_ms: u64,
-    /// Where the next run begins.
+    /// The start of the next range to compare.
     cursor: NodeId,
     warnings: BTreeMap<NodeId, Warning>,
 }
 
-/// A suspect that we want to hear of it.
+/// The schedule for notifying one suspect.
 struct Warning {
     whom: Identity,
     incarnation: u16,
@@ -80,7 +82,7 @@ impl Gossip {
         out.push(Action::Send { to, datagram: wire::close(self.cluster, &Content::Ours(body)) });
     }
 
-    /// Versions held in a run, which is cut where they no longer fit.
+    /// The stored versions in a range. The range is shortened if they do not fit in one datagram.
     pub(super) fn digest(&self, run: Run) -> (Run, Vec<(NodeId, RecordVersion)>) {
         let records = self.roster.active_records(run).take(DIGEST_ENTRIES_MAX);
         let held: Vec<_> = records.map(|it| (it.identity.id, it.version())).collect();
@@ -90,7 +92,8 @@ impl Gossip {
         }
     }
 
-    /// Answers with what is newer here, and asks for what is newer there.
+    /// Responds with the records that are newer here, and requests those that are newer at the
+    /// sender.
     pub(super) fn on_digest(
         &self,
         from: SocketAddr,
@@ -114,7 +117,8 @@ impl Gossip {
         }
     }
 
-    /// Sends one portion. With a run, the last datagram says what of it was left out.
+    /// Sends one batch. If `range` is given, the last datagram names the part of it that did not
+    /// fit.
     fn send_records<'a>(
         &'a self,
         to: SocketAddr,
@@ -126,7 +130,7 @@ impl Gossip {
         let mut room = 0;
         let mut rest = None;
         for record in records {
-            // Whoever made it kept to the limit, or it would not have been taken.
+            // Stored records were checked against the size limit.
             let Ok(bytes) = record.encode() else { continue };
             if room < bytes.len() {
                 if portion.len() == PORTION_DATAGRAMS {
@@ -167,19 +171,20 @@ impl Gossip {
                 is_news |= self.learn(now_ms, record, out);
             }
         }
-        // Who was far behind may be still, and of a portion much may be lost: compare again soon.
+        // A node that lagged this far may still lag, and parts of the batch may be lost. Compare
+        // again soon.
         if is_news && is_portion {
             let soon_ms = now_ms + self.options.gossip_interval_ms;
             self.syncing.at_ms = self.syncing.at_ms.min(soon_ms);
         }
-        // Only news lead on, so that two nodes never talk in circles.
+        // Continue only after progress, so that the exchange always terminates.
         if let Some(run) = rest.filter(|_| is_news) {
             let (run, held) = self.digest(run);
             self.say(from, Body::Digest { run, held }, out);
         }
     }
 
-    /// Notes the suspicions that our own probes have raised, and tells the suspects.
+    /// Schedules notifications for the suspicions that this node's probes have raised.
     pub(super) fn warn_new_suspects(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         for suspicion in std::mem::take(&mut self.effects.suspicions) {
             let warning = Warning {
@@ -216,13 +221,13 @@ impl Gossip {
         self.syncing.warnings = warnings;
     }
 
-    /// We are under suspicion: refute, to the one who asks first.
+    /// Refutes a suspicion of this node, starting with a direct reply to the node that raised it.
     pub(super) fn on_suspected(&mut self, by: Identity, whom: Identity, incarnation: u16) {
         if whom != *self.foca.identity() || !self.roster.is_active(&by) {
             return;
         }
         self.effects.strain();
-        // Both only encode and send.
+        // Both calls only encode and send.
         let suspicion = Member::new(whom, incarnation, State::Suspect);
         let _ = self.foca.apply_many(std::iter::once(suspicion), true, &mut self.effects);
         let _ = self.foca.announce(by, &mut self.effects);

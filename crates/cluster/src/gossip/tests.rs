@@ -1,4 +1,4 @@
-//! The rules of membership, one by one, with cores that are called by hand.
+//! Unit tests of the membership rules, with datagrams delivered by the test.
 
 use proptest::prelude::*;
 use trefoil_clock::{Epoch, Lsn, ShardId};
@@ -28,7 +28,7 @@ fn node(number: u8, generation: u64) -> Gossip {
     node_with(ours(), number, generation)
 }
 
-/// Delivers everything until all is quiet, and returns what else came out, by node.
+/// Delivers datagrams until none remain, and returns each node's other actions.
 fn exchange(
     now_ms: u64,
     nodes: &mut [&mut Gossip],
@@ -60,7 +60,7 @@ fn join(now_ms: u64, joiner: &mut Gossip, seed: &mut Gossip) -> Vec<(usize, Acti
     exchange(now_ms, &mut [joiner, seed], 0, out)
 }
 
-/// Runs a node's timers, its datagrams lost, and returns the events.
+/// Runs a node's timers while dropping its datagrams, and returns its events.
 fn alone_until(node: &mut Gossip, end_ms: u64) -> Vec<Event> {
     let mut out = Vec::new();
     while let Some(at_ms) = node.deadline().filter(|at_ms| *at_ms <= end_ms) {
@@ -171,7 +171,7 @@ fn a_suspect_that_hears_of_it_refutes() {
     assert!(seen.contains(&(0, Action::Event(Event::MemberUp(identity(2, 1))))));
     assert_eq!(state(&one, 2), Some((MemberState::Alive, Generation(1))));
     assert_eq!(two.counters().renewed, 0);
-    // Its time is over, but it was used.
+    // The suspicion has timed out, but it was refuted before that.
     let mut seen = Vec::new();
     while let Some(at_ms) = one.deadline().filter(|at_ms| *at_ms < 10_000) {
         let mut out = Vec::new();
@@ -203,7 +203,7 @@ fn who_slept_does_not_blame_others() {
     one.on_timeout(one.deadline().expect("it syncs"), &mut out);
     one.on_timeout(500, &mut out);
     out.clear();
-    // The probe's answer lies in the socket for as long as the process is stopped.
+    // The probe's response waits in the socket while the process is stopped.
     one.on_timeout(600_000, &mut out);
     assert_eq!(state(&one, 2), Some((MemberState::Alive, Generation(1))));
 }
@@ -392,7 +392,7 @@ proptest! {
         let mut node = node(2, 1);
         for (which, place, byte, kind) in changes {
             let mut datagram = datagrams[which.index(datagrams.len())].clone();
-            // Behind the cluster, or all of it would be foreign.
+            // Corrupt only bytes after the cluster id, or every datagram would count as foreign.
             let at = 17 + place.index(datagram.len() - 17);
             match kind {
                 0 => datagram.truncate(at),

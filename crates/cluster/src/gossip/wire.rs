@@ -1,7 +1,7 @@
-//! A gossip datagram: kind (1 byte), cluster (16 bytes, all zero while it is not known), content.
+//! The gossip datagram: a kind byte, the 16-byte cluster id (zero if unknown), and the content.
 //!
-//! Sealing it, and telling it from other datagrams of the same port, is the caller's business.
-//! Whatever comes in is data from outside: what does not decode to the last byte is nothing.
+//! The caller authenticates datagrams and separates them from other traffic. Input is untrusted,
+//! and a datagram that does not decode exactly is rejected.
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, NodeId};
@@ -9,22 +9,22 @@ use trefoil_clock::{ClusterId, NodeId};
 use super::identity::Identity;
 use super::record::{NodeRecord, RecordVersion};
 
-/// Longest datagram that gossip makes or takes.
+/// The largest datagram that is sent or accepted.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
 
-/// Bytes before the content.
+/// The size of the kind and the cluster id.
 pub(super) const ENVELOPE_BYTES: usize = 17;
 
-/// Most entries of a digest: with the longest numbers it just fits.
+/// The most entries in a digest. That many just fit with the largest ids and versions.
 pub(super) const DIGEST_ENTRIES_MAX: usize = 28;
 
-/// Bytes of records in one datagram.
+/// The space for records in one datagram.
 pub(super) const RECORDS_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - ENVELOPE_BYTES - 60;
 
 const KIND_SWIM: u8 = 1;
 const KIND_OURS: u8 = 2;
 
-/// A run of node ids, both ends included.
+/// An inclusive range of node ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Run {
     pub(super) first: NodeId,
@@ -35,61 +35,61 @@ impl Run {
     pub(super) const ALL: Run = Run { first: NodeId(0), last: NodeId(u128::MAX) };
 }
 
-/// What members say to each other beside the membership protocol.
+/// The messages that Trefoil adds to SWIM.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Body {
-    /// Who is there? From a node that knows an address only.
+    /// Asks for the identity of the node at an address.
     Seek {
-        /// Repeated in the answer.
+        /// Echoed in the reply.
         nonce: u64,
     },
-    /// I am.
+    /// The reply to `Seek`.
     Here {
-        /// From the question.
+        /// The request's nonce.
         nonce: u64,
-        /// Who answers.
+        /// The responder.
         identity: Identity,
     },
-    /// You are under suspicion: say something.
+    /// Notifies a suspect, so that it can refute the suspicion.
     Suspected {
-        /// Who suspects.
+        /// The node that raised the suspicion.
         by: Identity,
-        /// Who is suspected.
+        /// The suspect.
         whom: Identity,
-        /// Since which incarnation.
+        /// The suspected SWIM incarnation.
         incarnation: u16,
     },
-    /// These versions I have of a run of nodes.
+    /// The sender's record versions in a range of ids.
     Digest {
-        /// The run.
+        /// The range.
         run: Run,
-        /// Ascending.
+        /// The versions, in order of id.
         held: Vec<(NodeId, RecordVersion)>,
     },
-    /// Tell me about these.
+    /// Requests the records of some nodes.
     Want {
         /// The nodes.
         ids: Vec<NodeId>,
     },
-    /// Records of members that live, as far as the sender knows.
+    /// Records of members that the sender considers alive.
     Records {
         /// The records.
         records: Vec<NodeRecord>,
-        /// There is more in this run: ask again.
+        /// The part of the range that did not fit, for the receiver to request next.
         rest: Option<Run>,
     },
 }
 
-/// What a datagram says.
+/// The content of a datagram.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Content<'a> {
-    /// For the membership protocol.
+    /// A message for foca.
     Swim(&'a [u8]),
-    /// For us.
+    /// One of Trefoil's own messages.
     Ours(Body),
 }
 
-/// Takes a datagram apart. None: it is no gossip datagram.
+/// Decodes a datagram into its cluster id and content. Returns `None` if it is malformed.
 pub(super) fn open(datagram: &[u8]) -> Option<(Option<ClusterId>, Content<'_>)> {
     if datagram.len() > DATAGRAM_BYTES_MAX {
         return None;
@@ -108,7 +108,7 @@ pub(super) fn open(datagram: &[u8]) -> Option<(Option<ClusterId>, Content<'_>)> 
     Some((cluster, content))
 }
 
-/// Puts a datagram together.
+/// Encodes a datagram.
 pub(super) fn close(cluster: Option<ClusterId>, content: &Content<'_>) -> Vec<u8> {
     let (kind, content) = match content {
         Content::Swim(bytes) => (KIND_SWIM, bytes.to_vec()),

@@ -1,7 +1,10 @@
-//! The leader's end: it asks, counts answers, and knows until when it may go on.
+//! The leader's side of the lease: it requests renewals and computes the expiry.
 //!
-//! Invariants: `until_ms` only rises in one epoch, except from "for ever" when somebody else may vote;
-//! it counts from when questions were sent; what was given back is not taken again in this process.
+//! Invariants:
+//! * The expiry counts from when a request was sent, never from when a response arrived.
+//! * Within an epoch the expiry only rises. The exception is the unlimited lease of a sole voter,
+//!   which becomes finite when other voters are added.
+//! * After resigning an epoch, this process never holds its lease again.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +13,7 @@ use trefoil_clock::{Epoch, NodeId, Position, ShardId};
 use crate::message::{Renew, Renewed};
 use crate::raft::Quorum;
 
-/// See the module.
+/// One process's lease on its shard.
 #[derive(Debug)]
 pub(crate) struct Holder {
     own: NodeId,
@@ -18,7 +21,7 @@ pub(crate) struct Holder {
     generation: u64,
     renew_ms: u64,
     lease_ms: u64,
-    /// Epochs up to this one were given back.
+    /// The newest epoch that this process has resigned. Older epochs count as resigned too.
     given_back: Option<Epoch>,
     held: Option<Held>,
     last_id: u64,
@@ -29,9 +32,9 @@ pub(crate) struct Holder {
 struct Held {
     epoch: Epoch,
     voters: Quorum,
-    /// Questions from this one on were sent to these voters.
+    /// The first request that named `voters`. Responses to earlier requests do not count.
     first_id: u64,
-    /// For each voter that answered: when the newest of those questions was sent.
+    /// For each voter, the send time of the newest request that it has granted.
     answered: BTreeMap<NodeId, u64>,
     until_ms: u64,
     next_ms: u64,
@@ -49,7 +52,7 @@ impl Holder {
         Holder { own, shard, generation, renew_ms, lease_ms, given_back, held, last_id }
     }
 
-    /// Until when replies may leave; 0: not at all.
+    /// The time until which the leader may reply to clients; 0 without a lease.
     pub(crate) fn until_ms(&self) -> u64 {
         self.held.as_ref().map_or(0, |held| held.until_ms)
     }
@@ -58,7 +61,7 @@ impl Holder {
         self.given_back.is_some_and(|given| given >= epoch)
     }
 
-    /// This node leads in `epoch` (none: in no epoch), and these vote.
+    /// Sets the epoch in which this node leads, if any, and the current voters.
     pub(crate) fn lead(&mut self, now_ms: u64, epoch: Option<Epoch>, voters: &Quorum) {
         let Some(epoch) = epoch.filter(|&epoch| !self.has_given_back(epoch)) else {
             self.held = None;
@@ -85,19 +88,19 @@ impl Holder {
         }
         match (alone, held.until_ms == u64::MAX) {
             (true, _) => held.until_ms = u64::MAX,
-            // Up to now nobody else could have decided anything.
+            // This node was the only voter until now, so no revocation can have committed.
             (false, true) => held.until_ms = now_ms.saturating_add(self.lease_ms),
             (false, false) => {}
         }
     }
 
-    /// Never again in this epoch, or in one before it.
+    /// Permanently gives up the lease of `epoch` and of all earlier epochs.
     pub(crate) fn give_back(&mut self, epoch: Epoch) {
         self.given_back = self.given_back.max(Some(epoch));
         self.held.take_if(|held| held.epoch <= epoch);
     }
 
-    /// The question that is due, for all voters.
+    /// The renewal request to send to all voters, if one is due.
     pub(crate) fn due(&mut self, now_ms: u64, end: Position) -> Option<Renew> {
         let held = self.held.as_mut().filter(|held| held.until_ms != u64::MAX)?;
         if now_ms < held.next_ms {
@@ -116,7 +119,8 @@ impl Holder {
         })
     }
 
-    /// A voter said yes.
+    /// Counts a voter's renewal, and extends the lease from the newest send time that a majority
+    /// has reached.
     pub(crate) fn on_renewed(&mut self, now_ms: u64, from: NodeId, renewed: &Renewed) {
         let Some(held) = &mut self.held else { return };
         let is_ours = renewed.shard == self.shard

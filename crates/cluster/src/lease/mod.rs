@@ -1,18 +1,26 @@
-//! The lease under which a leader answers its clients (rule 11), on both of its ends.
+//! The leader lease, which prevents split brain (rule 11).
 //!
-//! A leader asks all voters, again and again, whether it may go on; a voter says yes unless a
-//! revocation of that epoch is in its log, committed or not. So an answer that a majority gave to a
-//! question means: no revocation was committed before the question was sent, and none becomes known as
-//! committed earlier than that. Whoever wants the next epoch waits for a lease's length from when it
-//! learned of the commit, on its own clock. The leader counts from when it sent the question, on its own
-//! clock. No clock is compared with another; two only have to run at about the same pace.
+//! A leader replies to clients only while it holds the lease. It periodically asks all voters for a
+//! renewal. Once a majority has granted a request that was sent at time `t`, the lease lasts until
+//! `t + lease_ms` on the leader's clock.
 //!
-//! Majorities of which voters? A question names them, and only a voter whose newest configuration has
-//! the same ones answers. A later configuration is committed by a majority that meets every majority of
-//! the one before it, in a voter that does not answer any more. During joint consensus a renewal needs a
-//! majority of both sets of voters, as a commit does.
+//! Two leases never overlap:
+//! 1. A voter refuses to renew an epoch once a revocation of it is in the voter's Raft log, whether
+//!    or not that entry is committed.
+//! 2. A committed revocation is in the logs of a majority, which intersects every renewing
+//!    majority. Every successful request was therefore sent before the revocation committed.
+//! 3. The Raft leader learns of the commit later still. It then waits `lease_ms + drift_ms` on its
+//!    own clock before it proposes the next grant (`controller::elect`).
 //!
-//! Nothing here is written down: a leader that starts again has no lease until it has asked.
+//! No two clocks are compared. Their rates must only differ by less than `drift_ms` over one lease.
+//!
+//! Step 2 also holds while the voters change. A request names the leader's configuration, and a
+//! voter responds only if that equals the newest configuration in its own log. The next
+//! configuration is committed by a majority that intersects every majority of the previous one, and
+//! the voter in the intersection no longer responds to the old one. During joint consensus a
+//! renewal needs a majority of both sets of voters, as a commit does.
+//!
+//! Lease state is not persisted. A restarted leader has no lease until it has requested one.
 
 mod holder;
 mod voter;

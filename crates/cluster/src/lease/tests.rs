@@ -1,4 +1,4 @@
-//! Both ends of a lease, by hand.
+//! Unit tests of both sides of the lease.
 
 use std::collections::BTreeSet;
 
@@ -114,7 +114,7 @@ fn a_voter_with_a_revocation_in_its_log_says_nothing() {
         assert_eq!(voter.on_renew(800, &renew, known), None, "{known:?}");
     }
     assert_eq!(voter.answered_ms(), 700, "only an answer counts as having heard");
-    // It may lag behind: what it does not know yet can't have been revoked in its log.
+    // A voter may lag. An epoch that it does not know yet cannot be revoked in its log.
     let behind = Known { epoch: Epoch(3), ..knows };
     assert!(voter.on_renew(900, &renew, behind).is_some());
 }

@@ -1,39 +1,43 @@
-//! A voter's end: it answers a leader, or does not, and remembers when it did.
+//! A voter's side of the lease: it grants renewals, and records the last one for failure detection.
+//!
+//! Invariant: it grants nothing for an epoch that is revoked in its log or superseded, or to a
+//! leader with another Raft configuration.
 
 use trefoil_clock::{Epoch, NodeId, Position};
 
 use crate::message::{Renew, Renewed};
 use crate::raft::Quorum;
 
-/// What this voter knows of the shard.
+/// The parts of a voter's Raft log and state that decide a renewal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known<'a> {
     /// This node.
     pub(crate) own: NodeId,
-    /// Who votes, by the newest configuration in its log.
+    /// The newest configuration in the log, committed or not.
     pub(crate) voters: &'a Quorum,
     /// The newest epoch that was granted.
     pub(crate) epoch: Epoch,
-    /// The newest epoch of which a revocation is in its log, committed or not.
+    /// The newest epoch whose revocation is in the log, committed or not.
     pub(crate) revoked: Option<Epoch>,
 }
 
-/// See the module.
+/// One voter's state for one shard's lease.
 #[derive(Debug, Default)]
 pub(crate) struct Voter {
-    /// The epoch that is watched.
+    /// The epoch whose leader is monitored.
     epoch: Epoch,
-    /// Who votes.
+    /// The configuration under which it is monitored.
     voters: Quorum,
-    /// When its leader was answered last; at first, when the epoch and the voters became known.
+    /// The time of the last renewal, or of the last change of epoch or configuration if that is
+    /// later.
     answered_ms: u64,
-    /// The furthest end of the log that it told.
+    /// The highest log end that a leader has reported.
     leader_end: Position,
 }
 
 impl Voter {
-    /// This epoch was granted, and these vote. An older epoch than the one that is watched changes
-    /// nothing; who has just begun to vote has not been waiting for anybody.
+    /// Restarts the silence timer if the epoch is newer or the voters have changed, because the
+    /// leader has had no time to reach this voter yet. The monitored epoch never decreases.
     pub(crate) fn watch(&mut self, now_ms: u64, epoch: Epoch, voters: &Quorum) {
         if self.epoch < epoch || self.voters != *voters {
             self.epoch = epoch.max(self.epoch);
@@ -42,7 +46,7 @@ impl Voter {
         }
     }
 
-    /// A leader asks. None: it may not go on, as far as this voter is concerned.
+    /// Handles a renewal request. Returns `None` to refuse it.
     pub(crate) fn on_renew(
         &mut self,
         now_ms: u64,

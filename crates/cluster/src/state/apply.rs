@@ -1,4 +1,9 @@
-//! How a command changes the state.
+//! Applies commands to the replicated state.
+//!
+//! A proposal can commit long after it was decided, or twice. The preconditions checked here
+//! (epoch, generation and version) turn such a command into a [`Refusal`], which changes nothing
+//! and is the same on every node. In particular, an epoch is granted only directly after the
+//! previous one was revoked, and only to an electable node.
 
 use std::collections::BTreeSet;
 
@@ -13,72 +18,72 @@ use super::{
 };
 use crate::raft::Index;
 
-/// Why a command changes nothing.
+/// Why a committed command has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// It is founded once.
+    /// The cluster has already been founded.
     #[error("the cluster already exists")]
     Founded,
-    /// It is not founded.
+    /// The shard does not exist.
     #[error("there is no shard {0}")]
     NoShard(u32),
-    /// The epoch is not the present one: somebody else was faster.
+    /// The command was decided for another epoch.
     #[error("epoch {given} is not the current epoch, {present}")]
     OtherEpoch {
-        /// The command's.
+        /// The command's epoch.
         given: Epoch,
-        /// The shard's.
+        /// The shard's epoch.
         present: Epoch,
     },
-    /// It was revoked.
+    /// The epoch is already revoked.
     #[error("epoch {0} is revoked")]
     Revoked(Epoch),
-    /// It was not revoked.
+    /// A grant requires the previous epoch to be revoked.
     #[error("epoch {0} is not revoked, so the next one can't be granted")]
     NotRevoked(Epoch),
-    /// Nobody who lacks records may lead.
+    /// The node is outside the electable set, so it may lack acknowledged writes.
     #[error("node {0} is not electable")]
     NotElectable(NodeId),
-    /// An electable set without the leader, or with strangers.
+    /// The proposed electable set omits the leader, or includes a node from outside the shard.
     #[error("node {0} can't be in the electable set")]
     BadElectable(NodeId),
-    /// Who is electable is needed.
+    /// Elections count on an electable member, so it must leave the electable set first.
     #[error("node {0} cannot leave while it is electable")]
     StillElectable(NodeId),
-    /// Not a member.
+    /// The node is not a member.
     #[error("node {0} is not a member")]
     NoMember(NodeId),
-    /// An older start of the same node.
+    /// The command stems from another process of the node.
     #[error("node {node} has restarted: its generation is {present}, not {given}")]
     OldGeneration {
-        /// Who.
+        /// The node.
         node: NodeId,
-        /// The command's.
+        /// The command's generation.
         given: u64,
-        /// The member's.
+        /// The member's generation.
         present: u64,
     },
-    /// The electable set was changed since, or this was asked for before.
+    /// The change of the electable set is a duplicate, or another change came first.
     #[error("change {given} of the electable set does not follow change {present}")]
     OldVersion {
-        /// The command's.
+        /// The command's version.
         given: u64,
-        /// The shard's.
+        /// The shard's version.
         present: u64,
     },
-    /// An even number of voters survives no more than the odd one below it.
+    /// An even number of voters tolerates no more failures than one voter fewer.
     #[error("cannot have {0} voters: choose 1, 3, 5 or 7")]
     BadVoters(u8),
-    /// Too many.
+    /// The cluster has [`MEMBERS_MAX`] members.
     #[error("a cluster has at most {MEMBERS_MAX} members")]
     TooManyMembers,
-    /// Names have bounds.
+    /// A name has this many bytes, more than [`NAME_BYTES_MAX`].
     #[error("the name is {0} bytes long; the limit is {NAME_BYTES_MAX}")]
     LongName(usize),
-    /// There is no such keyspace.
+    /// The keyspace does not exist.
     #[error("there is no keyspace {0}")]
     NoKeyspace(String),
-    /// From the second member on nobody begins an epoch by itself.
+    /// A node may start epochs by itself only while the cluster is unmanaged.
     #[error("epochs are granted by the cluster")]
     Managed,
     /// A sharding command does not fit the state.
@@ -87,10 +92,10 @@ pub enum Refusal {
 }
 
 impl ControlState {
-    /// Applies a command. Whether anything changed.
+    /// Applies a committed command.
     ///
     /// # Errors
-    /// The state is as it was.
+    /// The command's preconditions do not hold, and the state is unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<(), Refusal> {
         match command {
             Command::Found { member, shard, epoch, policy } => {
@@ -226,7 +231,7 @@ impl ControlState {
             }
             _ => {
                 if !self.is_managed() {
-                    // A founder that is still alone goes on leading when it has started again.
+                    // A founder that is still alone keeps its epoch across a restart.
                     let led = self.shards.values_mut().filter(|shard| shard.leader == member.node);
                     led.for_each(|shard| shard.generation = member.generation);
                 }
@@ -299,7 +304,7 @@ impl ControlState {
     }
 }
 
-/// The shard, if that epoch is in force.
+/// Returns the shard if `epoch` is its current epoch and is not revoked.
 fn granted(shard: Option<&mut Shard>, id: ShardId, epoch: Epoch) -> Result<&mut Shard, Refusal> {
     let shard = shard.ok_or(Refusal::NoShard(id.0))?;
     if shard.epoch != epoch {
@@ -313,8 +318,7 @@ fn granted(shard: Option<&mut Shard>, id: ShardId, epoch: Epoch) -> Result<&mut 
 
 fn check_names(member: &Member) -> Result<(), Refusal> {
     let names = [&member.place.region, &member.place.zone, &member.addresses.client_host];
-    // A host may be longer than a label: 253 bytes (RFC 1035), but nothing here needs that.
-    match names.into_iter().map(String::len).find(|&bytes| bytes > NAME_BYTES_MAX * 4) {
+    match names.into_iter().map(String::len).find(|&bytes| bytes > NAME_BYTES_MAX) {
         Some(bytes) => Err(Refusal::LongName(bytes)),
         None => Ok(()),
     }

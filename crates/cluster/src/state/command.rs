@@ -1,4 +1,4 @@
-//! What consensus orders.
+//! The commands in the Raft log. postcard encodes variants by position, so new ones go last.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,87 +10,89 @@ use trefoil_replication::single_leader::Acks;
 use super::{KeyspacePolicy, Member, ShardCommand};
 use crate::raft::Index;
 
-/// A change of the state. Each carries what it was decided upon, so that one that comes late is refused
-/// instead of undoing what came before it.
+/// A change of the replicated state. Commands that affect safety carry the epoch, generation or
+/// version that they were based on, so a late one is refused instead of undoing a newer change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Command {
-    /// The first one: this node leads, in the epoch that it had reached alone.
+    /// Creates the cluster. The founder leads in the epoch that it had reached as a standalone
+    /// node.
     Found {
         /// The founder.
         member: Member,
-        /// Which shard.
+        /// The first shard.
         shard: ShardId,
-        /// Its epoch.
+        /// The founder's epoch.
         epoch: Epoch,
-        /// The keyspace `default`.
+        /// The policy of the keyspace `default`.
         policy: KeyspacePolicy,
     },
-    /// A founder that is still alone begins epochs by itself; this is where it stands.
+    /// Records an epoch that a founder without other members has started by itself.
     Advance {
-        /// Which shard.
+        /// The founder's shard.
         shard: ShardId,
-        /// The epoch that it leads in.
+        /// The new epoch.
         epoch: Epoch,
     },
-    /// A node becomes a member, or a member has started again or moved.
+    /// Adds a member, or updates its record after a restart or a change of address.
     Join(Member),
-    /// A member that is not electable anywhere belongs to the cluster no more.
+    /// Removes a member that is not electable.
     Leave(NodeId),
-    /// What a person wants of a keyspace.
+    /// Sets a keyspace's policy at an operator's request.
     SetPolicy {
-        /// Its name.
+        /// The keyspace's name.
         keyspace: String,
-        /// All of it.
+        /// The complete new policy.
         policy: KeyspacePolicy,
     },
-    /// From the leader: who may be elected, and by which rule. In force for elections at once, for
-    /// acknowledgements when the leader knows that this is committed (rule 10).
+    /// Replaces a shard's electable set and `acks` rule at its leader's request. Elections use them
+    /// as soon as this commits. The leader satisfies both the old and the new ones until it learns
+    /// of the commit (rule 10).
     Electable {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// The epoch that it leads in.
+        /// The leader's epoch.
         epoch: Epoch,
-        /// The start of the leader's process that asks. One that came before the present one asks in vain.
+        /// The generation of the leader's process. A proposal from an earlier process is refused.
         generation: u64,
-        /// One more than the shard's: what was asked for before, and comes again, changes nothing.
+        /// The shard's version plus one, so that a duplicate is refused.
         version: u64,
-        /// The set, the leader among them.
+        /// The new set, including the leader.
         electable: BTreeSet<NodeId>,
-        /// The rule.
+        /// The new rule.
         acks: Acks,
     },
-    /// How many voters the cluster is to have, if there are so many nodes.
+    /// Sets the target number of voters.
     SetVoters(u8),
-    /// This member is not to vote.
+    /// Bars a member from voting.
     Bar(NodeId),
-    /// It may vote again.
+    /// Allows a barred member to vote again.
     Unbar(NodeId),
-    /// The leader of this epoch leads no more.
+    /// Ends an epoch. A voter stops renewing its lease on appending this entry (rule 11).
     Revoke {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// Its epoch.
+        /// The epoch to end.
         epoch: Epoch,
-        /// Why, for people.
+        /// The reason, for logs and failover damping.
         reason: RevokeReason,
     },
-    /// An electable node leads, in the next epoch.
+    /// Starts the next epoch with an electable node as leader.
     Grant {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// The new epoch: one above the revoked one.
+        /// The revoked epoch plus one.
         epoch: Epoch,
-        /// Who leads.
+        /// The new leader.
         leader: NodeId,
-        /// The start of its process that said what it has. A later one may have less.
+        /// The process whose report won the election. A later process may have lost records.
         generation: u64,
     },
-    /// These members have the control log on their disks up to there. Said every now and then, so that
-    /// an old copy of a disk is known as such.
+    /// Records that members have synced the control log up to an index. It is proposed
+    /// periodically, so that a disk restored from an old copy can be detected.
     Held {
-        /// A committed entry: nobody cuts it again.
+        /// A committed index, which no node will truncate.
         upto: Index,
-        /// Who.
+        /// The members that have synced it.
         nodes: BTreeSet<NodeId>,
     },
     /// A new data node joins this shard of a sharded cluster. A shard's first node leads it.
@@ -99,29 +101,29 @@ pub enum Command {
     Shards(ShardCommand),
 }
 
-/// Why a leader leads no more.
+/// Why an epoch was revoked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RevokeReason {
-    /// A majority of the voters had not heard of it for too long.
+    /// A majority of the voters had no renewal request for `failover_ms`.
     Silent,
-    /// It gave its lease back.
+    /// The leader resigned.
     Resigned(ResignReason),
-    /// A person said so.
+    /// An operator requested a failover, and the leader did not hand over.
     Forced,
 }
 
-/// Why a leader gives its lease back.
+/// Why a leader gives up its lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ResignReason {
-    /// Another node is to lead, and has everything.
+    /// A planned handover: the successor has all records.
     Asked,
-    /// Its process ends.
+    /// The process is shutting down.
     Stopping,
-    /// Its disk is slow or fails.
+    /// Its disk is slow or failing.
     SickDisk,
-    /// Its loop stood still.
+    /// Its event loop has stalled.
     StalledLoop,
-    /// It has started again, and may lack what it acknowledged before.
+    /// It has restarted and may lack acknowledged records, or it failed to start leading.
     Unclean,
 }
 
@@ -149,16 +151,16 @@ impl Command {
         }
     }
 
-    /// For a log entry.
+    /// Encodes the command for a log entry.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("a command has nothing that cannot be encoded")
     }
 
-    /// From a log entry.
+    /// Decodes a log entry.
     ///
     /// # Errors
-    /// The bytes are of no command that this version knows.
+    /// This release does not know the command.
     pub fn decode(bytes: &[u8]) -> Result<Command, postcard::Error> {
         postcard::from_bytes(bytes)
     }

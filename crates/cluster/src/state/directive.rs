@@ -1,4 +1,7 @@
-//! What the agreed state asks of one node: derived, never remembered.
+//! The role that the replicated state assigns to a node.
+//!
+//! A directive is a pure function of committed state. It is never stored, so it cannot disagree
+//! with that state after a crash.
 
 use std::collections::BTreeSet;
 
@@ -7,44 +10,44 @@ use trefoil_replication::single_leader::Acks;
 
 use super::{Addresses, ControlState, Granted, MemberKind};
 
-/// What a node is to do for a shard.
+/// A node's role in a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Directive {
-    /// It is no member, or holds no data: nothing.
+    /// No role: the node is a witness or not a member.
     Nothing,
     /// Lead in this epoch.
     Lead {
         /// The epoch.
         epoch: Epoch,
-        /// Whose acknowledgements count: the electable set without this node.
+        /// The followers whose acknowledgements count: the electable set without this node.
         members: BTreeSet<NodeId>,
-        /// The rule in force.
+        /// The `acks` rule that elections use.
         acks: Acks,
     },
-    /// Give this epoch back: an earlier start of this node was elected, by what it had, and this one may
-    /// have less.
+    /// Resign this epoch. It was granted to an earlier process of this node on the strength of its
+    /// log, and this process may have lost records since.
     Decline {
         /// The epoch.
         epoch: Epoch,
     },
     /// Follow this node.
     Follow {
-        /// The epoch that it leads in.
+        /// The leader's epoch.
         epoch: Epoch,
-        /// Who.
+        /// The leader.
         leader: NodeId,
-        /// Where.
+        /// The leader's addresses.
         addresses: Addresses,
     },
-    /// Take nothing of this epoch or an older one, and say where the log ends (rule 9).
+    /// Accept no more records of this epoch or an older one, and report the log's end (rule 9).
     Fence {
-        /// The epoch.
+        /// The revoked epoch.
         epoch: Epoch,
     },
 }
 
 impl ControlState {
-    /// What `node` is to do for `shard`.
+    /// The role of `node` in `shard`.
     #[must_use]
     pub fn directive(&self, shard: ShardId, node: NodeId) -> Directive {
         let (Some(shard), Some(member)) = (self.shards.get(&shard), self.members.get(&node)) else {

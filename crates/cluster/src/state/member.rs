@@ -1,45 +1,47 @@
-//! A member: a node that belongs to the cluster, whether it is reachable or not.
+//! The record of a member, which exists whether or not the node is reachable.
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
 
 use super::Addresses;
 
-/// What a node does for the cluster.
+/// Whether a member stores data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MemberKind {
-    /// It holds data, and may vote.
+    /// It stores data, and may vote.
     Data,
-    /// It votes only: for sites with two data nodes (pitfall 31).
+    /// It only votes, which gives a cluster with two data nodes a third voter.
     Witness,
 }
 
-/// Where a node stands.
+/// A node's failure domains.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Place {
-    /// Far apart: a leader is not looked for in another one unless a person says so.
+    /// Automatic failover stays within the leader's region. Only an operator can move it to
+    /// another.
     pub region: String,
-    /// May fail together.
+    /// The nodes of one zone may fail together.
     pub zone: String,
 }
 
-/// See the module.
+/// One member, as its newest process has registered it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name, never used again for another.
+    /// The node's id, which is never reused.
     pub node: NodeId,
-    /// Rises with each start of its process.
+    /// Increases with each start of the node's process. See [`next_generation`].
     pub generation: u64,
-    /// What it does.
+    /// Whether it stores data.
     pub kind: MemberKind,
-    /// Where it is reached.
+    /// Its addresses.
     pub addresses: Addresses,
-    /// Where it stands.
+    /// Its region and zone.
     pub place: Place,
 }
 
-/// The number of a node's next start, above that of the one before. As it also tells the time, a disk that is
-/// put back to what it was does not use a number again: what was said to the later start is not meant for it.
+/// The generation of a node's next process, which exceeds the previous one. It is also at least the
+/// Unix time, so a disk restored from an old copy does not reuse a generation and accept messages
+/// meant for another process.
 #[must_use]
 pub fn next_generation(before: u64, unix_ms: u64) -> u64 {
     (before + 1).max(unix_ms)

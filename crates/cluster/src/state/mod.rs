@@ -1,13 +1,13 @@
-//! What the cluster has agreed upon: members, keyspaces, shards with their epochs and leaders.
+//! The replicated state machine: members, keyspace policies, and each shard's epoch and leader.
 //!
-//! A state machine under consensus: each node applies the same commands in the same order and comes to
-//! the same state. No time, no addresses that were not agreed upon, no opinion about who is alive.
+//! Every node applies the same committed commands in the same order. Applying a command reads no
+//! clock and no local opinion about liveness, so all nodes reach the same state.
 //!
-//! Invariants ([`ControlState::validate`]):
-//! * an epoch of a shard has one leader, and the number only rises (pitfall 10);
-//! * a shard's electable set holds its leader, and members only;
-//! * between a revocation and the next grant nobody leads;
-//! * only members are known to have held anything.
+//! Invariants ([`ControlState::validate`] checks those that are visible in one state):
+//! * Each epoch of a shard has one leader, and epochs only increase.
+//! * A shard's electable set contains its leader, and only members.
+//! * A shard has no leader between a revocation and the next grant.
+//! * Synced indexes are recorded only for members.
 
 mod address;
 mod apply;
@@ -39,34 +39,34 @@ pub use sharding::{
 };
 pub use slots::{GROUP_SLOTS, GROUPS, SlotSet, slots_of};
 
-/// The longest name of a keyspace, region or zone, bytes.
-pub const NAME_BYTES_MAX: usize = 64;
-/// Members of one cluster.
+/// The longest region name, zone name or client host, in bytes. It admits any DNS name.
+pub const NAME_BYTES_MAX: usize = 256;
+/// The most members in one cluster.
 pub const MEMBERS_MAX: usize = 1_024;
-/// Voters of a cluster, unless a person says otherwise.
+/// The default target number of voters.
 pub const VOTERS_WANTED: u8 = 3;
-/// What a person may say.
+/// The targets that an operator can choose.
 pub const VOTERS_ALLOWED: [u8; 4] = [1, 3, 5, 7];
-/// The keyspace that is always there.
+/// The keyspace that every cluster has.
 pub const DEFAULT_KEYSPACE: &str = "default";
 
-/// See the module.
+/// The result of applying all committed commands.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ControlState {
-    /// The history that all members share.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// Who belongs to it.
+    /// All members, reachable or not.
     pub members: BTreeMap<NodeId, Member>,
-    /// How each keyspace is replicated.
+    /// The replication policy of each keyspace.
     pub keyspaces: BTreeMap<String, KeyspacePolicy>,
-    /// Who leads each shard, and who may.
+    /// The epoch, leader and electable set of each shard.
     pub shards: BTreeMap<ShardId, Shard>,
-    /// How many voters there are to be, if there are so many nodes.
+    /// The target number of voters, which a small cluster may not reach.
     pub voters: u8,
-    /// Members that a person does not want to vote.
+    /// Members that must not vote, because an operator said so or their shard was removed.
     pub barred: BTreeSet<NodeId>,
-    /// Up to where members are known to have had this log on their disks: whoever comes with less is an old
-    /// copy of itself.
+    /// The control log index that each member is known to have synced. A member that reports less
+    /// was restored from an old copy of its disk.
     pub held: BTreeMap<NodeId, Index>,
     /// Snapshots store this separately, so that the other fields keep the encoding of version 1.
     #[serde(skip)]
@@ -109,7 +109,7 @@ impl ControlState {
         self.members.len() > 1 || self.incarnation.count > 0 || !self.sharding.assigned.is_empty()
     }
 
-    /// Panics where an invariant of the module does not hold.
+    /// Panics if an invariant does not hold.
     pub fn validate(&self) {
         for shard in self.shards.values() {
             let known = |node: &NodeId| self.members.contains_key(node);

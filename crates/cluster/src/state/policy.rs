@@ -1,23 +1,25 @@
-//! How a keyspace is replicated, as a person wants it. What is in force for elections stands at the
-//! shard and follows when it is safe (rule 10).
+//! The replication policy that an operator has set for a keyspace.
+//!
+//! Elections use [`Shard::acks`](super::Shard::acks) instead, which follows the policy once the
+//! committed log satisfies the new rule (rule 10).
 
 use serde::{Deserialize, Serialize};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
-/// Who decides that another node leads.
+/// Who starts a failover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Failover {
-    /// The cluster.
+    /// The control plane.
     Automatic,
-    /// A person, with FAILOVER.
+    /// An operator, with FAILOVER.
     Manual,
 }
 
 impl Failover {
-    /// The option's words, in the order of the values.
+    /// The option's values, in the order of the variants.
     pub const NAMES: [&str; 2] = ["automatic", "manual"];
 
-    /// The word for it.
+    /// The option's value.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -26,7 +28,7 @@ impl Failover {
         }
     }
 
-    /// Reads a word.
+    /// Parses the option's value, ignoring case.
     #[must_use]
     pub fn parse(text: &str) -> Option<Failover> {
         [Failover::Automatic, Failover::Manual]
@@ -35,31 +37,31 @@ impl Failover {
     }
 }
 
-/// Whether a person has chosen a policy.
+/// Whether an operator has set a policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Origin {
-    /// Nobody has: it follows the size of the cluster.
+    /// No: the policy adapts to the size of the cluster.
     Default,
-    /// It stays as it is.
+    /// Yes: the policy changes only by command.
     Chosen,
 }
 
-/// See the module.
+/// How a keyspace is replicated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyspacePolicy {
-    /// Whose wish it is.
+    /// Whether an operator has set this policy.
     pub origin: Origin,
     /// When a write is acknowledged.
     pub acks: AckPolicy,
-    /// Who decides on failovers.
+    /// Whether failover is automatic.
     pub failover: Failover,
-    /// Records that an automatic failover may lose at most where no acknowledgement of a follower was
-    /// waited for. None: any number; what is lost is archived, with a receipt.
+    /// The most records that an automatic failover may lose when writes do not wait for followers;
+    /// `None` for no limit. Lost records go to a diverged archive.
     pub max_loss: Option<u64>,
 }
 
 impl KeyspacePolicy {
-    /// What a node that founds a cluster begins with.
+    /// The default policy of a new cluster.
     #[must_use]
     pub fn alone() -> KeyspacePolicy {
         KeyspacePolicy {
@@ -75,8 +77,8 @@ impl KeyspacePolicy {
         }
     }
 
-    /// So many members hold data now. If nobody chose otherwise, a write is on two nodes from the third
-    /// member on before it is acknowledged; it stays so if some leave.
+    /// Adapts a default policy to the number of data nodes. From three on, a write needs one
+    /// follower's acknowledgement. The policy is not weakened again when nodes leave.
     pub(super) fn on_members(&mut self, data: usize) {
         if self.origin == Origin::Default && data >= 3 && self.acks.acks == Acks::Async {
             self.acks.acks = Acks::SemiSync(1);

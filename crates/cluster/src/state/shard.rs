@@ -1,4 +1,8 @@
-//! A shard: who leads it, in which epoch, and who may lead next.
+//! A shard's configuration: its epoch, its leader, and the quorums for commits and elections.
+//!
+//! With electable set `E`, a commit needs the leader and `k` other members of `E`. An election
+//! needs reports from `|E| - k` members. The two sizes add up to more than `|E|`, so every election
+//! hears from a node that has each committed record (rule 9).
 
 use std::collections::BTreeSet;
 
@@ -6,51 +10,52 @@ use serde::{Deserialize, Serialize};
 use trefoil_clock::{Epoch, NodeId};
 use trefoil_replication::single_leader::Acks;
 
-/// Epochs that a shard remembers, for people who want to know what happened.
+/// The number of past grants that a shard keeps for status commands.
 pub(super) const REIGNS_MAX: usize = 64;
 
-/// Whether the leader may lead.
+/// Whether a shard's current epoch is in force.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Granted {
-    /// It may, as long as it holds its lease.
+    /// The leader may serve while it holds its lease.
     Yes,
-    /// Its epoch was revoked; the next one is not granted yet (rule 11).
+    /// The epoch is revoked, and the next one is not granted yet (rule 11).
     Revoked,
 }
 
-/// An epoch that was granted.
+/// An entry in a shard's history of leaders.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reign {
-    /// Its number.
+    /// The granted epoch.
     pub epoch: Epoch,
-    /// Whose it was.
+    /// Its leader.
     pub leader: NodeId,
 }
 
-/// See the module.
+/// The replicated state of one shard.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Shard {
     /// The newest epoch that was granted.
     pub epoch: Epoch,
-    /// To whom.
+    /// The leader of that epoch.
     pub leader: NodeId,
-    /// To which start of its process: no other one leads in this epoch.
+    /// The leader's process. No other process may lead in this epoch.
     pub generation: u64,
-    /// And whether it still is.
+    /// Whether the epoch is still in force.
     pub granted: Granted,
-    /// Who may be elected, the leader among them. Whoever acknowledges for a commit is in here (rule 9).
+    /// The members that may be elected, including the leader. Only their acknowledgements count
+    /// towards a commit (rule 9).
     pub electable: BTreeSet<NodeId>,
-    /// The rule by which records of this set were committed; while one gives way to another, the one
-    /// after which more members have to report.
+    /// The rule that elections assume for committed records. While the leader switches rules, it
+    /// proposes the one that needs more reports. A degraded leader first commits `async` here.
     pub acks: Acks,
-    /// How often the electable set was changed in this epoch.
+    /// The number of changes to `electable` and `acks` in this epoch.
     pub version: u64,
-    /// The newest epochs, the present one last; at most 64.
+    /// The last 64 grants at most, oldest first.
     pub reigns: Vec<Reign>,
 }
 
 impl Shard {
-    /// A shard whose leader founds the cluster.
+    /// A new shard, in which only the first leader is electable.
     #[must_use]
     pub fn founded(epoch: Epoch, (leader, generation): (NodeId, u64), acks: Acks) -> Shard {
         Shard {
@@ -65,25 +70,18 @@ impl Shard {
         }
     }
 
-    /// How many of the electable set must report where their logs end before one of them can be chosen,
-    /// so that at least one holds every committed record (rule 9; the set holds the leader here, which
-    /// is one more holder of each record than `acks` asks for).
+    /// The size of an election quorum: among this many reports from the electable set, at least one
+    /// covers every committed record (rule 9). Under `async`, or a rule that the set is too small
+    /// to satisfy, that is the whole set.
     #[must_use]
     pub fn reports_needed(&self) -> usize {
         let followers = self.electable.len().saturating_sub(1);
         match self.acks.needed(followers) {
-            // A record is on the leader and on `needed` others: all but that many must be heard.
+            // A record is on the leader and `needed` followers, so `needed` reports may be missing.
             Some(needed) => self.electable.len() - needed,
             None => self.electable.len(),
         }
         .max(1)
-    }
-
-    /// Whether such a number of reports proves that nothing acknowledged is missing. With `async`, or
-    /// while acknowledgements were degraded, only the whole set does.
-    #[must_use]
-    pub fn is_lossless(&self, reports: usize) -> bool {
-        reports >= self.reports_needed()
     }
 
     /// Whether any election finds a record that the leader and these followers have. Under `async`
@@ -126,7 +124,7 @@ mod tests {
                     needed => Acks::SemiSync(needed as u32),
                 };
                 let reports = shard(acks, members as u128).reports_needed();
-                // The leader and `needed` others hold a record; reports are any set of that size.
+                // The leader and `needed` followers have a record, and any members may report.
                 assert!(reports + needed + 1 > members, "{reports} reports of {members}, {acks}");
                 assert!(reports <= members && (needed == 0 || reports < members));
             }

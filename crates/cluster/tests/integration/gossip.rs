@@ -1,4 +1,4 @@
-//! Small clusters on a bad network, in virtual time. The whole curve: `cargo xtask gossip`.
+//! Small clusters on a lossy simulated network. `cargo xtask gossip` measures larger ones.
 
 use trefoil_cluster::gossip::rehearsal::{CLUSTER, Network, Weather, measure};
 use trefoil_cluster::gossip::{MemberState, Metadata, Options};

@@ -1,5 +1,7 @@
-//! The fields of each message, in order. Payloads (records, parts of snapshots, texts) come last and
-//! take the rest of the frame, so that they need no length and no copy.
+//! Encodes and decodes the fields of each message.
+//!
+//! A payload (records, snapshot bytes or text) comes last and fills the rest of the frame, so it
+//! needs neither a length nor a copy.
 
 use trefoil_clock::{EpochEntry, Lsn, Origin, Position, RegionId};
 
@@ -40,7 +42,7 @@ pub(super) fn put_fence(out: &mut Vec<u8>, fence: &Fence) {
     put_u128(out, fence.sender.0);
 }
 
-/// Appends everything but the payload, which is returned.
+/// Appends the fields of `message`, and returns its payload without appending it.
 pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8] {
     match message {
         Message::Follow(follow) => put_follow(out, follow),
@@ -108,7 +110,7 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
     &[]
 }
 
-/// All but the effects.
+/// Appends all fields except the payload of effects.
 fn put_tell(out: &mut Vec<u8>, tell: &Tell<'_>) {
     put_u64(out, tell.sent_ms);
     put_u64(out, tell.ahead_ms.cast_unsigned());
@@ -124,7 +126,7 @@ fn put_tell(out: &mut Vec<u8>, tell: &Tell<'_>) {
     }
 }
 
-/// All but the clock.
+/// Appends all fields except the version vector, which is the payload.
 fn put_listen(out: &mut Vec<u8>, listen: &Listen<'_>) {
     out.extend_from_slice(&listen.region.0.to_le_bytes());
     out.extend_from_slice(&listen.origin.0.to_le_bytes());
@@ -171,7 +173,7 @@ fn put_offer(out: &mut Vec<u8>, offer: &Offer) {
     put_epochs(out, &offer.epochs);
 }
 
-/// The message of a whole body. `None`: it is not what its kind says.
+/// Decodes a complete body. Returns `None` if it is malformed or has trailing bytes.
 pub(super) fn read_body(kind: Kind, body: &[u8]) -> Option<Message<'_>> {
     let mut input = Input::new(body);
     let message = match kind {

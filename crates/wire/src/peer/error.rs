@@ -1,41 +1,40 @@
-//! What can be wrong with the bytes of another node. The link is dropped; nothing that came before
-//! is in doubt.
+//! Errors in the frames from a peer. The link must be closed; earlier frames remain valid.
 
-/// The stream of frames cannot be understood any more: where the next one begins is unknown.
+/// An invalid frame. The stream cannot continue, because the next frame boundary is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    /// A frame that could not hold the fields that all have.
+    /// The frame is too short for its kind byte and fence.
     #[error("a frame of {bytes} bytes is too short")]
     TooShort {
-        /// Its length.
+        /// The declared length.
         bytes: u32,
     },
-    /// A frame longer than any of its kind may be.
+    /// The frame exceeds the limit for its kind.
     #[error("a frame of kind {kind} announces {bytes} bytes, more than {max}")]
     TooLong {
-        /// The byte of its kind.
+        /// The kind byte.
         kind: u8,
-        /// Its length.
+        /// The declared length.
         bytes: u32,
-        /// What would be allowed.
+        /// The limit.
         max: u32,
     },
-    /// The bytes are not those that were sent.
+    /// The frame was corrupted.
     #[error("a frame of {bytes} bytes fails its checksum")]
     Checksum {
-        /// Its length.
+        /// The declared length.
         bytes: u32,
     },
-    /// A message that this version does not know.
+    /// This release does not know the kind.
     #[error("a frame is of unknown kind {kind}")]
     UnknownKind {
-        /// The byte of its kind.
+        /// The kind byte.
         kind: u8,
     },
-    /// The checksum holds, but the fields are not those of such a message.
+    /// The checksum matches, but the body is not valid for its kind.
     #[error("the body of a frame of kind {kind} is malformed")]
     Malformed {
-        /// The byte of its kind.
+        /// The kind byte.
         kind: u8,
     },
 }

@@ -1,18 +1,18 @@
-//! A frame on the wire: `len u32 | crc u32 | kind u8 | fence | body`, little-endian.
+//! Frame encoding: `len u32 | crc u32 | kind u8 | fence | body`, little-endian.
 //!
-//! `len` counts what follows the checksum. The checksum is CRC-32C over the length and all that follows
-//! the checksum. See docs/formats/peer.md.
+//! `len` counts the bytes after the checksum. The checksum is CRC-32C over `len` and those bytes.
+//! See docs/formats/peer.md.
 
 use super::body::{put_body, put_fence};
 use super::message::{Fence, Message};
 
-/// Bytes of length and checksum.
+/// The size of the length and the checksum.
 pub(super) const PREFIX_BYTES: usize = 8;
 
-/// Bytes of kind and fence: the shortest frame.
+/// The size of the kind and the fence, which is the smallest valid `len`.
 pub(super) const FENCED_BYTES: usize = 1 + 16 + 4 + 8 + 16;
 
-/// Bytes of an [`Append`](super::Append)'s frame that are not runs.
+/// The size of an [`Append`](super::Append) frame without its runs.
 pub const APPEND_HEAD_BYTES: usize = PREFIX_BYTES + FENCED_BYTES + 33;
 
 /// The most bytes of runs that one [`Append`](super::Append) can carry.
@@ -21,15 +21,15 @@ pub const RUNS_BYTES_MAX: usize = (u32::MAX as usize) - (APPEND_HEAD_BYTES - PRE
 /// Appends a message's frame to `out`.
 ///
 /// # Panics
-/// If the message is longer than a frame can be: who gathers payloads keeps to
+/// If the frame exceeds the limit for its kind. Callers limit batches to
 /// [`FRAME_MAX`](super::FRAME_MAX), and a single record to [`RUNS_BYTES_MAX`].
 pub fn encode(fence: &Fence, message: &Message<'_>, out: &mut Vec<u8>) {
     let payload = encode_head(fence, message, out);
     out.extend_from_slice(payload);
 }
 
-/// Appends a message's frame but for its payload, which is returned: it is to be sent right behind. So
-/// records and parts of snapshots go from where they are to the socket without a copy.
+/// Appends a frame without its payload, and returns the payload, which must be sent next. Records
+/// and snapshot chunks thus reach the socket without a copy.
 ///
 /// # Panics
 /// As [`encode`] does.
@@ -49,7 +49,7 @@ pub fn encode_head<'a>(fence: &Fence, message: &Message<'a>, out: &mut Vec<u8>) 
     payload
 }
 
-/// CRC-32C over the length and what follows the checksum, given in parts.
+/// CRC-32C over `len` and the concatenation of `parts`.
 pub(super) fn checksum(len: u32, parts: &[&[u8]]) -> u32 {
     let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
     digest.update(&len.to_le_bytes());

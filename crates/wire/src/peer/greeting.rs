@@ -1,29 +1,32 @@
-//! The greeting of one link, from either end.
+//! The handshake state machine for either end of a link.
 //!
-//! The dialer speaks first; the listener says nothing before it has seen the magic. With a secret the
-//! dialer also proves first: a stranger gets no proof out of a listener. A proof covers the
-//! fields of both hellos, so versions, names and nonces cannot be changed on the way, and the role of who
-//! made it, so none can be sent back to its maker.
+//! The dialer sends its hello first, and the listener sends nothing until it has seen the magic.
+//! With a secret, the dialer also sends its proof first, so an unauthenticated dialer obtains no
+//! proof from a listener. A proof is an HMAC over both hellos and the prover's role. The hellos
+//! bind it to this link's versions, ids and nonces, which prevents downgrades and replay. The role
+//! prevents reflecting a proof back to its sender.
 //!
 //! Invariants:
-//! * [`Greeted`] is reached only with a common version, and, if either has a secret, a valid proof.
-//! * After an error nothing is read any more.
+//! * The handshake succeeds only with a common version and, if either side has a secret, a valid
+//!   proof.
+//! * No input is consumed after an error.
 
 use super::handshake::{
     ClusterSecret, GreetingError, Hello, LinkKind, MAGIC, Peer, Role, SecretState, VersionRange,
     Word, put_hello,
 };
 
-/// How far a call of [`Greeting::read`] got.
+/// The result of one call of [`Greeting::read`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Greeted {
-    /// Bytes of the input that are used up; what is behind them is not the greeting's if `peer` is there.
+    /// The number of input bytes consumed. Once `peer` is set, the rest belongs to the link's
+    /// protocol.
     pub used: usize,
-    /// The other side, when the greeting is over. Frames follow.
+    /// The other side, once the handshake is complete.
     pub peer: Option<Peer>,
 }
 
-/// One end's view.
+/// One end of a handshake.
 pub struct Greeting {
     role: Role,
     kind: LinkKind,
@@ -34,18 +37,19 @@ pub struct Greeting {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum State {
-    /// For the magic and the other side's hello.
+    /// Waiting for the magic and the other side's hello.
     AwaitsHello,
-    /// For its proof.
+    /// Waiting for the other side's proof.
     AwaitsProof { peer: Peer, other: Hello },
-    /// Done.
+    /// The handshake succeeded.
     Over,
-    /// Never.
+    /// The handshake failed, and every further read returns this error.
     Failed(GreetingError),
 }
 
 impl Greeting {
-    /// The end that connected; its hello goes to `out`. The hello's [`Hello::secret`] is set here.
+    /// Starts the dialer's side of a replication link, and appends its hello to `out`.
+    /// [`Hello::secret`] is derived from `secret`.
     #[must_use]
     pub fn dial(own: Hello, secret: Option<ClusterSecret>, out: &mut Vec<u8>) -> Greeting {
         Greeting::dial_for(LinkKind::Replication, own, secret, out)
@@ -64,7 +68,7 @@ impl Greeting {
         greeting
     }
 
-    /// The end that was connected to.
+    /// Starts the listener's side.
     #[must_use]
     pub fn accept(own: Hello, secret: Option<ClusterSecret>) -> Greeting {
         Greeting::new(Role::Listener, own, secret)
@@ -100,11 +104,11 @@ impl Greeting {
         Greeting { role, kind: LinkKind::Replication, own, secret, state: State::AwaitsHello }
     }
 
-    /// Reads what came and was not used up. What has to be said goes to `out`, also before an error: send
-    /// it, then close.
+    /// Processes the input that earlier calls have not consumed, and appends any reply to `out`.
+    /// After an error, `out` may hold a refusal: send it, then close the connection.
     ///
     /// # Errors
-    /// There will be no link; the same error again if it is called again.
+    /// The handshake has failed. Further calls return the same error.
     pub fn read(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Greeted, GreetingError> {
         let mut used = 0;
         loop {
@@ -126,7 +130,8 @@ impl Greeting {
         }
     }
 
-    /// Takes one word. `None`: not all of it is there, or nothing is awaited.
+    /// Processes one message, and returns its length and, if it was the last one, the peer. Returns
+    /// `None` if the message is incomplete or the handshake is over.
     fn step(
         &mut self,
         input: &[u8],
@@ -177,7 +182,7 @@ impl Greeting {
         Ok(None)
     }
 
-    /// The version to speak, if the two can do with one another.
+    /// Checks that the two hellos are compatible, and returns the version to use.
     fn agree(&self, other: &Hello) -> Result<u16, GreetingError> {
         let own = &self.own;
         let version = own
@@ -230,7 +235,8 @@ impl Greeting {
         }
     }
 
-    /// What a node of that role proves its knowledge with: role, dialer's hello, listener's hello.
+    /// The proof of the side with role `prover`: the HMAC of that role, the dialer's hello and the
+    /// listener's hello.
     fn mac(&self, maker: Role, other: &Hello) -> Option<[u8; 32]> {
         let secret = self.secret.as_ref()?;
         let (dialer, listener) = match self.role {
@@ -244,7 +250,7 @@ impl Greeting {
     }
 }
 
-/// Looks at every byte, wherever the first difference is.
+/// Compares all bytes, so that timing does not reveal the first difference.
 fn equal_in_constant_time(left: &[u8; 32], right: &[u8; 32]) -> bool {
     let difference = left.iter().zip(right).fold(0, |seen, (left, right)| seen | (left ^ right));
     std::hint::black_box(difference) == 0

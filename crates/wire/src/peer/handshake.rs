@@ -1,11 +1,11 @@
-//! What two nodes say before the first frame, as bytes: hello, proof, refusal.
+//! The messages of the handshake and their encoding: hello, proof and refusal.
 //!
-//! `len u16 | crc u32 | kind u8 | body`, little-endian; `len` counts what follows the checksum, which is
-//! CRC-32C over the length and all that follows the checksum. This framing and the fields of [`Hello`] are
-//! the same in every version of the protocol: later versions may only append to the hello.
+//! Each is `len u16 | crc u32 | kind u8 | body`, little-endian. `len` counts the bytes after the
+//! checksum, which is CRC-32C over `len` and those bytes. This framing and the fields of [`Hello`]
+//! are the same in every version; later versions may only append to the hello.
 //!
-//! The proof is no encryption: it tells each side that the other knows the secret, at this moment. Who
-//! must fear that bytes are changed on the way uses TLS underneath.
+//! A proof shows only that the peer knew the secret during the handshake. It neither encrypts nor
+//! authenticates the frames that follow, so untrusted networks need TLS.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,27 +15,26 @@ use trefoil_clock::{ClusterId, FeatureLevel, NodeId};
 use super::frame::checksum;
 use super::input::Input;
 
-/// Each side's hello begins with it.
+/// The bytes that precede each side's hello.
 pub(super) const MAGIC: [u8; 8] = *b"TREFOILP";
 
-/// The versions of the protocol that this code speaks. Each is the [`FeatureLevel`] of that number.
+/// The protocol versions that this release supports. Each is the [`FeatureLevel`] of that number.
 pub const PEER_VERSIONS: VersionRange = VersionRange::since(FeatureLevel::BASE);
 
 /// The first version whose hello ends with a [`LinkKind`]. Version 1 is release 0.1.0.
 const LINK_KIND_SINCE: u16 = 2;
 
-/// Bytes behind the checksum of one of these messages, at most.
+/// The largest `len` of a handshake message.
 pub(super) const HANDSHAKE_MAX: usize = 1024;
 
 const PREFIX_BYTES: usize = 6;
-/// Bytes of a refusal's text, at most.
+/// The longest text of a refusal, in bytes.
 const TEXT_MAX: usize = 512;
 
-/// Keyed hash of a message: HMAC-SHA256 with the cluster's secret as key. The shell brings the
-/// cryptography along.
+/// Computes HMAC-SHA256 with the cluster secret as the key. The caller supplies the cryptography.
 pub type ClusterSecret = Arc<dyn Fn(&[u8]) -> [u8; 32] + Send + Sync>;
 
-/// Versions from `min` to `max`, both included.
+/// An inclusive range of protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VersionRange {
     /// The oldest, at least 1.
@@ -51,7 +50,7 @@ impl VersionRange {
         VersionRange { min: level.0, max: FeatureLevel::SUPPORTED.0 }
     }
 
-    /// The newest version that both know.
+    /// The newest version in both ranges.
     #[must_use]
     pub fn highest_common(self, other: VersionRange) -> Option<u16> {
         let newest = self.max.min(other.max);
@@ -100,104 +99,104 @@ impl LinkKind {
     }
 }
 
-/// Which end of a link.
+/// The end of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Role {
-    /// It connected.
+    /// The side that opened the connection.
     Dialer = 1,
-    /// It was connected to.
+    /// The side that accepted it.
     Listener = 2,
 }
 
-/// Whether a node was given a cluster secret.
+/// Whether a node has a cluster secret.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum SecretState {
-    /// No: it proves nothing and asks for no proof.
+    /// It neither sends nor requires a proof.
     Unset = 0,
-    /// Yes: it proves that it knows it, and asks for the same.
+    /// It sends a proof and requires one.
     Set = 1,
 }
 
-/// What each side says first.
+/// The first message of each side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// What it can speak.
+    /// The versions that the sender offers.
     pub versions: VersionRange,
-    /// Who it is.
+    /// The sender's id.
     pub node: NodeId,
-    /// Whose history it has.
+    /// The cluster that the sender's data belongs to.
     pub cluster: ClusterId,
-    /// Random and never used twice, so that no proof is good for another link.
+    /// A fresh random value, which makes this link's proofs useless on any other link.
     pub nonce: [u8; 32],
-    /// Where clients reach it.
+    /// The sender's port for clients.
     pub client_port: u16,
-    /// Whether it asks for proofs.
+    /// Whether the sender requires a proof.
     pub secret: SecretState,
 }
 
-/// The other side, once the greeting is over.
+/// The other side of a completed handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Peer {
-    /// The version that both speak from now on.
+    /// The version that both sides use on this link.
     pub version: u16,
     /// The versions that it offered.
     pub versions: VersionRange,
-    /// Who it is.
+    /// Its id.
     pub node: NodeId,
-    /// Whose history it said it has.
+    /// The cluster that it claims to belong to. The handshake does not check this.
     pub cluster: ClusterId,
-    /// Where clients reach it.
+    /// Its port for clients.
     pub client_port: u16,
 }
 
-/// Why two nodes do not talk. Each but [`GreetingError::Refused`], [`GreetingError::NotAPeer`] and
-/// [`GreetingError::Malformed`] is told to the other side.
+/// Why a handshake failed. The other side is sent the reason, except for
+/// [`GreetingError::Refused`], [`GreetingError::NotAPeer`] and [`GreetingError::Malformed`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GreetingError {
-    /// Something else answers or asks there.
+    /// The input does not start with the magic.
     #[error("the other side does not speak the peer protocol")]
     NotAPeer,
-    /// It began like a node, then it did not go on like one.
+    /// The input after the magic is invalid or out of order.
     #[error("the peer's handshake is malformed")]
     Malformed,
-    /// Too far apart in age.
+    /// The two releases share no version.
     #[error("no common protocol version: this node speaks {own}, the other one {other}{}", upgrade_advice(*.own, *.other))]
     NoCommonVersion {
-        /// What we speak.
+        /// The versions that this node offers.
         own: VersionRange,
-        /// What it speaks.
+        /// The versions that the peer offers.
         other: VersionRange,
     },
-    /// A node that reached itself.
+    /// The node has connected to itself, or to a clone of its data directory.
     #[error("both ends of the link are the same node, {node}")]
     SameNode {
-        /// That node.
+        /// The id of both ends.
         node: NodeId,
     },
-    /// We have a secret, it has none.
+    /// Only this node has a secret.
     #[error("this node has a cluster secret, node {node} has none")]
     SecretMissingThere {
-        /// The other one.
+        /// The peer.
         node: NodeId,
     },
-    /// It has a secret, we have none.
+    /// Only the peer has a secret.
     #[error("this node has no cluster secret, node {node} has one")]
     SecretMissingHere {
-        /// The other one.
+        /// The peer.
         node: NodeId,
     },
-    /// Its proof is not the one that our secret makes.
+    /// The peer's proof does not match this node's secret.
     #[error("the cluster secrets of this node and of node {node} differ")]
     SecretDiffers {
-        /// The other one.
+        /// The peer.
         node: NodeId,
     },
-    /// It found one of these.
+    /// The peer has rejected the handshake.
     #[error("the peer refused the connection: {text}")]
     Refused {
-        /// In its words.
+        /// The peer's reason.
         text: String,
     },
 }
@@ -220,14 +219,14 @@ fn upgrade_advice(own: VersionRange, other: VersionRange) -> String {
 }
 
 impl GreetingError {
-    /// Whether the other side can make something of being told.
+    /// Whether to send the peer a refusal with this error.
     pub(super) fn is_told(&self) -> bool {
         use GreetingError::{Malformed, NotAPeer, Refused};
         !matches!(self, Refused { .. } | NotAPeer | Malformed)
     }
 }
 
-/// One message of the greeting.
+/// One message of the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Word {
     Hello(Hello, LinkKind),
@@ -240,7 +239,7 @@ const PROOF: u8 = 2;
 const REFUSED: u8 = 3;
 
 impl Word {
-    /// Appends its bytes, without the magic.
+    /// Appends the encoded message, without the magic.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&[0; PREFIX_BYTES]);
@@ -264,7 +263,8 @@ impl Word {
         out[start + 2..start + PREFIX_BYTES].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// The word at the start of `bytes` and how long it is. `None`: not all of it is there.
+    /// Decodes the message at the start of `bytes`, and returns it with its length. Returns `None`
+    /// if it is incomplete.
     pub(super) fn decode(bytes: &[u8]) -> Result<Option<(Word, usize)>, GreetingError> {
         let mut input = Input::new(bytes);
         let (Some(len), crc) = (input.u16(), input.u32()) else { return Ok(None) };
@@ -296,7 +296,7 @@ impl Word {
             }
             REFUSED => {
                 let text = String::from_utf8_lossy(input.rest());
-                // It ends up in a log line.
+                // The text is logged, so a peer must not be able to inject control characters.
                 let shown = |c: char| if c.is_control() { ' ' } else { c };
                 Some(Word::Refused(text.chars().map(shown).collect()))
             }
@@ -305,7 +305,7 @@ impl Word {
     }
 }
 
-/// The fields of a hello, in order.
+/// Appends the fields of a hello. A proof covers these same bytes.
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello, kind: LinkKind) {
     out.extend_from_slice(&hello.versions.min.to_le_bytes());
     out.extend_from_slice(&hello.versions.max.to_le_bytes());
@@ -319,7 +319,7 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello, kind: LinkKind) {
     }
 }
 
-/// What a later version appends is passed over.
+/// Decodes the fields that all versions share. The caller ignores any that a later version appends.
 fn read_hello(input: &mut Input<'_>) -> Option<Hello> {
     let versions = VersionRange { min: input.u16()?, max: input.u16()? };
     let node = NodeId(input.u128()?);

@@ -1,6 +1,6 @@
-//! Reading little-endian fields from a message of unknown quality.
+//! A cursor over untrusted little-endian bytes.
 //!
-//! Every read is bounds-checked: `None` means "the bytes end here or make no sense".
+//! Every read is bounds-checked, and returns `None` if the input is truncated or invalid.
 
 use trefoil_clock::{ClusterId, Epoch, EpochEntry, Hlc, Lsn, NodeId, Position, ShardId};
 
@@ -16,7 +16,7 @@ impl<'a> Input<'a> {
         Input { rest: bytes }
     }
 
-    /// All that was not read.
+    /// Consumes and returns all remaining bytes.
     pub(super) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
@@ -51,7 +51,7 @@ impl<'a> Input<'a> {
         self.array().map(u128::from_le_bytes)
     }
 
-    /// 0 or 1, nothing else.
+    /// Reads a boolean. Bytes other than 0 and 1 are invalid.
     pub(super) fn flag(&mut self) -> Option<bool> {
         match self.u8()? {
             0 => Some(false),
@@ -85,8 +85,8 @@ impl<'a> Input<'a> {
         })
     }
 
-    /// An epoch table as its sender has it; whether it ascends is for its reader to say. Takes no more
-    /// memory than the bytes that are there.
+    /// Reads an epoch table without checking its order, which the receiver must do. The count is
+    /// checked against the input's length before anything is allocated.
     pub(super) fn epochs(&mut self) -> Option<Vec<EpochEntry>> {
         let count = self.u32()? as usize;
         if self.rest.len() / EPOCH_ENTRY_BYTES < count {
@@ -104,5 +104,5 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Bytes of one entry of an epoch table.
+/// The encoded size of one entry of an epoch table.
 const EPOCH_ENTRY_BYTES: usize = 32;

@@ -1,12 +1,13 @@
-//! The byte that says which message a frame holds, and how long such a frame may be.
+//! The kind byte of a frame, and the length limit of each kind.
 
 use super::message::Message;
 
-/// Bytes behind the length and the checksum of an ordinary frame, at most. Senders gather records and
-/// parts of snapshots up to this.
+/// The largest `len` of an ordinary frame. Senders batch records and snapshot bytes up to this
+/// size.
 pub const FRAME_MAX: u32 = 64 << 20;
 
-/// The same for a message without a payload; the longest of them carries an epoch table.
+/// The largest `len` of the remaining kinds, most of which have no payload. It leaves room for an
+/// epoch table.
 const PLAIN_MAX: u32 = 16 << 20;
 
 /// Which message a frame holds.
@@ -54,7 +55,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Every kind, in the order of its bytes, which begin with 1.
+    /// All kinds in the order of their bytes, which start at 1.
     pub const ALL: [Kind; 19] = [
         Kind::Follow,
         Kind::Welcome,
@@ -81,8 +82,8 @@ impl Kind {
         usize::from(byte).checked_sub(1).and_then(|at| Kind::ALL.get(at)).copied()
     }
 
-    /// The longest frame of this kind that is read. A single record may be as long as the log allows, and
-    /// has to get across whole; nothing else needs more than [`FRAME_MAX`].
+    /// The largest `len` that is accepted for this kind. A record is never split and can be as long
+    /// as the log allows, so the kinds that carry one have no limit.
     pub(super) fn len_max(self) -> u32 {
         match self {
             Kind::Append | Kind::Publish | Kind::Tell => u32::MAX,

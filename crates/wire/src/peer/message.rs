@@ -1,17 +1,23 @@
-//! What nodes say to each other about one shard.
+//! The messages on a replication link.
 //!
-//! A follower dials the leader. After the greeting (see `handshake.rs`) every message carries a
-//! [`Fence`]; the receiver drops the link if the fence does not match, whatever the message says.
-//! Payloads of records and of snapshots are opaque here.
+//! In single-leader mode a follower dials its leader and sends [`Follow`]. The leader answers with
+//! the point at which their logs diverge ([`Welcome`]) or with a snapshot ([`Offer`]), and then
+//! streams [`Append`] messages, as in Raft's log replication. In the other modes the receiving
+//! replica dials, sends [`Listen`], and gets a stream of [`Tell`] messages.
+//!
+//! Every message carries a [`Fence`]. The receiver closes the link if the fence does not match,
+//! whatever the message is, so a deposed leader cannot change data. Records and snapshots are
+//! opaque bytes here.
 
 use trefoil_clock::{
     ClusterId, Epoch, EpochEntry, Hlc, Lsn, NodeId, Origin, Position, RegionId, ShardId,
 };
 
-/// Who says it, about what, believing which epoch to be in force.
+/// The header of every frame, by which a receiver rejects messages of another cluster, shard, epoch
+/// or sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fence {
-    /// The history that both belong to.
+    /// The cluster that the sender's log belongs to.
     pub cluster: ClusterId,
     /// The shard.
     pub shard: ShardId,
@@ -21,90 +27,93 @@ pub struct Fence {
     pub sender: NodeId,
 }
 
-/// A message after the greeting.
+/// The content of one frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message<'a> {
-    /// Follower to leader: may I follow, this is what I hold.
+    /// Follower to leader: requests replication, and describes the follower's log.
     Follow(Follow),
-    /// Leader to follower: your log is mine up to `fork`; cut what is behind it, then it goes on.
+    /// Leader to follower: accepts the request. The follower truncates its log after `fork`.
     Welcome(Welcome),
-    /// Leader to follower: not from me, and why.
+    /// Leader to follower: rejects the request.
     Refuse(Refuse<'a>),
-    /// Leader to follower: records.
+    /// Leader to follower: log records.
     Append(Append<'a>),
-    /// Leader to follower, when nothing else is to be said: where it stands.
+    /// Leader to follower: the leader's positions, sent when the link is otherwise idle.
     Heartbeat(Heartbeat),
-    /// Follower to leader: how far it has come.
+    /// Follower to leader: the follower's replication progress.
     Ack(Ack),
-    /// Follower to leader: where do you stand, right now?
+    /// Follower to leader: requests the current commit position, like Raft's ReadIndex.
     Probe {
-        /// The follower's own number for it; rises.
+        /// An increasing number that the follower chooses.
         id: u64,
     },
-    /// Leader to follower: as of the moment that the probe came.
+    /// Leader to follower: the reply to a probe.
     ProbeAnswer {
-        /// The probe.
+        /// The probe's id.
         id: u64,
-        /// What was committed by then.
+        /// The commit position when the probe arrived.
         commit: Lsn,
     },
-    /// Leader to follower: your log is too old, load this snapshot first.
+    /// Leader to follower: the follower needs a full sync from this snapshot.
     Offer(Offer),
-    /// Follower to leader: send me the snapshot from this offset on.
+    /// Follower to leader: requests a snapshot's bytes.
     Fetch {
-        /// Which snapshot.
+        /// The offered snapshot.
         snapshot: SnapshotId,
-        /// Bytes that are there already.
+        /// The number of bytes that the follower already has.
         offset: u64,
     },
-    /// Leader to follower: a part of it.
+    /// Leader to follower: a part of the snapshot.
     Chunk(Chunk<'a>),
-    /// Recovering leader to a follower: send me your records behind this position.
+    /// Recovering leader to follower: requests the records that the leader lost in a crash.
     Pull {
-        /// Where the leader's own log ends.
+        /// The end of the leader's log.
         after: Position,
     },
-    /// Follower to recovering leader: that was all, here my log ends.
+    /// Follower to recovering leader: all requested records have been sent.
     Pulled {
-        /// The end.
+        /// The end of the follower's log.
         end: Position,
     },
-    /// Leader to follower: you are not needed any more in this epoch; ask me again.
+    /// Leader to follower: this exchange is over, and the follower must send a new [`Follow`].
     Restart,
-    /// Leader to follower: a client published a message; no record.
+    /// Leader to follower: a pub/sub message, which is not logged.
     Publish(Publish<'a>),
-    /// Leader of a region to that of another one: tell me what is written in yours.
+    /// Receiving replica to sending replica: subscribes to the sender's log.
     Listen(Listen<'a>),
-    /// The answer: what was written there, in order. The store's codec reads it.
+    /// Sending replica to receiving replica: records in log order, and the quorum protocol's
+    /// fields.
     Tell(Tell<'a>),
-    /// Who listens wants to compare what both hold.
+    /// Receiving replica to sending replica: requests anti-entropy for some stripes.
     Compare {
-        /// Stripes, three bytes each: the table, and the number, little-endian.
+        /// Three bytes for each stripe: the table, and the stripe's number in little-endian.
         stripes: &'a [u8],
     },
-    /// Who listens is to be told the records of these regions only, fewer than before: the others he hears by themselves.
+    /// Receiving replica to sending replica: narrows [`Listen::relays`], because the receiver has
+    /// direct links to the other regions again.
     Relay {
-        /// A bit for each.
+        /// A bitmap of the regions whose records the sender still relays.
         regions: u64,
     },
 }
 
-/// See [`Message::Follow`].
+/// A follower's request for replication.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Follow {
-    /// The end of its log: what it has received.
+    /// The last record that the follower has received.
     pub end: Position,
-    /// Its epochs, ascending.
+    /// Its epoch table, oldest first.
     pub epochs: Vec<EpochEntry>,
-    /// What it has synced.
+    /// The last record that it has synced.
     pub flushed: Lsn,
-    /// What it has applied.
+    /// The last record that it has applied.
     pub applied: Lsn,
-    /// It holds this much of a snapshot that it began to fetch.
+    /// A snapshot that it has partly fetched, and the number of bytes that it has.
     pub partial: Option<(SnapshotId, u64)>,
-    /// It belongs to no history yet, or gives its own up, because a person said so.
+    /// Whether it accepts the leader's history in place of its own, because it has none yet or an
+    /// operator has asked for that.
     pub adopts: bool,
-    /// Where clients reach it, for ROLE and INFO: host (may be empty: the link's) and port.
+    /// Its port for clients, which ROLE and INFO show.
     pub client_port: u16,
     /// The name under which the leader lists it: empty, or valid by [`is_slot_name`].
     pub slot_name: String,
@@ -117,186 +126,195 @@ pub fn is_slot_name(name: &[u8]) -> bool {
         && name.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
 }
 
-/// See [`Message::Welcome`].
+/// A leader's acceptance of a follower.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Welcome {
     /// The last record that both logs have in common.
     pub fork: Position,
-    /// The leader's epochs, the present one last.
+    /// The leader's epoch table, ending with the current epoch.
     pub epochs: Vec<EpochEntry>,
-    /// What is committed.
+    /// The commit position.
     pub commit: Lsn,
-    /// Where clients reach the leader.
+    /// The leader's port for clients.
     pub client_port: u16,
 }
 
-/// See [`Message::Refuse`].
+/// A rejected request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refuse<'a> {
-    /// For programs.
+    /// The reason, for the peer to act on.
     pub reason: RefuseReason,
-    /// For people.
+    /// The reason, for its log.
     pub text: &'a str,
 }
 
-/// Why somebody is not followed.
+/// Why a node rejects a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum RefuseReason {
-    /// It does not lead.
+    /// The node is not a leader.
     NotLeader = 1,
-    /// Another history, and the follower did not say that it gives its own up.
+    /// The follower belongs to another cluster, and has not set [`Follow::adopts`].
     OtherCluster = 2,
     /// The follower knows of a newer epoch than the leader.
     StaleLeader = 3,
-    /// It is being set up; try again.
+    /// The node is not ready yet. The follower should retry.
     Busy = 4,
 }
 
-/// See [`Message::Append`].
+/// Records that continue the follower's log, like Raft's AppendEntries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append<'a> {
-    /// The record before the first one.
+    /// The position before the first record. The follower's log must end there.
     pub prev: Position,
-    /// What is committed.
+    /// The commit position.
     pub commit: Lsn,
-    /// The leader's clock: the time by which keys expire.
+    /// The leader's clock, by which the follower hides expired keys.
     pub clock: Hlc,
-    /// Somebody waits until these records survive a power loss of the follower: it syncs them at once.
+    /// Whether a reply waits for these records to be durable, so the follower should sync at once.
     pub flush: bool,
-    /// One or more runs, dense, each as it stands in a frame of the log: header, length, payload. The
-    /// log's own decoder reads it.
+    /// One or more runs with consecutive LSNs. Each is encoded as in a log frame (header, length
+    /// and payload), and the log crate decodes it.
     pub runs: &'a [u8],
 }
 
-/// See [`Message::Heartbeat`].
+/// The leader's positions and clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Heartbeat {
-    /// The leader's number for it; rises. Comes back in the next [`Ack`].
+    /// An increasing number, which the follower echoes in its next [`Ack`].
     pub id: u64,
     /// The last record that the leader has.
     pub end: Lsn,
-    /// What is committed.
+    /// The commit position.
     pub commit: Lsn,
-    /// What of it members acknowledged, so that a follower must not give it up (not what an `async` or
-    /// degraded leader committed alone).
+    /// The last committed record that members have acknowledged, up to which a follower must never
+    /// truncate. It excludes records that an `async` or degraded leader committed alone.
     pub safe: Lsn,
     /// The leader's clock.
     pub clock: Hlc,
 }
 
-/// See [`Message::Ack`].
+/// A follower's replication progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ack {
-    /// The last record that its operating system has.
+    /// The last record that it has written to the operating system.
     pub received: Position,
-    /// The last record that survives power loss.
+    /// The last record that it has synced, and that therefore survives a power loss.
     pub flushed: Lsn,
-    /// The last record that its readers see.
+    /// The last record that its clients can see.
     pub applied: Lsn,
-    /// The last heartbeat that came.
+    /// The id of the last heartbeat that it received.
     pub heartbeat: u64,
 }
 
-/// Names a snapshot of a leader: where it ends, and a random number against mistakes.
+/// Identifies a leader's snapshot by its end LSN and a random number, so that parts of two
+/// snapshots are never combined.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct SnapshotId(pub u128);
 
-/// See [`Message::Offer`].
+/// A snapshot for a full sync.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Offer {
-    /// Which snapshot.
+    /// The snapshot's id.
     pub snapshot: SnapshotId,
-    /// Records behind this one follow from the log.
+    /// The position after which the follower replays the log on top of the snapshot.
     pub start: Position,
-    /// Nothing is to be served before this record.
+    /// The snapshot is fuzzy, so the follower serves nothing until it has replayed this record
+    /// (safety rule 13).
     pub end: Lsn,
-    /// How long the file is.
+    /// The size of the snapshot file.
     pub bytes: u64,
-    /// The leader's epochs, the present one last.
+    /// The leader's epoch table, ending with the current epoch.
     pub epochs: Vec<EpochEntry>,
 }
 
-/// See [`Message::Chunk`].
+/// A part of a snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Chunk<'a> {
-    /// Which snapshot.
+    /// The snapshot's id.
     pub snapshot: SnapshotId,
-    /// Where in the file.
+    /// The offset of `bytes` in the file.
     pub offset: u64,
-    /// The bytes.
+    /// The data.
     pub bytes: &'a [u8],
 }
 
-/// See [`Message::Listen`].
+/// A subscription to the log of another region or leaderless node. Sets of shards are encoded by
+/// [`Shards::bits`](trefoil_clock::Shards::bits).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Listen<'a> {
-    /// Who listens.
+    /// The subscriber.
     pub region: RegionId,
-    /// Who leads it now: his own records need not be told.
+    /// The origin of the subscriber's current writes, which the sender need not send back.
     pub origin: Origin,
-    /// Regions whose records are to be told as well, a bit for each.
+    /// A bitmap of third regions whose records the sender should relay.
     pub relays: u64,
-    /// What he wants to hear of, see [`Shards::bits`].
-    ///
-    /// [`Shards::bits`]: trefoil_clock::Shards::bits
+    /// The subscribed shards.
     pub shards: u64,
-    /// What of it lies there: he holds all that he has said of that.
+    /// The subscribed shards that the subscriber already stores. It must still have every record
+    /// that it has acknowledged in them.
     pub serves: u64,
-    /// These he takes over: of those of which he has nothing all that there is is to be told first.
+    /// The shards that the subscriber is taking over. One that is still empty starts with a state
+    /// transfer.
     pub takes: u64,
-    /// So many nodes have each shard; 0: all have everything.
+    /// The replication factor `n`, or 0 if every replica stores every shard.
     pub copies: u8,
-    /// All that there is is to be told first: records do not come that others have seen.
+    /// Requests an initial state transfer, because records that other replicas depend on are not
+    /// arriving from any log.
     pub wants_state: bool,
-    /// The names of all regions in their order, separated by commas.
+    /// The names of all regions in order of id, separated by commas.
     pub names: &'a [u8],
-    /// What he holds, a clock as the store encodes it.
+    /// The subscriber's version vector, in the store's encoding.
     pub clock: &'a [u8],
 }
 
-/// See [`Message::Tell`].
+/// Records from one replica to another. The leaderless quorum protocol piggybacks its
+/// acknowledgements, read barriers and read leases on these messages (ADRs 27 and 29). Sets of
+/// shards are encoded by [`Shards::bits`](trefoil_clock::Shards::bits).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Tell<'a> {
-    /// When it was sent, Unix milliseconds of the sender.
+    /// The sender's time, in Unix milliseconds.
     pub sent_ms: u64,
-    /// By how much the listener's clock is ahead of the sender's, at least, milliseconds; [`i64::MIN`]: nothing is known of it.
+    /// A lower bound on the lead of the receiver's clock over the sender's, in milliseconds;
+    /// [`i64::MIN`] if unknown.
     pub ahead_ms: i64,
-    /// What [`Tell::holds`] is about, see [`Shards::bits`].
-    ///
-    /// [`Shards::bits`]: trefoil_clock::Shards::bits
+    /// The shards to which [`Tell::holds`] applies.
     pub shards: u64,
-    /// The last record of the sender's log that was told of with this; 0: something else is told first.
+    /// The position in the sender's log that this batch reaches; 0 if other data, such as a state
+    /// transfer, has to be sent first.
     pub end: Lsn,
-    /// The last record of the listener's log that the sender holds, and the epoch in which he was told of it.
+    /// The acknowledgement: the last record of the receiver's log that the sender has, with the
+    /// epoch of the message that brought it.
     pub holds: Position,
-    /// Somebody waits until the listener holds what he is told.
+    /// Whether a reply waits for the receiver to acknowledge this batch.
     pub waits: bool,
-    /// The sender's last question: what do you hold now? They are numbered from 1.
+    /// The sender's newest read barrier, which asks for all records that the receiver has
+    /// acknowledged. Barriers are numbered from 1.
     pub asks: u64,
-    /// Of these shards the listener is to show nothing for a while that the sender lacks.
+    /// The shards for which the sender requests a read lease with that barrier.
     pub wants_leases: u64,
-    /// The listener's last question that this answers, together with all that was told before.
+    /// The receiver's newest read barrier that this batch and the earlier ones answer.
     pub answers: u64,
-    /// Of these shards the sender shows nothing for a while that the listener lacks, from when that question came.
+    /// The shards for which the sender grants a read lease, counted from the arrival of that
+    /// barrier. During the lease, the sender shows its clients nothing that the receiver lacks.
     pub leases: u64,
     /// A digest of the shard primaries' claims that the sender knows; 0 if there are none.
     pub claims: u64,
-    /// How many bytes of effects these are if they were made shorter; 0: they were not.
+    /// The length of the effects before compression; 0 if they are not compressed.
     pub len: u64,
-    /// Effects, encoded.
+    /// The encoded effects, which the store decodes.
     pub bytes: &'a [u8],
 }
 
-/// See [`Message::Publish`].
+/// A pub/sub message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Publish<'a> {
-    /// Not to be seen before this record is.
+    /// The follower delivers the message only after it has applied this record.
     pub after: Lsn,
-    /// It is for a shard channel.
+    /// Whether the channel is a shard channel (SPUBLISH).
     pub sharded: bool,
-    /// Where it was published.
+    /// The channel.
     pub channel: &'a [u8],
-    /// What.
+    /// The message.
     pub payload: &'a [u8],
 }

@@ -1,13 +1,14 @@
-//! The protocol between nodes: framed, versioned, checksummed.
+//! The protocol between nodes, without I/O. docs/formats/peer.md specifies the bytes.
 //!
-//! A link begins with a [`Greeting`]: both sides agree on a version, say who they are and prove that they
-//! know the cluster's secret, if there is one. Then frames go both ways: [`encode`] and [`encode_head`]
-//! write them, [`FrameReader`] reads them. Sans-IO; the format is docs/formats/peer.md.
+//! A link starts with a handshake ([`Greeting`]), in which both sides choose a version, identify
+//! themselves and prove that they know the cluster secret, if there is one. A replication link then
+//! carries checksummed frames in both directions: [`encode`] and [`encode_head`] write them, and
+//! [`FrameReader`] reads them.
 //!
 //! Invariants:
-//! * No bytes from outside panic, or make us reserve memory that was only announced.
-//! * The same bytes give the same messages, however they were split into reads.
-//! * Behind a frame that is broken in any way nothing more is read.
+//! * No input causes a panic, and memory is allocated only for bytes that have arrived.
+//! * The decoded messages do not depend on how the stream was split into reads.
+//! * Nothing is decoded after an invalid frame.
 
 mod body;
 mod error;

@@ -1,14 +1,14 @@
-//! Frames out of a stream of bytes.
+//! Splits a byte stream into frames and decodes them.
 //!
-//! The shell reads from the socket right into [`FrameReader::space`]; messages borrow the buffer until
-//! the next call. The greeting that precedes the frames goes through the same buffer
-//! ([`FrameReader::unread`], [`FrameReader::consume`]).
+//! The caller reads from its socket directly into [`FrameReader::space`], and messages borrow the
+//! buffer until the next call. The handshake uses the same buffer through [`FrameReader::unread`]
+//! and [`FrameReader::consume`].
 //!
 //! Invariants:
-//! * `start <= end <= buf.len()`; the unread bytes are `buf[start..end]`.
-//! * Memory grows with the bytes that came (at most to twice as many, plus a constant), never with a length
-//!   that was only announced.
-//! * After an error nothing is read any more.
+//! * `start <= end <= buf.len()`, and the unread bytes are `buf[start..end]`.
+//! * The buffer grows to at most twice the bytes received plus a constant. A declared length alone
+//!   never makes it grow.
+//! * Nothing is decoded after an error.
 
 use super::body::read_body;
 use super::error::FrameError;
@@ -17,32 +17,32 @@ use super::input::Input;
 use super::kind::Kind;
 use super::message::{Fence, Message};
 
-/// The least room that [`FrameReader::space`] gives.
+/// The smallest slice that [`FrameReader::space`] returns.
 const SPACE_MIN: usize = 64 << 10;
-/// A buffer that grew beyond this for a long frame is given back once it is empty.
+/// A buffer that has grown beyond this is freed once it is empty.
 const KEEP_MAX: usize = 4 << 20;
 
-/// Collects bytes and hands out the messages that are complete.
+/// Buffers incoming bytes and returns complete messages.
 #[derive(Debug, Default)]
 pub struct FrameReader {
-    /// All of it is initialised; its length is the room there is.
+    /// Fully initialized, so its length is its usable size.
     buf: Vec<u8>,
-    /// The first byte that is not used up.
+    /// The index of the first unread byte.
     start: usize,
-    /// Behind the last byte that came.
+    /// The index after the last received byte.
     end: usize,
-    /// What made the stream unreadable.
+    /// The error that ended the stream.
     broken: Option<FrameError>,
 }
 
 impl FrameReader {
-    /// A reader that holds nothing.
+    /// An empty reader.
     #[must_use]
     pub fn new() -> FrameReader {
         FrameReader::default()
     }
 
-    /// Room for at least 64 KiB that come next; [`FrameReader::filled`] says how many came.
+    /// Returns at least 64 KiB to read into. Call [`FrameReader::filled`] afterwards.
     pub fn space(&mut self) -> &mut [u8] {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
@@ -63,16 +63,16 @@ impl FrameReader {
         &mut self.buf[self.end..]
     }
 
-    /// That many bytes were put into [`FrameReader::space`].
+    /// Records that `bytes` bytes were written to the start of [`FrameReader::space`].
     ///
     /// # Panics
-    /// If there was less room.
+    /// If the space was smaller than that.
     pub fn filled(&mut self, bytes: usize) {
         assert!(bytes <= self.buf.len() - self.end, "no more came than there was room for");
         self.end += bytes;
     }
 
-    /// Takes bytes that are elsewhere.
+    /// Copies bytes into the buffer.
     pub fn feed(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let space = self.space();
@@ -83,31 +83,31 @@ impl FrameReader {
         }
     }
 
-    /// The bytes that are not used up.
+    /// The bytes that have been received and not consumed.
     #[must_use]
     pub fn unread(&self) -> &[u8] {
         &self.buf[self.start..self.end]
     }
 
-    /// The first of them were used by somebody else.
+    /// Discards the first `bytes` unread bytes, which the handshake has processed.
     ///
     /// # Panics
-    /// If there are fewer.
+    /// If fewer bytes are unread.
     pub fn consume(&mut self, bytes: usize) {
         assert!(bytes <= self.end - self.start, "no more is used than is there");
         self.start += bytes;
     }
 
-    /// The bytes that the buffer takes.
+    /// The buffer's capacity in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
         self.buf.capacity()
     }
 
-    /// The next message, if all of it is there.
+    /// Decodes the next message, or returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// The stream is broken, and stays so: the link has to be dropped.
+    /// The stream is invalid and the link must be closed. Further calls return the same error.
     pub fn next_message(&mut self) -> Result<Option<(Fence, Message<'_>)>, FrameError> {
         if let Some(error) = self.broken {
             return Err(error);
@@ -129,7 +129,7 @@ impl FrameReader {
     }
 }
 
-/// How long the frame at the start of `bytes` is. `None`: not all of it is there.
+/// The total length of the frame at the start of `bytes`, or `None` if it is incomplete.
 fn frame_at(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
     let mut input = Input::new(bytes);
     let Some(len) = input.u32() else { return Ok(None) };
@@ -145,7 +145,7 @@ fn frame_at(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
     Ok((bytes.len() >= bytes_all).then_some(bytes_all))
 }
 
-/// The message of a whole frame.
+/// Verifies and decodes a complete frame.
 fn read_frame(frame: &[u8]) -> Result<(Fence, Message<'_>), FrameError> {
     let (prefix, rest) = frame.split_at(PREFIX_BYTES);
     let len = rest.len() as u32;

@@ -1,17 +1,17 @@
-//! Defects that the judges have to find: each is a rule that somebody breaks.
+//! Planted defects, each of which breaks one safety rule. They show that the checker can fail.
 
-/// See the module.
+/// The defect that is planted in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Defect {
     None,
-    /// The raft leader grants as soon as it knows that the epoch before is revoked.
+    /// The Raft leader grants the next epoch without waiting for the lease.
     GrantWithoutWait,
-    /// A leader counts its lease from when the answer came.
+    /// A leader counts its lease from the response instead of the request.
     LeaseFromAnswer,
-    /// What one voter says of the leader counts as said by all.
+    /// One voter's report of a silent leader counts as every voter's.
     OneVotersView,
-    /// A leader commits by a smaller set before it is agreed upon.
+    /// A leader commits with a new electable set before Raft has committed it.
     ElectableUnagreed,
-    /// Reports count as of fenced nodes though they are not.
+    /// Reports from nodes that have not fenced the epoch count in an election.
     ReportUnfenced,
 }

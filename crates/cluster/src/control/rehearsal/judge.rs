@@ -1,4 +1,9 @@
-//! Sees everything, and says what is broken.
+//! Checks the safety properties against the true state of all nodes.
+//!
+//! * At most one node holds a lease at any time.
+//! * Each Raft term and each epoch has one leader.
+//! * A new leader has every record acknowledged in earlier epochs.
+//! * A leader is revoked as silent only if a majority of the voters has missed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,19 +18,20 @@ pub(super) const LACKS: &str = "lacks what was acknowledged";
 pub(super) const REVOKED_THOUGH_HEARD: &str = "though a majority heard its leader";
 pub(super) const AT_REST: &str = "when all came to rest";
 
-/// What was said of a silence may be so old when it counts: its message was late, and stays fresh.
+/// The greatest age of a silence report that can still count: its network delay plus the time for
+/// which it stays fresh.
 const STALE_MS: u64 = 900;
 
-/// See the module.
+/// The history that the checks need.
 #[derive(Debug, Default)]
 pub(super) struct Judge {
-    /// A voter that answered within such a time heard its leader, by the fastest clock.
+    /// The shortest true time that the fastest clock can measure as `failover_ms`.
     silent_ms: u64,
-    /// What was acknowledged to clients, by place, and by the leader of which epoch first.
+    /// The acknowledged record at each LSN, and the epoch that first acknowledged it.
     acknowledged: BTreeMap<usize, (Record, Epoch)>,
     raft_leaders: BTreeMap<Term, NodeId>,
     grants: BTreeMap<Epoch, NodeId>,
-    /// When each voter last answered, and when its last long silence ended.
+    /// When each voter last renewed a lease, and when its last long silence ended.
     voters: BTreeMap<NodeId, Hearing>,
 }
 
@@ -36,7 +42,7 @@ struct Hearing {
 }
 
 impl Judge {
-    /// Whoever is silent for `failover_ms` by some clock is to be revoked.
+    /// A checker for a cluster that revokes a leader after `failover_ms` on some node's clock.
     pub(super) fn new(failover_ms: u64) -> Judge {
         Judge { silent_ms: failover_ms * 93 / 100, ..Judge::default() }
     }
@@ -45,7 +51,7 @@ impl Judge {
         self.acknowledged.len()
     }
 
-    /// After each event.
+    /// Checks the invariants that hold after every event.
     pub(super) fn look(
         &mut self,
         now_ms: u64,
@@ -53,7 +59,7 @@ impl Judge {
     ) -> Result<(), String> {
         let holders: Vec<NodeId> =
             machines.values().filter(|it| it.holds_lease(now_ms)).map(|it| it.node).collect();
-        // Who waits to be taken in leads its own cluster of one.
+        // A node that has not been admitted yet leads its own cluster of one.
         let of_cluster = |node: &&NodeId| {
             let control = machines[*node].control.as_ref().expect("it is up");
             control.state.cluster == trefoil_clock::ClusterId(1)
@@ -89,7 +95,7 @@ impl Judge {
         }
     }
 
-    /// A reply to a client left a leader that holds its lease.
+    /// Records a reply from a leader that holds its lease.
     pub(super) fn on_acknowledged(
         &mut self,
         place: usize,
@@ -103,7 +109,7 @@ impl Judge {
         Err(format!("{record:?} was acknowledged at {place}, where {known:?} was before"))
     }
 
-    /// A node begins to lead.
+    /// Checks a node that starts to lead.
     pub(super) fn on_lead(
         &mut self,
         node: NodeId,
@@ -114,7 +120,8 @@ impl Judge {
         if known != node {
             return Err(format!("{known} and {node} were granted {epoch}"));
         }
-        // It may learn of its grant when others have long gone on: that is no matter, it has no lease.
+        // A node may learn of its grant after later epochs have begun. It gets no lease, so only
+        // earlier epochs matter.
         let before = self.acknowledged.iter().filter(|(_, (_, by))| *by < epoch);
         for (&place, (record, _)) in before {
             if log.get(place - 1) != Some(record) {
@@ -124,7 +131,7 @@ impl Judge {
         Ok(())
     }
 
-    /// Somebody proposes to revoke an epoch because its leader is silent.
+    /// Checks a proposal to revoke a silent leader.
     pub(super) fn on_silent(
         &self,
         now_ms: u64,

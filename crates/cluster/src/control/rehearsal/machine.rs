@@ -1,4 +1,4 @@
-//! A node: its process, its disk, its clock.
+//! A simulated node with its process, disk and clock.
 
 use std::collections::VecDeque;
 
@@ -17,28 +17,28 @@ use crate::state::{Addresses, KeyspacePolicy, Member, MemberKind, PeerAddress, P
 pub(super) const SHARD: ShardId = ShardId(0);
 const FIRST_PORT: u16 = 7_000;
 
-/// See the module.
+/// One simulated node.
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) node: NodeId,
     generation: u64,
-    /// None: it is down.
+    /// `None` while the node is down.
     pub(super) control: Option<Control>,
     disk: Start,
     unsynced: VecDeque<(Ticket, ControlWrite)>,
-    /// The sync that runs: when it is done, and what it covers.
+    /// The sync in progress: its end time and the last write that it covers.
     pub(super) sync: Option<(u64, Ticket)>,
-    /// Its clock shows this at time 0, and runs at so many thousandths of the true pace.
+    /// The clock's value at time 0. `pace` is its rate in thousandths of true time.
     offset_ms: u64,
     pace: u64,
     pub(super) paused_until_ms: u64,
     pub(super) next_tick_ms: u64,
-    /// By its own clock.
+    /// On the node's own clock.
     pub(super) lease_until_ms: u64,
     pub(super) replica: Replica,
-    /// As it says itself.
+    /// The health that the node reports.
     pub(super) healthy: bool,
-    /// By true time: when the replica of another node was heard.
+    /// The true time of each follower's last acknowledgement.
     pub(super) heard_ms: std::collections::BTreeMap<NodeId, u64>,
 }
 
@@ -70,17 +70,17 @@ impl Machine {
         }
     }
 
-    /// What its clock shows.
+    /// The node's clock at a true time.
     pub(super) fn clock_ms(&self, now_ms: u64) -> u64 {
         self.offset_ms + now_ms * self.pace / 1_000
     }
 
-    /// The time at which its clock shows that.
+    /// The true time at which the node's clock shows `clock_ms`.
     fn time_of(&self, clock_ms: u64) -> u64 {
         (clock_ms.saturating_sub(self.offset_ms) * 1_000).div_ceil(self.pace)
     }
 
-    /// When it does something by itself.
+    /// The true time of the node's next timer, sync or tick.
     pub(super) fn next_ms(&self) -> Option<u64> {
         let control = self.control.as_ref()?;
         let timer_ms = control.deadline().map(|at_ms| self.time_of(at_ms));
@@ -128,7 +128,7 @@ impl Machine {
         let (mut out, clock_ms) = (Vec::new(), self.clock_ms(now_ms));
         let mut control =
             Control::new(options, start, clock_ms, &mut out).expect("a disk holds a log");
-        // Only who founded it does not have to ask to be taken in.
+        // All nodes except the founder ask for admission.
         if self.node != NodeId(1) {
             control.join(clock_ms, vec![address(NodeId(1)), address(NodeId(2))], &mut out);
         }
@@ -140,7 +140,7 @@ impl Machine {
         out
     }
 
-    /// It ends at once; so many of the writes that wait reach the disk all the same.
+    /// Kills the process. The first `survive` unsynced writes still reach the disk.
     pub(super) fn crash(&mut self, survive: usize) {
         let survive: Vec<_> = self.unsynced.drain(..).take(survive).collect();
         survive.into_iter().for_each(|(_, write)| self.apply(write));
@@ -149,12 +149,12 @@ impl Machine {
         self.replica.crash();
     }
 
-    /// What a copy of its disk would hold now.
+    /// A copy of the synced control log.
     pub(super) fn copy_of_disk(&self) -> Start {
         self.disk.clone()
     }
 
-    /// It ends, and its disk is what it was when the copy was made.
+    /// Kills the process, and restores its control log from `copy`.
     pub(super) fn put_back(&mut self, copy: Start) {
         self.crash(0);
         self.disk = copy;
@@ -168,7 +168,7 @@ impl Machine {
         self.unsynced.push_back((ticket, write));
     }
 
-    /// The newest write that waits.
+    /// The newest unsynced write.
     pub(super) fn last_write(&self) -> Option<Ticket> {
         self.unsynced.back().map(|(ticket, _)| *ticket)
     }

@@ -1,9 +1,11 @@
-//! A few whole controls on a bad network, with disks that forget what was not synced, clocks that run
-//! differently, and a small replicated log under them: whatever happens, one node at a time holds the
-//! lease, and who leads has all that was acknowledged.
+//! A deterministic simulation of a few control planes over a model of data replication.
 //!
-//! A seed is a run. `TREFOIL_CONTROL_SEEDS=10000` tries more of them, `TREFOIL_CONTROL_SEED=7` that one
-//! only. Each judge is shown a defect that it has to find.
+//! The network is faulty, disks lose unsynced writes, and clocks drift. At most one node may hold
+//! the lease at a time, and each leader must have all acknowledged records. Planted defects show
+//! that each check can fail.
+//!
+//! A seed determines a run. `TREFOIL_CONTROL_SEEDS=10000` runs more seeds, and
+//! `TREFOIL_CONTROL_SEED=7` replays one.
 
 mod defect;
 mod judge;
@@ -20,7 +22,7 @@ use defect::Defect;
 use world::{Tally, World};
 
 const SEEDS: u64 = 40;
-/// Within so many a defect is found.
+/// A planted defect has to be caught within this many runs.
 const DEFECT_SEEDS: u64 = 400;
 
 fn play(seeds: Range<u64>, defect: Defect) -> Result<Tally, (u64, String)> {
@@ -59,9 +61,9 @@ fn a_seed_is_a_run() {
     assert_eq!(play(), play());
 }
 
-/// The judges find a defect; `from`: it shows in a run soon after this seed.
+/// Asserts that a run soon after seed `from` fails with a message that contains `by`.
 fn assert_found(defect: Defect, mut from: u64, by: &str) {
-    // Another judge may be faster, now and then.
+    // Another check sometimes catches the defect first.
     loop {
         let found = play(from..from + DEFECT_SEEDS, defect);
         let (seed, broken) = found.expect_err("a defect breaks something");

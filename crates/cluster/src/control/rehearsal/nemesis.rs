@@ -1,4 +1,4 @@
-//! What goes wrong, and how badly.
+//! Fault injection.
 
 use trefoil_clock::NodeId;
 
@@ -8,7 +8,7 @@ use crate::control::{Force, Request};
 use crate::controller::ControllerOptions;
 use crate::state::ResignReason;
 
-/// How a run is.
+/// The fault rates and timeouts of one run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Temper {
     pub(super) gap_max_ms: u64,
@@ -56,14 +56,14 @@ impl Temper {
             controller: ControllerOptions {
                 failover_ms: rng.pick(&[100, 300, 300]).expect("some"),
                 settle_ms: rng.pick(&[0, 100]).expect("some"),
-                // How failovers are held up is tried elsewhere.
+                // Failover damping has its own tests.
                 flaps_free: 0,
                 ..ControllerOptions::default()
             },
         }
     }
 
-    /// Nothing goes wrong, and nothing takes long.
+    /// No faults and no long delays.
     pub(super) fn quiet() -> Temper {
         Temper {
             gap_max_ms: 1,
@@ -89,7 +89,7 @@ impl Temper {
 }
 
 impl World {
-    /// Something goes wrong.
+    /// Injects one random fault.
     pub(super) fn strike(&mut self) -> Result<(), String> {
         let blow = self.rng.pick(&BLOWS).expect("some");
         let all = self.nodes();
@@ -116,7 +116,7 @@ impl World {
             Blow::CutLeader => {
                 let leads = |node: &NodeId| self.machines[node].replica.reign.is_some();
                 let leaders: Vec<NodeId> = all.iter().copied().filter(leads).collect();
-                // Cut off from all, or with somebody.
+                // Isolate the leader alone, or together with some other nodes.
                 let company = self.rng.percent(40);
                 self.cut(|rng, node| leaders.contains(&node) || company && rng.percent(30));
             }

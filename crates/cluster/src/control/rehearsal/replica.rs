@@ -1,15 +1,15 @@
-//! The replicated log under the agreement, as small as it can be: whole logs are sent, followers
-//! acknowledge their length, a leader commits by the rule in force (rules 5, 7, 10).
+//! A minimal model of data replication. A leader sends its whole log, followers acknowledge its
+//! length, and the leader commits by the rules in force (rules 5, 7 and 10).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
 use trefoil_replication::single_leader::Acks;
 
-/// What is replicated: the epoch, and something to tell records apart.
+/// A record: its epoch and a unique value.
 pub(super) type Record = (Epoch, u64);
 
-/// Under which acknowledgements count.
+/// A commit quorum: the followers that count, and how many are needed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Rule {
     pub(super) members: BTreeSet<NodeId>,
@@ -26,33 +26,33 @@ impl Rule {
     }
 }
 
-/// A leader's work in one epoch.
+/// A leader's state in one epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Reign {
     pub(super) epoch: Epoch,
-    /// Its first record: what is before it is committed with it.
+    /// The epoch's first record. Earlier records are committed only together with it.
     barrier: usize,
     pub(super) rule: Rule,
-    /// Proposed, and not known to be agreed upon: both count (rule 10).
+    /// A proposed rule. Commits satisfy both rules until Raft has committed it (rule 10).
     pub(super) next: Option<Rule>,
     pub(super) acked: BTreeMap<NodeId, usize>,
     pub(super) committed: usize,
-    /// To whom it hands over, and until when (its own clock).
+    /// The successor in a handover, and the deadline on this node's clock.
     pub(super) pause: Option<(NodeId, u64)>,
 }
 
-/// See the module.
+/// One node's data log and role.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replica {
     pub(super) log: Vec<Record>,
-    /// Of a leader: records up to here survive a crash. A follower's all do.
+    /// On a leader, the records that survive a crash. A follower syncs all records at once.
     pub(super) flushed: usize,
-    /// The newest epoch that was led by this disk.
+    /// The newest epoch in which this node has led. It survives a crash.
     pub(super) led_before: Option<Epoch>,
     pub(super) reign: Option<Reign>,
     pub(super) fenced: Option<Epoch>,
     pub(super) following: Option<(NodeId, Epoch)>,
-    /// The longest log that was taken of the leader that is followed.
+    /// The length of the longest log received from the current leader.
     taken: usize,
 }
 
@@ -95,7 +95,8 @@ impl Replica {
         self.flushed = self.log.len();
     }
 
-    /// A leader's log came. What is here of it then; none: it is not taken.
+    /// Takes a leader's log, and returns the length to acknowledge. Returns `None` unless this node
+    /// follows that leader.
     pub(super) fn take(&mut self, from: NodeId, epoch: Epoch, log: &[Record]) -> Option<usize> {
         if self.following != Some((from, epoch)) {
             return None;
@@ -130,7 +131,7 @@ impl Replica {
         }
     }
 
-    /// The set that a leader had better have: members that keep up are in it.
+    /// The rule to propose, if the followers that have caught up differ from the current set.
     pub(super) fn better_rule(&self, reachable: &BTreeSet<NodeId>) -> Option<Rule> {
         let reign = self.reign.as_ref().filter(|reign| reign.next.is_none())?;
         let keeps_up = |node: &&NodeId| {
@@ -143,7 +144,7 @@ impl Replica {
         (rule != reign.rule && !rule.members.is_empty() && commits_all).then_some(rule)
     }
 
-    /// The process ends at once.
+    /// Loses the role and, on a leader, the unsynced records.
     pub(super) fn crash(&mut self) {
         if self.reign.take().is_some() {
             self.log.truncate(self.flushed);

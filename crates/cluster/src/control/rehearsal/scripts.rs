@@ -1,4 +1,4 @@
-//! What three nodes are told and say, step by step, when nothing but the one thing happens.
+//! Scripted scenarios on three nodes, each with one fault, checked against a transcript.
 
 use trefoil_clock::{ClusterId, Identity, NodeId};
 use trefoil_replication::single_leader::Acks;
@@ -12,7 +12,7 @@ use crate::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, ResignReason};
 
 const LEADER: NodeId = NodeId(1);
 
-/// Three nodes that found each other, with the founder leading.
+/// A cluster of three nodes that the founder leads.
 fn three() -> World {
     three_with_seed(7)
 }
@@ -27,7 +27,7 @@ fn three_with_seed(seed: u64) -> World {
     world
 }
 
-/// What happens within so many milliseconds.
+/// Runs for `for_ms`, and returns the transcript.
 fn transcript(mut world: World, for_ms: u64) -> Vec<String> {
     let end_ms = world.now_ms + for_ms;
     world.play_until(end_ms).expect("nothing is broken");
@@ -97,7 +97,7 @@ fn a_new_raft_leader_waits_for_reports_before_it_refuses_a_failover() {
     }
 }
 
-/// Node 2 asks for something.
+/// Sends a request from node 2.
 fn ask(world: &mut World, request: Request) {
     let asked = world.with(NodeId(2), |control, clock_ms, out| {
         control.request(clock_ms, request, out);
@@ -109,7 +109,7 @@ fn play(world: &mut World, for_ms: u64) {
     world.play_until(world.now_ms + for_ms).expect("nothing is broken");
 }
 
-/// A handover to a node that stands still and lacks something.
+/// Starts a handover to a node that is paused and lags.
 fn handover_that_waits(within_ms: Option<u64>) -> World {
     let mut world = three();
     let now_ms = world.now_ms;
@@ -158,7 +158,7 @@ fn a_leader_tries_to_hand_over_for_as_long_as_a_person_says() {
 fn writes_do_not_wait_for_a_handover_that_the_control_plane_has_forgotten() {
     let mut world = handover_that_waits(Some(3_600_000));
     play(&mut world, 100);
-    // It leads the control plane.
+    // Node 2 is the Raft leader.
     world.machines.get_mut(&NodeId(2)).expect("it exists").crash(0);
     let said = transcript(world, 1_500);
     assert!(said.iter().any(|line| line == "1: leads on"), "{said:?}");
@@ -228,8 +228,8 @@ fn a_leader_that_starts_again_uncleanly_does_not_wait_to_be_missed() {
     assert_eq!(transcript(world, 250), expected);
 }
 
-/// Who has what of the control log was agreed upon twice since the copy was made that node 2 gets back: the
-/// first time is itself an entry that the copy lacks.
+/// Restores node 2 from a copy of its disk. The synced indexes are committed twice after the copy
+/// is made, because the first entry records an index that the copy still has.
 fn two_is_put_back() -> World {
     let mut world = three();
     let two = NodeId(2);
@@ -254,7 +254,7 @@ fn an_old_copy_of_a_disk_is_told_so_and_does_nothing() {
 fn an_old_copy_of_a_voter_makes_no_majority() {
     let mut world = two_is_put_back();
     world.machines.get_mut(&LEADER).expect("it exists").crash(0);
-    // Two of three run, but what one of them promised since its copy was made nobody knows.
+    // Two of three nodes are up, but one has forgotten the votes that it cast since the copy.
     let told = transcript(world, 20_000);
     assert!(!told.iter().any(|line| line.contains("leads in epoch 2")), "{told:?}");
 }

@@ -1,4 +1,4 @@
-//! The world: nodes, disks, the network and time, in one order of events per seed.
+//! Simulated nodes, disks, network and time. The seed determines the order of all events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -20,12 +20,12 @@ use crate::state::{Command, Directive, ResignReason, RevokeReason};
 const STORM_MS: u64 = 25_000;
 const CALM_MAX_MS: u64 = 60_000;
 const TICK_MS: u64 = 20;
-/// More than ever happens at one time.
+/// More events than this at one instant indicate a livelock.
 const AT_ONCE_MAX: u64 = 20_000;
-/// A follower that was not heard for so long is not waited for any more.
+/// A follower that has been silent for this long is dropped from the electable set.
 const LOST_MS: u64 = 600;
 
-/// How often what happened.
+/// Counts of the events in a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Tally {
     pub(super) silent: u64,
@@ -50,7 +50,8 @@ impl Tally {
         self.joins += other.joins;
     }
 
-    /// A rehearsal that tries nothing finds nothing.
+    /// Asserts that the runs exercised each kind of event, since passing would otherwise prove
+    /// little.
     pub(super) fn check_that_enough_happened(&self) {
         assert!(self.silent > 200, "{self:?}");
         assert!(self.resigned > 100, "{self:?}");
@@ -63,7 +64,7 @@ impl Tally {
     }
 }
 
-/// What is under way.
+/// A message in flight.
 #[derive(Clone, Debug)]
 enum Packet {
     Control(Vec<u8>),
@@ -71,7 +72,7 @@ enum Packet {
     Acked { epoch: Epoch, end: usize },
 }
 
-/// See the module.
+/// One run of the simulation.
 pub(super) struct World {
     pub(super) now_ms: u64,
     pub(super) rng: SeededRng,
@@ -85,7 +86,7 @@ pub(super) struct World {
     departures: u64,
     judge: Judge,
     values: u64,
-    /// What nodes were told and did, for scripts.
+    /// The nodes' actions, recorded for scripted scenarios.
     pub(super) transcript: Option<Vec<String>>,
 }
 
@@ -116,7 +117,7 @@ impl World {
         }
     }
 
-    /// Three nodes of which each does what it should.
+    /// Three nodes with exact clocks and no planted defect.
     pub(super) fn quiet(seed: u64, temper: Temper, acks: Acks) -> World {
         let machines = (1..=3).map(NodeId).map(|node| (node, Machine::new(node, 0, 1_000)));
         World {
@@ -128,12 +129,12 @@ impl World {
         }
     }
 
-    /// A storm, then calm.
+    /// Injects faults for a while, then checks that the cluster recovers.
     pub(super) fn run(mut self) -> Result<Tally, String> {
         for node in self.nodes() {
             self.start(node)?;
         }
-        // First they find each other.
+        // Let the cluster form first.
         self.play_until(6_000)?;
         let storm_end_ms = self.now_ms + STORM_MS;
         while self.now_ms < storm_end_ms {
@@ -230,7 +231,7 @@ impl World {
         }
     }
 
-    /// Whatever is due first.
+    /// Runs the next event.
     fn step(&mut self) -> Result<(), String> {
         let now_ms = self.now_ms;
         if let Some(entry) = self.flights.first_entry().filter(|it| it.key().0 <= now_ms) {
@@ -257,7 +258,7 @@ impl World {
         Ok(())
     }
 
-    /// Hands something to a control, and does what it wants.
+    /// Calls a node's control plane and carries out its actions.
     pub(super) fn with(
         &mut self,
         node: NodeId,
@@ -306,7 +307,7 @@ impl World {
                         reign.pause = Some((to, deadline_ms));
                     }
                 }
-                // The replication side says so in its next turn, unless it has handed over.
+                // The replica confirms this in its next tick, unless it has handed over.
                 Action::Resume => {
                     let machine = self.machines.get_mut(&node).expect("it exists");
                     let reign = machine.replica.reign.as_mut();
@@ -347,7 +348,7 @@ impl World {
         transcript.push(format!("{node}: {text}", node = node.0));
     }
 
-    /// What came while the sync ran is covered by the next one.
+    /// Starts the next sync if writes arrived during the last one.
     fn keep_syncing(&mut self, node: NodeId) {
         let delay_ms = self.temper.sync_ms(&mut self.rng);
         let now_ms = self.now_ms;
@@ -379,7 +380,7 @@ impl World {
         machine.lease_until_ms = if late { clock_ms + 350 } else { until_ms };
     }
 
-    /// Who proposes a revocation because of silence is right about that.
+    /// Checks each proposal to revoke a silent leader.
     fn look_at_write(&mut self, node: NodeId, write: &ControlWrite) -> Result<(), String> {
         let ControlWrite::Raft(write) = write else { return Ok(()) };
         let control = self.machines[&node].control.as_ref();
@@ -410,7 +411,7 @@ impl World {
             Directive::Follow { leader, epoch, .. } => replica.follow(leader, epoch),
             Directive::Lead { epoch, members, acks } => {
                 if replica.led_before >= Some(epoch) {
-                    // Its process has started again in the middle of it.
+                    // The process has restarted during this epoch.
                     return self.decline(node, epoch);
                 }
                 self.judge.on_lead(node, epoch, &replica.log)?;
@@ -448,7 +449,7 @@ impl World {
         }
     }
 
-    /// The defect: what one voter says counts as said by all.
+    /// Plants [`Defect::OneVotersView`] by sending one voter's report in the name of every voter.
     fn say_for_all(&mut self, from: NodeId, to: NodeId, heard: Heard) {
         let Some(control) = &self.machines[&from].control else { return };
         let cluster = control.state.cluster;
@@ -508,7 +509,7 @@ impl World {
         }
     }
 
-    /// Replies to what is committed leave while the lease is held.
+    /// Acknowledges the committed records if the node holds its lease.
     fn acknowledge(&mut self, node: NodeId) -> Result<(), String> {
         let machine = self.machines.get_mut(&node).expect("it exists");
         machine.replica.commit();
@@ -523,7 +524,7 @@ impl World {
         Ok(())
     }
 
-    /// A leader writes, flushes, sends its log, looks after its followers.
+    /// One turn of a leader: it writes, syncs, replicates and updates its electable set.
     fn tick(&mut self, node: NodeId) -> Result<(), String> {
         let writes = self.rng.percent(40);
         let flushes = self.rng.percent(70);
@@ -568,7 +569,7 @@ impl World {
         self.report(node)
     }
 
-    /// A leader that is asked to hand over does when the next one has everything.
+    /// Resigns once the successor has all records, or abandons the handover at its deadline.
     fn hand_over(&mut self, node: NodeId, clock_ms: u64) -> Result<(), String> {
         let machine = self.machines.get_mut(&node).expect("it exists");
         let replica = &mut machine.replica;

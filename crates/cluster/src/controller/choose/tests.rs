@@ -1,4 +1,4 @@
-//! Who is elected, by what was reported.
+//! Tests of which node is elected for a given set of reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ fn member(node: NodeId) -> Member {
     }
 }
 
-/// A has led in epoch 4, which is revoked; B and C are electable, too.
+/// A led in epoch 4, which is revoked. B and C are also electable.
 struct Case {
     state: ControlState,
     shard: Shard,
@@ -243,7 +243,7 @@ fn with_max_loss_an_old_leader_that_lost_its_power_is_not_believed_about_its_end
 
 #[test]
 fn who_lost_its_power_proves_nothing_but_may_lead() {
-    // What A and C acknowledged may be on C only: A has lost it.
+    // A record that A and C acknowledged may survive only on C, because A lost its log tail.
     let mut one = case(Acks::SemiSync(1)).told(A, at(4, 80)).told(B, at(4, 80));
     one.ballot(A).intact = false;
     assert_eq!(one.choose(), Choice::Nobody(Lack::Doubtful { have: 1, need: 2 }));

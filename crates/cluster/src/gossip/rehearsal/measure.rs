@@ -1,36 +1,36 @@
-//! How long it takes until all nodes know something, and how often the living are taken for dead.
+//! Measures dissemination times, false positives and traffic in the simulation.
 
 use super::{CLUSTER, Network, Weather};
 use crate::gossip::{MemberState, Options};
 use trefoil_clock::NodeId;
 
-/// Longer than this nothing is waited for.
+/// The time limit of each measurement.
 const PATIENCE_MS: u64 = 120_000;
 
-/// What one run has shown. Times are in milliseconds; None: not within two minutes.
+/// The results of one run. A time is `None` if it exceeded two minutes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Measured {
-    /// From a node's first word to its seed until all see it.
+    /// From a new node's first message to its seed until all members see it.
     pub joined_ms: Option<u64>,
-    /// From the same moment until it sees all, and knows what they say about themselves.
+    /// From the same moment until the new node has all members' records.
     pub informed_ms: Option<u64>,
-    /// From a change of what a node says about itself until all hold it.
+    /// From a change of a node's metadata until all members have it.
     pub updated_ms: Option<u64>,
-    /// From a node's death until the first takes it for dead.
+    /// From a crash until the first member declares the node dead.
     pub detected_ms: Option<u64>,
-    /// From a node's death until all take it for dead.
+    /// From a crash until all members declare the node dead.
     pub mourned_ms: Option<u64>,
-    /// While nothing happened: suspicions that probes raised, per node and minute.
+    /// In an idle cluster: suspicions raised by probes, per node and minute.
     pub false_suspicions: f64,
-    /// While nothing happened: living nodes declared dead, per node and minute.
+    /// In an idle cluster: running nodes declared dead, per node and minute.
     pub false_deaths: f64,
-    /// While nothing happened: datagrams that a node sent per second.
+    /// In an idle cluster: datagrams sent per node and second.
     pub datagrams: f64,
-    /// While nothing happened: bytes that a node sent per second.
+    /// In an idle cluster: bytes sent per node and second.
     pub bytes: f64,
 }
 
-/// Runs a cluster of so many nodes through a change, a quiet time, a newcomer and a death.
+/// Runs a cluster of `nodes` through a metadata change, an idle period, a join and a crash.
 #[must_use]
 pub fn measure(nodes: usize, loss_per_mille: u64, seed: u64, quiet_ms: u64) -> Measured {
     let mut network = Network::running(nodes, seed, Weather::losing(loss_per_mille));

@@ -1,4 +1,4 @@
-//! What each command does and when it is refused.
+//! Tests of each command's effect and preconditions.
 
 use std::collections::BTreeSet;
 
