@@ -20,24 +20,24 @@ use crate::{RegionId, Shards, VersionVector};
 #[derive(Clone, Default, Debug)]
 pub struct Horizon {
     /// One row for each peer.
-    others: BTreeMap<RegionId, Told>,
+    others: BTreeMap<RegionId, Row>,
     /// The two frontiers at the last change of members, which are lower bounds from then on. A new
     /// peer does not invalidate them, because it starts from a state transfer that includes them.
-    floor: Told,
+    floor: Row,
 }
 
 #[derive(Clone, Debug)]
-struct Told {
+struct Row {
     /// The shards that the peer stores. It holds back the frontiers of these shards only.
     shards: Shards,
     holds: VersionVector,
     knows: VersionVector,
 }
 
-impl Default for Told {
-    fn default() -> Told {
+impl Default for Row {
+    fn default() -> Row {
         let (holds, knows) = Default::default();
-        Told { shards: Shards::ALL, holds, knows }
+        Row { shards: Shards::ALL, holds, knows }
     }
 }
 
@@ -49,21 +49,21 @@ impl Horizon {
         stable: VersionVector,
         others: impl IntoIterator<Item = RegionId>,
     ) -> Horizon {
-        let others = others.into_iter().map(|other| (other, Told::default())).collect();
-        Horizon { others, floor: Told { holds: held, knows: stable, ..Told::default() } }
+        let others = others.into_iter().map(|other| (other, Row::default())).collect();
+        Horizon { others, floor: Row { holds: held, knows: stable, ..Row::default() } }
     }
 
     /// Sets the shards that a peer stores.
     pub fn set_shards(&mut self, other: RegionId, shards: Shards) {
-        if let Some(told) = self.others.get_mut(&other) {
-            told.shards = shards;
+        if let Some(row) = self.others.get_mut(&other) {
+            row.shards = shards;
         }
     }
 
     /// Replaces the set of peers; `own` is this replica's version vector. A new peer starts with an
     /// empty row, so the frontiers stand still until it reports.
     pub fn set_others(&mut self, own: &VersionVector, others: impl IntoIterator<Item = RegionId>) {
-        self.floor = Told { holds: self.held(own), knows: self.stable(own), ..Told::default() };
+        self.floor = Row { holds: self.held(own), knows: self.stable(own), ..Row::default() };
         let mut known = std::mem::take(&mut self.others);
         let with = |other| (other, known.remove(&other).unwrap_or_default());
         self.others = others.into_iter().map(with).collect();
@@ -71,15 +71,15 @@ impl Horizon {
 
     /// Records a peer's version vector. Reports from non-members are ignored.
     pub fn on_holds(&mut self, other: RegionId, holds: &VersionVector) {
-        if let Some(told) = self.others.get_mut(&other) {
-            told.holds.join(holds);
+        if let Some(row) = self.others.get_mut(&other) {
+            row.holds.join(holds);
         }
     }
 
     /// Records a peer's held frontier. Reports from non-members are ignored.
     pub fn on_knows(&mut self, other: RegionId, knows: &VersionVector) {
-        if let Some(told) = self.others.get_mut(&other) {
-            told.knows.join(knows);
+        if let Some(row) = self.others.get_mut(&other) {
+            row.knows.join(knows);
         }
     }
 
@@ -87,20 +87,20 @@ impl Horizon {
     /// that precede those reports, so it has to collect them again.
     pub fn forget(&mut self, shards: Shards) {
         let others = Shards::ALL.without(shards);
-        for told in self.others.values_mut().chain([&mut self.floor]) {
-            (told.holds, told.knows) = (told.holds.within(others), told.knows.within(others));
+        for row in self.others.values_mut().chain([&mut self.floor]) {
+            (row.holds, row.knows) = (row.holds.within(others), row.knows.within(others));
         }
     }
 
     /// The version vector that a peer has reported.
     #[must_use]
     pub fn holds(&self, other: RegionId) -> Option<&VersionVector> {
-        self.others.get(&other).map(|told| &told.holds)
+        self.others.get(&other).map(|row| &row.holds)
     }
 
     /// Each peer's reported version vector and the shards that it stores, in order of region id.
     pub fn told(&self) -> impl Iterator<Item = (&VersionVector, Shards)> {
-        self.others.values().map(|told| (&told.holds, told.shards))
+        self.others.values().map(|row| (&row.holds, row.shards))
     }
 
     /// The held frontier: the records that all replicas are known to have. `own` is this replica's
@@ -108,7 +108,7 @@ impl Horizon {
     #[must_use]
     pub fn held(&self, own: &VersionVector) -> VersionVector {
         let mut held = own.clone();
-        self.others.values().for_each(|told| held.meet(&told.holds, told.shards));
+        self.others.values().for_each(|row| held.meet(&row.holds, row.shards));
         held.join(&self.floor.holds);
         held
     }
@@ -117,7 +117,7 @@ impl Horizon {
     #[must_use]
     pub fn stable(&self, own: &VersionVector) -> VersionVector {
         let mut stable = self.held(own);
-        self.others.values().for_each(|told| stable.meet(&told.knows, told.shards));
+        self.others.values().for_each(|row| stable.meet(&row.knows, row.shards));
         stable.join(&self.floor.knows);
         stable
     }
@@ -135,16 +135,16 @@ mod tests {
     }
 
     #[test]
-    fn a_region_alone_has_everything_settled() {
+    fn all_records_of_a_sole_region_are_stable() {
         assert_eq!(Horizon::default().stable(&up_to(9)), up_to(9));
     }
 
     #[test]
-    fn what_everybody_holds_is_settled_once_everybody_knows() {
+    fn a_record_is_stable_once_all_replicas_know_that_all_have_it() {
         let (a, b) = (RegionId(1), RegionId(2));
         let mut horizon = Horizon::default();
         horizon.set_others(&VersionVector::default(), [a, b]);
-        assert_eq!(horizon.held(&up_to(9)), VersionVector::default(), "nobody has said anything");
+        assert_eq!(horizon.held(&up_to(9)), VersionVector::default(), "no peer has reported");
         horizon.on_holds(a, &up_to(7));
         horizon.on_holds(b, &up_to(5));
         assert_eq!(horizon.held(&up_to(9)), up_to(5));
@@ -153,12 +153,12 @@ mod tests {
         horizon.on_knows(b, &up_to(3));
         assert_eq!(horizon.stable(&up_to(9)), up_to(3));
         horizon.set_others(&up_to(9), [a]);
-        assert_eq!(horizon.stable(&up_to(9)), up_to(4), "who left holds nothing back");
+        assert_eq!(horizon.stable(&up_to(9)), up_to(4), "a removed peer holds nothing back");
         horizon.set_others(&up_to(9), [a, b]);
-        assert_eq!(horizon.held(&up_to(9)), up_to(7), "who is new does not take it back");
+        assert_eq!(horizon.held(&up_to(9)), up_to(7), "a new peer does not move it back");
         assert_eq!(horizon.stable(&up_to(9)), up_to(4));
         horizon.set_shards(b, Shards::DATA);
-        assert_eq!(horizon.held(&up_to(9)), up_to(7), "what it has no say in does not wait for it");
+        assert_eq!(horizon.held(&up_to(9)), up_to(7), "a peer counts only in its own shards");
         horizon.on_holds(a, &up_to(8));
         assert_eq!(horizon.held(&up_to(9)), up_to(8));
         let next = Horizon::continuing(up_to(7), up_to(4), [a, b]);

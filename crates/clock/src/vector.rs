@@ -8,7 +8,7 @@
 use crate::{Hlc, Origin, ShardId, Shards};
 
 /// The usual upper bound on the origins in one shard. It only tunes capacities and searches.
-const FEW: usize = 4;
+const ORIGINS_TYPICAL: usize = 4;
 
 /// The unique id of a record. Dots are totally ordered by timestamp and then by origin. That order
 /// extends causal order, and decides last-write-wins between concurrent writes.
@@ -37,7 +37,7 @@ impl VersionVector {
     /// The newest timestamp from `origin`, or 0 if there is none.
     #[must_use]
     pub fn end(&self, origin: Origin) -> Hlc {
-        self.place(origin).map_or(Hlc(0), |at| self.ends[at].1)
+        self.find(origin).map_or(Hlc(0), |at| self.ends[at].1)
     }
 
     /// The newest dot of each origin, in order of origin.
@@ -66,7 +66,7 @@ impl VersionVector {
     /// The entries that belong to `shards`.
     #[must_use]
     pub fn within(&self, shards: Shards) -> VersionVector {
-        let mut ends = Vec::with_capacity(self.ends.len().min(FEW * shards.len()));
+        let mut ends = Vec::with_capacity(self.ends.len().min(ORIGINS_TYPICAL * shards.len()));
         self.parts(shards).for_each(|part| ends.extend_from_slice(part));
         VersionVector { ends }
     }
@@ -88,9 +88,9 @@ impl VersionVector {
         let mut left = shards.bits();
         std::iter::from_fn(move || {
             let first = (left != 0).then(|| left.trailing_zeros())?;
-            let behind = first + (left >> first).trailing_ones();
-            left &= u64::MAX.unbounded_shl(behind);
-            Some(&self.ends[before(first)..before(behind)])
+            let after = first + (left >> first).trailing_ones();
+            left &= u64::MAX.unbounded_shl(after);
+            Some(&self.ends[before(first)..before(after)])
         })
     }
 
@@ -98,7 +98,7 @@ impl VersionVector {
     fn covers_all(&self, mut dots: impl Iterator<Item = Dot>) -> bool {
         let mut next = 0;
         dots.all(|dot| {
-            let Ok(at) = self.place_near(next, dot.origin) else { return false };
+            let Ok(at) = self.find_near(next, dot.origin) else { return false };
             next = at + 1;
             dot.stamp <= self.ends[at].1
         })
@@ -121,12 +121,12 @@ impl VersionVector {
 
     /// Like `advance`, with a guess of the entry's index. Returns the actual index.
     fn advance_near(&mut self, guess: usize, dot: Dot) -> usize {
-        let place = self.place_near(guess, dot.origin);
-        match place {
+        let found = self.find_near(guess, dot.origin);
+        match found {
             Ok(at) => self.ends[at].1 = self.ends[at].1.max(dot.stamp),
             Err(at) => self.ends.insert(at, (dot.origin, dot.stamp)),
         }
-        place.unwrap_or_else(|at| at)
+        found.unwrap_or_else(|at| at)
     }
 
     /// Empties the vector and keeps its allocation.
@@ -150,17 +150,17 @@ impl VersionVector {
 
     /// Finds an origin like a binary search, but tries `guess` and the end first. Vectors mostly
     /// have the same origins and are built in order, so a search is rarely needed.
-    fn place_near(&self, guess: usize, origin: Origin) -> Result<usize, usize> {
+    fn find_near(&self, guess: usize, origin: Origin) -> Result<usize, usize> {
         match self.ends.get(guess) {
             Some((there, _)) if *there == origin => Ok(guess),
             None if self.ends.last().is_none_or(|(last, _)| *last < origin) => Err(self.ends.len()),
-            _ => self.place(origin),
+            _ => self.find(origin),
         }
     }
 
     #[inline]
-    fn place(&self, origin: Origin) -> Result<usize, usize> {
-        if self.ends.len() <= FEW
+    fn find(&self, origin: Origin) -> Result<usize, usize> {
+        if self.ends.len() <= ORIGINS_TYPICAL
             && let Some(at) = self.ends.iter().position(|(there, _)| *there == origin)
         {
             return Ok(at);

@@ -32,7 +32,7 @@ pub(crate) struct Datagram {
     /// The intended receiver, if the sender knows it. Another node may have taken over its address.
     pub(crate) to: Option<NodeId>,
     /// The highest control log index that the sender has had on disk since it started.
-    pub(crate) held: raft::Index,
+    pub(crate) synced: raft::Index,
     /// The content.
     pub(crate) message: Message,
 }
@@ -45,14 +45,14 @@ pub(crate) enum Message {
         message: raft::Message,
         /// The index that the recipient is known to have synced. A recipient with less was restored
         /// from an old copy. It drops the message, because catching up would hide that.
-        known_held: raft::Index,
+        known_synced: raft::Index,
     },
     /// Leader to voters: requests a lease renewal.
     Renew(Renew),
     /// Voter to leader: grants the renewal.
     Renewed(Renewed),
     /// Voter to Raft leader: the time since the voter last renewed a shard's lease.
-    Heard(Heard),
+    Silence(Silence),
     /// Member to Raft leader: the member's replication state.
     Report(Report),
     /// Leader to Raft leader: the leader has given up its lease.
@@ -60,7 +60,7 @@ pub(crate) enum Message {
     /// Raft leader to leader: starts, continues or aborts a planned handover.
     Handover(Handover),
     /// Leader to Raft leader: the handover failed, and the leader continues.
-    Kept(Kept),
+    HandoverFailed(HandoverFailed),
     /// Node to member: requests admission, or registers a restart.
     Join(Join),
     /// Raft leader to node: the node is a member.
@@ -133,7 +133,7 @@ pub(crate) struct Renewed {
 
 /// A voter's input to failure detection for one shard's leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Heard {
+pub(crate) struct Silence {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
     pub(crate) silent_ms: u64,
@@ -193,7 +193,7 @@ pub(crate) struct Handover {
 
 /// The leader's notice that it has abandoned the handover `id`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct HandoverFailed {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
     pub(crate) id: RequestId,

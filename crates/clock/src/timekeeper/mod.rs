@@ -229,7 +229,7 @@ impl Timekeeper {
             self.check(now_us);
         }
         let are_stamps_ahead = self.pace(now_us, inputs);
-        self.status = self.judge(now_us, inputs, are_stamps_ahead);
+        self.status = self.evaluate(now_us, inputs, are_stamps_ahead);
         if self.status.state != ClockState::Disputed {
             self.undisputed_at_us = now_us;
         }
@@ -317,7 +317,7 @@ impl Timekeeper {
                     && !peer.time.agrees_with(self.offset_us)
             };
             // A follower may hear only its leader, so it lets the leader decide.
-            (has_lasted && is_small && !follows) || self.equals().any(has_moved)
+            (has_lasted && is_small && !follows) || self.same_generation().any(has_moved)
         };
         if is_due {
             self.move_to(now_us, system_us);
@@ -326,7 +326,8 @@ impl Timekeeper {
 
     /// Takes the time on which a majority runs, unless that majority is about to take this node's.
     fn follow_majority(&mut self, now_us: i64) {
-        let checked = || self.equals().filter(|peer| peer.is_checked).map(|peer| peer.time);
+        let checked =
+            || self.same_generation().filter(|peer| peer.is_checked).map(|peer| peer.time);
         let others = || checked().filter(|it| !it.agrees_with(self.offset_us));
         if let Some((time, count)) = samples::most_common(others)
             && count * 2 > self.members
@@ -381,11 +382,12 @@ impl Timekeeper {
         self.trust != Trust::Alone
     }
 
-    fn judge(&self, now_us: i64, inputs: ClockInputs, are_stamps_ahead: bool) -> ClockStatus {
+    fn evaluate(&self, now_us: i64, inputs: ClockInputs, are_stamps_ahead: bool) -> ClockStatus {
         let agrees = |peer: &&Sample| peer.time.agrees_with(self.offset_us);
         let peers_agreeing = self.samples.iter().filter(agrees).count();
         let has_majority = (1 + peers_agreeing) * 2 > self.members;
-        let rivals = || self.equals().filter(|it| it.is_checked && !agrees(it) && !has_majority);
+        let rivals =
+            || self.same_generation().filter(|it| it.is_checked && !agrees(it) && !has_majority);
         let (state, holds_expiry) = match self.trust {
             Trust::Unchecked { since_us } => {
                 (ClockState::Unchecked, now_us - since_us < HOLD_US_MAX)
@@ -414,7 +416,7 @@ impl Timekeeper {
 
     /// The peers that know the same `ACCEPT-CLOCK` generation. The others will soon converge on
     /// one.
-    fn equals(&self) -> impl Iterator<Item = &Sample> {
+    fn same_generation(&self) -> impl Iterator<Item = &Sample> {
         self.samples.iter().filter(|peer| peer.generation == self.generation)
     }
 

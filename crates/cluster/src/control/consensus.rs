@@ -19,7 +19,7 @@ pub(super) struct Tickets {
 
 impl Tickets {
     /// Issues the ticket of a write that precedes a new Raft instance.
-    pub(super) fn begin_anew(&mut self) -> Ticket {
+    pub(super) fn reset(&mut self) -> Ticket {
         self.last += 1;
         self.before = self.last;
         Ticket(self.last)
@@ -39,19 +39,19 @@ impl Tickets {
 
 impl Control {
     /// Carries out Raft's pending actions.
-    pub(super) fn carry_out_wanted(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        for action in std::mem::take(&mut self.wanted) {
-            if self.mute {
+    pub(super) fn carry_out_raft_actions(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+        for action in std::mem::take(&mut self.raft_actions) {
+            if self.halted {
                 return;
             }
             match action {
                 raft::Action::Send { to, message } => {
-                    let known_held = self.holdings.known(to);
-                    self.send(to, Message::Raft { message, known_held }, out);
+                    let known_synced = self.synced_indexes.known(to);
+                    self.send(to, Message::Raft { message, known_synced }, out);
                 }
                 raft::Action::Persist { ticket, write } => {
                     self.revocations.on_write(&write, self.applied);
-                    self.holdings.note(&write.entries);
+                    self.synced_indexes.note(&write.entries);
                     let ticket = self.tickets.of_control(ticket);
                     out.push(Action::Persist { ticket, write: ControlWrite::Raft(write) });
                 }
@@ -65,13 +65,13 @@ impl Control {
     fn on_role(&mut self, now_ms: u64, role: raft::Role, out: &mut Vec<Action>) {
         // A controller lasts for one term.
         self.controller = None;
-        self.leading.forget_proposals();
+        self.leadership.forget_proposals();
         if let raft::Role::Follower { leader: Some(_) } | raft::Role::Leader = role {
             // A new Raft leader has none of the reports that were sent to the previous one.
-            self.asks.ask_at_once(now_ms);
+            self.requests.retry_at_once(now_ms);
             self.reporting.report_at_once(now_ms);
-            self.votes.values_mut().for_each(|vote| vote.report_at_once(now_ms));
-            self.leading.resign_at_once(now_ms);
+            self.watches.values_mut().for_each(|watch| watch.report_at_once(now_ms));
+            self.leadership.resign_at_once(now_ms);
         }
         if role == raft::Role::Leader && self.state.is_managed() {
             out.push(Action::Event(Event::RaftLeader(self.own.node)));
@@ -84,7 +84,7 @@ impl Control {
         if self.applied.0.saturating_sub(kept) >= self.options.compact_entries {
             let data = snapshot::encode(&self.state);
             // If Raft refuses, this is retried after the next commit.
-            let _ = self.raft.compact(self.applied, data, &mut self.wanted);
+            let _ = self.raft.compact(self.applied, data, &mut self.raft_actions);
         }
     }
 }
@@ -94,14 +94,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_of_a_core_that_was_given_up_is_told_to_nobody() {
+    fn writes_from_before_a_reset_are_not_reported_to_raft() {
         let mut tickets = Tickets::default();
-        assert_eq!(tickets.begin_anew(), Ticket(1));
+        assert_eq!(tickets.reset(), Ticket(1));
         assert_eq!(tickets.of_control(raft::Ticket(1)), Ticket(2));
         assert_eq!(tickets.of_control(raft::Ticket(2)), Ticket(3));
         assert_eq!(tickets.of_raft(Ticket(1)), None);
         assert_eq!(tickets.of_raft(Ticket(3)), Some(raft::Ticket(2)));
-        assert_eq!(tickets.begin_anew(), Ticket(4));
+        assert_eq!(tickets.reset(), Ticket(4));
         assert_eq!(tickets.of_raft(Ticket(3)), None);
         assert_eq!(tickets.of_control(raft::Ticket(1)), Ticket(5));
         assert_eq!(tickets.of_raft(Ticket(5)), Some(raft::Ticket(1)));

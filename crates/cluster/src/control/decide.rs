@@ -1,14 +1,14 @@
 //! Runs the controller on the Raft leader, and carries out its decisions.
 
 use super::{Action, Control};
-use crate::controller::{Controller, Decision, Purpose, Sight};
+use crate::controller::{Controller, ControllerInput, Decision, Purpose};
 use crate::message::Message;
 use crate::state::Command;
 
 impl Control {
     /// Creates the controller once this node leads Raft and has applied all entries of earlier
     /// terms, and drops it otherwise. It thus never decides on stale state.
-    pub(super) fn keep_controller(&mut self, now_ms: u64) {
+    pub(super) fn update_controller(&mut self, now_ms: u64) {
         if !self.raft.is_ready() {
             self.controller = None;
         } else if self.controller.is_none() {
@@ -26,20 +26,20 @@ impl Control {
     pub(super) fn with_controller(
         &mut self,
         now_ms: u64,
-        act: impl FnOnce(&mut Controller, &Sight<'_>, &mut Vec<Decision>),
+        act: impl FnOnce(&mut Controller, &ControllerInput<'_>, &mut Vec<Decision>),
     ) {
         let Some(mut controller) = self.controller.take() else { return };
         let mut decisions = std::mem::take(&mut self.decisions);
-        act(&mut controller, &self.sight(now_ms), &mut decisions);
+        act(&mut controller, &self.input(now_ms), &mut decisions);
         self.decisions = decisions;
         self.controller = Some(controller);
     }
 
-    fn sight(&self, now_ms: u64) -> Sight<'_> {
+    fn input(&self, now_ms: u64) -> ControllerInput<'_> {
         // A join makes the cluster managed. The founder's own epoch and generation must be
         // committed first, or it would be directed into an outdated epoch.
-        let is_settled = !self.leading.is_advancing() && self.is_start_agreed();
-        Sight {
+        let is_settled = !self.leadership.is_advancing() && self.is_start_agreed();
+        ControllerInput {
             now_ms,
             state: &self.state,
             config: self.raft.config(),
@@ -61,21 +61,21 @@ impl Control {
             match decision {
                 Decision::Propose { command, purpose } => self.propose(now_ms, &command, purpose),
                 Decision::Reconfigure { config, asker } => {
-                    let changed = self.raft.change_config(now_ms, config, &mut self.wanted);
+                    let changed = self.raft.change_config(now_ms, config, &mut self.raft_actions);
                     if let Some(controller) = &mut self.controller {
                         let changed = changed.map_err(Into::into);
                         controller.on_reconfigured(asker, changed, &mut self.decisions);
                     }
                 }
                 Decision::Transfer(to) => {
-                    if self.raft.transfer(now_ms, to, &mut self.wanted).is_ok() {
+                    if self.raft.transfer(now_ms, to, &mut self.raft_actions).is_ok() {
                         self.transferred_ms = Some(now_ms);
                         if let Some(controller) = &mut self.controller {
                             controller.on_transferring(now_ms);
                         }
                     }
                 }
-                Decision::Tell { to, message } => self.tell(to, message, out),
+                Decision::Send { to, message } => self.send_decided(to, message, out),
                 Decision::Answer { id, result } => {
                     self.send(id.node, Message::Answer { id, result }, out);
                 }
@@ -85,7 +85,7 @@ impl Control {
     }
 
     fn propose(&mut self, now_ms: u64, command: &Command, purpose: Purpose) {
-        let proposed = self.raft.propose(now_ms, command.encode(), &mut self.wanted);
+        let proposed = self.raft.propose(now_ms, command.encode(), &mut self.raft_actions);
         if let Some(controller) = &mut self.controller {
             controller.on_proposed(purpose, proposed.ok());
         }
@@ -93,9 +93,9 @@ impl Control {
 
     /// Sends a message of the controller. The reply to a join goes to the address that the request
     /// came from.
-    fn tell(&mut self, to: trefoil_clock::NodeId, message: Message, out: &mut Vec<Action>) {
+    fn send_decided(&mut self, to: trefoil_clock::NodeId, message: Message, out: &mut Vec<Action>) {
         let is_of_joining = matches!(message, Message::Joined | Message::JoinRefused(_));
-        match self.book.asking(to).filter(|_| is_of_joining) {
+        match self.address_book.joining(to).filter(|_| is_of_joining) {
             Some(address) => self.reply(to, &address, message, out),
             None => self.send(to, message, out),
         }

@@ -18,23 +18,23 @@ const BEGIN_MS: u64 = 2_000;
 
 /// The state of this node's leadership, apart from the lease itself.
 #[derive(Debug, Default)]
-pub(super) struct Leading {
+pub(super) struct Leadership {
     /// The epoch granted to this node, and when it learned of the grant.
     granted: Option<(Epoch, u64)>,
     /// The resignation that is repeated until the epoch is revoked.
-    parting: Option<Parting>,
+    resignation: Option<Resignation>,
     /// In an unmanaged cluster: the epoch that this node has started, until that is committed.
     advance: Option<Epoch>,
     advancing: Option<Index>,
 }
 
 #[derive(Debug)]
-struct Parting {
+struct Resignation {
     resign: Resign,
     next_ms: u64,
 }
 
-impl Leading {
+impl Leadership {
     pub(super) fn advance_to(&mut self, epoch: Epoch) {
         self.advance = self.advance.max(Some(epoch));
     }
@@ -49,11 +49,11 @@ impl Leading {
     }
 
     pub(super) fn resign_at_once(&mut self, now_ms: u64) {
-        self.parting.iter_mut().for_each(|parting| parting.next_ms = now_ms);
+        self.resignation.iter_mut().for_each(|resignation| resignation.next_ms = now_ms);
     }
 
-    pub(super) fn parting_ms(&self) -> Option<u64> {
-        self.parting.as_ref().map(|parting| parting.next_ms)
+    pub(super) fn resignation_ms(&self) -> Option<u64> {
+        self.resignation.as_ref().map(|resignation| resignation.next_ms)
     }
 }
 
@@ -74,27 +74,30 @@ impl Control {
     }
 
     fn begin_until_ms(&self, epoch: Epoch) -> Option<u64> {
-        let (_, since_ms) = self.leading.granted.filter(|(granted, _)| *granted == epoch)?;
+        let (_, since_ms) = self.leadership.granted.filter(|(granted, _)| *granted == epoch)?;
         Some(since_ms.saturating_add(BEGIN_MS))
     }
 
     /// The next deadline: for the replica to start leading, for a renewal, or for repeating the
     /// resignation.
-    pub(super) fn leading_ms(&self) -> Option<u64> {
-        let epoch = self.granted_epoch().filter(|&epoch| !self.holder.has_given_back(epoch));
+    pub(super) fn leadership_ms(&self) -> Option<u64> {
+        let epoch = self.granted_epoch().filter(|&epoch| !self.holder.has_resigned(epoch));
         let waits = epoch.filter(|_| self.state.is_managed() && self.local.led != epoch);
         let begin_ms = waits.and_then(|epoch| self.begin_until_ms(epoch));
-        [begin_ms, self.holder.deadline(), self.leading.parting_ms()].into_iter().flatten().min()
+        [begin_ms, self.holder.deadline(), self.leadership.resignation_ms()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Updates the lease from the replicated state, and sends any renewal or resignation that is
     /// due.
-    pub(super) fn lead(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+    pub(super) fn maintain_lease(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         let granted = self.granted_epoch();
         if !self.state.is_managed() {
-            self.leading.granted = None;
-        } else if self.leading.granted.map(|(epoch, _)| epoch) != granted && self.informed {
-            self.leading.granted = granted.map(|epoch| (epoch, now_ms));
+            self.leadership.granted = None;
+        } else if self.leadership.granted.map(|(epoch, _)| epoch) != granted && self.has_applied {
+            self.leadership.granted = granted.map(|epoch| (epoch, now_ms));
         }
         let is_known = || {
             let known = self.state.members.get(&self.own.node);
@@ -102,28 +105,28 @@ impl Control {
         };
         let leads = granted.filter(|&epoch| is_known() && self.may_lead(now_ms, epoch));
         self.holder.lead(now_ms, leads, self.raft.quorum());
-        self.give_up_if_unled(now_ms, granted);
-        if let Some(renew) = self.holder.due(now_ms, self.local.end) {
+        self.resign_if_not_leading(now_ms, granted);
+        if let Some(renew) = self.holder.due_request(now_ms, self.local.end) {
             for node in renew.voters.nodes() {
                 self.send(node, Message::Renew(renew.clone()), out);
             }
         }
-        self.say_parting(now_ms, granted, out);
+        self.repeat_resignation(now_ms, granted, out);
     }
 
     /// Resigns an epoch in which the replica has not started to lead in time, because the process
     /// has restarted or is stuck.
-    fn give_up_if_unled(&mut self, now_ms: u64, granted: Option<Epoch>) {
+    fn resign_if_not_leading(&mut self, now_ms: u64, granted: Option<Epoch>) {
         if let Some(epoch) = granted
-            && !self.holder.has_given_back(epoch)
+            && !self.holder.has_resigned(epoch)
             && self.begin_until_ms(epoch).is_some_and(|until_ms| until_ms <= now_ms)
             && self.local.led != Some(epoch)
         {
-            self.give_back(now_ms, epoch, self.local.end, None, ResignReason::Unclean);
+            self.resign_epoch(now_ms, epoch, self.local.end, None, ResignReason::Unclean);
         }
     }
 
-    pub(super) fn give_back(
+    pub(super) fn resign_epoch(
         &mut self,
         now_ms: u64,
         epoch: Epoch,
@@ -131,25 +134,25 @@ impl Control {
         to: Option<NodeId>,
         reason: ResignReason,
     ) {
-        self.holder.give_back(epoch);
-        self.handing = None;
+        self.holder.resign(epoch);
+        self.handover = None;
         let (shard, generation) = (self.shard, self.own.generation);
         let resign = Resign { shard, epoch, generation, end, to, reason };
-        self.leading.parting = Some(Parting { resign, next_ms: now_ms });
+        self.leadership.resignation = Some(Resignation { resign, next_ms: now_ms });
     }
 
-    fn say_parting(&mut self, now_ms: u64, granted: Option<Epoch>, out: &mut Vec<Action>) {
+    fn repeat_resignation(&mut self, now_ms: u64, granted: Option<Epoch>, out: &mut Vec<Action>) {
         let repeat_ms = self.options.controller.repeat_ms;
-        let Some(parting) = &mut self.leading.parting else { return };
-        if self.informed && granted != Some(parting.resign.epoch) {
-            self.leading.parting = None;
+        let Some(resignation) = &mut self.leadership.resignation else { return };
+        if self.has_applied && granted != Some(resignation.resign.epoch) {
+            self.leadership.resignation = None;
             return;
         }
-        if parting.next_ms > now_ms {
+        if resignation.next_ms > now_ms {
             return;
         }
-        parting.next_ms = now_ms.saturating_add(repeat_ms);
-        let message = Message::Resign(parting.resign);
+        resignation.next_ms = now_ms.saturating_add(repeat_ms);
+        let message = Message::Resign(resignation.resign);
         if let Some(leader) = self.raft.leader() {
             self.send(leader, message, out);
         }
@@ -162,18 +165,19 @@ impl Control {
 
     /// Commits the epoch that an unmanaged node has started by itself. No node is admitted until
     /// that is done.
-    pub(super) fn say_advance(&mut self, now_ms: u64) {
-        let Some(epoch) = self.leading.advance else { return };
+    pub(super) fn propose_advance(&mut self, now_ms: u64) {
+        let Some(epoch) = self.leadership.advance else { return };
         let is_done = self
             .own_shard()
             .is_some_and(|it| it.epoch > epoch || it.epoch == epoch && it.granted == Granted::Yes);
         if self.state.is_managed() || is_done {
-            (self.leading.advance, self.leading.advancing) = (None, None);
+            (self.leadership.advance, self.leadership.advancing) = (None, None);
         } else if self.controller.is_some()
-            && self.leading.advancing.is_none_or(|index| index <= self.applied)
+            && self.leadership.advancing.is_none_or(|index| index <= self.applied)
         {
             let command = Command::Advance { shard: self.shard, epoch }.encode();
-            self.leading.advancing = self.raft.propose(now_ms, command, &mut self.wanted).ok();
+            self.leadership.advancing =
+                self.raft.propose(now_ms, command, &mut self.raft_actions).ok();
         }
     }
 }

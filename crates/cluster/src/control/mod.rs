@@ -21,29 +21,29 @@
 //!   is committed, because elections count its previous process's report until then.
 
 mod action;
-mod asks;
-mod book;
+mod address_book;
+mod apply;
 mod consensus;
 mod decide;
 mod electable;
 mod event;
 mod handover;
-mod holdings;
-mod introduce;
 mod lead;
-mod learn;
 mod local;
 mod options;
 mod receive;
 mod recovery;
-#[cfg(test)]
-mod rehearsal;
+mod register;
 mod rejoin;
 mod report;
 mod request;
+mod requests;
 mod settle;
+#[cfg(test)]
+mod simulation;
 mod snapshot;
 mod start;
+mod synced;
 mod view;
 mod vote;
 
@@ -53,7 +53,7 @@ use trefoil_clock::{Epoch, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Controller, Damping, Decision};
-use crate::lease::Holder;
+use crate::lease::LeaseHolder;
 use crate::message::Message;
 use crate::raft::{self, Index, Raft};
 use crate::state::{ControlState, Member, PeerAddress, ResignReason, Shard};
@@ -67,18 +67,18 @@ pub use recovery::{Recovery, RecoveryError};
 pub use request::{Done, Force, Request, RequestError, RequestId};
 pub use view::ControlView;
 
-use asks::{Asks, Origin};
-use book::Book;
+use address_book::AddressBook;
+use apply::Revocations;
 use consensus::Tickets;
-use electable::Wish;
-use handover::Handing;
-use holdings::Holdings;
-use introduce::Introduction;
-use lead::Leading;
-use learn::Revocations;
+use electable::ElectableProposal;
+use handover::PendingHandover;
+use lead::Leadership;
+use register::Registration;
 use report::Reporting;
-use settle::Told;
-use vote::Vote;
+use requests::{OutgoingRequests, Requester};
+use settle::Announced;
+use synced::SyncedIndexes;
+use vote::LeaderWatch;
 
 /// One node's control plane.
 #[derive(Debug)]
@@ -92,35 +92,35 @@ pub struct Control {
     state: ControlState,
     applied: Index,
     /// The highest log index that has been on disk since this process started.
-    held: Index,
-    holdings: Holdings,
+    synced: Index,
+    synced_indexes: SyncedIndexes,
     /// Whether an entry or snapshot has been applied since the start or the last reset. Until then
     /// `state` may be stale. The first batch replays history, so it causes no events.
-    informed: bool,
+    has_applied: bool,
     /// The node is fenced or cannot read the log, and no longer takes part.
-    mute: bool,
+    halted: bool,
     revocations: Revocations,
-    introduction: Introduction,
-    book: Book,
+    registration: Registration,
+    address_book: AddressBook,
     local: LocalReport,
     /// This voter's watch over each shard's leader.
-    votes: BTreeMap<ShardId, Vote>,
+    watches: BTreeMap<ShardId, LeaderWatch>,
     /// Whether this process has been a voter, or has learned that its vote is not needed.
     is_vote_decided: bool,
-    holder: Holder,
-    leading: Leading,
-    wish: Option<Wish>,
-    handing: Option<Handing>,
-    asks: Asks,
+    holder: LeaseHolder,
+    leadership: Leadership,
+    proposal: Option<ElectableProposal>,
+    handover: Option<PendingHandover>,
+    requests: OutgoingRequests,
     reporting: Reporting,
     /// Present while this node leads Raft and has applied all entries of earlier terms.
     controller: Option<Controller>,
     damping: BTreeMap<ShardId, Damping>,
     /// When this node last transferred Raft leadership away.
     transferred_ms: Option<u64>,
-    told: Told,
+    announced: Announced,
     /// Raft's actions that have not been carried out yet.
-    wanted: Vec<raft::Action>,
+    raft_actions: Vec<raft::Action>,
     /// Messages from this node to itself.
     inbox: VecDeque<Message>,
     decisions: Vec<Decision>,
@@ -135,7 +135,7 @@ impl Control {
         bytes: &[u8],
         out: &mut Vec<Action>,
     ) {
-        if !self.mute {
+        if !self.halted {
             self.receive(now_ms, from, bytes, out);
             self.settle(now_ms, out);
         }
@@ -143,19 +143,19 @@ impl Control {
 
     /// Reports that the [`Action::Persist`] with this ticket is synced, and all earlier ones too.
     pub fn on_persisted(&mut self, now_ms: u64, ticket: Ticket, out: &mut Vec<Action>) {
-        if !self.mute
+        if !self.halted
             && let Some(ticket) = self.tickets.of_raft(ticket)
         {
-            self.raft.on_persisted(now_ms, ticket, &mut self.wanted);
-            self.held = self.held.max(self.raft.durable());
+            self.raft.on_persisted(now_ms, ticket, &mut self.raft_actions);
+            self.synced = self.synced.max(self.raft.durable());
             self.settle(now_ms, out);
         }
     }
 
     /// Runs the timers. Call it when [`Control::deadline`] has passed.
     pub fn on_timeout(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        if !self.mute {
-            self.raft.on_timeout(now_ms, &mut self.wanted);
+        if !self.halted {
+            self.raft.on_timeout(now_ms, &mut self.raft_actions);
             self.settle(now_ms, out);
         }
     }
@@ -176,19 +176,19 @@ impl Control {
         acks: Acks,
         out: &mut Vec<Action>,
     ) {
-        self.wish_for(Wish::new(now_ms, epoch, electable, acks));
+        self.set_proposal(ElectableProposal::new(now_ms, epoch, electable, acks));
         self.settle(now_ms, out);
     }
 
     /// Records the epoch that the only member of an unmanaged cluster is about to start.
     pub fn advance(&mut self, now_ms: u64, epoch: Epoch, out: &mut Vec<Action>) {
-        self.leading.advance_to(epoch);
+        self.leadership.advance_to(epoch);
         self.settle(now_ms, out);
     }
 
     /// Sends a request to the Raft leader. [`Action::Answer`] carries the result.
     pub fn request(&mut self, now_ms: u64, request: Request, out: &mut Vec<Action>) -> RequestId {
-        let id = self.ask(now_ms, request, Origin::Person);
+        let id = self.send_request(now_ms, request, Requester::Driver);
         self.settle(now_ms, out);
         id
     }
@@ -205,13 +205,13 @@ impl Control {
         reason: ResignReason,
         out: &mut Vec<Action>,
     ) {
-        self.give_back(now_ms, epoch, end, to, reason);
+        self.resign_epoch(now_ms, epoch, end, to, reason);
         self.settle(now_ms, out);
     }
 
     /// Reports that a handover has failed, and that this node continues to lead.
     pub fn keep_leading(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        self.keep(out);
+        self.abandon_handover(out);
         self.settle(now_ms, out);
     }
 
@@ -259,7 +259,7 @@ impl Control {
     #[cfg(test)]
     fn validate(&self) {
         self.state.validate();
-        assert_eq!(self.applied, self.raft.committed(), "what is agreed upon is applied at once");
+        assert_eq!(self.applied, self.raft.committed(), "committed entries are applied at once");
         if let Some(shard) = self.own_shard()
             && self.holder.until_ms() > 0
         {

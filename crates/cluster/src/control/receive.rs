@@ -21,7 +21,7 @@ impl Control {
         bytes: &[u8],
         out: &mut Vec<Action>,
     ) {
-        let Some(datagram) = Datagram::decode(bytes).ok().filter(|_| !self.mute) else { return };
+        let Some(datagram) = Datagram::decode(bytes).ok().filter(|_| !self.halted) else { return };
         let is_ours = datagram.cluster == self.state.cluster;
         let incarnations = datagram.incarnation.zip(self.incarnation());
         let is_protection = match datagram.message {
@@ -50,7 +50,7 @@ impl Control {
         out: &mut Vec<Action>,
     ) {
         // A datagram that cannot be decoded comes from another release or another program.
-        let Ok(Datagram { cluster, incarnation, from, to, held, message }) =
+        let Ok(Datagram { cluster, incarnation, from, to, synced, message }) =
             Datagram::decode(bytes)
         else {
             return;
@@ -64,7 +64,7 @@ impl Control {
         {
             return self.on_other_incarnation(from, address, theirs, out);
         }
-        let lost = self.holdings.lost_by(from, held);
+        let lost = self.synced_indexes.regressed_from(from, synced);
         match message {
             Message::Join(_) if lost.is_some() => self.refuse_old_copy(address, lost, out),
             // The senders of the following messages may belong to another cluster.
@@ -81,13 +81,13 @@ impl Control {
             _ if cluster != self.state.cluster => self.on_foreign_member(address, out),
             _ if to.is_some_and(|to| to != self.own.node) => {}
             message => {
-                let is_ours = !self.introduction.is_joining();
+                let is_ours = !self.registration.is_joining();
                 // A restored node's votes and reports may contradict its earlier ones.
                 if is_ours && lost.is_none() {
-                    self.holdings.on_heard(from);
-                    self.book.note_heard(from, address);
+                    self.synced_indexes.on_current(from);
+                    self.address_book.note_sender(from, address);
                     self.on_message(now_ms, from, message, out);
-                } else if is_ours && self.holdings.on_ignored(now_ms, from) {
+                } else if is_ours && self.synced_indexes.on_regressed(now_ms, from) {
                     out.push(Action::Event(Event::OldCopy(from)));
                 }
             }
@@ -103,9 +103,9 @@ impl Control {
         out: &mut Vec<Action>,
     ) {
         match message {
-            Message::Raft { known_held, .. } if known_held > self.held => {}
+            Message::Raft { known_synced, .. } if known_synced > self.synced => {}
             Message::Raft { message, .. } => {
-                self.raft.on_message(now_ms, from, message, &mut self.wanted);
+                self.raft.on_message(now_ms, from, message, &mut self.raft_actions);
             }
             Message::Renew(renew) => self.on_renew(now_ms, from, &renew, out),
             Message::Renewed(renewed) => self.on_renewed(now_ms, from, &renewed),
@@ -121,10 +121,10 @@ impl Control {
             | Message::Alone { .. }
             | Message::Fenced
             | Message::Rejoin(_) => {}
-            Message::Heard(_)
+            Message::Silence(_)
             | Message::Report(_)
             | Message::Resign(_)
-            | Message::Kept(_)
+            | Message::HandoverFailed(_)
             | Message::Ask { .. } => self.on_message_to_leader(now_ms, from, message),
         }
     }
@@ -134,13 +134,13 @@ impl Control {
         if !self.state.members.contains_key(&from) {
             return;
         }
-        self.with_controller(now_ms, |controller, sight, decisions| match message {
-            Message::Heard(heard) => controller.on_heard(from, heard, sight),
-            Message::Report(report) => controller.on_report(from, report, sight, decisions),
-            Message::Resign(resign) => controller.on_resign(from, resign, sight),
-            Message::Kept(kept) => controller.on_kept(from, kept, sight),
+        self.with_controller(now_ms, |controller, input, decisions| match message {
+            Message::Silence(silence) => controller.on_silence(from, silence, input),
+            Message::Report(report) => controller.on_report(from, report, input, decisions),
+            Message::Resign(resign) => controller.on_resign(from, resign, input),
+            Message::HandoverFailed(kept) => controller.on_handover_failed(from, kept, input),
             Message::Ask { id, epoch, request } if id.node == from => {
-                controller.on_ask(id, epoch, request, sight, decisions);
+                controller.on_ask(id, epoch, request, input, decisions);
             }
             _ => {}
         });
@@ -177,7 +177,7 @@ impl Control {
             incarnation: self.incarnation(),
             from,
             to: node,
-            held: self.held,
+            synced: self.synced,
             message,
         }
         .encode();

@@ -125,7 +125,7 @@ impl Control {
     ) {
         match incarnation.count.cmp(&self.state.incarnation.count) {
             Ordering::Less => self.reply(from, address, Message::Fenced, out),
-            Ordering::Greater => self.become_mute(Event::Fenced { by: address.clone() }, out),
+            Ordering::Greater => self.halt(Event::Fenced { by: address.clone() }, out),
             // Recovering a second node by mistake must not take the first one's cluster down.
             Ordering::Equal => {}
         }

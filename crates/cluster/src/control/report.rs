@@ -16,12 +16,12 @@ pub(super) struct Reporting {
     /// The sequence number of the last report.
     seq: u64,
     next_ms: u64,
-    told: Option<Standing>,
+    last_status: Option<Status>,
 }
 
 /// The fields whose change is reported immediately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Standing {
+struct Status {
     led: Option<Epoch>,
     fenced: Option<Epoch>,
     whole: bool,
@@ -47,20 +47,20 @@ impl Control {
         self.may_report().then_some(self.reporting.next_ms)
     }
 
-    pub(super) fn tell_standing(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+    pub(super) fn send_report(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         let Some(leader) = self.raft.leader().filter(|_| self.may_report()) else { return };
         let local = &self.local;
         let (led, fenced, whole, healthy) = (local.led, local.fenced, local.whole, local.healthy);
         let intact = local.intact;
-        let standing = Some(Standing { led, fenced, whole, intact, healthy });
-        if self.reporting.next_ms > now_ms && self.reporting.told == standing {
+        let status = Some(Status { led, fenced, whole, intact, healthy });
+        if self.reporting.next_ms > now_ms && self.reporting.last_status == status {
             return;
         }
         let is_revoked = self.own_shard().is_some_and(|it| it.granted == Granted::Revoked);
         let options = &self.options;
         let every_ms = if is_revoked { options.fenced_report_ms } else { options.report_ms };
         self.reporting.next_ms = now_ms.saturating_add(every_ms);
-        self.reporting.told = standing;
+        self.reporting.last_status = status;
         self.reporting.seq += 1;
         let report = Report {
             shard: self.shard,

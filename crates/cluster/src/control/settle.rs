@@ -18,19 +18,19 @@ const ROUNDS_MAX: usize = 64;
 
 /// What the driver has been told, so that only changes are announced.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct Announced {
     directive: Option<Directive>,
     lease_ms: u64,
     pub(super) voters: BTreeSet<NodeId>,
     /// Former voters that are still electable, and the nodes that took over their votes.
     pub(super) successors: BTreeMap<NodeId, NodeId>,
-    view: Option<Seen>,
+    view: Option<ViewKey>,
     view_ms: u64,
 }
 
 /// The fields whose change causes a new view to be published.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Seen {
+struct ViewKey {
     index: Index,
     leader: Option<NodeId>,
     term: Term,
@@ -42,53 +42,53 @@ struct Seen {
 impl Control {
     pub(super) fn settle(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         for _ in 0..ROUNDS_MAX {
-            if self.mute {
+            if self.halted {
                 return;
             }
-            self.carry_out_wanted(now_ms, out);
-            self.keep_controller(now_ms);
+            self.carry_out_raft_actions(now_ms, out);
+            self.update_controller(now_ms);
             let own = self.own.node;
             while let Some(message) = self.inbox.pop_front() {
                 self.on_message(now_ms, own, message, out);
             }
-            self.with_controller(now_ms, |controller, sight, decisions| {
-                controller.step(sight, decisions);
+            self.with_controller(now_ms, |controller, input, decisions| {
+                controller.step(input, decisions);
             });
             self.carry_out_decisions(now_ms, out);
-            self.do_what_is_due(now_ms, out);
-            if !self.is_restless() {
+            self.run_timers(now_ms, out);
+            if !self.has_pending_work() {
                 break;
             }
         }
-        self.direct(out);
-        self.tell_lease(out);
-        self.tell_voters(out);
+        self.announce_directive(out);
+        self.announce_lease(out);
+        self.announce_voters(out);
         self.report_replaced(out);
         self.publish(now_ms, out);
     }
 
-    fn is_restless(&self) -> bool {
-        !(self.wanted.is_empty() && self.inbox.is_empty() && self.decisions.is_empty())
+    fn has_pending_work(&self) -> bool {
+        !(self.raft_actions.is_empty() && self.inbox.is_empty() && self.decisions.is_empty())
     }
 
-    fn do_what_is_due(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        self.introduce(now_ms, out);
-        self.say_advance(now_ms);
-        self.give_handover_up(now_ms, out);
-        self.pursue_wish(now_ms, out);
-        self.ask_again(now_ms, out);
-        self.lead(now_ms, out);
-        self.tell_heard(now_ms, out);
-        self.tell_standing(now_ms, out);
+    fn run_timers(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+        self.register(now_ms, out);
+        self.propose_advance(now_ms);
+        self.expire_handover(now_ms, out);
+        self.advance_proposal(now_ms, out);
+        self.retry_requests(now_ms, out);
+        self.maintain_lease(now_ms, out);
+        self.report_silences(now_ms, out);
+        self.send_report(now_ms, out);
     }
 
     /// When to call [`Control::on_timeout`] next.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
-        if self.mute {
+        if self.halted {
             return None;
         }
-        if self.is_restless() {
+        if self.has_pending_work() {
             return Some(0);
         }
         let controller = self.controller.as_ref().and_then(|controller| controller.deadline());
@@ -96,46 +96,48 @@ impl Control {
         let times = [
             self.raft.deadline(),
             controller,
-            self.introduction_ms(),
-            self.handing_ms(),
-            self.wish_ms(),
-            self.asks.deadline(),
-            self.leading_ms(),
+            self.registration_ms(),
+            self.handover_ms(),
+            self.proposal_ms(),
+            self.requests.deadline(),
+            self.leadership_ms(),
             self.voting_ms(),
             self.reporting_ms(),
-            is_managed.then_some(self.told.view_ms),
+            is_managed.then_some(self.announced.view_ms),
         ];
         times.into_iter().flatten().min()
     }
 
     /// Announces this node's directive if it has changed. A leader learns of changes to its own
     /// electable set through [`Action::Electable`] instead.
-    fn direct(&mut self, out: &mut Vec<Action>) {
-        let is_needed = self.state.is_managed() || self.told.directive.is_some();
+    fn announce_directive(&mut self, out: &mut Vec<Action>) {
+        let is_needed = self.state.is_managed() || self.announced.directive.is_some();
         // Elections count the previous process's report until this generation is committed. Until
         // then, the log must stay as that report describes it.
         let known = self.state.members.get(&self.own.node);
         let is_awaited = known.is_some_and(|known| known.generation != self.own.generation);
-        if !self.informed || !is_needed || is_awaited {
+        if !self.has_applied || !is_needed || is_awaited {
             return;
         }
         let directive = self.state.directive(self.shard, self.own.node);
-        let is_known = match (&self.told.directive, &directive) {
-            (Some(Directive::Lead { epoch: told, .. }), Directive::Lead { epoch, .. }) => {
-                told == epoch
+        let is_known = match (&self.announced.directive, &directive) {
+            (Some(Directive::Lead { epoch: announced, .. }), Directive::Lead { epoch, .. }) => {
+                announced == epoch
             }
-            (told, directive) => told.as_ref().unwrap_or(&Directive::Nothing) == directive,
+            (announced, directive) => {
+                announced.as_ref().unwrap_or(&Directive::Nothing) == directive
+            }
         };
         if !is_known {
-            self.told.directive = Some(directive.clone());
+            self.announced.directive = Some(directive.clone());
             out.push(Action::Directive(directive));
         }
     }
 
-    fn tell_lease(&mut self, out: &mut Vec<Action>) {
+    fn announce_lease(&mut self, out: &mut Vec<Action>) {
         let until_ms = self.holder.until_ms();
-        if self.told.lease_ms != until_ms {
-            self.told.lease_ms = until_ms;
+        if self.announced.lease_ms != until_ms {
+            self.announced.lease_ms = until_ms;
             out.push(Action::Lease { until_ms });
         }
     }
@@ -152,18 +154,18 @@ impl Control {
                 && config.is_voter(self.own.node)
                 && self.is_start_agreed();
         let awaits_vote = self.state.is_managed() && !self.is_vote_decided;
-        let is_same = self.told.view.as_ref().is_some_and(|seen| {
-            seen.index == self.applied
-                && seen.leader == self.raft.leader()
-                && seen.term == self.raft.term()
-                && seen.config == *config
-                && seen.stage == self.stage()
-                && seen.awaits_vote == awaits_vote
+        let is_same = self.announced.view.as_ref().is_some_and(|key| {
+            key.index == self.applied
+                && key.leader == self.raft.leader()
+                && key.term == self.raft.term()
+                && key.config == *config
+                && key.stage == self.stage()
+                && key.awaits_vote == awaits_vote
         });
-        if is_same && (!self.state.is_managed() || now_ms < self.told.view_ms) {
+        if is_same && (!self.state.is_managed() || now_ms < self.announced.view_ms) {
             return;
         }
-        let seen = Seen {
+        let key = ViewKey {
             index: self.applied,
             leader: self.raft.leader(),
             term: self.raft.term(),
@@ -171,13 +173,13 @@ impl Control {
             stage: self.stage(),
             awaits_vote,
         };
-        let view = self.view(now_ms, &seen);
-        self.told.view = Some(seen);
-        self.told.view_ms = now_ms.saturating_add(self.options.view_ms);
+        let view = self.view(now_ms, &key);
+        self.announced.view = Some(key);
+        self.announced.view_ms = now_ms.saturating_add(self.options.view_ms);
         out.push(Action::Published(Arc::new(view)));
     }
 
-    fn view(&self, now_ms: u64, seen: &Seen) -> ControlView {
+    fn view(&self, now_ms: u64, key: &ViewKey) -> ControlView {
         let is_member = |node: &NodeId| self.state.members.contains_key(node);
         let silent = self
             .raft
@@ -186,24 +188,24 @@ impl Control {
             .filter(|row| is_member(&row.node))
             .filter_map(|row| Some((row.node, now_ms.saturating_sub(row.heard_ms?))));
         // During joint consensus the cluster still depends on the previous voters.
-        let Config { voters, outgoing, .. } = &seen.config;
+        let Config { voters, outgoing, .. } = &key.config;
         let voters = if outgoing.is_empty() { voters } else { outgoing };
         ControlView {
             own: self.own.node,
             shard: self.shard,
             state: self.state.clone(),
-            raft_leader: seen.leader,
-            term: seen.term,
-            index: seen.index,
-            learners: seen
+            raft_leader: key.leader,
+            term: key.term,
+            index: key.index,
+            learners: key
                 .config
                 .members()
                 .filter(|node| is_member(node) && !voters.contains(node))
                 .collect(),
             voters: voters.clone(),
-            awaits_vote: seen.awaits_vote,
+            awaits_vote: key.awaits_vote,
             silent_ms: silent.collect(),
-            stage: seen.stage,
+            stage: key.stage,
             damped_until_ms: self.damped_until_ms(now_ms),
             lease_until_ms: self.holder.until_ms(),
         }

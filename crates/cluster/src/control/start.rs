@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use trefoil_clock::{ClusterId, ShardId};
 
-use super::asks::Asks;
-use super::book::Book;
+use super::address_book::AddressBook;
+use super::apply::Revocations;
 use super::consensus::Tickets;
-use super::holdings::Holdings;
-use super::introduce::Introduction;
-use super::lead::Leading;
-use super::learn::Revocations;
+use super::lead::Leadership;
+use super::register::Registration;
 use super::report::Reporting;
-use super::settle::Told;
+use super::requests::OutgoingRequests;
+use super::settle::Announced;
+use super::synced::SyncedIndexes;
 use super::{Action, Control, ControlOptions, ControlStart, ControlWrite, LocalReport, snapshot};
-use crate::lease::Holder;
+use crate::lease::LeaseHolder;
 use crate::raft::{Index, Options, Payload, Raft, Start, StartError};
 use crate::state::{Command, ControlState, Member, PeerAddress, ShardCommand};
 
@@ -94,7 +94,7 @@ impl Control {
                 let state = founded(start, &options)?;
                 let written = Start::founding(own.node, snapshot::encode(&state));
                 let write = ControlWrite::Raft(written.write());
-                out.push(Action::Persist { ticket: tickets.begin_anew(), write });
+                out.push(Action::Persist { ticket: tickets.reset(), write });
                 (written, state)
             }
         };
@@ -102,35 +102,35 @@ impl Control {
         let (generation, node) = (own.generation, own.node);
         let applied = written.snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);
         let revocations = Revocations::new(&written);
-        let holdings = Holdings::new(&state, &written);
-        let book = Book::new(&written);
+        let synced_indexes = SyncedIndexes::new(&state, &written);
+        let address_book = AddressBook::new(&written);
         let raft = Raft::new(Options::new(node, options.seed), written, now_ms)?;
         let mut control = Control {
-            held: raft.durable(),
-            holdings,
+            synced: raft.durable(),
+            synced_indexes,
             raft,
             tickets,
             state,
             applied,
-            informed: false,
-            mute: false,
+            has_applied: false,
+            halted: false,
             revocations,
-            introduction: Introduction::new(now_ms),
-            book,
+            registration: Registration::new(now_ms),
+            address_book,
             local: LocalReport::default(),
-            votes: BTreeMap::new(),
+            watches: BTreeMap::new(),
             is_vote_decided: false,
-            holder: Holder::new(node, shard, generation, options.renew_ms, options.lease_ms),
-            leading: Leading::default(),
-            wish: None,
-            handing: None,
-            asks: Asks::default(),
+            holder: LeaseHolder::new(node, shard, generation, options.renew_ms, options.lease_ms),
+            leadership: Leadership::default(),
+            proposal: None,
+            handover: None,
+            requests: OutgoingRequests::default(),
             reporting: Reporting::default(),
             controller: None,
             damping: BTreeMap::new(),
             transferred_ms: None,
-            told: Told::default(),
-            wanted: Vec::new(),
+            announced: Announced::default(),
+            raft_actions: Vec::new(),
             inbox: VecDeque::new(),
             decisions: Vec::new(),
             options,
@@ -146,17 +146,17 @@ impl Control {
     pub fn join(&mut self, now_ms: u64, seeds: Vec<PeerAddress>, out: &mut Vec<Action>) {
         let is_own = |node| node == self.own.node;
         let is_alone = self.raft.config().members().all(is_own) && !self.state.is_managed();
-        if self.mute || self.introduction.is_joining() || !is_alone {
+        if self.halted || self.registration.is_joining() || !is_alone {
             return;
         }
-        let ticket = self.tickets.begin_anew();
+        let ticket = self.tickets.reset();
         out.push(Action::Persist { ticket, write: ControlWrite::Reset });
         let seed = self.options.seed.rotate_left(1);
         self.raft = Raft::new(Options::new(self.own.node, seed), Start::default(), now_ms)
-            .expect("a log without entries lacks none");
-        self.held = Index::ZERO;
-        self.become_nobody(self.state.cluster);
-        self.introduction.join(now_ms, seeds);
+            .expect("an empty log is valid");
+        self.synced = Index::ZERO;
+        self.reset_state(self.state.cluster);
+        self.registration.join(now_ms, seeds);
         self.settle(now_ms, out);
     }
 
@@ -168,24 +168,24 @@ impl Control {
         if shard != self.shard && !is_removed {
             self.shard = shard;
             self.holder =
-                Holder::new(*node, shard, *generation, options.renew_ms, options.lease_ms);
+                LeaseHolder::new(*node, shard, *generation, options.renew_ms, options.lease_ms);
         }
     }
 
     /// Resets to the empty state of `cluster`, which Raft then fills.
-    pub(super) fn become_nobody(&mut self, cluster: ClusterId) {
+    pub(super) fn reset_state(&mut self, cluster: ClusterId) {
         self.state = ControlState::new(cluster);
         self.applied = Index::ZERO;
-        self.informed = false;
+        self.has_applied = false;
         self.is_vote_decided = false;
         self.revocations = Revocations::default();
-        self.holdings = Holdings::default();
-        self.votes.clear();
+        self.synced_indexes = SyncedIndexes::default();
+        self.watches.clear();
         self.adopt_shard();
-        self.leading = Leading::default();
-        (self.wish, self.handing, self.controller) = (None, None, None);
+        self.leadership = Leadership::default();
+        (self.proposal, self.handover, self.controller) = (None, None, None);
         self.damping.clear();
-        self.wanted.clear();
+        self.raft_actions.clear();
         self.inbox.clear();
         self.decisions.clear();
     }

@@ -36,7 +36,7 @@ use crate::state::{ControlState, MemberKind, Place, Shard};
 
 /// The report of an electable node that has fenced the revoked epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Ballot {
+pub(super) struct FencedReport {
     /// The generation of the reporting process.
     pub(super) generation: u64,
     /// The end of its log.
@@ -55,16 +55,16 @@ pub(super) struct Ballot {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wanted {
     /// Any eligible node.
-    Anybody,
+    Any,
     /// This node, unless another has a more advanced log.
-    Rather(NodeId),
+    Prefer(NodeId),
     /// This node or none. It may be in another region.
     Only(NodeId),
 }
 
 /// The inputs of an election besides the reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Terms {
+pub(super) struct ElectionRules {
     pub(super) wanted: Wanted,
     /// An operator accepts the loss of writes, and a leader in another region.
     pub(super) forced: bool,
@@ -97,19 +97,20 @@ pub(super) enum Choice {
 pub(super) fn choose(
     state: &ControlState,
     shard: &Shard,
-    ballots: &BTreeMap<NodeId, Ballot>,
-    terms: &Terms,
+    reports: &BTreeMap<NodeId, FencedReport>,
+    rules: &ElectionRules,
 ) -> Choice {
-    let election = Election { state, shard, ballots, terms };
-    let mut fit: Vec<NodeId> = election.reporters().filter(|&node| election.is_fit(node)).collect();
-    fit.sort_by_key(|&node| std::cmp::Reverse(election.rank(node)));
-    if let Some(&node) = fit.iter().find(|&&node| election.holds_all(node)) {
+    let election = Election { state, shard, reports, rules };
+    let mut eligible: Vec<NodeId> =
+        election.complete_reporters().filter(|&node| election.is_eligible(node)).collect();
+    eligible.sort_by_key(|&node| std::cmp::Reverse(election.rank(node)));
+    if let Some(&node) = eligible.iter().find(|&&node| election.has_all_writes(node)) {
         return Choice::Elect(node);
     }
-    match fit.first() {
-        Some(&best) if terms.forced => Choice::ElectLacking(best),
-        Some(&best) => election.settle_for(best),
-        None => Choice::Nobody(election.nobody()),
+    match eligible.first() {
+        Some(&best) if rules.forced => Choice::ElectLacking(best),
+        Some(&best) => election.choose_with_loss(best),
+        None => Choice::Nobody(election.blocker()),
     }
 }
 
@@ -128,29 +129,29 @@ fn may_lack(leader_end: Position, end: Position) -> u64 {
 struct Election<'a> {
     state: &'a ControlState,
     shard: &'a Shard,
-    ballots: &'a BTreeMap<NodeId, Ballot>,
-    terms: &'a Terms,
+    reports: &'a BTreeMap<NodeId, FencedReport>,
+    rules: &'a ElectionRules,
 }
 
 impl Election<'_> {
     /// The reporters that have complete data, and so could lead.
-    fn reporters(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let counts = |node: &&NodeId| self.ballots.get(node).is_some_and(|ballot| ballot.whole);
+    fn complete_reporters(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let counts = |node: &&NodeId| self.reports.get(node).is_some_and(|report| report.whole);
         self.shard.electable.iter().filter(counts).copied()
     }
 
     /// Whether policy and liveness allow `node` to lead, regardless of its log's end.
-    fn is_fit(&self, node: NodeId) -> bool {
+    fn is_eligible(&self, node: NodeId) -> bool {
         let is_data = |kind| kind == MemberKind::Data;
-        self.ballots[&node].present
-            && self.terms.excluded != Some(node)
+        self.reports[&node].present
+            && self.rules.excluded != Some(node)
             && self.state.members.get(&node).is_some_and(|member| is_data(member.kind))
-            && (self.is_near(node) || self.is_asked(node) || self.terms.forced)
-            && !matches!(self.terms.wanted, Wanted::Only(only) if only != node)
+            && (self.is_in_region(node) || self.is_requested(node) || self.rules.forced)
+            && !matches!(self.rules.wanted, Wanted::Only(only) if only != node)
     }
 
-    fn is_asked(&self, node: NodeId) -> bool {
-        matches!(self.terms.wanted, Wanted::Only(asked) | Wanted::Rather(asked) if asked == node)
+    fn is_requested(&self, node: NodeId) -> bool {
+        matches!(self.rules.wanted, Wanted::Only(asked) | Wanted::Prefer(asked) if asked == node)
     }
 
     fn place(&self, node: NodeId) -> Option<&Place> {
@@ -158,90 +159,92 @@ impl Election<'_> {
     }
 
     /// Whether `node` is in the old leader's region.
-    fn is_near(&self, node: NodeId) -> bool {
+    fn is_in_region(&self, node: NodeId) -> bool {
         let region = |node| self.place(node).map(|place| &place.region);
         region(node) == region(self.shard.leader)
     }
 
     /// Orders candidates; the greatest wins. The log's end comes before all preferences.
     fn rank(&self, node: NodeId) -> impl Ord {
-        let ballot = self.ballots[&node];
+        let report = self.reports[&node];
         (
-            ballot.end,
-            self.is_asked(node),
-            self.is_near(node),
-            ballot.healthy,
+            report.end,
+            self.is_requested(node),
+            self.is_in_region(node),
+            report.healthy,
             node != self.shard.leader,
-            node != self.terms.controller,
+            node != self.rules.controller,
             self.place(node) == self.place(self.shard.leader),
             std::cmp::Reverse(node),
         )
     }
 
     /// Whether `node` provably has every acknowledged write.
-    fn holds_all(&self, node: NodeId) -> bool {
-        let end = self.ballots[&node].end;
-        let behind = self.witnesses().filter(|other| self.ballots[other].end <= end).count();
-        let all = self.terms.final_end.into_iter().chain(self.old_leader_end()).min();
-        behind >= self.shard.reports_needed() || all.is_some_and(|all| all <= end)
+    fn has_all_writes(&self, node: NodeId) -> bool {
+        let end = self.reports[&node].end;
+        let not_ahead =
+            self.intact_reporters().filter(|other| self.reports[other].end <= end).count();
+        let complete_end = self.rules.final_end.into_iter().chain(self.old_leader_end()).min();
+        not_ahead >= self.shard.reports_needed()
+            || complete_end.is_some_and(|complete| complete <= end)
     }
 
     /// The reporters that count towards the election quorum.
-    fn witnesses(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let counts = |node: &&NodeId| self.ballots.get(node).is_some_and(|ballot| ballot.intact);
+    fn intact_reporters(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let counts = |node: &&NodeId| self.reports.get(node).is_some_and(|report| report.intact);
         self.shard.electable.iter().filter(counts).copied()
     }
 
     /// All electable nodes that have reported.
-    fn heard(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let heard = |node: &&NodeId| self.ballots.contains_key(node);
-        self.shard.electable.iter().filter(heard).copied()
+    fn reporters(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let has_reported = |node: &&NodeId| self.reports.contains_key(node);
+        self.shard.electable.iter().filter(has_reported).copied()
     }
 
     /// The end of the old leader's log, if it has reported and is intact: it committed no record
     /// that it did not have. An end in an earlier epoch is not used, because the leader then never
     /// started this one.
     fn old_leader_end(&self) -> Option<Position> {
-        let old = self.witnesses().find(|&node| node == self.shard.leader)?;
-        Some(self.ballots[&old].end).filter(|end| end.epoch == self.shard.epoch)
+        let old = self.intact_reporters().find(|&node| node == self.shard.leader)?;
+        Some(self.reports[&old].end).filter(|end| end.epoch == self.shard.epoch)
     }
 
     /// Whether all electable nodes have reported, and none is ahead of `node`.
-    fn is_last_of_all(&self, node: NodeId) -> bool {
-        let end = self.ballots[&node].end;
-        self.heard().count() == self.shard.electable.len()
-            && self.heard().all(|other| self.ballots[&other].end <= end)
+    fn is_most_advanced_of_all(&self, node: NodeId) -> bool {
+        let end = self.reports[&node].end;
+        self.reporters().count() == self.shard.electable.len()
+            && self.reporters().all(|other| self.reports[&other].end <= end)
     }
 
     /// Whether commits needed no acknowledgement from a follower.
-    fn is_unacknowledged(&self) -> bool {
+    fn is_async(&self) -> bool {
         let followers = self.shard.electable.len().saturating_sub(1);
         self.shard.acks.needed(followers) == Some(0)
     }
 
     /// Decides whether to elect `best`, the most advanced eligible node, although no node provably
     /// has every acknowledged write.
-    fn settle_for(&self, best: NodeId) -> Choice {
-        let (have, need) = (self.heard().count(), self.shard.reports_needed());
-        if !self.is_unacknowledged() {
-            let certain = self.witnesses().count();
-            return match (have >= need, certain >= need) {
+    fn choose_with_loss(&self, best: NodeId) -> Choice {
+        let (have, need) = (self.reporters().count(), self.shard.reports_needed());
+        if !self.is_async() {
+            let intact = self.intact_reporters().count();
+            return match (have >= need, intact >= need) {
                 (false, _) => Choice::Nobody(Lack::Reports { have, need }),
                 (true, true) => Choice::Nobody(Lack::Behind),
-                (true, false) if self.is_last_of_all(best) => Choice::ElectLacking(best),
-                (true, false) => Choice::Nobody(Lack::Doubtful { have: certain, need }),
+                (true, false) if self.is_most_advanced_of_all(best) => Choice::ElectLacking(best),
+                (true, false) => Choice::Nobody(Lack::Doubtful { have: intact, need }),
             };
         }
         let others = || self.shard.electable.iter().filter(|&&node| node != self.shard.leader);
-        let heard = others().filter(|node| self.ballots.contains_key(node)).count();
+        let reported = others().filter(|node| self.reports.contains_key(node)).count();
         let all = others().count();
-        let enough = heard == all
-            || (self.terms.max_loss.is_none() && self.terms.waited && 2 * heard >= all);
-        if !enough || (heard == 0 && all > 0) {
-            let need = if self.terms.max_loss.is_some() { all } else { all.div_ceil(2) };
-            return Choice::Nobody(Lack::Reports { have: heard, need });
+        let enough = reported == all
+            || (self.rules.max_loss.is_none() && self.rules.waited && 2 * reported >= all);
+        if !enough || (reported == 0 && all > 0) {
+            let need = if self.rules.max_loss.is_some() { all } else { all.div_ceil(2) };
+            return Choice::Nobody(Lack::Reports { have: reported, need });
         }
-        let Some(allowed) = self.terms.max_loss else { return Choice::ElectLacking(best) };
+        let Some(allowed) = self.rules.max_loss else { return Choice::ElectLacking(best) };
         match self.may_lack(best, allowed) {
             lacks if lacks > allowed => Choice::Nobody(Lack::MaxLoss { lacks, allowed }),
             _ => Choice::ElectLacking(best),
@@ -254,27 +257,27 @@ impl Election<'_> {
     /// best follower has, even beyond its last reported end. If `best` never followed this leader,
     /// the leader may also have acknowledged `allowed` records beyond the log that it started with.
     fn may_lack(&self, best: NodeId, allowed: u64) -> u64 {
-        let (old, end) = (self.shard.leader, self.ballots[&best].end);
-        let knows = self.witnesses().any(|node| node == old);
-        let others = self.heard().filter(|&node| node != old && !knows);
-        let behind = others.map(|node| may_lack(self.ballots[&node].end, end)).max().unwrap_or(0);
-        let known = may_lack(self.terms.leader_end, end);
-        let followed = knows || end.epoch == self.shard.epoch;
-        let behind = if followed { behind } else { behind.max(known) };
-        let unheard = if behind > 0 { behind.saturating_add(allowed) } else { 0 };
-        unheard.max(known)
+        let (old, end) = (self.shard.leader, self.reports[&best].end);
+        let is_leader_intact = self.intact_reporters().any(|node| node == old);
+        let others = self.reporters().filter(|&node| node != old && !is_leader_intact);
+        let lag = others.map(|node| may_lack(self.reports[&node].end, end)).max().unwrap_or(0);
+        let known = may_lack(self.rules.leader_end, end);
+        let followed = is_leader_intact || end.epoch == self.shard.epoch;
+        let lag = if followed { lag } else { lag.max(known) };
+        let unreported = if lag > 0 { lag.saturating_add(allowed) } else { 0 };
+        unreported.max(known)
     }
 
     /// Explains why no node is eligible.
-    fn nobody(&self) -> Lack {
-        let (have, need) = (self.reporters().count(), self.shard.reports_needed());
-        if let Wanted::Only(asked) = self.terms.wanted {
+    fn blocker(&self) -> Lack {
+        let (have, need) = (self.complete_reporters().count(), self.shard.reports_needed());
+        if let Wanted::Only(asked) = self.rules.wanted {
             return Lack::Asked(asked);
         }
-        let far = |node: NodeId| self.ballots[&node].present && !self.is_near(node);
-        if have < need && !self.is_unacknowledged() {
+        let far = |node: NodeId| self.reports[&node].present && !self.is_in_region(node);
+        if have < need && !self.is_async() {
             Lack::Reports { have, need }
-        } else if self.reporters().any(far) {
+        } else if self.complete_reporters().any(far) {
             Lack::OtherRegion
         } else {
             Lack::NoCandidate

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_lifts_the_limit_lifts_what_it_holds_up() {
+    fn raising_the_limit_ends_the_delay() {
         let options = ControllerOptions { flaps_free: 1, ..ControllerOptions::default() };
         let mut damping = Damping::default();
         damping.on_revoked(10_000, RevokeReason::Silent, &options);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_asked_for_is_not_counted() {
+    fn requested_failovers_are_not_counted() {
         let options = ControllerOptions::default();
         let mut damping = Damping::default();
         let asked = RevokeReason::Resigned(ResignReason::Asked);

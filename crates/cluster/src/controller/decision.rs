@@ -12,7 +12,7 @@ use crate::state::{Command, ControlState};
 
 /// A view of the node's Raft instance and replicated state, valid for one call.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sight<'a> {
+pub(crate) struct ControllerInput<'a> {
     pub(crate) now_ms: u64,
     /// The state after all committed entries.
     pub(crate) state: &'a ControlState,
@@ -35,7 +35,7 @@ pub(crate) struct Sight<'a> {
     pub(crate) may_admit: bool,
 }
 
-impl Sight<'_> {
+impl ControllerInput<'_> {
     /// Until when a shard's next automatic failover is delayed.
     pub(super) fn damped_until_ms(&self, shard: ShardId) -> Option<u64> {
         self.damping.get(&shard)?.held_until_ms(self.now_ms, self.options)
@@ -57,7 +57,7 @@ pub(crate) enum Decision {
     },
     /// Transfer Raft leadership.
     Transfer(NodeId),
-    Tell {
+    Send {
         to: NodeId,
         message: Message,
     },
@@ -80,5 +80,5 @@ pub(crate) enum Purpose {
     /// A node's admission or restart.
     Joining(NodeId),
     /// Maintenance that is proposed again if it is lost.
-    Upkeep,
+    Maintenance,
 }

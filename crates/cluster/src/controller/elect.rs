@@ -13,48 +13,53 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::{Epoch, NodeId, Position};
 
-use super::choose::{Ballot, Choice, Terms, Wanted, choose, lacks};
-use super::handover::Order;
+use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
+use super::handover::FailoverOrder;
 use super::watch::policy;
-use super::{Decision, Lack, ShardController, Sight, Stage};
+use super::{ControllerInput, Decision, Lack, ShardController, Stage};
 use crate::control::{Event, Force};
 use crate::state::{Command, Failover, ResignReason, Shard};
 
 /// A revocation that this controller knows to be committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Fence {
+pub(super) struct Revocation {
     epoch: Epoch,
     /// When this controller first saw it. The wait counts from here, even if an earlier Raft leader
     /// has already waited (rule 11).
     learned_ms: u64,
     /// The old leader had resigned by then, so no lease remains.
-    given_back: bool,
+    has_resigned: bool,
 }
 
 impl ShardController {
     /// Advances the election in a shard whose epoch is revoked.
-    pub(super) fn elect(&mut self, sight: &Sight<'_>, shard: &Shard, out: &mut Vec<Decision>) {
+    pub(super) fn elect(
+        &mut self,
+        input: &ControllerInput<'_>,
+        shard: &Shard,
+        out: &mut Vec<Decision>,
+    ) {
         if self.proposed.is_some() {
             return;
         }
-        let fence = self.fence(sight, shard);
-        let ballots = self.ballots(sight, shard);
+        let revocation = self.observe_revocation(input, shard);
+        let reports = self.fenced_reports(input, shard);
         // A node that has fenced an epoch acknowledges nothing more in it, so the old leader's own
         // report is as good as the expiry of its lease.
-        let is_over = fence.given_back || ballots.contains_key(&shard.leader);
-        let until_ms = fence.learned_ms.saturating_add(self.wait_ms);
-        if !is_over && sight.now_ms < until_ms {
+        let is_over = revocation.has_resigned || reports.contains_key(&shard.leader);
+        let until_ms = revocation.learned_ms.saturating_add(self.wait_ms);
+        if !is_over && input.now_ms < until_ms {
             self.stage = Stage::LeaseRuns { until_ms };
             self.wake(until_ms);
             return;
         }
-        let async_ms = fence.learned_ms.saturating_add(self.options.async_ms);
-        let terms = self.terms(sight, shard, sight.now_ms >= async_ms);
-        let choice = choose(sight.state, shard, &ballots, &terms);
+        let async_ms = revocation.learned_ms.saturating_add(self.options.async_ms);
+        let rules = self.election_rules(input, shard, input.now_ms >= async_ms);
+        let choice = choose(input.state, shard, &reports, &rules);
         let (node, lacking) = match choice {
             Choice::Nobody(lack) => {
                 self.stage = Stage::Electing(lack);
-                if sight.now_ms < async_ms {
+                if input.now_ms < async_ms {
                     self.wake(async_ms);
                 }
                 return;
@@ -62,77 +67,87 @@ impl ShardController {
             Choice::Elect(node) => (node, false),
             Choice::ElectLacking(node) => (node, true),
         };
-        let settled_ms = self.settled_ms(fence, shard, &ballots, node, terms.wanted);
-        if sight.now_ms < settled_ms {
+        let settled_ms = self.settled_ms(revocation, shard, &reports, node, rules.wanted);
+        if input.now_ms < settled_ms {
             self.stage = Stage::Electing(Lack::Settling);
             self.wake(settled_ms);
             return;
         }
         if lacking {
-            let records = lacks(terms.leader_end, ballots[&node].end);
+            let records = lacks(rules.leader_end, reports[&node].end);
             out.push(Decision::Event(Event::MayLack { shard: self.shard, node, records }));
         }
         self.stage = Stage::Granting { to: node };
         let (shard, epoch, generation) =
-            (self.shard, shard.epoch.next(), ballots[&node].generation);
+            (self.shard, shard.epoch.next(), reports[&node].generation);
         let grant = Command::Grant { shard, epoch, leader: node, generation };
         self.propose_failover(grant, out);
     }
 
     /// Returns the current revocation, and records it on first sight.
-    fn fence(&mut self, sight: &Sight<'_>, shard: &Shard) -> Fence {
-        if let Some(fence) = self.fence.filter(|fence| fence.epoch == shard.epoch) {
-            return fence;
+    fn observe_revocation(&mut self, input: &ControllerInput<'_>, shard: &Shard) -> Revocation {
+        if let Some(revocation) = self.revocation.filter(|it| it.epoch == shard.epoch) {
+            return revocation;
         }
         // A process requests a lease only after its generation is committed. If the process that
         // resigned is the newest one at the revocation, no later process can hold a lease.
-        let generation = sight.state.members.get(&shard.leader).map_or(0, |it| it.generation);
-        let given_back =
+        let generation = input.state.members.get(&shard.leader).map_or(0, |it| it.generation);
+        let has_resigned =
             self.resigned(shard.epoch).is_some_and(|resign| resign.generation >= generation);
-        let fence = Fence { epoch: shard.epoch, learned_ms: sight.now_ms, given_back };
-        *self.fence.insert(fence)
+        let revocation = Revocation { epoch: shard.epoch, learned_ms: input.now_ms, has_resigned };
+        *self.revocation.insert(revocation)
     }
 
     /// The reports of the electable nodes that have fenced the revoked epoch.
-    fn ballots(&self, sight: &Sight<'_>, shard: &Shard) -> BTreeMap<NodeId, Ballot> {
+    fn fenced_reports(
+        &self,
+        input: &ControllerInput<'_>,
+        shard: &Shard,
+    ) -> BTreeMap<NodeId, FencedReport> {
         let fenced = |node: &NodeId| {
-            let told = self.reports.get(node)?;
+            let received = self.reports.get(node)?;
             // Another process than the registered one may have a different log, and cannot be
             // granted the epoch.
-            let generation = sight.state.members.get(node).map_or(0, |it| it.generation);
-            if told.what.generation != generation {
+            let generation = input.state.members.get(node).map_or(0, |it| it.generation);
+            if received.value.generation != generation {
                 return None;
             }
-            let is_fenced = told.what.fenced.is_some_and(|fenced| fenced >= shard.epoch);
-            is_fenced.then(|| Ballot {
-                generation: told.what.generation,
-                end: told.what.end,
-                whole: told.what.whole,
-                intact: told.what.intact,
-                healthy: told.what.healthy,
-                present: sight.now_ms.saturating_sub(told.at_ms) <= self.options.candidate_ms,
+            let is_fenced = received.value.fenced.is_some_and(|fenced| fenced >= shard.epoch);
+            is_fenced.then(|| FencedReport {
+                generation: received.value.generation,
+                end: received.value.end,
+                whole: received.value.whole,
+                intact: received.value.intact,
+                healthy: received.value.healthy,
+                present: input.now_ms.saturating_sub(received.at_ms) <= self.options.candidate_ms,
             })
         };
         shard.electable.iter().filter_map(|&node| Some((node, fenced(&node)?))).collect()
     }
 
-    fn terms(&self, sight: &Sight<'_>, shard: &Shard, waited: bool) -> Terms {
+    fn election_rules(
+        &self,
+        input: &ControllerInput<'_>,
+        shard: &Shard,
+        waited: bool,
+    ) -> ElectionRules {
         let resign = self.resigned(shard.epoch);
         let asked = resign.and_then(|resign| resign.to);
-        let policy = policy(sight);
+        let policy = policy(input);
         // The requested node cannot lead if it has left the electable set since the request.
-        let is_possible = |order: &&Order| order.to.is_none_or(|to| shard.electable.contains(&to));
+        let is_possible =
+            |order: &&FailoverOrder| order.to.is_none_or(|to| shard.electable.contains(&to));
         let order = self.order.as_ref().filter(is_possible);
         let forced = order.is_some_and(|order| order.force == Force::Yes);
         let wanted = match (order.and_then(|order| order.to).or(asked), forced) {
             (Some(to), true) => Wanted::Only(to),
-            (Some(to), false) => Wanted::Rather(to),
-            (None, _) if order.is_some() => Wanted::Anybody,
+            (Some(to), false) => Wanted::Prefer(to),
+            (None, _) if order.is_some() => Wanted::Any,
             // Under manual failover, only an operator may choose a node other than the old leader.
             (None, _) if policy.failover == Failover::Manual => Wanted::Only(shard.leader),
-            (None, _) => Wanted::Anybody,
+            (None, _) => Wanted::Any,
         };
-        Terms {
+        ElectionRules {
             wanted,
             forced,
             excluded: resign
@@ -140,7 +155,7 @@ impl ShardController {
                 .map(|_| shard.leader),
             final_end: resign
                 .filter(|resign| resign.reason != ResignReason::Unclean)
-                .filter(|_| self.fence.is_some_and(|fence| fence.given_back))
+                .filter(|_| self.revocation.is_some_and(|it| it.has_resigned))
                 .map(|resign| resign.end),
             leader_end: self.leader_end(shard),
             max_loss: policy.max_loss,
@@ -152,38 +167,38 @@ impl ShardController {
     /// Whether a leader that resigned must not be re-elected yet, because its process is stopping
     /// or it is still unhealthy.
     fn is_unfit(&self, leader: NodeId, reason: ResignReason, generation: u64) -> bool {
-        let Some(told) = self.reports.get(&leader) else { return false };
+        let Some(received) = self.reports.get(&leader) else { return false };
         match reason {
-            ResignReason::Stopping => told.what.generation <= generation,
-            ResignReason::SickDisk | ResignReason::StalledLoop => !told.what.healthy,
+            ResignReason::Stopping => received.value.generation <= generation,
+            ResignReason::SickDisk | ResignReason::StalledLoop => !received.value.healthy,
             ResignReason::Asked | ResignReason::Unclean => false,
         }
     }
 
     /// The highest log end that the old leader is known to have had.
     pub(super) fn leader_end(&self, shard: &Shard) -> Position {
-        let heard = self.heard.values().map(|told| told.what.leader_end);
-        let report = self.reports.get(&shard.leader).map(|told| told.what.end);
+        let silences = self.silences.values().map(|received| received.value.leader_end);
+        let report = self.reports.get(&shard.leader).map(|received| received.value.end);
         let resigned = self.resigned(shard.epoch).map(|resign| resign.end);
-        heard.chain(report).chain(resigned).max().unwrap_or_default()
+        silences.chain(report).chain(resigned).max().unwrap_or_default()
     }
 
     /// The time until which to wait for more reports, although `chosen` could be elected now. They
     /// may reveal a better or the requested candidate.
     fn settled_ms(
         &self,
-        fence: Fence,
+        revocation: Revocation,
         shard: &Shard,
-        ballots: &BTreeMap<NodeId, Ballot>,
+        reports: &BTreeMap<NodeId, FencedReport>,
         chosen: NodeId,
         wanted: Wanted,
     ) -> u64 {
         match wanted {
-            Wanted::Rather(asked) | Wanted::Only(asked) if asked == chosen => fence.learned_ms,
-            _ if ballots.len() == shard.electable.len() => fence.learned_ms,
-            Wanted::Rather(_) => fence.learned_ms.saturating_add(self.options.preferred_ms),
-            Wanted::Only(_) | Wanted::Anybody => {
-                fence.learned_ms.saturating_add(self.options.settle_ms)
+            Wanted::Prefer(asked) | Wanted::Only(asked) if asked == chosen => revocation.learned_ms,
+            _ if reports.len() == shard.electable.len() => revocation.learned_ms,
+            Wanted::Prefer(_) => revocation.learned_ms.saturating_add(self.options.preferred_ms),
+            Wanted::Only(_) | Wanted::Any => {
+                revocation.learned_ms.saturating_add(self.options.settle_ms)
             }
         }
     }

@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::{Epoch, NodeId, ShardId};
 
-use super::elect::Fence;
-use super::handover::Order;
-use super::{ControllerOptions, Decision, Lack, Purpose, Sight, Stage, Told};
+use super::elect::Revocation;
+use super::handover::FailoverOrder;
+use super::{ControllerInput, ControllerOptions, Decision, Lack, Purpose, Received, Stage};
 use crate::control::{Done, Event, RequestError, RequestId};
-use crate::message::{Heard, Report, Resign};
+use crate::message::{Report, Resign, Silence};
 use crate::raft::Index;
 use crate::state::{Command, Granted};
 
@@ -29,13 +29,13 @@ pub(super) struct ShardController {
     /// A lease's length plus the clock drift over it.
     pub(super) wait_ms: u64,
     /// The voters' latest observations of the shard's leader.
-    pub(super) heard: BTreeMap<NodeId, Told<Heard>>,
+    pub(super) silences: BTreeMap<NodeId, Received<Silence>>,
     /// The latest report of each of the shard's nodes.
-    pub(super) reports: BTreeMap<NodeId, Told<Report>>,
+    pub(super) reports: BTreeMap<NodeId, Received<Report>>,
     /// The newest resignation.
     resigned: Option<Resign>,
-    pub(super) fence: Option<Fence>,
-    pub(super) order: Option<Order>,
+    pub(super) revocation: Option<Revocation>,
+    pub(super) order: Option<FailoverOrder>,
     /// The log index of the revocation or grant in flight.
     pub(super) proposed: Option<Index>,
     pub(super) stage: Stage,
@@ -57,10 +57,10 @@ impl ShardController {
             own,
             shard,
             wait_ms,
-            heard: BTreeMap::new(),
+            silences: BTreeMap::new(),
             reports: BTreeMap::new(),
             resigned: None,
-            fence: None,
+            revocation: None,
             order: None,
             proposed: None,
             stage: Stage::Watching,
@@ -71,11 +71,11 @@ impl ShardController {
 
     /// Records a resignation, if it comes from the current epoch's leader and not from an outdated
     /// process.
-    pub(super) fn on_resign(&mut self, from: NodeId, resign: Resign, sight: &Sight<'_>) {
-        let Some(shard) = sight.state.shards.get(&self.shard) else { return };
+    pub(super) fn on_resign(&mut self, from: NodeId, resign: Resign, input: &ControllerInput<'_>) {
+        let Some(shard) = input.state.shards.get(&self.shard) else { return };
         let is_leaders = shard.leader == from
             && shard.epoch == resign.epoch
-            && sight.state.members.get(&from).is_some_and(|it| it.generation <= resign.generation);
+            && input.state.members.get(&from).is_some_and(|it| it.generation <= resign.generation);
         let order = |resign: &Resign| (resign.epoch, resign.generation);
         if is_leaders && self.resigned.is_none_or(|known| order(&resign) > order(&known)) {
             self.resigned = Some(resign);
@@ -83,28 +83,28 @@ impl ShardController {
     }
 
     /// Advances the shard's failover.
-    pub(super) fn step(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
+    pub(super) fn step(&mut self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
         self.next_ms = None;
-        let Some(shard) = sight.state.shards.get(&self.shard) else { return };
+        let Some(shard) = input.state.shards.get(&self.shard) else { return };
         self.close_order(shard);
         let before = self.stage;
         match shard.granted {
-            Granted::Yes => self.watch(sight, shard, out),
-            Granted::Revoked => self.elect(sight, shard, out),
+            Granted::Yes => self.watch(input, shard, out),
+            Granted::Revoked => self.elect(input, shard, out),
         }
         if before != self.stage {
-            self.report_stage(sight, out);
+            self.report_stage(input, out);
         }
     }
 
-    fn report_stage(&self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
+    fn report_stage(&self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
         let shard = self.shard;
         match self.stage {
             Stage::Electing(lack) if lack != Lack::Settling => {
                 out.push(Decision::Event(Event::ElectionWaits { shard, lack }));
             }
             Stage::Damped { until_ms } => {
-                let hold_ms = until_ms.saturating_sub(sight.now_ms);
+                let hold_ms = until_ms.saturating_sub(input.now_ms);
                 out.push(Decision::Event(Event::Damped { shard, hold_ms }));
             }
             _ => {}

@@ -7,14 +7,14 @@
 
 use trefoil_clock::{Epoch, NodeId};
 
-use super::{Decision, Fitness, Lack, ShardController, Sight, Stage};
+use super::{ControllerInput, Decision, Fitness, Lack, ShardController, Stage};
 use crate::control::{Done, Event, Force, RequestError, RequestId};
-use crate::message::{Handover, Kept, Message};
+use crate::message::{Handover, HandoverFailed, Message};
 use crate::state::{Granted, MemberKind, Shard};
 
 /// An operator's failover request that is in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Order {
+pub(super) struct FailoverOrder {
     id: RequestId,
     /// The epoch to end.
     epoch: Epoch,
@@ -29,9 +29,9 @@ pub(super) struct Order {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     /// The leader has been asked to hand over.
-    Told { to: NodeId, until_ms: u64, next_ms: u64 },
+    Requested { to: NodeId, until_ms: u64, next_ms: u64 },
     /// The leader could not hand over.
-    Kept { to: NodeId },
+    Failed { to: NodeId },
     /// The epoch is revoked without the leader's cooperation.
     Revoke,
 }
@@ -40,36 +40,38 @@ impl ShardController {
     /// Starts a planned failover. Returns the result if it is known at once.
     pub(super) fn order_failover(
         &mut self,
-        sight: &Sight<'_>,
+        input: &ControllerInput<'_>,
         id: RequestId,
-        (to, force): (Option<NodeId>, Force),
+        to: Option<NodeId>,
+        force: Force,
         within_ms: Option<u64>,
     ) -> Option<Result<Done, RequestError>> {
-        let Some(shard) = sight.state.shards.get(&self.shard) else {
+        let Some(shard) = input.state.shards.get(&self.shard) else {
             return Some(Err(RequestError::Alone));
         };
-        if !sight.state.is_managed() {
+        if !input.state.is_managed() {
             return Some(Err(RequestError::Alone));
         }
         if self.order.is_some_and(|order| shard.granted == Granted::Yes || order.id == id) {
             return Some(Err(RequestError::Busy));
         }
-        if let Some(error) = to.and_then(|to| self.cannot_lead(sight, shard, to)) {
+        if let Some(error) = to.and_then(|to| self.cannot_lead(input, shard, to)) {
             return Some(Err(error));
         }
-        let phase = if shard.granted == Granted::Revoked || self.is_silent(sight, shard) {
+        let phase = if shard.granted == Granted::Revoked || self.is_silent(input, shard) {
             Phase::Revoke
         } else {
-            let named = to.filter(|&to| force == Force::Yes || self.is_fit(sight, shard, to));
-            let Some(target) = named.or_else(|| self.target(sight, shard).filter(|_| to.is_none()))
+            let named = to.filter(|&to| force == Force::Yes || self.is_fit(input, shard, to));
+            let Some(target) = named.or_else(|| self.target(input, shard).filter(|_| to.is_none()))
             else {
                 return Some(Err(RequestError::NotFit(to.map_or(Lack::NoCandidate, Lack::Asked))));
             };
             let within_ms = within_ms.unwrap_or(self.options.handover_ms);
-            let until_ms = sight.now_ms.saturating_add(within_ms);
-            Phase::Told { to: target, until_ms, next_ms: sight.now_ms }
+            let until_ms = input.now_ms.saturating_add(within_ms);
+            Phase::Requested { to: target, until_ms, next_ms: input.now_ms }
         };
-        self.order = Some(Order { id, epoch: shard.epoch, to, force, phase, aborter: None });
+        self.order =
+            Some(FailoverOrder { id, epoch: shard.epoch, to, force, phase, aborter: None });
         None
     }
 
@@ -77,18 +79,19 @@ impl ShardController {
     /// follows when the leader confirms that it continues.
     pub(super) fn abort_failover(
         &mut self,
-        sight: &Sight<'_>,
+        input: &ControllerInput<'_>,
         id: RequestId,
     ) -> Option<Result<Done, RequestError>> {
         let leads = |shard: &Shard| shard.granted == Granted::Yes;
         let Some(order) = &mut self.order else { return Some(Err(RequestError::NoFailover)) };
         match order.phase {
-            Phase::Told { to, .. }
+            Phase::Requested { to, .. }
                 if order.aborter.is_none()
-                    && sight.state.shards.get(&self.shard).is_some_and(leads) =>
+                    && input.state.shards.get(&self.shard).is_some_and(leads) =>
             {
                 (order.aborter, order.force) = (Some(id), Force::No);
-                order.phase = Phase::Told { to, until_ms: sight.now_ms, next_ms: sight.now_ms };
+                order.phase =
+                    Phase::Requested { to, until_ms: input.now_ms, next_ms: input.now_ms };
                 None
             }
             _ => Some(Err(RequestError::TooLate)),
@@ -96,8 +99,13 @@ impl ShardController {
     }
 
     /// The reason why `to` cannot lead even in a forced failover, if there is one.
-    fn cannot_lead(&self, sight: &Sight<'_>, shard: &Shard, to: NodeId) -> Option<RequestError> {
-        let Some(member) = sight.state.members.get(&to) else {
+    fn cannot_lead(
+        &self,
+        input: &ControllerInput<'_>,
+        shard: &Shard,
+        to: NodeId,
+    ) -> Option<RequestError> {
+        let Some(member) = input.state.members.get(&to) else {
             return Some(RequestError::NoMember(to));
         };
         if member.kind == MemberKind::Witness {
@@ -109,39 +117,45 @@ impl ShardController {
         (!shard.electable.contains(&to)).then_some(RequestError::NotFit(Lack::Asked(to)))
     }
 
-    fn is_fit(&self, sight: &Sight<'_>, shard: &Shard, node: NodeId) -> bool {
-        let fitness = self.fitness(sight, shard, node);
+    fn is_fit(&self, input: &ControllerInput<'_>, shard: &Shard, node: NodeId) -> bool {
+        let fitness = self.fitness(input, shard, node);
         matches!(fitness, Fitness::Fit | Fitness::Sick | Fitness::OtherRegion)
     }
 
     /// Chooses the successor when the operator has named none.
-    fn target(&self, sight: &Sight<'_>, shard: &Shard) -> Option<NodeId> {
-        let caught_up = self.reports.get(&shard.leader).map(|told| &told.what.caught_up);
+    fn target(&self, input: &ControllerInput<'_>, shard: &Shard) -> Option<NodeId> {
+        let caught_up = self.reports.get(&shard.leader).map(|received| &received.value.caught_up);
         let rank = |node: &NodeId| {
-            let end = self.reports.get(node).map(|told| told.what.end);
-            let is_close = caught_up.is_some_and(|nodes| nodes.contains(node));
-            (is_close, end, *node != self.own, std::cmp::Reverse(*node))
+            let end = self.reports.get(node).map(|received| received.value.end);
+            let is_caught_up = caught_up.is_some_and(|nodes| nodes.contains(node));
+            (is_caught_up, end, *node != self.own, std::cmp::Reverse(*node))
         };
-        let fit = |node: &NodeId| self.fitness(sight, shard, *node) == Fitness::Fit;
+        let fit = |node: &NodeId| self.fitness(input, shard, *node) == Fitness::Fit;
         shard.electable.iter().copied().filter(fit).max_by_key(rank)
     }
 
     /// Records that the leader has abandoned the handover.
-    pub(super) fn on_kept(&mut self, from: NodeId, kept: Kept, sight: &Sight<'_>) {
+    pub(super) fn on_handover_failed(
+        &mut self,
+        from: NodeId,
+        failed: HandoverFailed,
+        input: &ControllerInput<'_>,
+    ) {
         let is_leaders =
-            sight.state.shards.get(&self.shard).is_some_and(|shard| shard.leader == from);
-        if let Some(order) = self.order.as_mut().filter(|order| order.id == kept.id)
-            && let Phase::Told { to, .. } = order.phase
+            input.state.shards.get(&self.shard).is_some_and(|shard| shard.leader == from);
+        if let Some(order) = self.order.as_mut().filter(|order| order.id == failed.id)
+            && let Phase::Requested { to, .. } = order.phase
             && is_leaders
-            && kept.shard == self.shard
+            && failed.shard == self.shard
         {
-            order.phase = Phase::Kept { to };
+            order.phase = Phase::Failed { to };
         }
     }
 
     /// Answers the order once a later epoch has been granted.
     pub(super) fn close_order(&mut self, shard: &Shard) {
-        let over = |order: &mut Order| shard.granted == Granted::Yes && shard.epoch > order.epoch;
+        let over =
+            |order: &mut FailoverOrder| shard.granted == Granted::Yes && shard.epoch > order.epoch;
         if let Some(order) = self.order.take_if(over) {
             let done = Done::Leads { node: shard.leader, epoch: shard.epoch };
             self.answers.push((order.id, Ok(done)));
@@ -154,7 +168,7 @@ impl ShardController {
     /// Advances the order while the old epoch is in force. Returns whether to revoke that epoch.
     pub(super) fn follow_order(
         &mut self,
-        sight: &Sight<'_>,
+        input: &ControllerInput<'_>,
         shard: &Shard,
         silent: bool,
         out: &mut Vec<Decision>,
@@ -162,35 +176,35 @@ impl ShardController {
         let Some(mut order) = self.order else { return false };
         let (to, until_ms, next_ms) = match order.phase {
             Phase::Revoke => return true,
-            Phase::Kept { to } => return self.end_handover(order, to, out),
+            Phase::Failed { to } => return self.end_handover(order, to, out),
             // The leader has become unreachable during the handover.
-            Phase::Told { .. } if silent && order.aborter.is_none() => return true,
-            Phase::Told { to, until_ms, next_ms } => (to, until_ms, next_ms),
+            Phase::Requested { .. } if silent && order.aborter.is_none() => return true,
+            Phase::Requested { to, until_ms, next_ms } => (to, until_ms, next_ms),
         };
-        if sight.now_ms >= until_ms.saturating_add(self.options.handover_slack_ms) {
+        if input.now_ms >= until_ms.saturating_add(self.options.handover_slack_ms) {
             return self.end_handover(order, to, out);
         }
         self.stage = Stage::HandingOver { to };
-        if sight.now_ms >= next_ms && (sight.now_ms < until_ms || order.aborter.is_some()) {
-            let next_ms = sight.now_ms.saturating_add(self.options.repeat_ms);
-            order.phase = Phase::Told { to, until_ms, next_ms };
+        if input.now_ms >= next_ms && (input.now_ms < until_ms || order.aborter.is_some()) {
+            let next_ms = input.now_ms.saturating_add(self.options.repeat_ms);
+            order.phase = Phase::Requested { to, until_ms, next_ms };
             // Zero tells the leader to abort.
-            let within_ms = until_ms.saturating_sub(sight.now_ms);
+            let within_ms = until_ms.saturating_sub(input.now_ms);
             let (shard_id, epoch) = (self.shard, shard.epoch);
             let handover = Handover { shard: shard_id, epoch, id: order.id, to, within_ms };
             let message = Message::Handover(handover);
-            out.push(Decision::Tell { to: shard.leader, message });
+            out.push(Decision::Send { to: shard.leader, message });
             self.wake(next_ms);
         }
-        self.wake(next_ms.max(sight.now_ms + 1));
+        self.wake(next_ms.max(input.now_ms + 1));
         self.order = Some(order);
         false
     }
 
     /// Ends a handover that did not happen. Returns whether to revoke the epoch anyway.
-    fn end_handover(&mut self, order: Order, to: NodeId, out: &mut Vec<Decision>) -> bool {
+    fn end_handover(&mut self, order: FailoverOrder, to: NodeId, out: &mut Vec<Decision>) -> bool {
         if order.force == Force::Yes {
-            self.order = Some(Order { phase: Phase::Revoke, ..order });
+            self.order = Some(FailoverOrder { phase: Phase::Revoke, ..order });
             return true;
         }
         self.order = None;

@@ -5,7 +5,7 @@
 
 use trefoil_clock::{NodeId, ShardId};
 
-use super::{Controller, Decision, Purpose, Sight};
+use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::message::{Admission, Join, JoinRefused, Message};
 use crate::sharding::{Resident, choose_shard};
 use crate::state::{Command, FIRST_SHARD, MEMBERS_MAX, Member, MemberKind};
@@ -17,15 +17,15 @@ impl Controller {
         &mut self,
         from: NodeId,
         join: Join,
-        sight: &Sight<'_>,
+        input: &ControllerInput<'_>,
         out: &mut Vec<Decision>,
     ) {
         let Join { member, admission, shard: wanted } = join;
         if member.node != from || self.joining.contains_key(&from) {
             return;
         }
-        let known = sight.state.members.get(&from);
-        let sharding = &sight.state.sharding;
+        let known = input.state.members.get(&from);
+        let sharding = &input.state.sharding;
         // A draining shard may need a follower in order to finish.
         let is_open = |shard: &ShardId| match sharding.is_enabled() {
             true => sharding.shards.contains_key(shard),
@@ -33,25 +33,25 @@ impl Controller {
         };
         let refused = match known {
             None if admission == Admission::Known => Some(JoinRefused::Removed),
-            None if sight.state.members.len() >= MEMBERS_MAX => Some(JoinRefused::Full),
+            None if input.state.members.len() >= MEMBERS_MAX => Some(JoinRefused::Full),
             None => wanted.filter(|it| !is_open(it)).map(|it| JoinRefused::NoShard(it.0)),
-            Some(_) if admission != Admission::Known && sight.config.is_voter(from) => {
+            Some(_) if admission != Admission::Known && input.config.is_voter(from) => {
                 Some(JoinRefused::Voter)
             }
             Some(known) if known.generation > member.generation => Some(JoinRefused::OldGeneration),
             Some(_) => None,
         };
         if let Some(why) = refused {
-            tell(from, Message::JoinRefused(why), out);
+            send(from, Message::JoinRefused(why), out);
             return;
         }
         if known == Some(&member) {
-            if sight.config.members().any(|node| node == from) {
-                tell(from, Message::Joined, out);
+            if input.config.members().any(|node| node == from) {
+                send(from, Message::Joined, out);
             }
-        } else if known.is_some() || sight.may_admit {
+        } else if known.is_some() || input.may_admit {
             let is_placed = known.is_none() && member.kind == MemberKind::Data;
-            let chosen = || wanted.or_else(|| self.choose_shard(sight, &member));
+            let chosen = || wanted.or_else(|| self.choose_shard(input, &member));
             let command = match (is_placed && sharding.is_enabled()).then(chosen).flatten() {
                 Some(shard) => {
                     self.placing.insert(from, (shard, member.place.zone.clone()));
@@ -64,8 +64,8 @@ impl Controller {
     }
 
     /// A node at a member's address has lost its disk, and returns to that member's shard.
-    fn choose_shard(&self, sight: &Sight<'_>, member: &Member) -> Option<ShardId> {
-        let state = sight.state;
+    fn choose_shard(&self, input: &ControllerInput<'_>, member: &Member) -> Option<ShardId> {
+        let state = input.state;
         let data = || {
             let members = state.members.values().filter(|it| it.kind == MemberKind::Data);
             members.filter(|it| !state.is_retired(it.node))
@@ -75,8 +75,8 @@ impl Controller {
         }
         // A member that has never responded has only just joined.
         let is_gone = |node| {
-            sight.progress.iter().any(|row| row.node == node && row.heard_ms.is_some())
-                && self.silent_ms(sight, node) >= self.options.alive_ms
+            input.progress.iter().any(|row| row.node == node && row.heard_ms.is_some())
+                && self.silent_ms(input, node) >= self.options.alive_ms
         };
         let present = data().filter(|it| !is_gone(it.node));
         let present = present.map(|it| (state.shard_of(it.node), &it.place.zone));
@@ -90,14 +90,14 @@ impl Controller {
 
     /// Notifies admitted nodes as soon as they are in Raft's configuration, which saves them a
     /// retry.
-    pub(super) fn welcome(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
-        let takes_part = |node: &NodeId| sight.config.members().any(|member| member == *node);
+    pub(super) fn notify_joined(&mut self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
+        let takes_part = |node: &NodeId| input.config.members().any(|member| member == *node);
         for node in self.joined.extract_if(.., |node| takes_part(node)) {
-            tell(node, Message::Joined, out);
+            send(node, Message::Joined, out);
         }
     }
 }
 
-fn tell(to: NodeId, message: Message, out: &mut Vec<Decision>) {
-    out.push(Decision::Tell { to, message });
+fn send(to: NodeId, message: Message, out: &mut Vec<Decision>) {
+    out.push(Decision::Send { to, message });
 }

@@ -16,13 +16,13 @@ mod elect;
 mod failover;
 mod handover;
 mod join;
+mod maintenance;
 mod options;
 mod plan;
 mod planning;
 mod rebalance;
 mod requests;
 mod stage;
-mod upkeep;
 mod voters;
 mod watch;
 
@@ -32,20 +32,20 @@ use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{NodeId, ShardId};
 
 use crate::control::RequestError;
-use crate::message::{Heard, Kept, Message, Report, Resign};
+use crate::message::{HandoverFailed, Message, Report, Resign, Silence};
 use crate::raft::Index;
 use crate::state::Refusal;
 
 pub(crate) use damping::Damping;
-pub(crate) use decision::{Decision, Purpose, Sight};
+pub(crate) use decision::{ControllerInput, Decision, Purpose};
 pub use options::ControllerOptions;
 pub use plan::{Fitness, Outcome, Plan, PlanRow};
 pub use stage::{Lack, Stage};
 
 use failover::ShardController;
+use maintenance::Maintenance;
 use rebalance::Rebalancer;
-use requests::Desk;
-use upkeep::Upkeep;
+use requests::PendingRequests;
 
 /// The state of one term of Raft leadership.
 #[derive(Debug)]
@@ -60,15 +60,15 @@ pub(crate) struct Controller {
     /// The committed entry that the shards were last stepped for.
     stepped: Option<Index>,
     /// The generation and sequence number of each member's latest report.
-    reported: BTreeMap<NodeId, Told<(u64, u64)>>,
+    reported: BTreeMap<NodeId, Received<(u64, u64)>>,
     /// Members whose join has been proposed, and the index of that entry.
     joining: BTreeMap<NodeId, Index>,
     /// The shard and zone of those that are new.
     placing: BTreeMap<NodeId, (ShardId, String)>,
     /// Members whose join is committed, and that have not been notified yet.
     joined: BTreeSet<NodeId>,
-    desk: Desk,
-    upkeep: Upkeep,
+    requests: PendingRequests,
+    maintenance: Maintenance,
     rebalancer: Rebalancer,
     /// When the next step is due.
     next_ms: Option<u64>,
@@ -76,8 +76,8 @@ pub(crate) struct Controller {
 
 /// A value and the time at which it arrived.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Told<T> {
-    what: T,
+struct Received<T> {
+    value: T,
     at_ms: u64,
 }
 
@@ -103,8 +103,8 @@ impl Controller {
             joining: BTreeMap::new(),
             placing: BTreeMap::new(),
             joined: BTreeSet::new(),
-            desk: Desk::default(),
-            upkeep: Upkeep::new(now_ms, transferred_ms),
+            requests: PendingRequests::default(),
+            maintenance: Maintenance::new(now_ms, transferred_ms),
             rebalancer: Rebalancer::default(),
             next_ms: None,
         }
@@ -120,17 +120,22 @@ impl Controller {
     }
 
     /// A shard's controller, which is about to get input and so is due for a step.
-    fn shard(&mut self, id: ShardId, sight: &Sight<'_>) -> &mut ShardController {
+    fn shard(&mut self, id: ShardId, input: &ControllerInput<'_>) -> &mut ShardController {
         let new = || ShardController::new(self.options, self.own, id, self.wait_ms);
         let shard = self.shards.entry(id).or_insert_with(new);
-        shard.wake(sight.now_ms);
+        shard.wake(input.now_ms);
         shard
     }
 
     /// Records a voter's report on the silence of a shard's leader.
-    pub(crate) fn on_heard(&mut self, from: NodeId, heard: Heard, sight: &Sight<'_>) {
-        let told = Told { what: heard, at_ms: sight.now_ms };
-        self.shard(heard.shard, sight).heard.insert(from, told);
+    pub(crate) fn on_silence(
+        &mut self,
+        from: NodeId,
+        silence: Silence,
+        input: &ControllerInput<'_>,
+    ) {
+        let received = Received { value: silence, at_ms: input.now_ms };
+        self.shard(silence.shard, input).silences.insert(from, received);
     }
 
     /// Records a member's status. The newest report counts, in whatever order they arrive.
@@ -138,30 +143,35 @@ impl Controller {
         &mut self,
         from: NodeId,
         report: Report,
-        sight: &Sight<'_>,
+        input: &ControllerInput<'_>,
         out: &mut Vec<Decision>,
     ) {
-        let (generation, at_ms) = (report.generation, sight.now_ms);
+        let (generation, at_ms) = (report.generation, input.now_ms);
         let order = (generation, report.seq);
-        let is_old = self.reported.get(&from).is_some_and(|known| known.what >= order);
-        if report.shard != sight.state.shard_of(from) || is_old {
+        let is_old = self.reported.get(&from).is_some_and(|known| known.value >= order);
+        if report.shard != input.state.shard_of(from) || is_old {
             return;
         }
-        if self.stays_learner(sight, from, generation) {
-            out.push(Decision::Tell { to: from, message: Message::StaysLearner { generation } });
+        if self.stays_learner(input, from, generation) {
+            out.push(Decision::Send { to: from, message: Message::StaysLearner { generation } });
         }
-        self.reported.insert(from, Told { what: order, at_ms });
-        self.shard(report.shard, sight).reports.insert(from, Told { what: report, at_ms });
+        self.reported.insert(from, Received { value: order, at_ms });
+        self.shard(report.shard, input).reports.insert(from, Received { value: report, at_ms });
     }
 
     /// Records a leader's resignation.
-    pub(crate) fn on_resign(&mut self, from: NodeId, resign: Resign, sight: &Sight<'_>) {
-        self.shard(resign.shard, sight).on_resign(from, resign, sight);
+    pub(crate) fn on_resign(&mut self, from: NodeId, resign: Resign, input: &ControllerInput<'_>) {
+        self.shard(resign.shard, input).on_resign(from, resign, input);
     }
 
     /// Records that a leader could not hand over.
-    pub(crate) fn on_kept(&mut self, from: NodeId, kept: Kept, sight: &Sight<'_>) {
-        self.shard(kept.shard, sight).on_kept(from, kept, sight);
+    pub(crate) fn on_handover_failed(
+        &mut self,
+        from: NodeId,
+        failed: HandoverFailed,
+        input: &ControllerInput<'_>,
+    ) {
+        self.shard(failed.shard, input).on_handover_failed(from, failed, input);
     }
 
     /// Completes whatever waited for the entry at `index`, which was applied with `result`.
@@ -179,7 +189,7 @@ impl Controller {
         self.joined.extend(joined.map(|(node, _)| node));
         self.placing.retain(|node, _| self.joining.contains_key(node));
         let result = result.clone().map_err(RequestError::from);
-        self.desk.on_applied(index, result, out);
+        self.requests.on_applied(index, result, out);
     }
 
     /// Records the log index of a proposal. `None` means that Raft rejected it, and that it has to
@@ -197,8 +207,8 @@ impl Controller {
             (Purpose::Joining(node), Some(index)) => {
                 self.joining.insert(node, index);
             }
-            (Purpose::Joining(_), None) | (Purpose::Upkeep, _) => {}
-            (Purpose::Asked(id), index) => self.desk.on_proposed(id, index),
+            (Purpose::Joining(_), None) | (Purpose::Maintenance, _) => {}
+            (Purpose::Asked(id), index) => self.requests.on_proposed(id, index),
         }
     }
 
@@ -211,36 +221,36 @@ impl Controller {
     ) {
         if let Some(id) = asker {
             match result {
-                Ok(index) => self.desk.on_proposed(id, Some(index)),
-                Err(error) => self.desk.answer(id, Err(error), out),
+                Ok(index) => self.requests.on_proposed(id, Some(index)),
+                Err(error) => self.requests.answer(id, Err(error), out),
             }
         }
     }
 
     /// Records the start of a transfer of Raft leadership.
     pub(crate) fn on_transferring(&mut self, now_ms: u64) {
-        self.upkeep.on_transferring(now_ms);
+        self.maintenance.on_transferring(now_ms);
     }
 
     /// Makes all decisions that are due.
-    pub(crate) fn step(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
+    pub(crate) fn step(&mut self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
         self.next_ms = None;
-        if sight.state.shards.is_empty() {
+        if input.state.shards.is_empty() {
             self.shards.clear();
             return;
         }
-        self.welcome(sight, out);
-        if self.stepped.replace(sight.committed) != Some(sight.committed) {
-            sight.state.shards.keys().for_each(|id| _ = self.shard(*id, sight));
-            self.shards.retain(|id, _| sight.state.shards.contains_key(id));
+        self.notify_joined(input, out);
+        if self.stepped.replace(input.committed) != Some(input.committed) {
+            input.state.shards.keys().for_each(|id| _ = self.shard(*id, input));
+            self.shards.retain(|id, _| input.state.shards.contains_key(id));
         }
-        let is_due = |it: &&mut ShardController| it.next_ms.is_some_and(|ms| ms <= sight.now_ms);
+        let is_due = |it: &&mut ShardController| it.next_ms.is_some_and(|ms| ms <= input.now_ms);
         for shard in self.shards.values_mut().filter(is_due) {
-            shard.step(sight, out);
-            shard.answers.drain(..).for_each(|(id, result)| self.desk.answer(id, result, out));
+            shard.step(input, out);
+            shard.answers.drain(..).for_each(|(id, result)| self.requests.answer(id, result, out));
         }
-        self.rebalance(sight, out);
-        self.keep_up(sight, out);
+        self.rebalance(input, out);
+        self.maintain(input, out);
     }
 
     /// Schedules a step.

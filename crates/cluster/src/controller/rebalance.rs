@@ -1,6 +1,6 @@
 //! Drives a rebalance: proposes its next step, and backs off after an aborted migration.
 
-use super::{Controller, Decision, Purpose, Sight};
+use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::raft::Index;
 use crate::sharding::next_step;
 use crate::state::Command;
@@ -19,26 +19,26 @@ pub(super) struct Rebalancer {
 }
 
 impl Controller {
-    pub(super) fn rebalance(&mut self, sight: &Sight<'_>, out: &mut Vec<Decision>) {
+    pub(super) fn rebalance(&mut self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
         let rebalancer = &mut self.rebalancer;
-        let failures = sight.state.sharding.rebalance.as_ref().map_or(0, |it| it.failures);
+        let failures = input.state.sharding.rebalance.as_ref().map_or(0, |it| it.failures);
         if std::mem::replace(&mut rebalancer.failures, failures) != failures {
             let doublings = failures.min(BACKOFF_DOUBLINGS_MAX);
             let backoff_ms = if failures == 0 { 0 } else { BACKOFF_MS << doublings };
-            rebalancer.retry_ms = sight.now_ms.saturating_add(backoff_ms);
+            rebalancer.retry_ms = input.now_ms.saturating_add(backoff_ms);
         }
-        if rebalancer.proposed.is_some() || rebalancer.idle_at == Some(sight.committed) {
+        if rebalancer.proposed.is_some() || rebalancer.idle_at == Some(input.committed) {
             return;
         }
         let retry_ms = rebalancer.retry_ms;
-        if sight.now_ms < retry_ms {
+        if input.now_ms < retry_ms {
             return self.wake(retry_ms);
         }
         // A proposal is refused during a transfer of Raft leadership.
-        match next_step(sight.state).map(Command::Shards) {
-            Some(_) if !sight.may_reconfigure => {}
+        match next_step(input.state).map(Command::Shards) {
+            Some(_) if !input.may_reconfigure => {}
             Some(command) => out.push(Decision::Propose { command, purpose: Purpose::Rebalance }),
-            None => rebalancer.idle_at = Some(sight.committed),
+            None => rebalancer.idle_at = Some(input.committed),
         }
     }
 }

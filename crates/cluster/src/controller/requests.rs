@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use trefoil_clock::{Epoch, NodeId};
 
-use super::{Controller, Decision, Purpose, Sight};
+use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::control::{Done, Request, RequestError, RequestId};
 use crate::raft::{Config, Index};
 use crate::state::{Command, Granted, Refusal, Shard};
@@ -18,14 +18,14 @@ const ANSWERS_MAX: usize = 256;
 
 /// The requests in progress, and the latest results.
 #[derive(Debug, Default)]
-pub(super) struct Desk {
+pub(super) struct PendingRequests {
     open: BTreeSet<RequestId>,
     /// The requests that complete when the entry at an index is applied.
     waiting: BTreeMap<Index, RequestId>,
     answered: VecDeque<(RequestId, Result<Done, RequestError>)>,
 }
 
-impl Desk {
+impl PendingRequests {
     pub(super) fn answer(
         &mut self,
         id: RequestId,
@@ -73,7 +73,7 @@ enum Next {
     /// Another part of the controller answers later.
     Wait,
     /// Drop the request, and handle its next retry.
-    Forget,
+    Retry,
 }
 
 impl Controller {
@@ -82,18 +82,18 @@ impl Controller {
         id: RequestId,
         epoch: Epoch,
         request: Request,
-        sight: &Sight<'_>,
+        input: &ControllerInput<'_>,
         out: &mut Vec<Decision>,
     ) {
-        if let Some((_, result)) = self.desk.answered.iter().find(|(known, _)| *known == id) {
+        if let Some((_, result)) = self.requests.answered.iter().find(|(known, _)| *known == id) {
             out.push(Decision::Answer { id, result: result.clone() });
             return;
         }
-        if !self.desk.open.insert(id) {
+        if !self.requests.open.insert(id) {
             return;
         }
-        match self.next(id, epoch, request, sight, out) {
-            Next::Answer(result) => self.desk.answer(id, result, out),
+        match self.next(id, epoch, request, input, out) {
+            Next::Answer(result) => self.requests.answer(id, result, out),
             Next::Propose(command) => {
                 out.push(Decision::Propose { command, purpose: Purpose::Asked(id) });
             }
@@ -101,8 +101,8 @@ impl Controller {
                 out.push(Decision::Reconfigure { config, asker: Some(id) });
             }
             Next::Wait => {}
-            Next::Forget => {
-                self.desk.open.remove(&id);
+            Next::Retry => {
+                self.requests.open.remove(&id);
             }
         }
     }
@@ -112,31 +112,31 @@ impl Controller {
         id: RequestId,
         epoch: Epoch,
         request: Request,
-        sight: &Sight<'_>,
+        input: &ControllerInput<'_>,
         out: &mut Vec<Decision>,
     ) -> Next {
-        let asker = sight.state.shard_of(id.node);
+        let asker = input.state.shard_of(id.node);
         match request {
             Request::Failover { to, force, within_ms } => {
-                let shard = sight.state.shards.get(&asker);
+                let shard = input.state.shards.get(&asker);
                 if let Some(shard) =
                     shard.filter(|it| it.granted == Granted::Yes && it.epoch > epoch)
                 {
                     let (node, epoch) = (shard.leader, shard.epoch);
                     return Next::Answer(Ok(Done::Leads { node, epoch }));
                 }
-                match self.shard(asker, sight).order_failover(sight, id, (to, force), within_ms) {
-                    Some(Err(RequestError::NotFit(_))) if self.awaits_reports(sight, shard) => {
-                        Next::Forget
+                match self.shard(asker, input).order_failover(input, id, to, force, within_ms) {
+                    Some(Err(RequestError::NotFit(_))) if self.awaits_reports(input, shard) => {
+                        Next::Retry
                     }
                     answer => answer.map_or(Next::Wait, Next::Answer),
                 }
             }
             Request::AbortFailover => {
-                self.shard(asker, sight).abort_failover(sight, id).map_or(Next::Wait, Next::Answer)
+                self.shard(asker, input).abort_failover(input, id).map_or(Next::Wait, Next::Answer)
             }
             Request::Plan => {
-                let plan = self.shard(asker, sight).plan(sight);
+                let plan = self.shard(asker, input).plan(input);
                 Next::Answer(plan.map(|plan| Done::Plan(Box::new(plan))).ok_or(RequestError::Alone))
             }
             Request::Shards(command) => Next::Propose(Command::Shards(command)),
@@ -144,12 +144,12 @@ impl Controller {
                 Next::Propose(Command::SetPolicy { keyspace, policy })
             }
             Request::SetVoters(voters) => Next::Propose(Command::SetVoters(voters)),
-            Request::AddVoter(node) => self.add_voter(sight, node),
-            Request::RemoveVoter(node) => self.remove_voter(sight, node),
-            Request::RemoveMember(node) => self.remove_member(id, sight, node, out),
+            Request::AddVoter(node) => self.add_voter(input, node),
+            Request::RemoveVoter(node) => self.remove_voter(input, node),
+            Request::RemoveMember(node) => self.remove_member(id, input, node, out),
             Request::Electable { epoch, version, electable, acks } => {
                 let shard = asker;
-                let done = sight.state.shards.get(&shard).is_some_and(|it| {
+                let done = input.state.shards.get(&shard).is_some_and(|it| {
                     it.epoch == epoch
                         && it.version == version
                         && it.electable == electable
@@ -159,7 +159,7 @@ impl Controller {
                     return Next::Answer(Ok(Done::Unchanged));
                 }
                 let leads = |it: &Shard| it.leader == id.node;
-                if !sight.state.shards.get(&shard).is_some_and(leads) {
+                if !input.state.shards.get(&shard).is_some_and(leads) {
                     return Next::Answer(Err(Refusal::BadElectable(id.node).into()));
                 }
                 let generation = id.generation;
@@ -176,49 +176,49 @@ impl Controller {
     }
 
     /// Whether this Raft leader is too new to have a report from every electable node that is up.
-    fn awaits_reports(&self, sight: &Sight<'_>, shard: Option<&Shard>) -> bool {
-        let is_new = sight.now_ms.saturating_sub(self.since_ms) <= self.options.candidate_ms;
+    fn awaits_reports(&self, input: &ControllerInput<'_>, shard: Option<&Shard>) -> bool {
+        let is_new = input.now_ms.saturating_sub(self.since_ms) <= self.options.candidate_ms;
         let mut electable = shard.iter().flat_map(|shard| &shard.electable);
         is_new && electable.any(|node| !self.reported.contains_key(node))
     }
 
-    fn add_voter(&self, sight: &Sight<'_>, node: NodeId) -> Next {
+    fn add_voter(&self, input: &ControllerInput<'_>, node: NodeId) -> Next {
         let refuse = |text: &str| Next::Answer(Err(RequestError::Members(text.to_owned())));
-        let voters = sight.config.voters.len();
-        if !sight.state.members.contains_key(&node) {
+        let voters = input.config.voters.len();
+        if !input.state.members.contains_key(&node) {
             return Next::Answer(Err(RequestError::NoMember(node)));
         }
-        if sight.state.barred.contains(&node) {
+        if input.state.barred.contains(&node) {
             return Next::Propose(Command::Unbar(node));
         }
-        if !sight.may_reconfigure {
-            return Next::Forget;
+        if !input.may_reconfigure {
+            return Next::Retry;
         }
-        if sight.config.is_voter(node) {
+        if input.config.is_voter(node) {
             return Next::Answer(Ok(Done::Unchanged));
         }
-        if voters >= usize::from(sight.state.voters) {
+        if voters >= usize::from(input.state.voters) {
             return refuse(
                 "the cluster already has its target number of voters: remove one or raise the \
                  target",
             );
         }
-        if !voters.is_multiple_of(2) && self.candidates(sight).count() < 2 {
+        if !voters.is_multiple_of(2) && self.candidates(input).count() < 2 {
             return refuse(
                 "an even number of voters tolerates no more failures than one voter fewer",
             );
         }
-        let mut config = sight.config.clone();
+        let mut config = input.config.clone();
         config.learners.remove(&node);
         config.voters.insert(node);
         Next::Reconfigure(config)
     }
 
-    fn remove_voter(&self, sight: &Sight<'_>, node: NodeId) -> Next {
-        if sight.state.barred.contains(&node) {
+    fn remove_voter(&self, input: &ControllerInput<'_>, node: NodeId) -> Next {
+        if input.state.barred.contains(&node) {
             return Next::Answer(Ok(Done::Unchanged));
         }
-        if sight.config.is_voter(node) && !self.can_do_without(sight, node) {
+        if input.config.is_voter(node) && !self.has_majority_without(input, node) {
             return Next::Answer(Err(RequestError::Quorum(node)));
         }
         Next::Propose(Command::Bar(node))
@@ -227,30 +227,30 @@ impl Controller {
     fn remove_member(
         &mut self,
         id: RequestId,
-        sight: &Sight<'_>,
+        input: &ControllerInput<'_>,
         node: NodeId,
         out: &mut Vec<Decision>,
     ) -> Next {
-        if !sight.state.members.contains_key(&node) {
+        if !input.state.members.contains_key(&node) {
             return Next::Answer(Err(RequestError::NoMember(node)));
         }
         let is_needed = |shard: &Shard| shard.leader == node || shard.electable.contains(&node);
-        if sight.state.shards.values().any(is_needed) {
+        if input.state.shards.values().any(is_needed) {
             return Next::Answer(Err(RequestError::Needed(node)));
         }
-        if sight.config.is_voter(node) && !self.can_do_without(sight, node) {
+        if input.config.is_voter(node) && !self.has_majority_without(input, node) {
             return Next::Answer(Err(RequestError::Quorum(node)));
         }
         if node == self.own {
-            return match self.successor(sight) {
+            return match self.successor(input) {
                 Some(to) => {
                     out.push(Decision::Transfer(to));
-                    Next::Forget
+                    Next::Retry
                 }
                 None => Next::Answer(Err(RequestError::Quorum(node))),
             };
         }
-        self.upkeep.leaving.insert(node, id);
+        self.maintenance.leaving.insert(node, id);
         Next::Wait
     }
 }

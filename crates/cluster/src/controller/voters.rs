@@ -6,7 +6,7 @@
 
 use trefoil_clock::NodeId;
 
-use super::{Controller, Sight};
+use super::{Controller, ControllerInput};
 use crate::raft::{Config, Index, ProgressRow};
 use crate::state::MemberKind;
 
@@ -17,81 +17,83 @@ impl Controller {
     /// The learners that have caught up and may become voters.
     pub(super) fn candidates<'a>(
         &'a self,
-        sight: &'a Sight<'_>,
+        input: &'a ControllerInput<'_>,
     ) -> impl Iterator<Item = NodeId> + 'a {
         let is_fit = |row: &&ProgressRow| {
             !row.is_voter
-                && sight.state.members.contains_key(&row.node)
-                && !sight.state.barred.contains(&row.node)
-                && !self.upkeep.leaving.contains_key(&row.node)
-                && !self.upkeep.left.contains_key(&row.node)
-                && self.is_close(sight, row)
+                && input.state.members.contains_key(&row.node)
+                && !input.state.barred.contains(&row.node)
+                && !self.maintenance.leaving.contains_key(&row.node)
+                && !self.maintenance.left.contains_key(&row.node)
+                && self.is_caught_up(input, row)
         };
-        sight.progress.iter().filter(is_fit).map(|row| row.node)
+        input.progress.iter().filter(is_fit).map(|row| row.node)
     }
 
     /// Whether a node is reachable and within [`LAG_MAX`] entries of the commit index.
-    pub(super) fn is_close(&self, sight: &Sight<'_>, row: &ProgressRow) -> bool {
-        self.is_alive(sight, row)
+    pub(super) fn is_caught_up(&self, input: &ControllerInput<'_>, row: &ProgressRow) -> bool {
+        self.is_alive(input, row)
             && row.matched > Index::ZERO
-            && row.matched.0.saturating_add(LAG_MAX) >= sight.committed.0
+            && row.matched.0.saturating_add(LAG_MAX) >= input.committed.0
     }
 
-    fn is_alive(&self, sight: &Sight<'_>, row: &ProgressRow) -> bool {
-        row.heard_ms.is_some_and(|at_ms| sight.now_ms.saturating_sub(at_ms) < self.options.alive_ms)
+    fn is_alive(&self, input: &ControllerInput<'_>, row: &ProgressRow) -> bool {
+        row.heard_ms.is_some_and(|at_ms| input.now_ms.saturating_sub(at_ms) < self.options.alive_ms)
     }
 
-    pub(super) fn silent_ms(&self, sight: &Sight<'_>, node: NodeId) -> u64 {
-        let row = sight.progress.iter().find(|row| row.node == node);
-        row.map_or(0, |row| sight.now_ms.saturating_sub(row.heard_ms.unwrap_or(self.since_ms)))
+    pub(super) fn silent_ms(&self, input: &ControllerInput<'_>, node: NodeId) -> u64 {
+        let row = input.progress.iter().find(|row| row.node == node);
+        row.map_or(0, |row| input.now_ms.saturating_sub(row.heard_ms.unwrap_or(self.since_ms)))
     }
 
     /// Whether the reachable voters would still be a majority without `node`.
-    pub(super) fn can_do_without(&self, sight: &Sight<'_>, node: NodeId) -> bool {
+    pub(super) fn has_majority_without(&self, input: &ControllerInput<'_>, node: NodeId) -> bool {
         let is_alive = |voter| {
             voter == self.own
-                || sight.progress.iter().any(|row| row.node == voter && self.is_alive(sight, row))
+                || input.progress.iter().any(|row| row.node == voter && self.is_alive(input, row))
         };
-        without(sight.config, node).quorum().is_met(is_alive)
+        without(input.config, node).quorum().is_met(is_alive)
     }
 
     /// Promotes learners if there are too few voters.
-    pub(super) fn more_voters(&self, sight: &Sight<'_>) -> Option<Config> {
-        let voters = sight.config.voters.len();
+    pub(super) fn more_voters(&self, input: &ControllerInput<'_>) -> Option<Config> {
+        let voters = input.config.voters.len();
         // A retired node that is the only voter needs another one to hand over to.
-        let needs_heir = voters == 1 && sight.state.is_retired(self.own);
-        let step = if needs_heir || voters.is_multiple_of(2) { 1 } else { 2 };
-        if !needs_heir && voters + step > usize::from(sight.state.voters) {
+        let needs_successor = voters == 1 && input.state.is_retired(self.own);
+        let step = if needs_successor || voters.is_multiple_of(2) { 1 } else { 2 };
+        if !needs_successor && voters + step > usize::from(input.state.voters) {
             return None;
         }
-        let mut candidates: Vec<NodeId> = self.candidates(sight).collect();
+        let mut candidates: Vec<NodeId> = self.candidates(input).collect();
         // Voting is a witness's only purpose.
-        candidates.sort_by_key(|&node| (!is_witness(sight, node), node));
-        Some(candidates.get(..step)?.iter().copied().fold(sight.config.clone(), with))
+        candidates.sort_by_key(|&node| (!is_witness(input, node), node));
+        Some(candidates.get(..step)?.iter().copied().fold(input.config.clone(), with))
     }
 
     /// Hands an unreachable or retired voter's vote to a learner. A learner of another kind or in another zone
     /// has to wait longer, so that a restart does not undo the operator's placement of the voters.
-    pub(super) fn replace_voter(&self, sight: &Sight<'_>) -> Option<Config> {
-        let placement = |node| sight.state.members.get(&node).map(|it| (it.kind, &it.place));
-        sight.config.voters.iter().find_map(|&voter| {
-            let is_retired = voter != self.own && sight.state.is_retired(voter);
-            let silent_ms = self.silent_ms(sight, voter);
+    pub(super) fn replace_voter(&self, input: &ControllerInput<'_>) -> Option<Config> {
+        let placement = |node| input.state.members.get(&node).map(|it| (it.kind, &it.place));
+        input.config.voters.iter().find_map(|&voter| {
+            let is_retired = voter != self.own && input.state.is_retired(voter);
+            let silent_ms = self.silent_ms(input, voter);
             if !is_retired && silent_ms < self.options.alive_ms.min(self.options.dead_ms) {
                 return None;
             }
             let differs = |node| placement(node) != placement(voter);
-            let heir = self.candidates(sight).min_by_key(|&node| (differs(node), node))?;
-            let wait_ms = if differs(heir) { self.options.dead_ms } else { self.options.alive_ms };
-            (is_retired || silent_ms >= wait_ms).then(|| with(without(sight.config, voter), heir))
+            let successor = self.candidates(input).min_by_key(|&node| (differs(node), node))?;
+            let wait_ms =
+                if differs(successor) { self.options.dead_ms } else { self.options.alive_ms };
+            (is_retired || silent_ms >= wait_ms)
+                .then(|| with(without(input.config, voter), successor))
         })
     }
 
     /// Moves a vote to a shard that has at least two fewer, so that the loss of one shard does not
     /// stop the others. The voters never end up in fewer zones.
-    pub(super) fn spread_voters(&self, sight: &Sight<'_>) -> Option<Config> {
-        let Sight { state, config, .. } = *sight;
-        let is_data = |node: &NodeId| !is_witness(sight, *node) && !state.is_retired(*node);
+    pub(super) fn spread_voters(&self, input: &ControllerInput<'_>) -> Option<Config> {
+        let ControllerInput { state, config, .. } = *input;
+        let is_data = |node: &NodeId| !is_witness(input, *node) && !state.is_retired(*node);
         let zone = |node| state.members.get(&node).map(|member| &member.place.zone);
         let votes = |node| {
             let voters = config.voters.iter().copied().filter(is_data);
@@ -101,50 +103,56 @@ impl Controller {
         crowded.find_map(|voter| {
             let limit = votes(voter).checked_sub(2).filter(|_| voter != self.own)?;
             let is_in_new_zone = |node| config.voters.iter().all(|&it| zone(it) != zone(node));
-            let heirs = self.candidates(sight).filter(is_data).filter(|&node| {
+            let successors = self.candidates(input).filter(is_data).filter(|&node| {
                 votes(node) <= limit && (zone(node) == zone(voter) || is_in_new_zone(node))
             });
             let leads = |node| state.shards.values().any(|shard| shard.leader == node);
-            let heir = heirs.min_by_key(|&node| (votes(node), leads(node), node))?;
-            Some(with(without(config, voter), heir))
+            let successor = successors.min_by_key(|&node| (votes(node), leads(node), node))?;
+            Some(with(without(config, voter), successor))
         })
     }
 
     /// Demotes a voter that is barred or surplus.
-    pub(super) fn fewer_voters(&self, sight: &Sight<'_>) -> Option<Config> {
-        let is_spare = |node: &NodeId| *node != self.own && self.can_do_without(sight, *node);
-        let spares = || sight.config.voters.iter().copied().filter(is_spare);
-        if let Some(node) = spares().find(|node| sight.state.barred.contains(node)) {
-            return Some(without(sight.config, node));
+    pub(super) fn fewer_voters(&self, input: &ControllerInput<'_>) -> Option<Config> {
+        let is_spare = |node: &NodeId| *node != self.own && self.has_majority_without(input, *node);
+        let spares = || input.config.voters.iter().copied().filter(is_spare);
+        if let Some(node) = spares().find(|node| input.state.barred.contains(node)) {
+            return Some(without(input.config, node));
         }
-        let even_ms = self.upkeep.even_since_ms.map(|ms| sight.now_ms.saturating_sub(ms));
-        if sight.config.voters.len() <= usize::from(sight.state.voters)
+        let even_ms = self.maintenance.even_since_ms.map(|ms| input.now_ms.saturating_sub(ms));
+        if input.config.voters.len() <= usize::from(input.state.voters)
             && even_ms < Some(self.options.even_ms)
         {
             return None;
         }
-        let leads = |node| sight.state.shards.values().any(|shard| shard.leader == node);
-        let is_silent = |node| self.silent_ms(sight, node) >= self.options.alive_ms;
+        let leads = |node| input.state.shards.values().any(|shard| shard.leader == node);
+        let is_silent = |node| self.silent_ms(input, node) >= self.options.alive_ms;
         let node = spares().max_by_key(|&node| (is_silent(node), !leads(node), node))?;
-        Some(without(sight.config, node))
+        Some(without(input.config, node))
     }
 
     /// Whether the learner `node` is not needed as a voter. That is only certain once every voter has
     /// responded after the learner's previous report, since it may replace one that has just died.
-    pub(super) fn stays_learner(&self, sight: &Sight<'_>, node: NodeId, generation: u64) -> bool {
-        let previous = self.reported.get(&node).filter(|told| told.what.0 == generation);
-        let has_responded =
-            |row: &ProgressRow| previous.is_some_and(|told| row.heard_ms > Some(told.at_ms));
-        sight.state.barred.contains(&node)
-            || sight.may_reconfigure
-                && self.candidates(sight).any(|candidate| candidate == node)
-                && self.more_voters(sight).is_none()
-                && sight.progress.iter().filter(|row| row.is_voter).all(has_responded)
+    pub(super) fn stays_learner(
+        &self,
+        input: &ControllerInput<'_>,
+        node: NodeId,
+        generation: u64,
+    ) -> bool {
+        let previous = self.reported.get(&node).filter(|received| received.value.0 == generation);
+        let has_responded = |row: &ProgressRow| {
+            previous.is_some_and(|received| row.heard_ms > Some(received.at_ms))
+        };
+        input.state.barred.contains(&node)
+            || input.may_reconfigure
+                && self.candidates(input).any(|candidate| candidate == node)
+                && self.more_voters(input).is_none()
+                && input.progress.iter().filter(|row| row.is_voter).all(has_responded)
     }
 }
 
-pub(super) fn is_witness(sight: &Sight<'_>, node: NodeId) -> bool {
-    sight.state.members.get(&node).is_some_and(|member| member.kind == MemberKind::Witness)
+pub(super) fn is_witness(input: &ControllerInput<'_>, node: NodeId) -> bool {
+    input.state.members.get(&node).is_some_and(|member| member.kind == MemberKind::Witness)
 }
 
 fn with(mut config: Config, node: NodeId) -> Config {

@@ -4,37 +4,42 @@
 //! controller. A wrong verdict costs only a needless failover, because the lease provides the
 //! safety.
 
-use super::{Decision, ShardController, Sight, Stage};
+use super::{ControllerInput, Decision, ShardController, Stage};
 use crate::state::{
     Command, DEFAULT_KEYSPACE, Failover, KeyspacePolicy, ResignReason, RevokeReason, Shard,
 };
 
 impl ShardController {
     /// Proposes a revocation if the leader has resigned, is silent, or an operator has ordered one.
-    pub(super) fn watch(&mut self, sight: &Sight<'_>, shard: &Shard, out: &mut Vec<Decision>) {
-        self.fence = None;
+    pub(super) fn watch(
+        &mut self,
+        input: &ControllerInput<'_>,
+        shard: &Shard,
+        out: &mut Vec<Decision>,
+    ) {
+        self.revocation = None;
         self.stage = Stage::Watching;
         if self.proposed.is_some() {
             self.stage = Stage::Revoking;
             return;
         }
         if let Some(reason) = self.resigned(shard.epoch).map(|resign| resign.reason)
-            && self.heeds(sight, shard, reason)
+            && self.acts_on_resignation(input, shard, reason)
         {
             self.revoke(shard, RevokeReason::Resigned(reason), out);
             return;
         }
-        let silent = self.is_silent(sight, shard);
-        if self.follow_order(sight, shard, silent, out) {
+        let silent = self.is_silent(input, shard);
+        if self.follow_order(input, shard, silent, out) {
             self.revoke(shard, RevokeReason::Forced, out);
             return;
         }
         if !silent {
             return;
         }
-        if policy(sight).failover == Failover::Manual {
+        if policy(input).failover == Failover::Manual {
             self.stage = Stage::Manual;
-        } else if let Some(until_ms) = sight.damped_until_ms(self.shard) {
+        } else if let Some(until_ms) = input.damped_until_ms(self.shard) {
             self.stage = Stage::Damped { until_ms };
             self.wake(until_ms);
         } else {
@@ -51,13 +56,18 @@ impl ShardController {
     /// Whether a resignation leads to a revocation. Under manual failover, a leader that stops or
     /// is unhealthy stays the leader until it returns. It needs a new epoch if it may have lost
     /// records, or if it has resigned and is healthy again.
-    fn heeds(&self, sight: &Sight<'_>, shard: &Shard, reason: ResignReason) -> bool {
+    fn acts_on_resignation(
+        &self,
+        input: &ControllerInput<'_>,
+        shard: &Shard,
+        reason: ResignReason,
+    ) -> bool {
         let is_well = || {
-            let report = self.reports.get(&shard.leader).map(|told| &told.what);
+            let report = self.reports.get(&shard.leader).map(|received| &received.value);
             // A report from before it stepped down does not count.
             report.is_some_and(|it| it.healthy && it.fenced.is_some_and(|at| at >= shard.epoch))
         };
-        policy(sight).failover == Failover::Automatic
+        policy(input).failover == Failover::Automatic
             || match reason {
                 ResignReason::Asked | ResignReason::Unclean => true,
                 ResignReason::SickDisk | ResignReason::StalledLoop => is_well(),
@@ -66,21 +76,21 @@ impl ShardController {
     }
 
     /// Whether a majority of the voters reports that the leader has been silent for `failover_ms`.
-    pub(super) fn is_silent(&self, sight: &Sight<'_>, shard: &Shard) -> bool {
+    pub(super) fn is_silent(&self, input: &ControllerInput<'_>, shard: &Shard) -> bool {
         let failover_ms = self.options.failover_ms;
         let misses = |voter| {
-            self.heard.get(&voter).is_some_and(|told| {
-                let is_fresh = sight.now_ms.saturating_sub(told.at_ms) <= failover_ms;
-                let is_long = told.what.silent_ms >= failover_ms;
-                is_fresh && is_long && told.what.epoch == shard.epoch
+            self.silences.get(&voter).is_some_and(|received| {
+                let is_fresh = input.now_ms.saturating_sub(received.at_ms) <= failover_ms;
+                let is_long = received.value.silent_ms >= failover_ms;
+                is_fresh && is_long && received.value.epoch == shard.epoch
             })
         };
-        sight.quorum.is_met(misses)
+        input.quorum.is_met(misses)
     }
 }
 
 /// The replication policy of the default keyspace.
-pub(super) fn policy(sight: &Sight<'_>) -> KeyspacePolicy {
-    let keyspaces = &sight.state.keyspaces;
+pub(super) fn policy(input: &ControllerInput<'_>) -> KeyspacePolicy {
+    let keyspaces = &input.state.keyspaces;
     keyspaces.get(DEFAULT_KEYSPACE).copied().unwrap_or_else(KeyspacePolicy::alone)
 }

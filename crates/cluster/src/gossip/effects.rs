@@ -14,11 +14,11 @@ use super::identity::Identity;
 
 /// The limit of Lifeguard's local health multiplier. Each step adds one normal length to the probe
 /// and suspicion timeouts.
-const STRAIN_MAX: u64 = 3;
+const HEALTH_PENALTY_MAX: u64 = 3;
 
 /// A suspicion raised by one of this node's probes.
 pub(super) struct Suspicion {
-    pub(super) whom: Identity,
+    pub(super) suspect: Identity,
     pub(super) incarnation: u16,
     pub(super) timeout_ms: u64,
 }
@@ -36,9 +36,9 @@ pub(super) struct Effects {
     pub(super) now_ms: u64,
     /// Ordered by due time, and then by submission.
     timers: BTreeMap<(u64, u64), Timer<Identity>>,
-    asked: u64,
+    submitted: u64,
     /// The local health multiplier, from 0 (healthy) to [`HEALTH_PENALTY_MAX`].
-    strain: u64,
+    health_penalty: u64,
     pub(super) sends: Vec<(Identity, Vec<u8>)>,
     /// Nodes whose state may have changed.
     pub(super) touched: Vec<NodeId>,
@@ -61,23 +61,23 @@ impl Effects {
 
     /// Postpones all timers by the first one's lateness, if that exceeds `slack_ms`. The awaited
     /// responses may be unread in this node's own socket.
-    pub(super) fn forgive_lateness(&mut self, slack_ms: u64) {
+    pub(super) fn postpone_if_late(&mut self, slack_ms: u64) {
         let late_ms = self.deadline().map_or(0, |due_ms| self.now_ms.saturating_sub(due_ms));
         if late_ms > slack_ms {
-            let put_off = |((due_ms, asked), timer)| ((due_ms + late_ms, asked), timer);
-            self.timers = std::mem::take(&mut self.timers).into_iter().map(put_off).collect();
-            self.strain();
+            let postpone = |((due_ms, submitted), timer)| ((due_ms + late_ms, submitted), timer);
+            self.timers = std::mem::take(&mut self.timers).into_iter().map(postpone).collect();
+            self.raise_penalty();
         }
     }
 
     /// Records a sign that this node is slow.
-    pub(super) fn strain(&mut self) {
-        self.strain = (self.strain + 1).min(STRAIN_MAX);
+    pub(super) fn raise_penalty(&mut self) {
+        self.health_penalty = (self.health_penalty + 1).min(HEALTH_PENALTY_MAX);
     }
 
     /// Records a successful probe.
-    pub(super) fn relax(&mut self) {
-        self.strain = self.strain.saturating_sub(1);
+    pub(super) fn lower_penalty(&mut self) {
+        self.health_penalty = self.health_penalty.saturating_sub(1);
     }
 
     /// Whether no request is pending.
@@ -106,21 +106,21 @@ impl foca::Runtime<Identity> for Effects {
         let mut after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
         match &timer {
             Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } => {
-                after_ms *= 1 + self.strain;
+                after_ms *= 1 + self.health_penalty;
             }
             Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
-                after_ms *= 1 + self.strain;
+                after_ms *= 1 + self.health_penalty;
                 self.touched.push(member_id.id);
                 self.suspicions.push(Suspicion {
-                    whom: *member_id,
+                    suspect: *member_id,
                     incarnation: *incarnation,
                     timeout_ms: after_ms,
                 });
             }
             _ => {}
         }
-        self.asked += 1;
-        self.timers.insert((self.now_ms.saturating_add(after_ms), self.asked), timer);
+        self.submitted += 1;
+        self.timers.insert((self.now_ms.saturating_add(after_ms), self.submitted), timer);
     }
 }
 
@@ -146,11 +146,11 @@ mod tests {
     }
 
     #[test]
-    fn who_slept_through_its_timers_waits_anew() {
+    fn late_timers_are_postponed() {
         let mut effects = with_a_probe_at_500();
         effects.submit_after(Timer::PeriodicGossip(1), Duration::from_millis(600));
         effects.now_ms = 10_000;
-        effects.forgive_lateness(100);
+        effects.postpone_if_late(100);
         assert_eq!(effects.pop_due(), Some(Timer::ProbeRandomMember(1)));
         assert_eq!(effects.pop_due(), None, "the rest keeps its distance");
         assert_eq!(effects.deadline(), Some(10_100));
@@ -160,7 +160,7 @@ mod tests {
     fn a_node_under_suspicion_gives_others_more_time() {
         let mut effects = with_a_probe_at_500();
         for _ in 0..9 {
-            effects.strain();
+            effects.raise_penalty();
         }
         effects.submit_after(Timer::ProbeRandomMember(2), Duration::from_millis(500));
         effects.now_ms = 500;

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_life_wins_and_only_it() {
+    fn only_the_newer_generation_wins() {
         assert!(identity(2, 1).win_addr_conflict(&identity(1, 9)));
         assert!(!identity(1, 9).win_addr_conflict(&identity(2, 1)));
         assert!(!identity(1, 1).win_addr_conflict(&identity(1, 1)));

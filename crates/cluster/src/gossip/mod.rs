@@ -46,8 +46,8 @@ pub use wire::DATAGRAM_BYTES_MAX;
 
 use effects::{Effects, Link};
 use options::Scale;
-use own::Own;
-use packet::{News, Packet};
+use own::LocalNode;
+use packet::{Packet, RecordBroadcasts};
 use roster::Roster;
 use seek::Seeking;
 use sync::Syncing;
@@ -61,12 +61,12 @@ pub struct Gossip {
     options: Options,
     /// `None` until a seed has answered, if the options name no cluster.
     cluster: Option<ClusterId>,
-    foca: Foca<Identity, PostcardCodec, SplitMix64, News>,
+    foca: Foca<Identity, PostcardCodec, SplitMix64, RecordBroadcasts>,
     effects: Effects,
     /// The cluster size that foca is configured for.
     scale: Scale,
     roster: Roster,
-    own: Own,
+    own: LocalNode,
     seeking: Seeking,
     syncing: Syncing,
     random: SplitMix64,
@@ -97,11 +97,17 @@ impl Gossip {
         let identity = own.identity;
         let mut gossip = Gossip {
             cluster: options.cluster,
-            foca: Foca::with_custom_broadcast(identity, config, for_foca, PostcardCodec, News),
+            foca: Foca::with_custom_broadcast(
+                identity,
+                config,
+                for_foca,
+                PostcardCodec,
+                RecordBroadcasts,
+            ),
             effects: Effects::default(),
             scale,
             roster: Roster::new(options.members_max.saturating_sub(1)),
-            own: Own::new(own, now_ms)?,
+            own: LocalNode::new(own, now_ms)?,
             seeking: Seeking::new(&mut random),
             syncing: Syncing::new(now_ms),
             random,
@@ -149,7 +155,7 @@ impl Gossip {
     pub fn introduce(&mut self, now_ms: u64, records: &[NodeRecord], out: &mut Vec<Action>) {
         self.effects.now_ms = now_ms;
         for record in records {
-            self.learn(now_ms, record.clone(), out);
+            self.add_member(now_ms, record.clone(), out);
         }
         self.settle(now_ms, out);
     }
@@ -167,7 +173,7 @@ impl Gossip {
         }
         self.effects.now_ms = now_ms;
         self.counters.received += 1;
-        let Some((cluster, content)) = wire::open(datagram) else {
+        let Some((cluster, content)) = wire::decode(datagram) else {
             self.counters.malformed += 1;
             return;
         };
@@ -177,16 +183,18 @@ impl Gossip {
         }
         match content {
             Content::Swim(data) => self.on_swim(now_ms, data, out),
-            Content::Ours(Body::Seek { nonce }) => self.on_seek(from, nonce, out),
-            Content::Ours(Body::Here { nonce, identity }) => {
+            Content::Extension(Body::Seek { nonce }) => self.on_seek(from, nonce, out),
+            Content::Extension(Body::Here { nonce, identity }) => {
                 self.on_here(cluster, nonce, identity, out);
             }
-            Content::Ours(Body::Suspected { by, whom, incarnation }) => {
-                self.on_suspected(by, whom, incarnation);
+            Content::Extension(Body::Suspected { by, suspect, incarnation }) => {
+                self.on_suspected(by, suspect, incarnation);
             }
-            Content::Ours(Body::Digest { run, held }) => self.on_digest(from, run, &held, out),
-            Content::Ours(Body::Want { ids }) => self.on_want(from, &ids, out),
-            Content::Ours(Body::Records { records, rest }) => {
+            Content::Extension(Body::Digest { range, held }) => {
+                self.on_digest(from, range, &held, out);
+            }
+            Content::Extension(Body::Want { ids }) => self.on_want(from, &ids, out),
+            Content::Extension(Body::Records { records, rest }) => {
                 self.on_records(now_ms, from, records, rest, out);
             }
         }
@@ -197,8 +205,8 @@ impl Gossip {
     /// it from the reply to its `Seek`.
     fn is_for_us(&self, cluster: Option<ClusterId>, content: &Content<'_>) -> bool {
         match (content, self.cluster) {
-            (Content::Ours(Body::Seek { .. }), Some(_)) if cluster.is_none() => true,
-            (Content::Ours(Body::Here { .. }), None) => cluster.is_some(),
+            (Content::Extension(Body::Seek { .. }), Some(_)) if cluster.is_none() => true,
+            (Content::Extension(Body::Here { .. }), None) => cluster.is_some(),
             (_, ours) => ours.is_some() && cluster == ours,
         }
     }
@@ -208,7 +216,7 @@ impl Gossip {
             self.counters.malformed += 1;
             return;
         };
-        if self.is_about_our_lives(now_ms, &packet, out) {
+        if self.on_updates_about_self(now_ms, &packet, out) {
             return;
         }
         let mut unknown: Vec<NodeId> = packet.members().map(|member| member.id).collect();
@@ -219,38 +227,38 @@ impl Gossip {
             self.counters.refused += 1;
             return;
         }
-        let mut news = Vec::new();
+        let mut newer = Vec::new();
         for bytes in &packet.records {
             let Some(record) = NodeRecord::decode(bytes) else {
                 self.counters.malformed += 1;
                 return;
             };
-            if self.keep(now_ms, record, out) {
-                news.push(*bytes);
+            if self.store_record(now_ms, record, out) {
+                newer.push(*bytes);
             }
         }
         self.effects.touched.extend(packet.members().map(|member| member.id));
         // An error affects only this datagram, which then counts as lost.
-        if self.foca.handle_data(&packet.with_records(&news), &mut self.effects).is_err() {
+        if self.foca.handle_data(&packet.with_records(&newer), &mut self.effects).is_err() {
             self.counters.malformed += 1;
         }
     }
 
     /// Stores another node's record. Returns whether it was newer than the stored one.
-    fn keep(&mut self, now_ms: u64, record: NodeRecord, out: &mut Vec<Action>) -> bool {
+    fn store_record(&mut self, now_ms: u64, record: NodeRecord, out: &mut Vec<Action>) -> bool {
         let event = match record.identity.id == self.own.id() {
             true => None,
-            false => self.roster.keep(now_ms, record),
+            false => self.roster.store_record(now_ms, record),
         };
         out.extend(event.map(Action::Event));
         event.is_some()
     }
 
     /// Like `store_record`, but also adds the node as alive unless foca knows better.
-    fn learn(&mut self, now_ms: u64, record: NodeRecord, out: &mut Vec<Action>) -> bool {
+    fn add_member(&mut self, now_ms: u64, record: NodeRecord, out: &mut Vec<Action>) -> bool {
         let identity = record.identity;
         if identity.id == self.own.id() {
-            self.meet_own_life(now_ms, identity, out);
+            self.on_own_identity(now_ms, identity, out);
             return false;
         }
         let is_known = self.roster.knows(identity.id);
@@ -258,12 +266,12 @@ impl Gossip {
             self.counters.refused += 1;
             return false;
         }
-        let is_news = self.keep(now_ms, record, out);
-        if !is_known || is_news {
+        let is_newer = self.store_record(now_ms, record, out);
+        if !is_known || is_newer {
             self.apply(Member::alive(identity));
             self.observe(now_ms, out);
         }
-        is_news
+        is_newer
     }
 
     /// Updates a member in foca without broadcasting the change.
@@ -295,7 +303,7 @@ impl Gossip {
             return;
         }
         self.effects.now_ms = now_ms;
-        self.effects.forgive_lateness(self.options.probe_timeout_ms);
+        self.effects.postpone_if_late(self.options.probe_timeout_ms);
         while let Some(timer) = self.effects.pop_due() {
             self.on_timer(timer);
             self.settle(now_ms, out);
@@ -322,7 +330,7 @@ impl Gossip {
         // foca reports late timers as errors, and recovers from them by itself.
         let _ = self.foca.handle_timer(timer, &mut self.effects);
         match (ends_a_probe, self.effects.suspicions.is_empty()) {
-            (true, true) => self.effects.relax(),
+            (true, true) => self.effects.lower_penalty(),
             (true, false) => self.counters.probes_failed += 1,
             (false, _) => {}
         }
@@ -363,7 +371,7 @@ impl Gossip {
             for (to, data) in std::mem::take(&mut self.effects.sends) {
                 // foca may list this node's earlier generations as members.
                 if to.id != self.own.id() {
-                    let datagram = wire::close(self.cluster, &Content::Swim(&data));
+                    let datagram = wire::encode(self.cluster, &Content::Swim(&data));
                     out.push(Action::Send { to: to.address, datagram });
                 }
             }
@@ -428,7 +436,7 @@ impl Gossip {
         assert!(known < self.options.members_max.max(1), "members are bounded");
         for member in self.foca.iter_membership_state().filter(others) {
             let row = self.roster.row(member.id().id).expect("each member has a row");
-            assert_eq!(row.identity, *member.id(), "a row shows the life that foca knows");
+            assert_eq!(row.identity, *member.id(), "a row shows the identity that foca knows");
             let gone = matches!(row.state, MemberState::Down | MemberState::Left);
             assert_eq!(gone, member.state() == State::Down, "a row shows the state foca knows");
         }

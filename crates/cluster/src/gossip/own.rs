@@ -8,20 +8,20 @@ use super::{Action, Event, Gossip, Message, Options, State};
 use trefoil_clock::NodeId;
 
 /// The shortest interval between two records of one node.
-const NEWS_INTERVAL_MS: u64 = 200;
+const PUBLISH_INTERVAL_MS: u64 = 200;
 
 /// The shortest interval between two increases of the generation, so that two nodes with the same
 /// id do not race.
-const LIVES_INTERVAL_MS: u64 = 1_000;
+const RENEWAL_INTERVAL_MS: u64 = 1_000;
 
 /// The shortest interval between two reports of a node with the same id.
 const REPORTS_INTERVAL_MS: u64 = 10_000;
 
 /// The number of gossip rounds that announce a graceful leave.
-const FAREWELLS: usize = 3;
+const LEAVE_ROUNDS: usize = 3;
 
 /// This node's record and its publishing schedule.
-pub(super) struct Own {
+pub(super) struct LocalNode {
     /// The last published record.
     record: NodeRecord,
     /// The current metadata, which may not be published yet.
@@ -32,11 +32,11 @@ pub(super) struct Own {
     reported_at_ms: Option<u64>,
 }
 
-impl Own {
-    pub(super) fn new(record: NodeRecord, now_ms: u64) -> Result<Own, RecordTooBig> {
+impl LocalNode {
+    pub(super) fn new(record: NodeRecord, now_ms: u64) -> Result<LocalNode, RecordTooBig> {
         with_longest_numbers(&record, record.metadata.clone())?;
         let draft = record.metadata.clone();
-        Ok(Own {
+        Ok(LocalNode {
             record,
             draft,
             published_at_ms: now_ms,
@@ -83,7 +83,7 @@ impl Gossip {
         }
         let gap_ms = match metadata.differs_in_numbers_only(&self.own.record.metadata) {
             true => Options::numbers_interval_ms(self.scale),
-            false => NEWS_INTERVAL_MS,
+            false => PUBLISH_INTERVAL_MS,
         };
         self.own.draft = metadata;
         let due_ms = self.own.published_at_ms + gap_ms;
@@ -112,7 +112,7 @@ impl Gossip {
 
     /// Handles what a packet says about this node: that it is dead, or has another identity.
     /// Returns true if the packet must not reach foca.
-    pub(super) fn is_about_our_lives(
+    pub(super) fn on_updates_about_self(
         &mut self,
         now_ms: u64,
         packet: &Packet<'_>,
@@ -121,7 +121,7 @@ impl Gossip {
         let own = *self.foca.identity();
         let seen = packet.members().filter(|seen| seen.id == own.id).copied();
         if let Some(newest) = seen.max_by_key(|seen| seen.generation)
-            && self.meet_own_life(now_ms, newest, out)
+            && self.on_own_identity(now_ms, newest, out)
         {
             return true;
         }
@@ -132,12 +132,12 @@ impl Gossip {
     }
 
     fn may_renew(&self, now_ms: u64) -> bool {
-        self.own.renewed_at_ms.is_none_or(|at_ms| at_ms + LIVES_INTERVAL_MS <= now_ms)
+        self.own.renewed_at_ms.is_none_or(|at_ms| at_ms + RENEWAL_INTERVAL_MS <= now_ms)
     }
 
     /// Raises this node's generation above that of `seen`, which has the same node id, subject to
     /// the rate limit. Returns false if `seen` is the current identity or an older one.
-    pub(super) fn meet_own_life(
+    pub(super) fn on_own_identity(
         &mut self,
         now_ms: u64,
         seen: Identity,
@@ -190,7 +190,7 @@ impl Gossip {
         self.publish(now_ms);
         // These calls only encode and send.
         let _ = self.foca.leave_cluster(&mut self.effects);
-        for _ in 1..FAREWELLS {
+        for _ in 1..LEAVE_ROUNDS {
             let _ = self.foca.gossip(&mut self.effects);
         }
         self.settle(now_ms, out);

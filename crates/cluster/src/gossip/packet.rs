@@ -64,7 +64,7 @@ impl<'a> Packet<'a> {
 }
 
 /// Lets foca rebroadcast every record that it is given.
-pub(super) struct News;
+pub(super) struct RecordBroadcasts;
 
 /// Identifies a broadcast, so that a newer record replaces an older one in foca's queue.
 pub(super) struct RecordKey {
@@ -83,7 +83,7 @@ impl Invalidates for RecordKey {
 #[error("a gossip broadcast is not a valid node record")]
 pub(super) struct NotARecord;
 
-impl BroadcastHandler<Identity> for News {
+impl BroadcastHandler<Identity> for RecordBroadcasts {
     type Key = RecordKey;
     type Error = NotARecord;
 

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn moving_numbers_are_no_news() {
+    fn lsns_and_load_count_as_numbers_only() {
         let (before, mut after) = (record().metadata, record().metadata);
         after.shards[0].lsn = Lsn(90);
         after.load.commands_per_second = 10;
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_life_is_newer_than_any_counter() {
+    fn a_later_generation_is_newer_than_any_counter() {
         let version =
             |generation, counter| RecordVersion { generation: Generation(generation), counter };
         assert!(version(2, 0) > version(1, 99) && version(1, 2) > version(1, 1));

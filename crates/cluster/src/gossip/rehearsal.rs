@@ -23,7 +23,7 @@ use super::{
 pub const CLUSTER: ClusterId = ClusterId(0x7265_6865);
 
 /// The interval at which an awaited condition is checked.
-const LOOK_MS: u64 = 20;
+const POLL_MS: u64 = 20;
 
 /// The faults and delays of the network.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +67,7 @@ struct Node {
     side: u8,
 }
 
-struct Flying {
+struct InFlight {
     from: usize,
     to: usize,
     datagram: Vec<u8>,
@@ -80,7 +80,7 @@ pub struct Network {
     random: SplitMix64,
     nodes: Vec<Node>,
     /// Ordered by arrival time, and then randomly.
-    flying: BTreeMap<(u64, u64), Flying>,
+    in_flight: BTreeMap<(u64, u64), InFlight>,
     deadlines: BTreeSet<(u64, usize)>,
     tally: Tally,
 }
@@ -94,7 +94,7 @@ impl Network {
             weather,
             random: SplitMix64::seed_from_u64(seed),
             nodes: Vec::new(),
-            flying: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             tally: Tally::default(),
         }
@@ -202,14 +202,14 @@ impl Network {
             let spread_ms = self.weather.delay_max_ms - self.weather.delay_min_ms + 1;
             let delay_ms = self.weather.delay_min_ms + self.random.next_u64() % spread_ms;
             let key = (self.now_ms + delay_ms, self.random.next_u64());
-            self.flying.insert(key, Flying { from, to, datagram: datagram.clone() });
+            self.in_flight.insert(key, InFlight { from, to, datagram: datagram.clone() });
         }
     }
 
     /// Runs all events up to `end_ms`.
     fn run_until_ms(&mut self, end_ms: u64) {
         loop {
-            let arrival = self.flying.first_key_value().map(|(key, _)| key.0);
+            let arrival = self.in_flight.first_key_value().map(|(key, _)| key.0);
             let deadline = self.deadlines.first().map(|first| first.0);
             let next = arrival.into_iter().chain(deadline).min();
             let Some(next_ms) = next.filter(|at_ms| *at_ms <= end_ms) else { break };
@@ -224,7 +224,7 @@ impl Network {
     }
 
     fn deliver(&mut self) {
-        let Some((_, Flying { from, to, datagram })) = self.flying.pop_first() else { return };
+        let Some((_, InFlight { from, to, datagram })) = self.in_flight.pop_first() else { return };
         let Some(target) = self.nodes.get(to) else { return };
         if target.side == self.nodes[from].side {
             let from = self.nodes[from].identity.address;
@@ -244,7 +244,7 @@ impl Network {
             if self.now_ms >= began_ms + limit_ms {
                 return None;
             }
-            self.run_for(LOOK_MS);
+            self.run_for(POLL_MS);
         }
         Some(self.now_ms - began_ms)
     }

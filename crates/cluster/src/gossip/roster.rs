@@ -13,7 +13,7 @@ use trefoil_clock::NodeId;
 use super::action::{Event, MemberRow, MemberState};
 use super::identity::Identity;
 use super::record::{NodeRecord, Presence, RecordVersion};
-use super::wire::Run;
+use super::wire::IdRange;
 
 struct Row {
     identity: Identity,
@@ -66,7 +66,7 @@ impl Roster {
     /// Copies a member's state from foca, and returns the event for the change, if any.
     pub(super) fn observe(&mut self, now_ms: u64, member: &Member<Identity>) -> Option<Event> {
         let identity = *member.id();
-        let left = self.said_farewell(&identity);
+        let left = self.is_leaving(&identity);
         let state = match member.state() {
             State::Alive => MemberState::Alive,
             State::Suspect => MemberState::Suspect,
@@ -99,7 +99,7 @@ impl Roster {
         })
     }
 
-    fn said_farewell(&self, identity: &Identity) -> bool {
+    fn is_leaving(&self, identity: &Identity) -> bool {
         self.records.get(&identity.id).is_some_and(|record| {
             record.presence == Presence::Leaving && record.identity == *identity
         })
@@ -107,11 +107,11 @@ impl Roster {
 
     /// Stores a record if it is newer. A leave that arrives after the death turns `Down` into
     /// `Left`.
-    pub(super) fn keep(&mut self, now_ms: u64, record: NodeRecord) -> Option<Event> {
+    pub(super) fn store_record(&mut self, now_ms: u64, record: NodeRecord) -> Option<Event> {
         let identity = record.identity;
         let held = self.records.get(&identity.id).map(NodeRecord::version);
-        let is_news = held.map_or(self.records.len() < self.limit, |held| held < record.version());
-        if !is_news {
+        let is_newer = held.map_or(self.records.len() < self.limit, |held| held < record.version());
+        if !is_newer {
             return None;
         }
         let leaving = record.presence == Presence::Leaving;
@@ -132,9 +132,10 @@ impl Roster {
     }
 
     /// The records of alive or suspect members in a range, in order of id.
-    pub(super) fn active_records(&self, run: Run) -> impl Iterator<Item = &NodeRecord> {
-        let range = (run.first <= run.last).then(|| self.records.range(run.first..=run.last));
-        range
+    pub(super) fn active_records(&self, range: IdRange) -> impl Iterator<Item = &NodeRecord> {
+        let records =
+            (range.first <= range.last).then(|| self.records.range(range.first..=range.last));
+        records
             .into_iter()
             .flatten()
             .map(|(_, record)| record)

@@ -81,16 +81,16 @@ impl Gossip {
                 addresses.push(lost[self.random.next_u64() as usize % lost.len()]);
             }
         }
-        let body = Content::Ours(Body::Seek { nonce: self.seeking.nonce });
+        let body = Content::Extension(Body::Seek { nonce: self.seeking.nonce });
         for to in addresses {
-            out.push(Action::Send { to, datagram: wire::close(self.cluster, &body) });
+            out.push(Action::Send { to, datagram: wire::encode(self.cluster, &body) });
         }
     }
 
     pub(super) fn on_seek(&self, from: SocketAddr, nonce: u64, out: &mut Vec<Action>) {
         let identity = self.own.record().identity;
-        let body = Content::Ours(Body::Here { nonce, identity });
-        out.push(Action::Send { to: from, datagram: wire::close(self.cluster, &body) });
+        let body = Content::Extension(Body::Here { nonce, identity });
+        out.push(Action::Send { to: from, datagram: wire::encode(self.cluster, &body) });
     }
 
     pub(super) fn on_here(

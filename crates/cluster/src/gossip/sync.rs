@@ -17,11 +17,11 @@ use trefoil_clock::NodeId;
 
 use super::identity::Identity;
 use super::record::{NodeRecord, RecordVersion};
-use super::wire::{self, Body, Content, DIGEST_ENTRIES_MAX, RECORDS_BYTES_MAX, Run};
+use super::wire::{self, Body, Content, DIGEST_ENTRIES_MAX, IdRange, RECORDS_BYTES_MAX};
 use super::{Action, Gossip, MemberState, State};
 
 /// The most datagrams in one batch.
-const PORTION_DATAGRAMS: usize = 8;
+const BATCH_DATAGRAMS: usize = 8;
 
 /// The number of notifications that a suspect gets within its suspicion timeout.
 const WARNINGS: u64 = 4;
@@ -35,7 +35,7 @@ pub(super) struct Syncing {
 
 /// The schedule for notifying one suspect.
 struct Warning {
-    whom: Identity,
+    suspect: Identity,
     incarnation: u16,
     next_ms: u64,
     gap_ms: u64,
@@ -72,23 +72,28 @@ impl Gossip {
         }
         let to = members[self.random.next_u64() as usize % members.len()];
         let own = vec![self.own.record().clone()];
-        self.say(to, Body::Records { records: own, rest: None }, out);
-        let (run, held) = self.digest(Run { first: self.syncing.cursor, ..Run::ALL });
-        self.syncing.cursor = NodeId(run.last.0.wrapping_add(1));
-        self.say(to, Body::Digest { run, held }, out);
+        self.send(to, Body::Records { records: own, rest: None }, out);
+        let (range, held) = self.digest(IdRange { first: self.syncing.cursor, ..IdRange::ALL });
+        self.syncing.cursor = NodeId(range.last.0.wrapping_add(1));
+        self.send(to, Body::Digest { range, held }, out);
     }
 
-    pub(super) fn say(&self, to: SocketAddr, body: Body, out: &mut Vec<Action>) {
-        out.push(Action::Send { to, datagram: wire::close(self.cluster, &Content::Ours(body)) });
+    pub(super) fn send(&self, to: SocketAddr, body: Body, out: &mut Vec<Action>) {
+        out.push(Action::Send {
+            to,
+            datagram: wire::encode(self.cluster, &Content::Extension(body)),
+        });
     }
 
     /// The stored versions in a range. The range is shortened if they do not fit in one datagram.
-    pub(super) fn digest(&self, run: Run) -> (Run, Vec<(NodeId, RecordVersion)>) {
-        let records = self.roster.active_records(run).take(DIGEST_ENTRIES_MAX);
+    pub(super) fn digest(&self, range: IdRange) -> (IdRange, Vec<(NodeId, RecordVersion)>) {
+        let records = self.roster.active_records(range).take(DIGEST_ENTRIES_MAX);
         let held: Vec<_> = records.map(|it| (it.identity.id, it.version())).collect();
         match held.last() {
-            Some((id, _)) if held.len() == DIGEST_ENTRIES_MAX => (Run { last: *id, ..run }, held),
-            _ => (run, held),
+            Some((id, _)) if held.len() == DIGEST_ENTRIES_MAX => {
+                (IdRange { last: *id, ..range }, held)
+            }
+            _ => (range, held),
         }
     }
 
@@ -97,7 +102,7 @@ impl Gossip {
     pub(super) fn on_digest(
         &self,
         from: SocketAddr,
-        run: Run,
+        range: IdRange,
         held: &[(NodeId, RecordVersion)],
         out: &mut Vec<Action>,
     ) {
@@ -106,14 +111,15 @@ impl Gossip {
             theirs.get(&record.identity.id).is_none_or(|version| *version < record.version())
         };
         let own = self.own.id();
-        let ourselves = Some(self.own.record()).filter(|_| (run.first..=run.last).contains(&own));
-        let newer = ourselves.into_iter().chain(self.roster.active_records(run)).filter(is_older);
-        self.send_records(from, newer, Some(run), out);
+        let ourselves =
+            Some(self.own.record()).filter(|_| (range.first..=range.last).contains(&own));
+        let newer = ourselves.into_iter().chain(self.roster.active_records(range)).filter(is_older);
+        self.send_records(from, newer, Some(range), out);
         let mut ids: Vec<NodeId> = theirs.keys().copied().collect();
         ids.retain(|id| *id != own && self.roster.version(*id) < theirs[id]);
         ids.truncate(DIGEST_ENTRIES_MAX);
         if !ids.is_empty() {
-            self.say(from, Body::Want { ids }, out);
+            self.send(from, Body::Want { ids }, out);
         }
     }
 
@@ -123,36 +129,36 @@ impl Gossip {
         &'a self,
         to: SocketAddr,
         records: impl Iterator<Item = &'a NodeRecord>,
-        run: Option<Run>,
+        range: Option<IdRange>,
         out: &mut Vec<Action>,
     ) {
-        let mut portion: Vec<Vec<NodeRecord>> = Vec::new();
+        let mut batch: Vec<Vec<NodeRecord>> = Vec::new();
         let mut room = 0;
         let mut rest = None;
         for record in records {
             // Stored records were checked against the size limit.
             let Ok(bytes) = record.encode() else { continue };
             if room < bytes.len() {
-                if portion.len() == PORTION_DATAGRAMS {
-                    rest = run.map(|run| Run { first: record.identity.id, ..run });
+                if batch.len() == BATCH_DATAGRAMS {
+                    rest = range.map(|range| IdRange { first: record.identity.id, ..range });
                     break;
                 }
-                portion.push(Vec::new());
+                batch.push(Vec::new());
                 room = RECORDS_BYTES_MAX;
             }
             room -= bytes.len();
-            portion.last_mut().expect("there is room in one").push(record.clone());
+            batch.last_mut().expect("there is room in one").push(record.clone());
         }
-        let last = portion.len();
-        for (at, records) in portion.into_iter().enumerate() {
+        let last = batch.len();
+        for (at, records) in batch.into_iter().enumerate() {
             let rest = rest.filter(|_| at + 1 == last);
-            self.say(to, Body::Records { records, rest }, out);
+            self.send(to, Body::Records { records, rest }, out);
         }
     }
 
     pub(super) fn on_want(&self, from: SocketAddr, ids: &[NodeId], out: &mut Vec<Action>) {
-        let asked = ids.iter().take(DIGEST_ENTRIES_MAX);
-        let records = asked.filter_map(|id| self.roster.row(*id)?.record);
+        let requested = ids.iter().take(DIGEST_ENTRIES_MAX);
+        let records = requested.filter_map(|id| self.roster.row(*id)?.record);
         self.send_records(from, records, None, out);
     }
 
@@ -161,26 +167,26 @@ impl Gossip {
         now_ms: u64,
         from: SocketAddr,
         records: Vec<NodeRecord>,
-        rest: Option<Run>,
+        rest: Option<IdRange>,
         out: &mut Vec<Action>,
     ) {
-        let mut is_news = false;
-        let is_portion = records.len() > 1 || rest.is_some();
+        let mut is_newer = false;
+        let is_batch = records.len() > 1 || rest.is_some();
         for record in records {
             if record.encode().is_ok() {
-                is_news |= self.learn(now_ms, record, out);
+                is_newer |= self.add_member(now_ms, record, out);
             }
         }
         // A node that lagged this far may still lag, and parts of the batch may be lost. Compare
         // again soon.
-        if is_news && is_portion {
+        if is_newer && is_batch {
             let soon_ms = now_ms + self.options.gossip_interval_ms;
             self.syncing.at_ms = self.syncing.at_ms.min(soon_ms);
         }
         // Continue only after progress, so that the exchange always terminates.
-        if let Some(run) = rest.filter(|_| is_news) {
-            let (run, held) = self.digest(run);
-            self.say(from, Body::Digest { run, held }, out);
+        if let Some(range) = rest.filter(|_| is_newer) {
+            let (range, held) = self.digest(range);
+            self.send(from, Body::Digest { range, held }, out);
         }
     }
 
@@ -188,13 +194,13 @@ impl Gossip {
     pub(super) fn warn_new_suspects(&mut self, now_ms: u64, out: &mut Vec<Action>) {
         for suspicion in std::mem::take(&mut self.effects.suspicions) {
             let warning = Warning {
-                whom: suspicion.whom,
+                suspect: suspicion.suspect,
                 incarnation: suspicion.incarnation,
                 next_ms: now_ms,
                 gap_ms: (suspicion.timeout_ms / WARNINGS).max(1),
                 left: WARNINGS,
             };
-            self.syncing.warnings.insert(suspicion.whom.id, warning);
+            self.syncing.warnings.insert(suspicion.suspect.id, warning);
         }
         self.warn_suspects_if_due(now_ms, out);
     }
@@ -207,7 +213,7 @@ impl Gossip {
         warnings.retain(|id, warning| {
             let row = self.roster.row(*id);
             let is_suspect = row.is_some_and(|row| {
-                row.identity == warning.whom && row.state == MemberState::Suspect
+                row.identity == warning.suspect && row.state == MemberState::Suspect
             });
             is_suspect && warning.left > 0
         });
@@ -215,20 +221,20 @@ impl Gossip {
             warning.next_ms = now_ms + warning.gap_ms;
             warning.left -= 1;
             let by = self.own.record().identity;
-            let (whom, incarnation) = (warning.whom, warning.incarnation);
-            self.say(whom.address, Body::Suspected { by, whom, incarnation }, out);
+            let (suspect, incarnation) = (warning.suspect, warning.incarnation);
+            self.send(suspect.address, Body::Suspected { by, suspect, incarnation }, out);
         }
         self.syncing.warnings = warnings;
     }
 
     /// Refutes a suspicion of this node, starting with a direct reply to the node that raised it.
-    pub(super) fn on_suspected(&mut self, by: Identity, whom: Identity, incarnation: u16) {
-        if whom != *self.foca.identity() || !self.roster.is_active(&by) {
+    pub(super) fn on_suspected(&mut self, by: Identity, suspect: Identity, incarnation: u16) {
+        if suspect != *self.foca.identity() || !self.roster.is_active(&by) {
             return;
         }
-        self.effects.strain();
+        self.effects.raise_penalty();
         // Both calls only encode and send.
-        let suspicion = Member::new(whom, incarnation, State::Suspect);
+        let suspicion = Member::new(suspect, incarnation, State::Suspect);
         let _ = self.foca.apply_many(std::iter::once(suspicion), true, &mut self.effects);
         let _ = self.foca.announce(by, &mut self.effects);
     }

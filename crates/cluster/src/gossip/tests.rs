@@ -108,7 +108,7 @@ fn datagrams_of_another_cluster_are_ignored() {
 }
 
 #[test]
-fn a_restarted_node_replaces_its_earlier_life_at_once() {
+fn a_restarted_node_replaces_its_earlier_generation_at_once() {
     let (mut seed, mut first) = (node(1, 1), node(2, 5));
     join(10, &mut first, &mut seed);
     let mut second = node(2, 6);
@@ -118,7 +118,7 @@ fn a_restarted_node_replaces_its_earlier_life_at_once() {
 }
 
 #[test]
-fn an_older_life_never_comes_back() {
+fn an_older_generation_never_returns() {
     let (mut seed, mut newer) = (node(1, 1), node(2, 6));
     join(10, &mut newer, &mut seed);
     seed.introduce(20, &[NodeRecord::new(identity(2, 5), Metadata::default())], &mut Vec::new());
@@ -126,7 +126,7 @@ fn an_older_life_never_comes_back() {
 }
 
 #[test]
-fn a_node_that_lost_count_of_its_lives_goes_on_above_the_last() {
+fn a_node_that_lost_its_generation_skips_past_the_last_one() {
     let (mut seed, mut before) = (node(1, 1), node(2, 600));
     join(10, &mut before, &mut seed);
     let mut lost_count = node(2, 3);
@@ -182,7 +182,7 @@ fn a_suspect_that_hears_of_it_refutes() {
 }
 
 #[test]
-fn a_node_that_was_declared_down_comes_back_in_another_life() {
+fn a_node_declared_down_rejoins_in_a_new_generation() {
     let (mut one, mut two, _) = up_to_suspicion();
     alone_until(&mut one, 5_000);
     assert_eq!(state(&one, 2), Some((MemberState::Down, Generation(1))));
@@ -196,7 +196,7 @@ fn a_node_that_was_declared_down_comes_back_in_another_life() {
 }
 
 #[test]
-fn who_slept_does_not_blame_others() {
+fn a_paused_node_suspects_no_others() {
     let (mut one, mut two) = (node(1, 1), node(2, 1));
     join(0, &mut two, &mut one);
     let mut out = Vec::new();
@@ -209,7 +209,7 @@ fn who_slept_does_not_blame_others() {
 }
 
 #[test]
-fn a_farewell_is_no_failure() {
+fn a_graceful_leave_is_not_a_failure() {
     let (mut one, mut two) = (node(1, 1), node(2, 1));
     join(0, &mut two, &mut one);
     let mut out = Vec::new();
@@ -246,7 +246,7 @@ fn another_node_that_claims_to_be_this_one_is_reported_and_does_not_race() {
 }
 
 #[test]
-fn what_a_node_says_is_spread_and_the_newest_wins() {
+fn metadata_spreads_and_the_newest_wins() {
     let (mut one, mut two) = (node(1, 1), node(2, 1));
     join(0, &mut two, &mut one);
     let mut out = Vec::new();
@@ -270,7 +270,7 @@ fn what_a_node_says_is_spread_and_the_newest_wins() {
 }
 
 #[test]
-fn moving_numbers_are_published_at_leisure_and_news_at_once() {
+fn only_fast_changing_values_are_rate_limited() {
     let mut node = node(1, 1);
     let clock = |epoch, lsn| Metadata {
         shards: vec![ShardClock {
@@ -296,7 +296,7 @@ fn moving_numbers_are_published_at_leisure_and_news_at_once() {
 }
 
 #[test]
-fn a_node_that_says_too_much_is_refused_and_keeps_what_it_said() {
+fn oversized_metadata_is_refused_and_the_old_record_stays() {
     let mut node = node(1, 1);
     let metadata = Metadata { region: "r".repeat(RECORD_BYTES_MAX), ..Metadata::default() };
     let refused = node.set_own(10, metadata.clone(), &mut Vec::new());
@@ -317,8 +317,8 @@ fn a_newcomer_learns_all_by_comparison() {
     seed.introduce(0, &records, &mut Vec::new());
     join(10, &mut joiner, &mut seed);
     let mut out = Vec::new();
-    let (run, held) = joiner.digest(wire::Run::ALL);
-    joiner.say(address(1), Body::Digest { run, held }, &mut out);
+    let (range, held) = joiner.digest(wire::IdRange::ALL);
+    joiner.send(address(1), Body::Digest { range, held }, &mut out);
     exchange(11, &mut [&mut joiner, &mut seed], 0, out);
     assert_eq!(joiner.members().filter(|row| row.record.is_some()).count(), 249);
 }
@@ -353,7 +353,7 @@ fn the_dead_are_forgotten_in_the_end() {
 
 #[test]
 fn same_seed_and_same_calls_make_the_same_actions() {
-    let run = || {
+    let range = || {
         let (mut one, mut two) = (node(1, 1), node(2, 1));
         join(0, &mut two, &mut one);
         let mut out = Vec::new();
@@ -362,7 +362,7 @@ fn same_seed_and_same_calls_make_the_same_actions() {
         }
         out
     };
-    assert_eq!(run(), run());
+    assert_eq!(range(), range());
 }
 
 /// Datagrams of all kinds that two nodes exchange.

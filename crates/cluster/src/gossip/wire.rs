@@ -22,17 +22,17 @@ pub(super) const DIGEST_ENTRIES_MAX: usize = 28;
 pub(super) const RECORDS_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - ENVELOPE_BYTES - 60;
 
 const KIND_SWIM: u8 = 1;
-const KIND_OURS: u8 = 2;
+const KIND_EXTENSION: u8 = 2;
 
 /// An inclusive range of node ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Run {
+pub(super) struct IdRange {
     pub(super) first: NodeId,
     pub(super) last: NodeId,
 }
 
-impl Run {
-    pub(super) const ALL: Run = Run { first: NodeId(0), last: NodeId(u128::MAX) };
+impl IdRange {
+    pub(super) const ALL: IdRange = IdRange { first: NodeId(0), last: NodeId(u128::MAX) };
 }
 
 /// The messages that Trefoil adds to SWIM.
@@ -55,14 +55,14 @@ pub(super) enum Body {
         /// The node that raised the suspicion.
         by: Identity,
         /// The suspect.
-        whom: Identity,
+        suspect: Identity,
         /// The suspected SWIM incarnation.
         incarnation: u16,
     },
     /// The sender's record versions in a range of ids.
     Digest {
         /// The range.
-        run: Run,
+        range: IdRange,
         /// The versions, in order of id.
         held: Vec<(NodeId, RecordVersion)>,
     },
@@ -76,7 +76,7 @@ pub(super) enum Body {
         /// The records.
         records: Vec<NodeRecord>,
         /// The part of the range that did not fit, for the receiver to request next.
-        rest: Option<Run>,
+        rest: Option<IdRange>,
     },
 }
 
@@ -86,11 +86,11 @@ pub(super) enum Content<'a> {
     /// A message for foca.
     Swim(&'a [u8]),
     /// One of Trefoil's own messages.
-    Ours(Body),
+    Extension(Body),
 }
 
 /// Decodes a datagram into its cluster id and content. Returns `None` if it is malformed.
-pub(super) fn open(datagram: &[u8]) -> Option<(Option<ClusterId>, Content<'_>)> {
+pub(super) fn decode(datagram: &[u8]) -> Option<(Option<ClusterId>, Content<'_>)> {
     if datagram.len() > DATAGRAM_BYTES_MAX {
         return None;
     }
@@ -99,8 +99,8 @@ pub(super) fn open(datagram: &[u8]) -> Option<(Option<ClusterId>, Content<'_>)> 
     let cluster = Some(ClusterId(u128::from_be_bytes(*cluster))).filter(|id| id.0 != 0);
     let content = match *kind {
         KIND_SWIM => Content::Swim(content),
-        KIND_OURS => match postcard::take_from_bytes(content) {
-            Ok((body, [])) => Content::Ours(body),
+        KIND_EXTENSION => match postcard::take_from_bytes(content) {
+            Ok((body, [])) => Content::Extension(body),
             _ => return None,
         },
         _ => return None,
@@ -109,11 +109,11 @@ pub(super) fn open(datagram: &[u8]) -> Option<(Option<ClusterId>, Content<'_>)> 
 }
 
 /// Encodes a datagram.
-pub(super) fn close(cluster: Option<ClusterId>, content: &Content<'_>) -> Vec<u8> {
+pub(super) fn encode(cluster: Option<ClusterId>, content: &Content<'_>) -> Vec<u8> {
     let (kind, content) = match content {
         Content::Swim(bytes) => (KIND_SWIM, bytes.to_vec()),
-        Content::Ours(body) => {
-            (KIND_OURS, postcard::to_allocvec(body).expect("a body is plain data"))
+        Content::Extension(body) => {
+            (KIND_EXTENSION, postcard::to_allocvec(body).expect("a body is plain data"))
         }
     };
     let mut datagram = Vec::with_capacity(ENVELOPE_BYTES + content.len());
@@ -133,21 +133,21 @@ mod tests {
     fn the_longest_digest_fits() {
         let version = RecordVersion { generation: Generation(u64::MAX), counter: u64::MAX };
         let held = vec![(NodeId(u128::MAX), version); DIGEST_ENTRIES_MAX];
-        let run = Run { first: NodeId(u128::MAX), last: NodeId(u128::MAX) };
-        let body = Content::Ours(Body::Digest { run, held });
-        let datagram = close(Some(ClusterId(1)), &body);
+        let range = IdRange { first: NodeId(u128::MAX), last: NodeId(u128::MAX) };
+        let body = Content::Extension(Body::Digest { range, held });
+        let datagram = encode(Some(ClusterId(1)), &body);
         assert!(datagram.len() <= DATAGRAM_BYTES_MAX, "{}", datagram.len());
-        assert_eq!(open(&datagram), Some((Some(ClusterId(1)), body)));
+        assert_eq!(decode(&datagram), Some((Some(ClusterId(1)), body)));
     }
 
     #[test]
-    fn what_is_too_long_or_too_short_is_nothing() {
-        let datagram = close(None, &Content::Ours(Body::Seek { nonce: 5 }));
-        assert!(open(&datagram).is_some());
-        assert_eq!(open(&[datagram.as_slice(), &[0]].concat()), None);
+    fn truncated_and_oversized_datagrams_are_rejected() {
+        let datagram = encode(None, &Content::Extension(Body::Seek { nonce: 5 }));
+        assert!(decode(&datagram).is_some());
+        assert_eq!(decode(&[datagram.as_slice(), &[0]].concat()), None);
         for length in 0..datagram.len() {
-            assert_eq!(open(&datagram[..length]), None);
+            assert_eq!(decode(&datagram[..length]), None);
         }
-        assert_eq!(open(&vec![KIND_SWIM; DATAGRAM_BYTES_MAX + 1]), None);
+        assert_eq!(decode(&vec![KIND_SWIM; DATAGRAM_BYTES_MAX + 1]), None);
     }
 }

@@ -25,8 +25,8 @@
 mod holder;
 mod voter;
 
-pub(crate) use holder::Holder;
-pub(crate) use voter::{Known, Voter};
+pub(crate) use holder::LeaseHolder;
+pub(crate) use voter::{Voter, VoterView};
 
 #[cfg(test)]
 mod tests;

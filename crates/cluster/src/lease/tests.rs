@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position, ShardId};
 
-use super::{Holder, Known, Voter};
+use super::{LeaseHolder, Voter, VoterView};
 use crate::message::{Renew, Renewed};
 use crate::raft::{Config, Quorum};
 
@@ -16,8 +16,8 @@ fn set(nodes: &[NodeId]) -> Quorum {
     Config::new(nodes.iter().copied().collect(), BTreeSet::new()).quorum()
 }
 
-fn holder() -> Holder {
-    Holder::new(A, ShardId(0), 7, 50, 350)
+fn holder() -> LeaseHolder {
+    LeaseHolder::new(A, ShardId(0), 7, 50, 350)
 }
 
 fn yes(renew: &Renew) -> Renewed {
@@ -29,9 +29,9 @@ fn yes(renew: &Renew) -> Renewed {
 fn a_lease_counts_from_the_newest_question_that_a_majority_answered() {
     let mut holder = holder();
     holder.lead(1_000, Some(Epoch(4)), &set(&[A, B, C]));
-    let first = holder.due(1_000, Position::default()).expect("it is due at once");
-    assert!(holder.due(1_049, Position::default()).is_none());
-    let second = holder.due(1_050, Position::default()).expect("50 ms later");
+    let first = holder.due_request(1_000, Position::default()).expect("it is due at once");
+    assert!(holder.due_request(1_049, Position::default()).is_none());
+    let second = holder.due_request(1_050, Position::default()).expect("50 ms later");
     holder.on_renewed(1_051, A, &yes(&second));
     assert_eq!(holder.until_ms(), 0, "one of three");
     holder.on_renewed(1_060, B, &yes(&first));
@@ -47,7 +47,7 @@ fn a_lease_counts_from_the_newest_question_that_a_majority_answered() {
 fn answers_of_another_start_epoch_or_time_count_for_nothing() {
     let mut holder = holder();
     holder.lead(1_000, Some(Epoch(4)), &set(&[A, B, C]));
-    let renew = holder.due(1_000, Position::default()).expect("it is due");
+    let renew = holder.due_request(1_000, Position::default()).expect("it is due");
     let right = yes(&renew);
     let wrong = [
         Renewed { generation: 6, ..right },
@@ -64,13 +64,13 @@ fn answers_of_another_start_epoch_or_time_count_for_nothing() {
 }
 
 #[test]
-fn who_votes_alone_holds_it_for_ever_and_until_another_one_votes() {
+fn a_sole_voter_has_an_unlimited_lease_until_voters_are_added() {
     let mut holder = holder();
     holder.lead(1_000, Some(Epoch(4)), &set(&[A]));
     assert_eq!((holder.until_ms(), holder.deadline()), (u64::MAX, None));
     holder.lead(9_000, Some(Epoch(4)), &set(&[A, B]));
     assert_eq!((holder.until_ms(), holder.deadline()), (9_350, Some(9_000)));
-    let renew = holder.due(9_000, Position::default()).expect("it is due");
+    let renew = holder.due_request(9_000, Position::default()).expect("it is due");
     holder.on_renewed(9_001, A, &yes(&renew));
     holder.lead(9_002, Some(Epoch(4)), &set(&[A, B, C]));
     holder.on_renewed(9_003, B, &yes(&renew));
@@ -78,10 +78,10 @@ fn who_votes_alone_holds_it_for_ever_and_until_another_one_votes() {
 }
 
 #[test]
-fn what_was_given_back_is_not_taken_again() {
+fn a_resigned_lease_is_not_taken_again() {
     let mut holder = holder();
     holder.lead(1_000, Some(Epoch(4)), &set(&[A]));
-    holder.give_back(Epoch(4));
+    holder.resign(Epoch(4));
     assert_eq!(holder.until_ms(), 0);
     holder.lead(1_001, Some(Epoch(4)), &set(&[A]));
     assert_eq!(holder.until_ms(), 0);
@@ -95,27 +95,27 @@ fn a_voter_with_a_revocation_in_its_log_says_nothing() {
     let voters = set(&[A, B, C]);
     holder.lead(1_000, Some(Epoch(4)), &voters);
     let end = Position { epoch: Epoch(4), lsn: Lsn(9) };
-    let renew = holder.due(1_000, end).expect("it is due");
-    let knows = Known { own: B, voters: &voters, epoch: Epoch(4), revoked: Some(Epoch(3)) };
+    let renew = holder.due_request(1_000, end).expect("it is due");
+    let knows = VoterView { own: B, voters: &voters, epoch: Epoch(4), revoked: Some(Epoch(3)) };
     let mut voter = Voter::default();
     voter.watch(500, Epoch(4), &voters);
     assert_eq!(voter.on_renew(700, &renew, knows), Some(yes(&renew)));
-    assert_eq!((voter.answered_ms(), voter.leader_end()), (700, end));
+    assert_eq!((voter.renewed_ms(), voter.leader_end()), (700, end));
     let fewer = set(&[A, B]);
     let others = set(&[A, C, NodeId(4)]);
     let silent = [
-        Known { revoked: Some(Epoch(4)), ..knows },
-        Known { epoch: Epoch(5), ..knows },
-        Known { voters: &fewer, ..knows },
-        Known { voters: &others, ..knows },
-        Known { own: NodeId(8), ..knows },
+        VoterView { revoked: Some(Epoch(4)), ..knows },
+        VoterView { epoch: Epoch(5), ..knows },
+        VoterView { voters: &fewer, ..knows },
+        VoterView { voters: &others, ..knows },
+        VoterView { own: NodeId(8), ..knows },
     ];
-    for known in silent {
-        assert_eq!(voter.on_renew(800, &renew, known), None, "{known:?}");
+    for view in silent {
+        assert_eq!(voter.on_renew(800, &renew, view), None, "{view:?}");
     }
-    assert_eq!(voter.answered_ms(), 700, "only an answer counts as having heard");
+    assert_eq!(voter.renewed_ms(), 700, "only an answer counts as having heard");
     // A voter may lag. An epoch that it does not know yet cannot be revoked in its log.
-    let behind = Known { epoch: Epoch(3), ..knows };
+    let behind = VoterView { epoch: Epoch(3), ..knows };
     assert!(voter.on_renew(900, &renew, behind).is_some());
 }
 
@@ -127,10 +127,10 @@ fn a_lease_during_joint_consensus_needs_both_majorities() {
     for order in [[A, heir, C], [A, C, heir]] {
         let mut holder = holder();
         holder.lead(1_000, Some(Epoch(4)), &voters);
-        let renew = holder.due(1_000, Position::default()).expect("a renewal is due");
+        let renew = holder.due_request(1_000, Position::default()).expect("a renewal is due");
         let leases = order.map(|own| {
-            let known = Known { own, voters: &voters, epoch: Epoch(4), revoked: None };
-            let renewed = Voter::default().on_renew(1_000, &renew, known).expect("it votes");
+            let view = VoterView { own, voters: &voters, epoch: Epoch(4), revoked: None };
+            let renewed = Voter::default().on_renew(1_000, &renew, view).expect("it votes");
             holder.on_renewed(1_001, own, &renewed);
             holder.until_ms()
         });

@@ -10,7 +10,7 @@ use crate::raft::Quorum;
 
 /// The parts of a voter's Raft log and state that decide a renewal.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known<'a> {
+pub(crate) struct VoterView<'a> {
     /// This node.
     pub(crate) own: NodeId,
     /// The newest configuration in the log, committed or not.
@@ -30,7 +30,7 @@ pub(crate) struct Voter {
     voters: Quorum,
     /// The time of the last renewal, or of the last change of epoch or configuration if that is
     /// later.
-    answered_ms: u64,
+    renewed_ms: u64,
     /// The highest log end that a leader has reported.
     leader_end: Position,
 }
@@ -42,7 +42,7 @@ impl Voter {
         if self.epoch < epoch || self.voters != *voters {
             self.epoch = epoch.max(self.epoch);
             self.voters.clone_from(voters);
-            self.answered_ms = now_ms;
+            self.renewed_ms = now_ms;
         }
     }
 
@@ -51,17 +51,17 @@ impl Voter {
         &mut self,
         now_ms: u64,
         renew: &Renew,
-        known: Known<'_>,
+        view: VoterView<'_>,
     ) -> Option<Renewed> {
         let Renew { shard, epoch, generation, id, sent_ms, .. } = *renew;
-        if !known.voters.contains(known.own) || *known.voters != renew.voters {
+        if !view.voters.contains(view.own) || *view.voters != renew.voters {
             return None;
         }
-        if known.revoked.is_some_and(|revoked| revoked >= epoch) || known.epoch > epoch {
+        if view.revoked.is_some_and(|revoked| revoked >= epoch) || view.epoch > epoch {
             return None;
         }
-        self.watch(now_ms, epoch, known.voters);
-        self.answered_ms = now_ms;
+        self.watch(now_ms, epoch, view.voters);
+        self.renewed_ms = now_ms;
         self.leader_end = self.leader_end.max(renew.end);
         Some(Renewed { shard, epoch, generation, id, sent_ms })
     }
@@ -70,8 +70,8 @@ impl Voter {
         self.epoch
     }
 
-    pub(crate) fn answered_ms(&self) -> u64 {
-        self.answered_ms
+    pub(crate) fn renewed_ms(&self) -> u64 {
+        self.renewed_ms
     }
 
     pub(crate) fn leader_end(&self) -> Position {

@@ -106,7 +106,7 @@ impl ControlState {
                 self.members.insert(member.node, member.clone());
                 self.keyspaces.insert(DEFAULT_KEYSPACE.to_owned(), *policy);
                 let founded =
-                    Shard::founded(*epoch, (member.node, member.generation), policy.acks.acks);
+                    Shard::founded(*epoch, member.node, member.generation, policy.acks.acks);
                 self.shards.insert(*shard, founded);
                 Ok(())
             }
@@ -122,7 +122,7 @@ impl ControlState {
                 Ok(())
             }
             Command::Electable { shard, epoch, generation, version, electable, acks } => {
-                self.set_electable((*shard, *epoch, *generation), *version, electable, *acks)
+                self.set_electable(*shard, *epoch, *generation, *version, electable, *acks)
             }
             Command::Revoke { shard, epoch, reason: _ } => {
                 granted(self.shards.get_mut(shard), *shard, *epoch)?.granted = Granted::Revoked;
@@ -143,7 +143,7 @@ impl ControlState {
                 Ok(())
             }
             Command::Grant { shard, epoch, leader, generation } => {
-                self.grant(*shard, *epoch, (*leader, *generation))
+                self.grant(*shard, *epoch, *leader, *generation)
             }
             Command::Held { upto, nodes } => {
                 self.note_held(*upto, nodes);
@@ -154,7 +154,9 @@ impl ControlState {
 
     fn set_electable(
         &mut self,
-        (shard, epoch, generation): (ShardId, Epoch, u64),
+        shard: ShardId,
+        epoch: Epoch,
+        generation: u64,
         version: u64,
         electable: &BTreeSet<NodeId>,
         acks: Acks,
@@ -208,7 +210,7 @@ impl ControlState {
             return Err(Refusal::OtherEpoch { given: epoch, present: shard.epoch });
         }
         if epoch > shard.epoch || shard.granted == Granted::Revoked {
-            shard.grant(epoch, (shard.leader, shard.generation));
+            shard.grant(epoch, shard.leader, shard.generation);
         }
         Ok(())
     }
@@ -251,7 +253,7 @@ impl ControlState {
             self.sharding.assigned.insert(member.node, shard);
         }
         // The first node has acknowledged nothing, so elections start from the weakest rule.
-        let founded = || Shard::founded(Epoch(1), (member.node, member.generation), Acks::Async);
+        let founded = || Shard::founded(Epoch(1), member.node, member.generation, Acks::Async);
         self.shards.entry(shard).or_insert_with(founded);
     }
 
@@ -279,7 +281,8 @@ impl ControlState {
         &mut self,
         shard: ShardId,
         epoch: Epoch,
-        (leader, generation): (NodeId, u64),
+        leader: NodeId,
+        generation: u64,
     ) -> Result<(), Refusal> {
         let newest = self.members.get(&leader).map_or(0, |member| member.generation);
         let shard = self.shards.get_mut(&shard).ok_or(Refusal::NoShard(shard.0))?;
@@ -299,7 +302,7 @@ impl ControlState {
                 present: newest,
             });
         }
-        shard.grant(epoch, (leader, generation));
+        shard.grant(epoch, leader, generation);
         Ok(())
     }
 }

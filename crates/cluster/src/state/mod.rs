@@ -113,14 +113,14 @@ impl ControlState {
     pub fn validate(&self) {
         for shard in self.shards.values() {
             let known = |node: &NodeId| self.members.contains_key(node);
-            assert!(shard.electable.iter().all(known), "the electable are members");
+            assert!(shard.electable.iter().all(known), "electable nodes are members");
             assert!(shard.electable.contains(&shard.leader), "a leader is electable");
         }
         for (node, member) in &self.members {
-            assert_eq!(*node, member.node, "a member stands under its own name");
+            assert_eq!(*node, member.node, "a member is stored under its own id");
         }
         let is_member = |node: &NodeId| self.members.contains_key(node);
-        assert!(self.held.keys().all(is_member), "who is no member held nothing");
+        assert!(self.held.keys().all(is_member), "only members have a synced index");
         self.validate_sharding();
     }
 }

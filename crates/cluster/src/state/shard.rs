@@ -57,7 +57,7 @@ pub struct Shard {
 impl Shard {
     /// A new shard, in which only the first leader is electable.
     #[must_use]
-    pub fn founded(epoch: Epoch, (leader, generation): (NodeId, u64), acks: Acks) -> Shard {
+    pub fn founded(epoch: Epoch, leader: NodeId, generation: u64, acks: Acks) -> Shard {
         Shard {
             epoch,
             leader,
@@ -94,7 +94,7 @@ impl Shard {
         holders >= needed.unwrap_or(followers().count())
     }
 
-    pub(super) fn grant(&mut self, epoch: Epoch, (leader, generation): (NodeId, u64)) {
+    pub(super) fn grant(&mut self, epoch: Epoch, leader: NodeId, generation: u64) {
         self.epoch = epoch;
         (self.leader, self.generation) = (leader, generation);
         self.granted = Granted::Yes;
@@ -112,7 +112,7 @@ mod tests {
 
     fn shard(acks: Acks, electable: u128) -> Shard {
         let electable = (1..=electable).map(NodeId).collect();
-        Shard { electable, ..Shard::founded(Epoch(1), (NodeId(1), 1), acks) }
+        Shard { electable, ..Shard::founded(Epoch(1), NodeId(1), 1, acks) }
     }
 
     #[test]

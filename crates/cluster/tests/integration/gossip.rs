@@ -36,7 +36,7 @@ fn nodes_that_know_one_seed_become_a_cluster_that_knows_itself() {
 }
 
 #[test]
-fn all_learn_of_news_deaths_and_newcomers_on_a_bad_network() {
+fn updates_deaths_and_joins_spread_on_a_lossy_network() {
     for (nodes, loss) in [(3, 0), (3, 200), (10, 50), (30, 10), (30, 200)] {
         let measured = measure(nodes, loss, 7, 5_000);
         let times = [measured.updated_ms, measured.joined_ms, measured.informed_ms];
@@ -98,7 +98,7 @@ fn a_node_cut_off_alone_comes_back_by_itself() {
 }
 
 #[test]
-fn a_restart_is_seen_as_a_new_life_and_told_to_all() {
+fn all_members_see_a_restart_as_a_new_generation() {
     let mut network = Network::running(10, 41, Weather::losing(20));
     network.kill(3);
     network.restart(3, ours());

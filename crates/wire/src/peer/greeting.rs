@@ -12,8 +12,8 @@
 //! * No input is consumed after an error.
 
 use super::handshake::{
-    ClusterSecret, GreetingError, Hello, LinkKind, MAGIC, Peer, Role, SecretState, VersionRange,
-    Word, put_hello,
+    ClusterSecret, GreetingError, HandshakeMessage, Hello, LinkKind, MAGIC, Peer, Role,
+    SecretState, VersionRange, put_hello,
 };
 
 /// The result of one call of [`Greeting::read`].
@@ -42,7 +42,7 @@ enum State {
     /// Waiting for the other side's proof.
     AwaitsProof { peer: Peer, other: Hello },
     /// The handshake succeeded.
-    Over,
+    Complete,
     /// The handshake failed, and every further read returns this error.
     Failed(GreetingError),
 }
@@ -64,7 +64,7 @@ impl Greeting {
         out: &mut Vec<u8>,
     ) -> Greeting {
         let greeting = Greeting { kind, ..Greeting::new(Role::Dialer, own, secret) };
-        greeting.say_hello(out);
+        greeting.send_hello(out);
         greeting
     }
 
@@ -83,9 +83,9 @@ impl Greeting {
         if !MAGIC.starts_with(magic) {
             return Err(GreetingError::NotAPeer);
         }
-        match Word::decode(rest)? {
+        match HandshakeMessage::decode(rest)? {
             None => Ok(None),
-            Some((Word::Hello(_, kind), _)) => Ok(Some(kind)),
+            Some((HandshakeMessage::Hello(_, kind), _)) => Ok(Some(kind)),
             Some(_) => Err(GreetingError::Malformed),
         }
     }
@@ -115,13 +115,13 @@ impl Greeting {
             match self.step(&input[used..], out) {
                 Ok(Some((bytes, None))) => used += bytes,
                 Ok(Some((bytes, peer))) => {
-                    self.state = State::Over;
+                    self.state = State::Complete;
                     return Ok(Greeted { used: used + bytes, peer });
                 }
                 Ok(None) => return Ok(Greeted { used, peer: None }),
                 Err(error) => {
-                    if error.is_told() && !matches!(self.state, State::Failed(_)) {
-                        Word::Refused(error.to_string()).encode(out);
+                    if error.is_sent_to_peer() && !matches!(self.state, State::Failed(_)) {
+                        HandshakeMessage::Refused(error.to_string()).encode(out);
                     }
                     self.state = State::Failed(error.clone());
                     return Err(error);
@@ -138,7 +138,7 @@ impl Greeting {
         out: &mut Vec<u8>,
     ) -> Result<Option<(usize, Option<Peer>)>, GreetingError> {
         let magic = match &self.state {
-            State::Over => return Ok(None),
+            State::Complete => return Ok(None),
             State::Failed(error) => return Err(error.clone()),
             State::AwaitsHello => MAGIC.len(),
             State::AwaitsProof { .. } => 0,
@@ -147,16 +147,18 @@ impl Greeting {
         if input[..shared] != MAGIC[..shared] {
             return Err(GreetingError::NotAPeer);
         }
-        let Some((word, bytes)) = Word::decode(&input[shared..])? else { return Ok(None) };
-        let peer = match (word, &self.state) {
-            (Word::Refused(text), _) => return Err(GreetingError::Refused { text }),
-            (Word::Hello(other, kind), State::AwaitsHello) => {
+        let Some((message, bytes)) = HandshakeMessage::decode(&input[shared..])? else {
+            return Ok(None);
+        };
+        let peer = match (message, &self.state) {
+            (HandshakeMessage::Refused(text), _) => return Err(GreetingError::Refused { text }),
+            (HandshakeMessage::Hello(other, kind), State::AwaitsHello) => {
                 if self.role == Role::Listener {
                     self.kind = kind;
                 }
                 self.on_hello(other, out)?
             }
-            (Word::Proof(mac), State::AwaitsProof { peer, other }) => {
+            (HandshakeMessage::Proof(mac), State::AwaitsProof { peer, other }) => {
                 let (peer, other) = (*peer, *other);
                 Some(self.on_proof(mac, peer, &other, out)?)
             }
@@ -167,9 +169,9 @@ impl Greeting {
 
     fn on_hello(&mut self, other: Hello, out: &mut Vec<u8>) -> Result<Option<Peer>, GreetingError> {
         if self.role == Role::Listener {
-            self.say_hello(out);
+            self.send_hello(out);
         }
-        let version = self.agree(&other)?;
+        let version = self.negotiate(&other)?;
         let Hello { versions, node, cluster, client_port, .. } = other;
         let peer = Peer { version, versions, node, cluster, client_port };
         if self.secret.is_none() {
@@ -183,7 +185,7 @@ impl Greeting {
     }
 
     /// Checks that the two hellos are compatible, and returns the version to use.
-    fn agree(&self, other: &Hello) -> Result<u16, GreetingError> {
+    fn negotiate(&self, other: &Hello) -> Result<u16, GreetingError> {
         let own = &self.own;
         let version = own
             .versions
@@ -210,11 +212,11 @@ impl Greeting {
         other: &Hello,
         out: &mut Vec<u8>,
     ) -> Result<Peer, GreetingError> {
-        let maker = match self.role {
+        let prover = match self.role {
             Role::Dialer => Role::Listener,
             Role::Listener => Role::Dialer,
         };
-        let expected = self.mac(maker, other);
+        let expected = self.mac(prover, other);
         if !expected.is_some_and(|expected| equal_in_constant_time(&expected, &mac)) {
             return Err(GreetingError::SecretDiffers { node: peer.node });
         }
@@ -224,26 +226,26 @@ impl Greeting {
         Ok(peer)
     }
 
-    fn say_hello(&self, out: &mut Vec<u8>) {
+    fn send_hello(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&MAGIC);
-        Word::Hello(self.own, self.kind).encode(out);
+        HandshakeMessage::Hello(self.own, self.kind).encode(out);
     }
 
     fn prove(&self, other: &Hello, out: &mut Vec<u8>) {
         if let Some(mac) = self.mac(self.role, other) {
-            Word::Proof(mac).encode(out);
+            HandshakeMessage::Proof(mac).encode(out);
         }
     }
 
     /// The proof of the side with role `prover`: the HMAC of that role, the dialer's hello and the
     /// listener's hello.
-    fn mac(&self, maker: Role, other: &Hello) -> Option<[u8; 32]> {
+    fn mac(&self, prover: Role, other: &Hello) -> Option<[u8; 32]> {
         let secret = self.secret.as_ref()?;
         let (dialer, listener) = match self.role {
             Role::Dialer => (&self.own, other),
             Role::Listener => (other, &self.own),
         };
-        let mut covered = vec![maker as u8];
+        let mut covered = vec![prover as u8];
         put_hello(&mut covered, dialer, self.kind);
         put_hello(&mut covered, listener, self.kind);
         Some(secret(&covered))

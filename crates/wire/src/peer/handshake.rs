@@ -220,7 +220,7 @@ fn upgrade_advice(own: VersionRange, other: VersionRange) -> String {
 
 impl GreetingError {
     /// Whether to send the peer a refusal with this error.
-    pub(super) fn is_told(&self) -> bool {
+    pub(super) fn is_sent_to_peer(&self) -> bool {
         use GreetingError::{Malformed, NotAPeer, Refused};
         !matches!(self, Refused { .. } | NotAPeer | Malformed)
     }
@@ -228,7 +228,7 @@ impl GreetingError {
 
 /// One message of the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Word {
+pub(super) enum HandshakeMessage {
     Hello(Hello, LinkKind),
     Proof([u8; 32]),
     Refused(String),
@@ -238,21 +238,21 @@ const HELLO: u8 = 1;
 const PROOF: u8 = 2;
 const REFUSED: u8 = 3;
 
-impl Word {
+impl HandshakeMessage {
     /// Appends the encoded message, without the magic.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&[0; PREFIX_BYTES]);
         match self {
-            Word::Hello(hello, kind) => {
+            HandshakeMessage::Hello(hello, kind) => {
                 out.push(HELLO);
                 put_hello(out, hello, *kind);
             }
-            Word::Proof(mac) => {
+            HandshakeMessage::Proof(mac) => {
                 out.push(PROOF);
                 out.extend_from_slice(mac);
             }
-            Word::Refused(text) => {
+            HandshakeMessage::Refused(text) => {
                 out.push(REFUSED);
                 out.extend_from_slice(&text.as_bytes()[..text.floor_char_boundary(TEXT_MAX)]);
             }
@@ -265,21 +265,23 @@ impl Word {
 
     /// Decodes the message at the start of `bytes`, and returns it with its length. Returns `None`
     /// if it is incomplete.
-    pub(super) fn decode(bytes: &[u8]) -> Result<Option<(Word, usize)>, GreetingError> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Option<(HandshakeMessage, usize)>, GreetingError> {
         let mut input = Input::new(bytes);
         let (Some(len), crc) = (input.u16(), input.u32()) else { return Ok(None) };
         if len == 0 || usize::from(len) > HANDSHAKE_MAX {
             return Err(GreetingError::Malformed);
         }
         let all = PREFIX_BYTES + usize::from(len);
-        let Some(word) = bytes.get(PREFIX_BYTES..all) else { return Ok(None) };
-        if crc != Some(checksum(u32::from(len), &[word])) {
+        let Some(message) = bytes.get(PREFIX_BYTES..all) else { return Ok(None) };
+        if crc != Some(checksum(u32::from(len), &[message])) {
             return Err(GreetingError::Malformed);
         }
-        Word::read(word).map(|word| Some((word, all))).ok_or(GreetingError::Malformed)
+        HandshakeMessage::read(message)
+            .map(|message| Some((message, all)))
+            .ok_or(GreetingError::Malformed)
     }
 
-    fn read(bytes: &[u8]) -> Option<Word> {
+    fn read(bytes: &[u8]) -> Option<HandshakeMessage> {
         let mut input = Input::new(bytes);
         match input.u8()? {
             HELLO => {
@@ -288,17 +290,17 @@ impl Word {
                     true => LinkKind::from_byte(input.u8()?)?,
                     false => LinkKind::Replication,
                 };
-                Some(Word::Hello(hello, kind))
+                Some(HandshakeMessage::Hello(hello, kind))
             }
             PROOF => {
                 let mac = input.array()?;
-                input.is_empty().then_some(Word::Proof(mac))
+                input.is_empty().then_some(HandshakeMessage::Proof(mac))
             }
             REFUSED => {
                 let text = String::from_utf8_lossy(input.rest());
                 // The text is logged, so a peer must not be able to inject control characters.
                 let shown = |c: char| if c.is_control() { ' ' } else { c };
-                Some(Word::Refused(text.chars().map(shown).collect()))
+                Some(HandshakeMessage::Refused(text.chars().map(shown).collect()))
             }
             _ => None,
         }

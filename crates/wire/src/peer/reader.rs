@@ -68,7 +68,7 @@ impl FrameReader {
     /// # Panics
     /// If the space was smaller than that.
     pub fn filled(&mut self, bytes: usize) {
-        assert!(bytes <= self.buf.len() - self.end, "no more came than there was room for");
+        assert!(bytes <= self.buf.len() - self.end, "the bytes fit into the space");
         self.end += bytes;
     }
 
@@ -94,7 +94,7 @@ impl FrameReader {
     /// # Panics
     /// If fewer bytes are unread.
     pub fn consume(&mut self, bytes: usize) {
-        assert!(bytes <= self.end - self.start, "no more is used than is there");
+        assert!(bytes <= self.end - self.start, "only received bytes are consumed");
         self.start += bytes;
     }
 

@@ -176,7 +176,7 @@ fn a_node_does_not_follow_itself() {
 }
 
 #[test]
-fn who_is_no_node_gets_no_word() {
+fn a_dialer_without_the_magic_gets_no_reply() {
     let mut out = Vec::new();
     let mut listener = Greeting::accept(hello(2), secret(5));
     let refused = listener.read(b"GET / HTTP/1.1\r\n\r\n", &mut out);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Acks;
 
-use super::{Ballot, Choice, Terms, Wanted, choose, lacks};
+use super::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
 use crate::controller::Lack;
 use crate::state::{
     Addresses, Command, ControlState, Granted, KeyspacePolicy, Member, MemberKind, Place, Shard,
@@ -35,8 +35,8 @@ fn member(node: NodeId) -> Member {
 struct Case {
     state: ControlState,
     shard: Shard,
-    ballots: BTreeMap<NodeId, Ballot>,
-    terms: Terms,
+    reports: BTreeMap<NodeId, FencedReport>,
+    rules: ElectionRules,
 }
 
 fn case(acks: Acks) -> Case {
@@ -50,10 +50,10 @@ fn case(acks: Acks) -> Case {
     let shard = Shard {
         electable: BTreeSet::from([A, B, C]),
         granted: Granted::Revoked,
-        ..Shard::founded(Epoch(4), (A, 1), acks)
+        ..Shard::founded(Epoch(4), A, 1, acks)
     };
-    let terms = Terms {
-        wanted: Wanted::Anybody,
+    let rules = ElectionRules {
+        wanted: Wanted::Any,
         forced: false,
         excluded: None,
         final_end: None,
@@ -62,7 +62,7 @@ fn case(acks: Acks) -> Case {
         waited: false,
         controller: NodeId(9),
     };
-    Case { state, shard, ballots: BTreeMap::new(), terms }
+    Case { state, shard, reports: BTreeMap::new(), rules }
 }
 
 fn at(epoch: u64, lsn: u64) -> Position {
@@ -70,15 +70,21 @@ fn at(epoch: u64, lsn: u64) -> Position {
 }
 
 impl Case {
-    fn told(mut self, node: NodeId, end: Position) -> Case {
-        let ballot =
-            Ballot { generation: 1, end, whole: true, intact: true, healthy: true, present: true };
-        self.ballots.insert(node, ballot);
+    fn received(mut self, node: NodeId, end: Position) -> Case {
+        let report = FencedReport {
+            generation: 1,
+            end,
+            whole: true,
+            intact: true,
+            healthy: true,
+            present: true,
+        };
+        self.reports.insert(node, report);
         self
     }
 
-    fn ballot(&mut self, node: NodeId) -> &mut Ballot {
-        self.ballots.get_mut(&node).expect("it has reported")
+    fn report(&mut self, node: NodeId) -> &mut FencedReport {
+        self.reports.get_mut(&node).expect("it has reported")
     }
 
     fn place(&mut self, node: NodeId, region: &str, zone: &str) {
@@ -87,34 +93,36 @@ impl Case {
     }
 
     fn choose(&self) -> Choice {
-        choose(&self.state, &self.shard, &self.ballots, &self.terms)
+        choose(&self.state, &self.shard, &self.reports, &self.rules)
     }
 }
 
 #[test]
 fn one_report_is_enough_only_if_everybody_had_to_acknowledge() {
-    assert_eq!(case(Acks::Sync).told(C, at(4, 90)).choose(), Choice::Elect(C));
-    let semi = case(Acks::SemiSync(1)).told(C, at(4, 90));
+    assert_eq!(case(Acks::Sync).received(C, at(4, 90)).choose(), Choice::Elect(C));
+    let semi = case(Acks::SemiSync(1)).received(C, at(4, 90));
     assert_eq!(semi.choose(), Choice::Nobody(Lack::Reports { have: 1, need: 2 }));
-    assert_eq!(semi.told(B, at(4, 80)).choose(), Choice::Elect(C));
+    assert_eq!(semi.received(B, at(4, 80)).choose(), Choice::Elect(C));
 }
 
 #[test]
 fn a_later_epoch_beats_a_longer_log() {
-    let case = case(Acks::SemiSync(1)).told(B, at(4, 50)).told(C, at(3, 90));
+    let case = case(Acks::SemiSync(1)).received(B, at(4, 50)).received(C, at(3, 90));
     assert_eq!(case.choose(), Choice::Elect(B));
 }
 
 #[test]
 fn among_equals_the_old_leader_and_the_controller_come_last() {
-    let equal = || case(Acks::SemiSync(1)).told(A, at(4, 9)).told(B, at(4, 9)).told(C, at(4, 9));
+    let equal = || {
+        case(Acks::SemiSync(1)).received(A, at(4, 9)).received(B, at(4, 9)).received(C, at(4, 9))
+    };
     assert_eq!(equal().choose(), Choice::Elect(B), "the lower name");
     let mut decides = equal();
-    decides.terms.controller = B;
+    decides.rules.controller = B;
     assert_eq!(decides.choose(), Choice::Elect(C));
     let mut sick = equal();
-    sick.ballot(B).healthy = false;
-    sick.ballot(C).healthy = false;
+    sick.report(B).healthy = false;
+    sick.report(C).healthy = false;
     assert_eq!(sick.choose(), Choice::Elect(A), "a sick one is worse than the old one");
     let mut placed = equal();
     placed.place(A, "north", "a");
@@ -124,18 +132,18 @@ fn among_equals_the_old_leader_and_the_controller_come_last() {
 }
 
 #[test]
-fn who_holds_everything_but_is_away_far_or_broken_is_not_elected() {
-    let ready = || case(Acks::Sync).told(B, at(4, 90));
+fn an_unreachable_remote_or_incomplete_node_is_not_elected() {
+    let ready = || case(Acks::Sync).received(B, at(4, 90));
     let mut away = ready();
-    away.ballot(B).present = false;
+    away.report(B).present = false;
     assert_eq!(away.choose(), Choice::Nobody(Lack::NoCandidate));
     let mut broken = ready();
-    broken.ballot(B).whole = false;
+    broken.report(B).whole = false;
     assert_eq!(broken.choose(), Choice::Nobody(Lack::Reports { have: 0, need: 1 }));
     let mut far = ready();
     far.place(B, "south", "");
     assert_eq!(far.choose(), Choice::Nobody(Lack::OtherRegion));
-    far.terms.wanted = Wanted::Rather(B);
+    far.rules.wanted = Wanted::Prefer(B);
     assert_eq!(far.choose(), Choice::Elect(B), "a person asked for it");
     let mut witness = ready();
     witness.state.members.get_mut(&B).expect("it is a member").kind = MemberKind::Witness;
@@ -144,150 +152,151 @@ fn who_holds_everything_but_is_away_far_or_broken_is_not_elected() {
 
 #[test]
 fn reports_of_nodes_that_are_away_still_count_for_where_the_end_is() {
-    let mut case = case(Acks::SemiSync(1)).told(B, at(4, 90)).told(C, at(4, 80));
-    case.ballot(B).present = false;
+    let mut case = case(Acks::SemiSync(1)).received(B, at(4, 90)).received(C, at(4, 80));
+    case.report(B).present = false;
     assert_eq!(case.choose(), Choice::Nobody(Lack::Behind), "B may hold what C lacks");
-    let case = case.told(C, at(4, 90));
+    let case = case.received(C, at(4, 90));
     assert_eq!(case.choose(), Choice::Elect(C));
 }
 
 #[test]
-fn who_ends_where_the_leader_stopped_holds_everything() {
-    let mut case = case(Acks::SemiSync(1)).told(B, at(4, 100));
-    case.terms.final_end = Some(at(4, 100));
-    case.terms.excluded = Some(A);
+fn a_log_that_reaches_the_resigned_leaders_end_is_complete() {
+    let mut case = case(Acks::SemiSync(1)).received(B, at(4, 100));
+    case.rules.final_end = Some(at(4, 100));
+    case.rules.excluded = Some(A);
     assert_eq!(case.choose(), Choice::Elect(B));
-    case.terms.final_end = Some(at(4, 101));
+    case.rules.final_end = Some(at(4, 101));
     assert_eq!(case.choose(), Choice::Nobody(Lack::Reports { have: 1, need: 2 }));
 }
 
 #[test]
 fn the_one_that_was_asked_for_is_taken_if_it_is_as_good() {
-    let mut case = case(Acks::SemiSync(1)).told(B, at(4, 90)).told(C, at(4, 90));
-    case.terms.wanted = Wanted::Rather(C);
+    let mut case = case(Acks::SemiSync(1)).received(B, at(4, 90)).received(C, at(4, 90));
+    case.rules.wanted = Wanted::Prefer(C);
     assert_eq!(case.choose(), Choice::Elect(C));
-    case.ballot(C).end = at(4, 89);
+    case.report(C).end = at(4, 89);
     assert_eq!(case.choose(), Choice::Elect(B));
-    case.terms.wanted = Wanted::Only(C);
+    case.rules.wanted = Wanted::Only(C);
     assert_eq!(case.choose(), Choice::Nobody(Lack::Behind));
-    case.terms.forced = true;
+    case.rules.forced = true;
     assert_eq!(case.choose(), Choice::ElectLacking(C), "a person takes the loss");
 }
 
 #[test]
 fn without_acknowledgements_all_others_or_half_of_them_after_a_while_decide() {
-    let one = case(Acks::Async).told(B, at(4, 90));
+    let one = case(Acks::Async).received(B, at(4, 90));
     assert_eq!(one.choose(), Choice::Nobody(Lack::Reports { have: 1, need: 1 }), "C may come");
-    let mut waited = case(Acks::Async).told(B, at(4, 90));
-    waited.terms.waited = true;
+    let mut waited = case(Acks::Async).received(B, at(4, 90));
+    waited.rules.waited = true;
     assert_eq!(waited.choose(), Choice::ElectLacking(B));
-    let both = case(Acks::Async).told(B, at(4, 90)).told(C, at(4, 95));
+    let both = case(Acks::Async).received(B, at(4, 90)).received(C, at(4, 95));
     assert_eq!(both.choose(), Choice::ElectLacking(C));
-    let all = both.told(A, at(4, 95));
+    let all = both.received(A, at(4, 95));
     assert_eq!(all.choose(), Choice::Elect(C), "nothing can be missing");
     let mut nobody = case(Acks::Async);
-    nobody.terms.waited = true;
+    nobody.rules.waited = true;
     assert_eq!(nobody.choose(), Choice::Nobody(Lack::NoCandidate));
 }
 
 #[test]
 fn no_more_than_max_loss_is_lost_and_all_are_heard_for_that() {
-    let mut case = case(Acks::Async).told(B, at(4, 90));
-    (case.terms.max_loss, case.terms.waited) = (Some(10), true);
+    let mut case = case(Acks::Async).received(B, at(4, 90));
+    (case.rules.max_loss, case.rules.waited) = (Some(10), true);
     assert_eq!(case.choose(), Choice::Nobody(Lack::Reports { have: 1, need: 2 }));
-    let mut case = case.told(C, at(4, 80));
+    let mut case = case.received(C, at(4, 80));
     assert_eq!(case.choose(), Choice::ElectLacking(B), "10 of 100 are allowed");
-    case.terms.max_loss = Some(9);
+    case.rules.max_loss = Some(9);
     assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 10, allowed: 9 }));
     assert_eq!((lacks(at(4, 100), at(4, 90)), lacks(at(4, 100), at(5, 7))), (10, 0));
 }
 
 #[test]
 fn with_max_loss_only_the_best_is_known_to_lack_no_more() {
-    let mut case = case(Acks::Async).told(B, at(4, 95)).told(C, at(4, 99));
-    case.terms.max_loss = Some(10);
+    let mut case = case(Acks::Async).received(B, at(4, 95)).received(C, at(4, 99));
+    case.rules.max_loss = Some(10);
     assert_eq!(case.choose(), Choice::ElectLacking(C));
     // A may have acknowledged 109 by now, ten more than C has.
     case.state.members.get_mut(&C).expect("a member").place.region = "far".into();
     assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 14, allowed: 10 }));
-    let case = case.told(A, at(4, 100));
+    let case = case.received(A, at(4, 100));
     assert_eq!(case.choose(), Choice::Elect(A), "it is back");
 }
 
 #[test]
 fn with_max_loss_a_log_that_ended_in_an_older_epoch_may_lack_anything() {
-    let mut case = case(Acks::Async).told(B, at(3, 103)).told(C, at(4, 101));
+    let mut case = case(Acks::Async).received(B, at(3, 103)).received(C, at(4, 101));
     case.state.members.get_mut(&C).expect("a member").place.region = "far".into();
-    (case.terms.max_loss, case.terms.leader_end) = (Some(10), at(4, 101));
+    (case.rules.max_loss, case.rules.leader_end) = (Some(10), at(4, 101));
     assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 111, allowed: 10 }));
 }
 
 #[test]
 fn with_max_loss_a_leader_that_was_not_followed_may_have_gone_on_from_where_it_began() {
-    let mut case = case(Acks::Async).told(B, at(3, 98)).told(C, at(3, 98));
-    (case.terms.max_loss, case.terms.leader_end) = (Some(10), at(3, 100));
+    let mut case = case(Acks::Async).received(B, at(3, 98)).received(C, at(3, 98));
+    (case.rules.max_loss, case.rules.leader_end) = (Some(10), at(3, 100));
     assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 12, allowed: 10 }));
-    case.terms.leader_end = at(3, 98);
+    case.rules.leader_end = at(3, 98);
     assert_eq!(case.choose(), Choice::ElectLacking(B), "it began with no more than they have");
 }
 
 #[test]
 fn with_max_loss_an_old_leader_that_lost_its_power_is_not_believed_about_its_end() {
-    let mut case = case(Acks::Async).told(A, at(4, 80)).told(B, at(4, 99)).told(C, at(4, 95));
-    case.ballots.get_mut(&A).expect("it has told").intact = false;
-    case.terms.max_loss = Some(10);
-    case.terms.leader_end = Position::default();
-    case.terms.wanted = Wanted::Only(A);
+    let mut case =
+        case(Acks::Async).received(A, at(4, 80)).received(B, at(4, 99)).received(C, at(4, 95));
+    case.reports.get_mut(&A).expect("it has told").intact = false;
+    case.rules.max_loss = Some(10);
+    case.rules.leader_end = Position::default();
+    case.rules.wanted = Wanted::Only(A);
     assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 29, allowed: 10 }));
 }
 
 #[test]
-fn who_lost_its_power_proves_nothing_but_may_lead() {
+fn a_node_that_lost_power_proves_nothing_but_may_lead() {
     // A record that A and C acknowledged may survive only on C, because A lost its log tail.
-    let mut one = case(Acks::SemiSync(1)).told(A, at(4, 80)).told(B, at(4, 80));
-    one.ballot(A).intact = false;
+    let mut one = case(Acks::SemiSync(1)).received(A, at(4, 80)).received(B, at(4, 80));
+    one.report(A).intact = false;
     assert_eq!(one.choose(), Choice::Nobody(Lack::Doubtful { have: 1, need: 2 }));
-    let mut all = one.told(C, at(4, 90));
+    let mut all = one.received(C, at(4, 90));
     assert_eq!(all.choose(), Choice::Elect(C));
-    all.ballot(A).end = at(4, 95);
+    all.report(A).end = at(4, 95);
     assert_eq!(all.choose(), Choice::Elect(A), "the others prove that it has everything");
 }
 
 #[test]
-fn if_the_power_of_all_went_the_last_of_all_leads_or_a_person_decides() {
-    let mut some = case(Acks::SemiSync(1)).told(B, at(4, 80)).told(C, at(4, 90));
-    some.ballot(B).intact = false;
-    some.ballot(C).intact = false;
+fn after_a_total_power_failure_all_must_report_or_an_operator_decides() {
+    let mut some = case(Acks::SemiSync(1)).received(B, at(4, 80)).received(C, at(4, 90));
+    some.report(B).intact = false;
+    some.report(C).intact = false;
     assert_eq!(some.choose(), Choice::Nobody(Lack::Doubtful { have: 0, need: 2 }));
-    let mut all = some.told(A, at(4, 85));
-    all.ballot(A).intact = false;
+    let mut all = some.received(A, at(4, 85));
+    all.report(A).intact = false;
     assert_eq!(all.choose(), Choice::ElectLacking(C));
-    all.ballot(C).present = false;
+    all.report(C).present = false;
     assert_eq!(all.choose(), Choice::Nobody(Lack::Doubtful { have: 0, need: 2 }));
-    all.ballots.remove(&A);
-    all.ballot(C).present = true;
-    all.terms.forced = true;
+    all.reports.remove(&A);
+    all.report(C).present = true;
+    all.rules.forced = true;
     assert_eq!(all.choose(), Choice::ElectLacking(C));
 }
 
 #[test]
 fn an_old_leader_that_lost_nothing_proves_by_itself_what_was_acknowledged() {
-    let back = case(Acks::Async).told(A, at(4, 90));
+    let back = case(Acks::Async).received(A, at(4, 90));
     assert_eq!(back.choose(), Choice::Elect(A), "nobody else has to be heard");
-    assert_eq!(back.told(B, at(4, 90)).choose(), Choice::Elect(B), "nor has it to be the one");
-    let mut semi = case(Acks::SemiSync(1)).told(A, at(4, 90));
+    assert_eq!(back.received(B, at(4, 90)).choose(), Choice::Elect(B), "nor has it to be the one");
+    let mut semi = case(Acks::SemiSync(1)).received(A, at(4, 90));
     assert_eq!(semi.choose(), Choice::Elect(A));
-    semi.ballot(A).intact = false;
+    semi.report(A).intact = false;
     assert!(matches!(semi.choose(), Choice::Nobody(_)), "its power went");
-    let unbegun = case(Acks::SemiSync(1)).told(A, at(3, 90));
+    let unbegun = case(Acks::SemiSync(1)).received(A, at(3, 90));
     assert!(matches!(unbegun.choose(), Choice::Nobody(_)), "it never led in this epoch");
 }
 
 #[test]
-fn who_loads_a_snapshot_is_a_witness_but_does_not_lead() {
-    let mut loads = case(Acks::SemiSync(1)).told(B, at(4, 90)).told(C, at(4, 80));
-    loads.ballot(C).whole = false;
+fn a_node_loading_a_snapshot_counts_but_does_not_lead() {
+    let mut loads = case(Acks::SemiSync(1)).received(B, at(4, 90)).received(C, at(4, 80));
+    loads.report(C).whole = false;
     assert_eq!(loads.choose(), Choice::Elect(B));
-    loads.ballot(C).end = at(4, 95);
+    loads.report(C).end = at(4, 95);
     assert_eq!(loads.choose(), Choice::Nobody(Lack::Behind), "it has more than B");
 }

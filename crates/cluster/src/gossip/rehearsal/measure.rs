@@ -5,7 +5,7 @@ use crate::gossip::{MemberState, Options};
 use trefoil_clock::NodeId;
 
 /// The time limit of each measurement.
-const PATIENCE_MS: u64 = 120_000;
+const TIMEOUT_MS: u64 = 120_000;
 
 /// The results of one run. A time is `None` if it exceeded two minutes.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -62,7 +62,7 @@ fn update(network: &mut Network) -> Option<u64> {
         gossip.set_own(now_ms, metadata, out).expect("it is short");
     });
     version.counter += 1;
-    network.run_until(PATIENCE_MS, |network| network.all_hold(0, version))
+    network.run_until(TIMEOUT_MS, |network| network.all_hold(0, version))
 }
 
 fn join(network: &mut Network) -> (Option<u64>, Option<u64>) {
@@ -72,7 +72,7 @@ fn join(network: &mut Network) -> (Option<u64>, Option<u64>) {
     let active = [MemberState::Alive, MemberState::Suspect];
     let began_ms = network.now_ms;
     let mut times = (None, None);
-    while (times.0.is_none() || times.1.is_none()) && network.now_ms < began_ms + PATIENCE_MS {
+    while (times.0.is_none() || times.1.is_none()) && network.now_ms < began_ms + TIMEOUT_MS {
         let passed_ms = network.now_ms - began_ms;
         if times.0.is_none() && network.all_see(node, &active) {
             times.0 = Some(passed_ms);
@@ -80,7 +80,7 @@ fn join(network: &mut Network) -> (Option<u64>, Option<u64>) {
         if times.1.is_none() && network.sees_all(node) {
             times.1 = Some(passed_ms);
         }
-        network.run_for(super::LOOK_MS);
+        network.run_for(super::POLL_MS);
     }
     debug_assert_eq!(network.gossip(node).and_then(super::Gossip::cluster), Some(CLUSTER));
     times
@@ -90,7 +90,7 @@ fn die(network: &mut Network) -> (Option<u64>, Option<u64>) {
     network.kill(1);
     let any = |network: &Network| network.any_sees(1, MemberState::Down);
     let all = |network: &Network| network.all_see(1, &[MemberState::Down]);
-    let first = network.run_until(PATIENCE_MS, any);
-    let rest = network.run_until(PATIENCE_MS, all);
+    let first = network.run_until(TIMEOUT_MS, any);
+    let rest = network.run_until(TIMEOUT_MS, all);
     (first, first.zip(rest).map(|(first, rest)| first + rest))
 }

@@ -61,7 +61,7 @@ fn grant(epoch: u64, leader: u128) -> Command {
 }
 
 #[test]
-fn a_founder_begins_epochs_by_itself_until_somebody_joins() {
+fn a_founder_starts_epochs_by_itself_until_a_node_joins() {
     let mut state = ControlState::new(ClusterId(9));
     let policy = KeyspacePolicy::alone();
     let found = Command::Found { member: member(1), shard: SHARD, epoch: Epoch(1), policy };
@@ -125,7 +125,7 @@ fn there_are_odd_numbers_of_voters() {
 }
 
 #[test]
-fn who_is_electable_cannot_leave() {
+fn an_electable_member_cannot_leave() {
     let mut state = three();
     assert_eq!(state.apply(&Command::Leave(NodeId(1))), Err(Refusal::StillElectable(NodeId(1))));
     assert_eq!(state.apply(&Command::Leave(NodeId(3))), Ok(()));
@@ -183,7 +183,7 @@ fn a_command_survives_its_encoding() {
 }
 
 #[test]
-fn the_third_member_makes_writes_wait_for_another_one_unless_somebody_chose_otherwise() {
+fn a_third_member_makes_the_default_policy_semi_sync() {
     let acks = |state: &ControlState| state.keyspaces[DEFAULT_KEYSPACE].acks.acks;
     assert_eq!(acks(&three()), Acks::SemiSync(1));
     let mut state = ControlState::new(ClusterId(9));
@@ -205,7 +205,7 @@ fn the_third_member_makes_writes_wait_for_another_one_unless_somebody_chose_othe
 }
 
 #[test]
-fn what_a_member_held_is_known_until_it_is_removed() {
+fn a_synced_index_is_kept_until_the_member_is_removed() {
     let mut state = three();
     let held = |upto, nodes: &[u128]| Command::Held {
         upto: Index(upto),

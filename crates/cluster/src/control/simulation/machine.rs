@@ -95,7 +95,8 @@ impl Machine {
 
     pub(super) fn start(
         &mut self,
-        (now_ms, seed): (u64, u64),
+        now_ms: u64,
+        seed: u64,
         acks: Acks,
         controller: ControllerOptions,
         defect: Defect,
@@ -155,7 +156,7 @@ impl Machine {
     }
 
     /// Kills the process, and restores its control log from `copy`.
-    pub(super) fn put_back(&mut self, copy: Start) {
+    pub(super) fn restore(&mut self, copy: Start) {
         self.crash(0);
         self.disk = copy;
     }
@@ -197,9 +198,9 @@ impl Machine {
             healthy: self.healthy,
             caught_up: self
                 .replica
-                .reign
+                .leader
                 .as_ref()
-                .map_or_else(Default::default, |reign| reign.rule.members.clone()),
+                .map_or_else(Default::default, |leader| leader.rule.members.clone()),
         }
     }
 }

@@ -62,7 +62,7 @@ impl Control {
                 Payload::Blank | Payload::Config(_) => Ok(()),
                 Payload::Command(bytes) => match Command::decode(bytes) {
                     Ok(command) => self.apply(now_ms, &command, out),
-                    Err(_) => return self.become_mute(Event::Unreadable(entry.index), out),
+                    Err(_) => return self.halt(Event::Unreadable(entry.index), out),
                 },
             };
             self.applied = entry.index;
@@ -71,20 +71,20 @@ impl Control {
             }
         }
         self.revocations.on_applied(self.applied);
-        self.informed = true;
+        self.has_applied = true;
         self.compact();
     }
 
     pub(super) fn on_install(&mut self, snapshot: &Snapshot, out: &mut Vec<Action>) {
         let Some(state) = snapshot::decode(&snapshot.data) else {
-            return self.become_mute(Event::Unreadable(snapshot.index), out);
+            return self.halt(Event::Unreadable(snapshot.index), out);
         };
         self.state = state;
         self.adopt_shard();
-        self.holdings.learn(&self.state);
+        self.synced_indexes.learn(&self.state);
         self.applied = snapshot.index;
         self.revocations.on_applied(self.applied);
-        self.informed = true;
+        self.has_applied = true;
     }
 
     fn apply(
@@ -97,10 +97,10 @@ impl Control {
         self.state.apply(command)?;
         self.adopt_shard();
         if matches!(command, Command::Leave(_) | Command::Held { .. }) {
-            self.holdings.retain_members(&self.state);
+            self.synced_indexes.retain_members(&self.state);
         }
         // Entries replayed after a start are history: they cause no events and no damping.
-        if self.informed {
+        if self.has_applied {
             if let Command::Revoke { shard, reason, .. } = command {
                 let damping = self.damping.entry(*shard).or_default();
                 damping.on_revoked(now_ms, *reason, &self.options.controller);
@@ -111,18 +111,18 @@ impl Control {
     }
 
     /// Reports the differences once a new set of voters is committed.
-    pub(super) fn tell_voters(&mut self, out: &mut Vec<Action>) {
-        if !self.raft.is_config_committed() || self.told.voters == self.raft.config().voters {
+    pub(super) fn announce_voters(&mut self, out: &mut Vec<Action>) {
+        if !self.raft.is_config_committed() || self.announced.voters == self.raft.config().voters {
             return;
         }
         let voters = self.raft.config().voters.clone();
-        let before = std::mem::replace(&mut self.told.voters, voters);
-        let now = &self.told.voters;
+        let before = std::mem::replace(&mut self.announced.voters, voters);
+        let now = &self.announced.voters;
         let differs = |a: &BTreeSet<NodeId>, b: &BTreeSet<NodeId>| -> Vec<NodeId> {
             a.difference(b).copied().collect()
         };
         if !before.is_empty() && self.state.is_managed() {
-            self.told
+            self.announced
                 .successors
                 .extend(differs(&before, now).into_iter().zip(differs(now, &before)));
             let added = differs(now, &before).into_iter().map(Event::VoterAdded);
@@ -136,7 +136,7 @@ impl Control {
     pub(super) fn report_replaced(&mut self, out: &mut Vec<Action>) {
         let shard = self.state.shards.get(&self.shard);
         let Some(shard) = shard.filter(|shard| shard.granted == Granted::Yes) else { return };
-        let successors = &mut self.told.successors;
+        let successors = &mut self.announced.successors;
         successors.retain(|&node, _| {
             shard.electable.contains(&node) && !self.raft.config().is_voter(node)
         });
@@ -145,8 +145,8 @@ impl Control {
     }
 
     /// Gives up the lease and stops taking part in the cluster.
-    pub(super) fn become_mute(&mut self, cause: Event, out: &mut Vec<Action>) {
-        self.mute = true;
+    pub(super) fn halt(&mut self, cause: Event, out: &mut Vec<Action>) {
+        self.halted = true;
         self.controller = None;
         out.push(Action::Lease { until_ms: 0 });
         out.push(Action::Event(cause));

@@ -6,19 +6,19 @@ use std::rc::Rc;
 use trefoil_clock::{Epoch, NodeId};
 use trefoil_replication::single_leader::Acks;
 
+use super::checker::{AT_REST, Checker};
 use super::defect::Defect;
-use super::judge::{AT_REST, Judge};
+use super::faults::FaultProfile;
 use super::machine::{Machine, SHARD, address, node_at};
-use super::nemesis::Temper;
 use super::replica::{Record, Rule};
 use super::rng::SeededRng;
 use crate::control::{Action, Control, ControlWrite, Event};
-use crate::message::{Datagram, Heard, Message};
+use crate::message::{Datagram, Message, Silence};
 use crate::raft::{Index, Payload};
 use crate::state::{Command, Directive, ResignReason, RevokeReason};
 
-const STORM_MS: u64 = 25_000;
-const CALM_MAX_MS: u64 = 60_000;
+const FAULTS_MS: u64 = 25_000;
+const RECOVERY_MAX_MS: u64 = 60_000;
 const TICK_MS: u64 = 20;
 /// More events than this at one instant indicate a livelock.
 const AT_ONCE_MAX: u64 = 20_000;
@@ -27,7 +27,7 @@ const LOST_MS: u64 = 600;
 
 /// Counts of the events in a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct Coverage {
     pub(super) silent: u64,
     pub(super) resigned: u64,
     pub(super) grants: u64,
@@ -38,8 +38,8 @@ pub(super) struct Tally {
     pub(super) joins: u64,
 }
 
-impl Tally {
-    pub(super) fn add(&mut self, other: &Tally) {
+impl Coverage {
+    pub(super) fn add(&mut self, other: &Coverage) {
         self.silent += other.silent;
         self.resigned += other.resigned;
         self.grants += other.grants;
@@ -78,13 +78,13 @@ pub(super) struct World {
     pub(super) rng: SeededRng,
     pub(super) machines: BTreeMap<NodeId, Machine>,
     pub(super) cuts: BTreeSet<(NodeId, NodeId)>,
-    pub(super) temper: Temper,
-    pub(super) tally: Tally,
+    pub(super) profile: FaultProfile,
+    pub(super) coverage: Coverage,
     pub(super) defect: Defect,
     pub(super) acks: Acks,
     flights: BTreeMap<(u64, u64), (NodeId, NodeId, Packet)>,
     departures: u64,
-    judge: Judge,
+    checker: Checker,
     values: u64,
     /// The nodes' actions, recorded for scripted scenarios.
     pub(super) transcript: Option<Vec<String>>,
@@ -93,7 +93,7 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, defect: Defect) -> World {
         let mut rng = SeededRng::new(seed);
-        let temper = Temper::new(&mut rng);
+        let profile = FaultProfile::new(&mut rng);
         let count = u128::from(rng.between(3, 5));
         let acks = rng.pick(&[Acks::SemiSync(1), Acks::Sync]).expect("some");
         let machines = (1..=count).map(NodeId).map(|node| {
@@ -105,51 +105,51 @@ impl World {
             machines: machines.collect(),
             rng,
             cuts: BTreeSet::new(),
-            temper,
-            tally: Tally::default(),
+            profile,
+            coverage: Coverage::default(),
             defect,
             acks,
             flights: BTreeMap::new(),
             departures: 0,
-            judge: Judge::new(temper.controller.failover_ms),
+            checker: Checker::new(profile.controller.failover_ms),
             values: 0,
             transcript: None,
         }
     }
 
     /// Three nodes with exact clocks and no planted defect.
-    pub(super) fn quiet(seed: u64, temper: Temper, acks: Acks) -> World {
+    pub(super) fn quiet(seed: u64, profile: FaultProfile, acks: Acks) -> World {
         let machines = (1..=3).map(NodeId).map(|node| (node, Machine::new(node, 0, 1_000)));
         World {
             machines: machines.collect(),
             acks,
-            judge: Judge::new(temper.controller.failover_ms),
-            temper,
+            checker: Checker::new(profile.controller.failover_ms),
+            profile,
             ..World::new(seed, Defect::None)
         }
     }
 
     /// Injects faults for a while, then checks that the cluster recovers.
-    pub(super) fn run(mut self) -> Result<Tally, String> {
+    pub(super) fn run(mut self) -> Result<Coverage, String> {
         for node in self.nodes() {
             self.start(node)?;
         }
         // Let the cluster form first.
         self.play_until(6_000)?;
-        let storm_end_ms = self.now_ms + STORM_MS;
-        while self.now_ms < storm_end_ms {
-            let gap_ms = self.rng.between(1, self.temper.gap_max_ms);
+        let faults_end_ms = self.now_ms + FAULTS_MS;
+        while self.now_ms < faults_end_ms {
+            let gap_ms = self.rng.between(1, self.profile.gap_max_ms);
             self.play_until(self.now_ms + gap_ms)?;
-            self.strike()?;
+            self.inject_fault()?;
         }
-        self.calm()?;
-        self.tally.acknowledged = self.judge.acknowledged() as u64;
-        Ok(self.tally)
+        self.heal()?;
+        self.coverage.acknowledged = self.checker.acknowledged() as u64;
+        Ok(self.coverage)
     }
 
-    fn calm(&mut self) -> Result<(), String> {
+    fn heal(&mut self) -> Result<(), String> {
         self.cuts.clear();
-        self.temper.calm();
+        self.profile.heal();
         for node in self.nodes() {
             let machine = self.machines.get_mut(&node).expect("it exists");
             machine.paused_until_ms = 0;
@@ -157,9 +157,9 @@ impl World {
                 self.start(node)?;
             }
         }
-        let end_ms = self.now_ms + CALM_MAX_MS;
-        let acknowledged = self.judge.acknowledged() + 10;
-        while self.judge.acknowledged() < acknowledged || !self.all_agree() {
+        let end_ms = self.now_ms + RECOVERY_MAX_MS;
+        let acknowledged = self.checker.acknowledged() + 10;
+        while self.checker.acknowledged() < acknowledged || !self.all_agree() {
             if self.now_ms > end_ms {
                 return Err(format!("nobody acknowledges anything {AT_REST}: {}", self.show()));
             }
@@ -201,9 +201,9 @@ impl World {
     }
 
     pub(super) fn start(&mut self, node: NodeId) -> Result<(), String> {
-        let (at, acks, defect) = ((self.now_ms, self.rng.number()), self.acks, self.defect);
+        let seed = self.rng.number();
         let machine = self.machines.get_mut(&node).expect("it exists");
-        let out = machine.start(at, acks, self.temper.controller, defect);
+        let out = machine.start(self.now_ms, seed, self.acks, self.profile.controller, self.defect);
         self.carry_out(node, out)
     }
 
@@ -227,7 +227,7 @@ impl World {
                 return Err(format!("time stands still at {}: {}", self.now_ms, self.show()));
             }
             self.step()?;
-            self.judge.look(self.now_ms, &self.machines)?;
+            self.checker.check(self.now_ms, &self.machines)?;
         }
     }
 
@@ -282,36 +282,37 @@ impl World {
                     self.send_control(node, node_at(&to), datagram);
                 }
                 Action::Persist { ticket, write } => {
-                    self.look_at_write(node, &write)?;
-                    let delay_ms = self.temper.sync_ms(&mut self.rng);
+                    self.check_write(node, &write)?;
+                    let delay_ms = self.profile.sync_ms(&mut self.rng);
                     let machine = self.machines.get_mut(&node).expect("it exists");
                     machine.write(ticket, write);
                     machine.sync.get_or_insert((self.now_ms + delay_ms, ticket));
                 }
-                Action::Directive(directive) => self.direct(node, directive)?,
+                Action::Directive(directive) => self.obey(node, directive)?,
                 Action::Lease { until_ms } => self.take_lease(node, until_ms),
                 Action::Electable { epoch, electable, acks } => {
-                    self.tally.electables += 1;
+                    self.coverage.electables += 1;
                     let machine = self.machines.get_mut(&node).expect("it exists");
-                    if let Some(reign) = &mut machine.replica.reign
-                        && reign.epoch == epoch
+                    if let Some(leader) = &mut machine.replica.leader
+                        && leader.epoch == epoch
                     {
                         let others = electable.into_iter().filter(|&other| other != node);
-                        reign.rule = Rule { members: others.collect(), acks };
-                        reign.next = None;
+                        leader.rule = Rule { members: others.collect(), acks };
+                        leader.next = None;
                     }
                 }
                 Action::Pause { to, deadline_ms } => {
                     let machine = self.machines.get_mut(&node).expect("it exists");
-                    if let Some(reign) = &mut machine.replica.reign {
-                        reign.pause = Some((to, deadline_ms));
+                    if let Some(leader) = &mut machine.replica.leader {
+                        leader.pause = Some((to, deadline_ms));
                     }
                 }
                 // The replica confirms this in its next tick, unless it has handed over.
                 Action::Resume => {
                     let machine = self.machines.get_mut(&node).expect("it exists");
-                    let reign = machine.replica.reign.as_mut();
-                    if let Some((_, deadline_ms)) = reign.and_then(|reign| reign.pause.as_mut()) {
+                    let leader = machine.replica.leader.as_mut();
+                    if let Some((_, deadline_ms)) = leader.and_then(|leader| leader.pause.as_mut())
+                    {
                         *deadline_ms = 0;
                     }
                 }
@@ -350,7 +351,7 @@ impl World {
 
     /// Starts the next sync if writes arrived during the last one.
     fn keep_syncing(&mut self, node: NodeId) {
-        let delay_ms = self.temper.sync_ms(&mut self.rng);
+        let delay_ms = self.profile.sync_ms(&mut self.rng);
         let now_ms = self.now_ms;
         let machine = self.machines.get_mut(&node).expect("it exists");
         if machine.sync.is_none()
@@ -362,13 +363,13 @@ impl World {
 
     fn count(&mut self, event: &Event) {
         match event {
-            Event::Revoked { reason: RevokeReason::Silent, .. } => self.tally.silent += 1,
+            Event::Revoked { reason: RevokeReason::Silent, .. } => self.coverage.silent += 1,
             Event::Revoked { reason: RevokeReason::Resigned(ResignReason::Asked), .. } => {
-                self.tally.handovers += 1;
+                self.coverage.handovers += 1;
             }
-            Event::Revoked { .. } => self.tally.resigned += 1,
-            Event::Granted { .. } => self.tally.grants += 1,
-            Event::MemberJoined(_) => self.tally.joins += 1,
+            Event::Revoked { .. } => self.coverage.resigned += 1,
+            Event::Granted { .. } => self.coverage.grants += 1,
+            Event::MemberJoined(_) => self.coverage.joins += 1,
             _ => {}
         }
     }
@@ -381,7 +382,7 @@ impl World {
     }
 
     /// Checks each proposal to revoke a silent leader.
-    fn look_at_write(&mut self, node: NodeId, write: &ControlWrite) -> Result<(), String> {
+    fn check_write(&mut self, node: NodeId, write: &ControlWrite) -> Result<(), String> {
         let ControlWrite::Raft(write) = write else { return Ok(()) };
         let control = self.machines[&node].control.as_ref();
         let Some(control) = control.filter(|control| control.raft.is_leader()) else {
@@ -393,13 +394,13 @@ impl World {
             if let Ok(Command::Revoke { epoch, reason: why, .. }) = Command::decode(bytes)
                 && why == reason
             {
-                self.judge.on_silent(self.now_ms, epoch, &control.raft.config().voters)?;
+                self.checker.on_silent(self.now_ms, epoch, &control.raft.config().voters)?;
             }
         }
         Ok(())
     }
 
-    fn direct(&mut self, node: NodeId, directive: Directive) -> Result<(), String> {
+    fn obey(&mut self, node: NodeId, directive: Directive) -> Result<(), String> {
         self.values += 1;
         let value = self.values;
         let machine = self.machines.get_mut(&node).expect("it exists");
@@ -414,7 +415,7 @@ impl World {
                     // The process has restarted during this epoch.
                     return self.decline(node, epoch);
                 }
-                self.judge.on_lead(node, epoch, &replica.log)?;
+                self.checker.on_lead(node, epoch, &replica.log)?;
                 replica.lead(epoch, Rule { members, acks }, value);
             }
         }
@@ -440,23 +441,23 @@ impl World {
                 report.fenced = Some(Epoch(u64::MAX));
                 self.send(from, to, Packet::Control(decoded.encode()));
             }
-            (Defect::OneVotersView, Message::Heard(heard))
-                if heard.silent_ms >= self.temper.controller.failover_ms =>
+            (Defect::OneVotersView, Message::Silence(silence))
+                if silence.silent_ms >= self.profile.controller.failover_ms =>
             {
-                self.say_for_all(from, to, *heard);
+                self.report_as_all_voters(from, to, *silence);
             }
             _ => self.send(from, to, Packet::Control(datagram)),
         }
     }
 
     /// Plants [`Defect::OneVotersView`] by sending one voter's report in the name of every voter.
-    fn say_for_all(&mut self, from: NodeId, to: NodeId, heard: Heard) {
+    fn report_as_all_voters(&mut self, from: NodeId, to: NodeId, silence: Silence) {
         let Some(control) = &self.machines[&from].control else { return };
         let cluster = control.state.cluster;
         for voter in control.raft.config().voters.clone() {
-            let (held, message) = (Index(u64::MAX), Message::Heard(heard));
+            let (synced, message) = (Index(u64::MAX), Message::Silence(silence));
             let datagram =
-                Datagram { cluster, incarnation: None, from: voter, to: None, held, message }
+                Datagram { cluster, incarnation: None, from: voter, to: None, synced, message }
                     .encode();
             self.send(from, to, Packet::Control(datagram));
         }
@@ -466,13 +467,13 @@ impl World {
         if !self.machines.contains_key(&to) {
             return;
         }
-        let copies = if self.rng.percent(self.temper.doubled_percent) { 2 } else { 1 };
+        let copies = if self.rng.percent(self.profile.doubled_percent) { 2 } else { 1 };
         for _ in 0..copies {
-            let lost = self.rng.percent(self.temper.loss_percent);
+            let lost = self.rng.percent(self.profile.loss_percent);
             if lost || self.cuts.contains(&(from, to)) {
                 continue;
             }
-            let delay_ms = self.temper.delay_ms(&mut self.rng);
+            let delay_ms = self.profile.delay_ms(&mut self.rng);
             self.departures += 1;
             let at = (self.now_ms + delay_ms, self.departures);
             self.flights.insert(at, (from, to, packet.clone()));
@@ -514,12 +515,12 @@ impl World {
         let machine = self.machines.get_mut(&node).expect("it exists");
         machine.replica.commit();
         let replica = &machine.replica;
-        let Some(reign) = replica.reign.as_ref().filter(|_| machine.holds_lease(self.now_ms))
+        let Some(leader) = replica.leader.as_ref().filter(|_| machine.holds_lease(self.now_ms))
         else {
             return Ok(());
         };
-        for (at, record) in replica.log.iter().take(reign.committed).enumerate() {
-            self.judge.on_acknowledged(at + 1, *record, reign.epoch)?;
+        for (at, record) in replica.log.iter().take(leader.committed).enumerate() {
+            self.checker.on_acknowledged(at + 1, *record, leader.epoch)?;
         }
         Ok(())
     }
@@ -533,24 +534,24 @@ impl World {
         let machine = self.machines.get_mut(&node).expect("it exists");
         let clock_ms = machine.clock_ms(now_ms);
         let replica = &mut machine.replica;
-        let Some(reign) = &mut replica.reign else { return self.report(node) };
-        let epoch = reign.epoch;
-        if writes && reign.pause.is_none() {
+        let Some(leader) = &mut replica.leader else { return self.report(node) };
+        let epoch = leader.epoch;
+        if writes && leader.pause.is_none() {
             replica.log.push((epoch, value));
         }
         if flushes {
             replica.flush();
         }
         let log: Rc<[Record]> = replica.log.as_slice().into();
-        let heard = machine.heard_ms.iter().filter(|(_, at_ms)| **at_ms + LOST_MS > now_ms);
-        let heard: BTreeSet<NodeId> = heard.map(|(&other, _)| other).collect();
-        let better = replica.better_rule(&heard);
+        let recent = machine.heard_ms.iter().filter(|(_, at_ms)| **at_ms + LOST_MS > now_ms);
+        let recent: BTreeSet<NodeId> = recent.map(|(&other, _)| other).collect();
+        let better = replica.better_rule(&recent);
         if let Some(rule) = &better
-            && let Some(reign) = &mut replica.reign
+            && let Some(leader) = &mut replica.leader
         {
-            reign.next = Some(rule.clone());
+            leader.next = Some(rule.clone());
             if defect == Defect::ElectableUnagreed {
-                reign.rule = rule.clone();
+                leader.rule = rule.clone();
             }
         }
         for other in self.nodes() {
@@ -573,16 +574,16 @@ impl World {
     fn hand_over(&mut self, node: NodeId, clock_ms: u64) -> Result<(), String> {
         let machine = self.machines.get_mut(&node).expect("it exists");
         let replica = &mut machine.replica;
-        let Some(reign) = &mut replica.reign else { return Ok(()) };
-        let Some((to, deadline_ms)) = reign.pause else { return Ok(()) };
+        let Some(leader) = &mut replica.leader else { return Ok(()) };
+        let Some((to, deadline_ms)) = leader.pause else { return Ok(()) };
         let end = replica.log.len();
         if clock_ms >= deadline_ms {
-            reign.pause = None;
+            leader.pause = None;
             return self.with(node, |control, clock_ms, out| control.keep_leading(clock_ms, out));
         }
-        let has_all = reign.acked.get(&to).is_some_and(|&acked| acked >= end);
-        if has_all && reign.committed >= end {
-            let epoch = reign.epoch;
+        let has_all = leader.acked.get(&to).is_some_and(|&acked| acked >= end);
+        if has_all && leader.committed >= end {
+            let epoch = leader.epoch;
             return self.resign(node, epoch, Some(to), ResignReason::Asked);
         }
         Ok(())

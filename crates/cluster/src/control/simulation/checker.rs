@@ -24,7 +24,7 @@ const STALE_MS: u64 = 900;
 
 /// The history that the checks need.
 #[derive(Debug, Default)]
-pub(super) struct Judge {
+pub(super) struct Checker {
     /// The shortest true time that the fastest clock can measure as `failover_ms`.
     silent_ms: u64,
     /// The acknowledged record at each LSN, and the epoch that first acknowledged it.
@@ -32,19 +32,19 @@ pub(super) struct Judge {
     raft_leaders: BTreeMap<Term, NodeId>,
     grants: BTreeMap<Epoch, NodeId>,
     /// When each voter last renewed a lease, and when its last long silence ended.
-    voters: BTreeMap<NodeId, Hearing>,
+    voters: BTreeMap<NodeId, Renewals>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Hearing {
+struct Renewals {
     answered: (u64, u64),
     silence_ended_ms: Option<u64>,
 }
 
-impl Judge {
+impl Checker {
     /// A checker for a cluster that revokes a leader after `failover_ms` on some node's clock.
-    pub(super) fn new(failover_ms: u64) -> Judge {
-        Judge { silent_ms: failover_ms * 93 / 100, ..Judge::default() }
+    pub(super) fn new(failover_ms: u64) -> Checker {
+        Checker { silent_ms: failover_ms * 93 / 100, ..Checker::default() }
     }
 
     pub(super) fn acknowledged(&self) -> usize {
@@ -52,7 +52,7 @@ impl Judge {
     }
 
     /// Checks the invariants that hold after every event.
-    pub(super) fn look(
+    pub(super) fn check(
         &mut self,
         now_ms: u64,
         machines: &BTreeMap<NodeId, Machine>,
@@ -69,8 +69,8 @@ impl Judge {
         }
         for machine in machines.values() {
             let Some(control) = &machine.control else { continue };
-            let vote = control.votes.get(&control.shard);
-            self.note_answers(now_ms, machine.node, vote.map_or(0, |it| it.voter.answered_ms()));
+            let watch = control.watches.get(&control.shard);
+            self.note_answers(now_ms, machine.node, watch.map_or(0, |it| it.voter.renewed_ms()));
             let is_ours = control.state.cluster == trefoil_clock::ClusterId(1);
             if is_ours && control.raft.is_leader() {
                 let (term, node) = (control.raft.term(), machine.node);
@@ -83,15 +83,15 @@ impl Judge {
         Ok(())
     }
 
-    fn note_answers(&mut self, now_ms: u64, node: NodeId, answered_ms: u64) {
+    fn note_answers(&mut self, now_ms: u64, node: NodeId, renewed_ms: u64) {
         let silent_ms = self.silent_ms;
-        let hearing = self.voters.entry(node).or_default();
-        let (known_ms, at_ms) = hearing.answered;
-        if known_ms != answered_ms {
+        let renewals = self.voters.entry(node).or_default();
+        let (known_ms, at_ms) = renewals.answered;
+        if known_ms != renewed_ms {
             if now_ms.saturating_sub(at_ms) >= silent_ms {
-                hearing.silence_ended_ms = Some(now_ms);
+                renewals.silence_ended_ms = Some(now_ms);
             }
-            hearing.answered = (answered_ms, now_ms);
+            renewals.answered = (renewed_ms, now_ms);
         }
     }
 
@@ -139,9 +139,9 @@ impl Judge {
         voters: &BTreeSet<NodeId>,
     ) -> Result<(), String> {
         let missed = |node: &&NodeId| {
-            let Some(hearing) = self.voters.get(node) else { return true };
-            let silent = now_ms.saturating_sub(hearing.answered.1) >= self.silent_ms;
-            silent || hearing.silence_ended_ms.is_some_and(|at_ms| at_ms + STALE_MS >= now_ms)
+            let Some(renewals) = self.voters.get(node) else { return true };
+            let silent = now_ms.saturating_sub(renewals.answered.1) >= self.silent_ms;
+            silent || renewals.silence_ended_ms.is_some_and(|at_ms| at_ms + STALE_MS >= now_ms)
         };
         if voters.iter().filter(missed).count() > voters.len() / 2 {
             return Ok(());

@@ -19,23 +19,23 @@ use crate::state::{Command, ControlState};
 
 /// A delayed datagram can carry an outdated index, so a member is reported only after it has lagged
 /// for this long.
-const DOUBT_MS: u64 = 1_000;
+const REPORT_DELAY_MS: u64 = 1_000;
 
 /// The control log index that each member is known to have synced.
 #[derive(Debug, Default)]
-pub(super) struct Holdings {
+pub(super) struct SyncedIndexes {
     known: BTreeMap<NodeId, Index>,
     /// The members whose index has regressed, and since when; `None` once that has been reported.
     ignored: BTreeMap<NodeId, Option<u64>>,
 }
 
-impl Holdings {
+impl SyncedIndexes {
     /// Collects the indexes in a stored log, and in the `state` of its snapshot.
-    pub(super) fn new(state: &ControlState, start: &Start) -> Holdings {
-        let mut holdings = Holdings::default();
-        holdings.learn(state);
-        holdings.note(&start.entries);
-        holdings
+    pub(super) fn new(state: &ControlState, start: &Start) -> SyncedIndexes {
+        let mut synced_indexes = SyncedIndexes::default();
+        synced_indexes.learn(state);
+        synced_indexes.note(&start.entries);
+        synced_indexes
     }
 
     /// Takes the indexes from newly appended entries.
@@ -72,22 +72,22 @@ impl Holdings {
     }
 
     /// The node's recorded index, if the `synced` index that it reports is lower.
-    pub(super) fn lost_by(&self, node: NodeId, held: Index) -> Option<Index> {
+    pub(super) fn regressed_from(&self, node: NodeId, synced: Index) -> Option<Index> {
         self.known
             .get(&node)
             .copied()
-            .filter(|&known| held < known && !is_planted(Defect::OldCopyTrusted))
+            .filter(|&known| synced < known && !is_planted(Defect::OldCopyTrusted))
     }
 
     /// Records a datagram whose index has not regressed.
-    pub(super) fn on_heard(&mut self, node: NodeId) {
+    pub(super) fn on_current(&mut self, node: NodeId) {
         self.ignored.remove(&node);
     }
 
     /// Records a datagram whose index has regressed. Returns whether to report the node now.
-    pub(super) fn on_ignored(&mut self, now_ms: u64, node: NodeId) -> bool {
+    pub(super) fn on_regressed(&mut self, now_ms: u64, node: NodeId) -> bool {
         let since_ms = self.ignored.entry(node).or_insert(Some(now_ms));
-        since_ms.take_if(|since_ms| now_ms >= since_ms.saturating_add(DOUBT_MS)).is_some()
+        since_ms.take_if(|since_ms| now_ms >= since_ms.saturating_add(REPORT_DELAY_MS)).is_some()
     }
 }
 
@@ -101,26 +101,27 @@ mod tests {
     use crate::raft::Term;
 
     #[test]
-    fn what_is_in_the_log_is_known_from_the_start_on() {
+    fn uncommitted_indexes_count_after_a_restart() {
         let node = NodeId(2);
         let command = Command::Held { upto: Index(7), nodes: BTreeSet::from([node]) };
         let payload = Payload::Command(command.encode());
         let entries = vec![Entry { index: Index(9), term: Term(1), payload }];
         let state = ControlState::new(ClusterId(1));
-        let mut holdings = Holdings::new(&state, &Start { entries, ..Start::default() });
-        assert_eq!(holdings.lost_by(node, Index(6)), Some(Index(7)));
-        assert_eq!(holdings.lost_by(node, Index(7)), None);
-        assert_eq!(holdings.lost_by(NodeId(3), Index(0)), None);
-        holdings.retain_members(&state);
-        assert_eq!(holdings.lost_by(node, Index(0)), None, "it was removed");
+        let mut synced_indexes = SyncedIndexes::new(&state, &Start { entries, ..Start::default() });
+        assert_eq!(synced_indexes.regressed_from(node, Index(6)), Some(Index(7)));
+        assert_eq!(synced_indexes.regressed_from(node, Index(7)), None);
+        assert_eq!(synced_indexes.regressed_from(NodeId(3), Index(0)), None);
+        synced_indexes.retain_members(&state);
+        assert_eq!(synced_indexes.regressed_from(node, Index(0)), None, "it was removed");
     }
 
     #[test]
-    fn people_are_told_once_of_a_node_that_goes_on_having_less() {
-        let (mut holdings, node) = (Holdings::default(), NodeId(2));
-        assert!(!holdings.on_ignored(10, node), "it may have been under way for long");
-        holdings.on_heard(node);
-        let told = [20, 1_010, 1_020, 5_000].map(|now_ms| holdings.on_ignored(now_ms, node));
+    fn a_lasting_regression_is_reported_once() {
+        let (mut synced_indexes, node) = (SyncedIndexes::default(), NodeId(2));
+        assert!(!synced_indexes.on_regressed(10, node), "it may have been under way for long");
+        synced_indexes.on_current(node);
+        let told =
+            [20, 1_010, 1_020, 5_000].map(|now_ms| synced_indexes.on_regressed(now_ms, node));
         assert_eq!(told, [false, false, true, false]);
     }
 }

@@ -28,7 +28,7 @@ impl Rule {
 
 /// A leader's state in one epoch.
 #[derive(Clone, Debug)]
-pub(super) struct Reign {
+pub(super) struct Leader {
     pub(super) epoch: Epoch,
     /// The epoch's first record. Earlier records are committed only together with it.
     barrier: usize,
@@ -49,7 +49,7 @@ pub(super) struct Replica {
     pub(super) flushed: usize,
     /// The newest epoch in which this node has led. It survives a crash.
     pub(super) led_before: Option<Epoch>,
-    pub(super) reign: Option<Reign>,
+    pub(super) leader: Option<Leader>,
     pub(super) fenced: Option<Epoch>,
     pub(super) following: Option<(NodeId, Epoch)>,
     /// The length of the longest log received from the current leader.
@@ -63,7 +63,7 @@ impl Replica {
     }
 
     pub(super) fn led(&self) -> Option<Epoch> {
-        self.reign.as_ref().map(|reign| reign.epoch)
+        self.leader.as_ref().map(|leader| leader.epoch)
     }
 
     pub(super) fn lead(&mut self, epoch: Epoch, rule: Rule, value: u64) {
@@ -71,7 +71,7 @@ impl Replica {
         self.led_before = Some(epoch);
         let barrier = self.log.len() + 1;
         self.log.push((epoch, value));
-        self.reign = Some(Reign {
+        self.leader = Some(Leader {
             epoch,
             barrier,
             rule,
@@ -84,13 +84,13 @@ impl Replica {
 
     pub(super) fn follow(&mut self, leader: NodeId, epoch: Epoch) {
         if self.following != Some((leader, epoch)) {
-            (self.reign, self.fenced, self.taken) = (None, None, 0);
+            (self.leader, self.fenced, self.taken) = (None, None, 0);
             self.following = Some((leader, epoch));
         }
     }
 
     pub(super) fn fence(&mut self, epoch: Epoch) {
-        (self.reign, self.following) = (None, None);
+        (self.leader, self.following) = (None, None);
         self.fenced = self.fenced.max(Some(epoch));
         self.flushed = self.log.len();
     }
@@ -110,8 +110,8 @@ impl Replica {
     }
 
     pub(super) fn on_acked(&mut self, from: NodeId, epoch: Epoch, end: usize) {
-        if let Some(reign) = self.reign.as_mut().filter(|reign| reign.epoch == epoch) {
-            let acked = reign.acked.entry(from).or_default();
+        if let Some(leader) = self.leader.as_mut().filter(|leader| leader.epoch == epoch) {
+            let acked = leader.acked.entry(from).or_default();
             *acked = end.max(*acked);
         }
     }
@@ -123,30 +123,30 @@ impl Replica {
     /// Commits what the rules in force allow.
     pub(super) fn commit(&mut self) {
         let (flushed, own) = (self.flushed, self.log.len());
-        let Some(reign) = &mut self.reign else { return };
-        let next = reign.next.as_ref().map_or(usize::MAX, |next| next.commits(&reign.acked));
-        let reached = reign.rule.commits(&reign.acked).min(next).min(flushed).min(own);
-        if reached >= reign.barrier {
-            reign.committed = reign.committed.max(reached);
+        let Some(leader) = &mut self.leader else { return };
+        let next = leader.next.as_ref().map_or(usize::MAX, |next| next.commits(&leader.acked));
+        let reached = leader.rule.commits(&leader.acked).min(next).min(flushed).min(own);
+        if reached >= leader.barrier {
+            leader.committed = leader.committed.max(reached);
         }
     }
 
     /// The rule to propose, if the followers that have caught up differ from the current set.
     pub(super) fn better_rule(&self, reachable: &BTreeSet<NodeId>) -> Option<Rule> {
-        let reign = self.reign.as_ref().filter(|reign| reign.next.is_none())?;
+        let leader = self.leader.as_ref().filter(|leader| leader.next.is_none())?;
         let keeps_up = |node: &&NodeId| {
-            let acked = reign.acked.get(node).copied().unwrap_or(0);
-            reachable.contains(node) && acked >= reign.committed.max(reign.barrier)
+            let acked = leader.acked.get(node).copied().unwrap_or(0);
+            reachable.contains(node) && acked >= leader.committed.max(leader.barrier)
         };
         let members: BTreeSet<NodeId> = reachable.iter().filter(keeps_up).copied().collect();
-        let rule = Rule { members, acks: reign.rule.acks };
-        let commits_all = rule.commits(&reign.acked) >= reign.committed;
-        (rule != reign.rule && !rule.members.is_empty() && commits_all).then_some(rule)
+        let rule = Rule { members, acks: leader.rule.acks };
+        let commits_all = rule.commits(&leader.acked) >= leader.committed;
+        (rule != leader.rule && !rule.members.is_empty() && commits_all).then_some(rule)
     }
 
     /// Loses the role and, on a leader, the unsynced records.
     pub(super) fn crash(&mut self) {
-        if self.reign.take().is_some() {
+        if self.leader.take().is_some() {
             self.log.truncate(self.flushed);
         }
         (self.fenced, self.following, self.taken) = (None, None, 0);

@@ -14,58 +14,62 @@ use crate::raft::{Payload, Start};
 use crate::state::{Command, PeerAddress};
 
 /// The most addresses kept for senders, and separately for joining nodes.
-const STRANGERS_MAX: usize = 64;
+const ADDRESSES_MAX: usize = 64;
 
 /// Addresses from sources other than the committed state.
 #[derive(Debug, Default)]
-pub(super) struct Book {
+pub(super) struct AddressBook {
     /// The source address of each node's latest message within this cluster.
-    heard: BTreeMap<NodeId, PeerAddress>,
+    senders: BTreeMap<NodeId, PeerAddress>,
     /// The source addresses of join requests.
-    asking: BTreeMap<NodeId, PeerAddress>,
+    joining: BTreeMap<NodeId, PeerAddress>,
     /// The addresses in the log at startup, committed or not.
-    written: BTreeMap<NodeId, PeerAddress>,
+    logged: BTreeMap<NodeId, PeerAddress>,
 }
 
-impl Book {
+impl AddressBook {
     /// Collects the addresses in a stored log.
-    pub(super) fn new(start: &Start) -> Book {
-        let mut written = BTreeMap::new();
+    pub(super) fn new(start: &Start) -> AddressBook {
+        let mut logged = BTreeMap::new();
         for entry in &start.entries {
             if let Payload::Command(bytes) = &entry.payload
                 && let Ok(command) = Command::decode(bytes)
                 && let Some(member) = command.member()
             {
-                written.insert(member.node, member.addresses.peers.clone());
+                logged.insert(member.node, member.addresses.peers.clone());
             }
         }
-        Book { written, ..Book::default() }
+        AddressBook { logged, ..AddressBook::default() }
     }
 
-    pub(super) fn note_heard(&mut self, node: NodeId, from: &PeerAddress) {
-        if self.heard.len() < STRANGERS_MAX || self.heard.contains_key(&node) {
-            self.heard.insert(node, from.clone());
+    pub(super) fn note_sender(&mut self, node: NodeId, from: &PeerAddress) {
+        if self.senders.len() < ADDRESSES_MAX || self.senders.contains_key(&node) {
+            self.senders.insert(node, from.clone());
         }
     }
 
-    pub(super) fn note_asking(&mut self, node: NodeId, from: &PeerAddress) {
-        if self.asking.len() >= STRANGERS_MAX && !self.asking.contains_key(&node) {
-            self.asking.pop_first();
+    pub(super) fn note_joining(&mut self, node: NodeId, from: &PeerAddress) {
+        if self.joining.len() >= ADDRESSES_MAX && !self.joining.contains_key(&node) {
+            self.joining.pop_first();
         }
-        self.asking.insert(node, from.clone());
+        self.joining.insert(node, from.clone());
     }
 
     /// The address from which a node has asked to join.
-    pub(super) fn asking(&self, node: NodeId) -> Option<PeerAddress> {
-        self.asking.get(&node).cloned()
+    pub(super) fn joining(&self, node: NodeId) -> Option<PeerAddress> {
+        self.joining.get(&node).cloned()
     }
 }
 
 impl Control {
     pub(super) fn address(&self, node: NodeId) -> Option<PeerAddress> {
-        let said = self.state.members.get(&node).map(|member| member.addresses.peers.clone());
-        let heard = self.book.heard.get(&node).cloned();
-        let written = self.book.written.get(&node).cloned();
-        if self.is_start_agreed() { said.or(heard) } else { heard.or(written).or(said) }
+        let committed = self.state.members.get(&node).map(|member| member.addresses.peers.clone());
+        let senders = self.address_book.senders.get(&node).cloned();
+        let logged = self.address_book.logged.get(&node).cloned();
+        if self.is_start_agreed() {
+            committed.or(senders)
+        } else {
+            senders.or(logged).or(committed)
+        }
     }
 }

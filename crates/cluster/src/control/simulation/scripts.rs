@@ -3,8 +3,8 @@
 use trefoil_clock::{ClusterId, Identity, NodeId};
 use trefoil_replication::single_leader::Acks;
 
+use super::faults::FaultProfile;
 use super::machine::address;
-use super::nemesis::Temper;
 use super::world::World;
 use crate::control::{Action, Force, Recovery, Request};
 use crate::message::Message;
@@ -18,7 +18,7 @@ fn three() -> World {
 }
 
 fn three_with_seed(seed: u64) -> World {
-    let mut world = World::quiet(seed, Temper::quiet(), Acks::SemiSync(1));
+    let mut world = World::quiet(seed, FaultProfile::quiet(), Acks::SemiSync(1));
     for node in world.nodes() {
         world.start(node).expect("nothing is broken");
     }
@@ -142,7 +142,7 @@ fn a_failover_is_aborted_at_once_while_the_next_leader_lacks_something() {
 }
 
 #[test]
-fn a_leader_tries_to_hand_over_for_as_long_as_a_person_says() {
+fn a_handover_lasts_until_the_requested_timeout() {
     for within_ms in [300, 9_000] {
         let mut world = handover_that_waits(Some(within_ms));
         play(&mut world, within_ms - 10);
@@ -165,7 +165,7 @@ fn writes_do_not_wait_for_a_handover_that_the_control_plane_has_forgotten() {
 }
 
 #[test]
-fn where_people_decide_a_leader_that_was_sick_leads_again_once_it_is_well() {
+fn under_manual_failover_an_unhealthy_leader_resumes_once_it_recovers() {
     let mut world = three();
     let policy = KeyspacePolicy { failover: Failover::Manual, ..KeyspacePolicy::alone() };
     ask(&mut world, Request::SetPolicy { keyspace: DEFAULT_KEYSPACE.to_owned(), policy });
@@ -183,7 +183,7 @@ fn where_people_decide_a_leader_that_was_sick_leads_again_once_it_is_well() {
 
 #[test]
 fn three_nodes_vote_as_soon_as_the_third_has_joined() {
-    let mut world = World::quiet(7, Temper::quiet(), Acks::SemiSync(1));
+    let mut world = World::quiet(7, FaultProfile::quiet(), Acks::SemiSync(1));
     for node in world.nodes() {
         world.start(node).expect("nothing is broken");
     }
@@ -230,19 +230,19 @@ fn a_leader_that_starts_again_uncleanly_does_not_wait_to_be_missed() {
 
 /// Restores node 2 from a copy of its disk. The synced indexes are committed twice after the copy
 /// is made, because the first entry records an index that the copy still has.
-fn two_is_put_back() -> World {
+fn two_is_restored() -> World {
     let mut world = three();
     let two = NodeId(2);
     let copy = world.machines[&two].copy_of_disk();
     world.play_until(world.now_ms + 21_000).expect("nothing is broken");
-    world.machines.get_mut(&two).expect("it exists").put_back(copy);
+    world.machines.get_mut(&two).expect("it exists").restore(copy);
     world.start(two).expect("nothing is broken");
     world
 }
 
 #[test]
-fn an_old_copy_of_a_disk_is_told_so_and_does_nothing() {
-    let told = transcript(two_is_put_back(), 5_000);
+fn an_old_copy_of_a_disk_is_refused_and_gets_no_directive() {
+    let told = transcript(two_is_restored(), 5_000);
     let is_refusal = |line: &String| {
         line.starts_with("2: the cluster refused to admit this node: this node's data directory")
     };
@@ -252,7 +252,7 @@ fn an_old_copy_of_a_disk_is_told_so_and_does_nothing() {
 
 #[test]
 fn an_old_copy_of_a_voter_makes_no_majority() {
-    let mut world = two_is_put_back();
+    let mut world = two_is_restored();
     world.machines.get_mut(&LEADER).expect("it exists").crash(0);
     // Two of three nodes are up, but one has forgotten the votes that it cast since the copy.
     let told = transcript(world, 20_000);
@@ -266,7 +266,7 @@ fn a_recovered_follower_leads_and_fences_the_old_majority() {
     let identity = Identity { node: NodeId(3), cluster: ClusterId(1) };
     let survivor = world.machines.get_mut(&identity.node).expect("it exists");
     let recovery = Recovery::plan(identity, &survivor.copy_of_disk(), 1).expect("a data node");
-    survivor.put_back(recovery.log);
+    survivor.restore(recovery.log);
     for node in world.nodes() {
         world.start(node).expect("nothing is broken");
     }
@@ -285,7 +285,7 @@ fn independent_recoveries_do_not_fence_each_other() {
     let [mut first, second] = [2, 3].map(|id| {
         let identity = Identity { node: NodeId(id.into()), cluster: ClusterId(1) };
         let machine = world.machines.get_mut(&identity.node).expect("it exists");
-        machine.put_back(
+        machine.restore(
             Recovery::plan(identity, &machine.copy_of_disk(), id).expect("a data node").log,
         );
         world.start(identity.node).expect("nothing is broken");
@@ -295,5 +295,5 @@ fn independent_recoveries_do_not_fence_each_other() {
     second.send_to(&address(NodeId(2)), Message::Fenced, &mut out);
     let Some(Action::Send { datagram, .. }) = out.pop() else { panic!("nothing was sent") };
     first.receive(world.now_ms, &address(NodeId(3)), &datagram, &mut out);
-    assert!(out.is_empty() && !first.mute, "{out:?}");
+    assert!(out.is_empty() && !first.halted, "{out:?}");
 }

@@ -12,38 +12,38 @@ use crate::message::Message;
 
 /// The recipient of a request's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Origin {
+pub(super) enum Requester {
     /// The driver, through [`Action::Answer`].
-    Person,
+    Driver,
     /// The pending proposal of an electable set.
-    Wish,
+    Proposal,
 }
 
 /// The unanswered requests, by sequence number.
 #[derive(Debug, Default)]
-pub(super) struct Asks {
+pub(super) struct OutgoingRequests {
     last: u64,
-    open: BTreeMap<u64, Asked>,
+    open: BTreeMap<u64, OutgoingRequest>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct OutgoingRequest {
     request: Request,
-    origin: Origin,
+    requester: Requester,
     /// The shard's epoch when the request was made.
     epoch: Epoch,
     next_ms: u64,
     until_ms: u64,
 }
 
-impl Asks {
+impl OutgoingRequests {
     /// Schedules a retry of all requests, because the Raft leader has changed.
-    pub(super) fn ask_at_once(&mut self, now_ms: u64) {
-        self.open.values_mut().for_each(|asked| asked.next_ms = now_ms);
+    pub(super) fn retry_at_once(&mut self, now_ms: u64) {
+        self.open.values_mut().for_each(|pending| pending.next_ms = now_ms);
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
-        self.open.values().map(|asked| asked.next_ms.min(asked.until_ms)).min()
+        self.open.values().map(|pending| pending.next_ms.min(pending.until_ms)).min()
     }
 
     /// Stops retrying a request, which may still take effect.
@@ -53,13 +53,19 @@ impl Asks {
 }
 
 impl Control {
-    pub(super) fn ask(&mut self, now_ms: u64, request: Request, origin: Origin) -> RequestId {
-        self.asks.last += 1;
-        let seq = self.asks.last;
+    pub(super) fn send_request(
+        &mut self,
+        now_ms: u64,
+        request: Request,
+        requester: Requester,
+    ) -> RequestId {
+        self.requests.last += 1;
+        let seq = self.requests.last;
         let until_ms =
             now_ms.saturating_add(self.options.request_ms).saturating_add(request.takes_ms());
-        let asked = Asked { request, origin, epoch: self.epoch(), next_ms: now_ms, until_ms };
-        self.asks.open.insert(seq, asked);
+        let pending =
+            OutgoingRequest { request, requester, epoch: self.epoch(), next_ms: now_ms, until_ms };
+        self.requests.open.insert(seq, pending);
         self.request_id(seq)
     }
 
@@ -68,18 +74,19 @@ impl Control {
     }
 
     /// Fails the requests that have timed out, and sends those that are due.
-    pub(super) fn ask_again(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        let over = |_: &u64, asked: &mut Asked| asked.until_ms <= now_ms;
-        let over: Vec<(u64, Asked)> = self.asks.open.extract_if(.., over).collect();
-        for (seq, asked) in over {
-            self.conclude(now_ms, seq, asked.origin, Err(RequestError::Unanswered), out);
+    pub(super) fn retry_requests(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+        let over = |_: &u64, pending: &mut OutgoingRequest| pending.until_ms <= now_ms;
+        let over: Vec<(u64, OutgoingRequest)> = self.requests.open.extract_if(.., over).collect();
+        for (seq, pending) in over {
+            self.conclude(now_ms, seq, pending.requester, Err(RequestError::Unanswered), out);
         }
         let leader = self.raft.leader();
         let next_ms = now_ms.saturating_add(self.options.ask_ms);
         let mut due = Vec::new();
-        for (&seq, asked) in self.asks.open.iter_mut().filter(|(_, it)| it.next_ms <= now_ms) {
-            asked.next_ms = next_ms;
-            due.push((seq, asked.epoch, asked.request.clone()));
+        for (&seq, pending) in self.requests.open.iter_mut().filter(|(_, it)| it.next_ms <= now_ms)
+        {
+            pending.next_ms = next_ms;
+            due.push((seq, pending.epoch, pending.request.clone()));
         }
         for (seq, epoch, request) in due {
             let id = self.request_id(seq);
@@ -98,9 +105,9 @@ impl Control {
         out: &mut Vec<Action>,
     ) {
         if id == self.request_id(id.seq)
-            && let Some(asked) = self.asks.open.remove(&id.seq)
+            && let Some(pending) = self.requests.open.remove(&id.seq)
         {
-            self.conclude(now_ms, id.seq, asked.origin, result, out);
+            self.conclude(now_ms, id.seq, pending.requester, result, out);
         }
     }
 
@@ -108,16 +115,16 @@ impl Control {
         &mut self,
         now_ms: u64,
         seq: u64,
-        origin: Origin,
+        requester: Requester,
         result: Result<Done, RequestError>,
         out: &mut Vec<Action>,
     ) {
-        match origin {
-            Origin::Person => {
+        match requester {
+            Requester::Driver => {
                 let id = self.request_id(seq);
                 out.push(Action::Answer { id, result });
             }
-            Origin::Wish => self.on_wish_answered(now_ms, seq, result.is_ok()),
+            Requester::Proposal => self.on_proposal_answered(now_ms, seq, result.is_ok()),
         }
     }
 }

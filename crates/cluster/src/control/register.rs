@@ -18,23 +18,23 @@ const REFUSED_TIMES: u64 = 10;
 
 /// The state of this node's join requests.
 #[derive(Debug)]
-pub(super) struct Introduction {
+pub(super) struct Registration {
     /// The addresses to ask for admission; `None` once this node belongs to a cluster.
     seeds: Option<Vec<PeerAddress>>,
     /// The Raft leader's address from the latest redirect.
-    named: Option<PeerAddress>,
+    redirect: Option<PeerAddress>,
     next_ms: u64,
     /// The latest refusal, so that each reason is reported once.
     refused: Option<JoinRefused>,
 }
 
-impl Introduction {
-    pub(super) fn new(now_ms: u64) -> Introduction {
-        Introduction { seeds: None, named: None, next_ms: now_ms, refused: None }
+impl Registration {
+    pub(super) fn new(now_ms: u64) -> Registration {
+        Registration { seeds: None, redirect: None, next_ms: now_ms, refused: None }
     }
 
     pub(super) fn join(&mut self, now_ms: u64, seeds: Vec<PeerAddress>) {
-        *self = Introduction { seeds: Some(seeds), ..Introduction::new(now_ms) };
+        *self = Registration { seeds: Some(seeds), ..Registration::new(now_ms) };
     }
 
     pub(super) fn is_joining(&self) -> bool {
@@ -46,7 +46,7 @@ impl Control {
     /// Whether this node belongs to no cluster and is asking to be admitted to one.
     #[must_use]
     pub fn is_joining(&self) -> bool {
-        self.introduction.is_joining()
+        self.registration.is_joining()
     }
 
     /// Whether this process's member record, with its generation and addresses, is committed.
@@ -56,23 +56,23 @@ impl Control {
     }
 
     /// When the next join request is due, if one is needed.
-    pub(super) fn introduction_ms(&self) -> Option<u64> {
-        let needed = self.introduction.is_joining() || !self.is_start_agreed();
-        needed.then_some(self.introduction.next_ms)
+    pub(super) fn registration_ms(&self) -> Option<u64> {
+        let needed = self.registration.is_joining() || !self.is_start_agreed();
+        needed.then_some(self.registration.next_ms)
     }
 
-    pub(super) fn introduce(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        if self.introduction_ms().is_none_or(|at_ms| at_ms > now_ms) {
+    pub(super) fn register(&mut self, now_ms: u64, out: &mut Vec<Action>) {
+        if self.registration_ms().is_none_or(|at_ms| at_ms > now_ms) {
             return;
         }
-        self.introduction.next_ms = now_ms.saturating_add(self.options.ask_ms);
-        let joins = self.introduction.is_joining();
+        self.registration.next_ms = now_ms.saturating_add(self.options.ask_ms);
+        let joins = self.registration.is_joining();
         let admission = if joins { self.new_admission() } else { Admission::Known };
         let shard = self.options.wanted_shard;
         let message = Message::Join(Join { member: self.own.clone(), admission, shard });
-        if let Some(address) = self.introduction.named.take() {
+        if let Some(address) = self.registration.redirect.take() {
             self.send_to(&address, message, out);
-        } else if let Some(seeds) = &self.introduction.seeds {
+        } else if let Some(seeds) = &self.registration.seeds {
             for address in seeds {
                 self.send_to(address, message.clone(), out);
             }
@@ -108,10 +108,10 @@ impl Control {
         }
         if self.controller.is_some() {
             if let Some(address) = address {
-                self.book.note_asking(from, address);
+                self.address_book.note_joining(from, address);
             }
-            self.with_controller(now_ms, |controller, sight, decisions| {
-                controller.on_join(from, join, sight, decisions);
+            self.with_controller(now_ms, |controller, input, decisions| {
+                controller.on_join(from, join, input, decisions);
             });
             return;
         }
@@ -138,29 +138,29 @@ impl Control {
 
     /// Follows a redirect to the Raft leader.
     pub(super) fn on_redirect(&mut self, now_ms: u64, there: PeerAddress) {
-        if self.introduction_ms().is_some() {
-            self.introduction.named = Some(there);
-            self.introduction.next_ms = now_ms.saturating_add(REDIRECT_MS);
+        if self.registration_ms().is_some() {
+            self.registration.redirect = Some(there);
+            self.registration.next_ms = now_ms.saturating_add(REDIRECT_MS);
         }
     }
 
     /// Handles this node's admission to `cluster`.
     pub(super) fn on_joined(&mut self, cluster: ClusterId, out: &mut Vec<Action>) {
-        if self.introduction.seeds.take().is_some() {
-            self.become_nobody(cluster);
+        if self.registration.seeds.take().is_some() {
+            self.reset_state(cluster);
             out.push(Action::Admitted { cluster });
         }
     }
 
     pub(super) fn on_join_refused(&mut self, now_ms: u64, why: JoinRefused, out: &mut Vec<Action>) {
         // The refusal may answer a delayed request, which was sent before this node had that index.
-        let is_late = matches!(why, JoinRefused::OldCopy(known) if known <= self.held);
-        if is_late || self.introduction_ms().is_none() {
+        let is_late = matches!(why, JoinRefused::OldCopy(known) if known <= self.synced);
+        if is_late || self.registration_ms().is_none() {
             return;
         }
         let rarely_ms = self.options.ask_ms.saturating_mul(REFUSED_TIMES);
-        self.introduction.next_ms = now_ms.saturating_add(rarely_ms);
-        if self.introduction.refused.replace(why) != Some(why) {
+        self.registration.next_ms = now_ms.saturating_add(rarely_ms);
+        if self.registration.refused.replace(why) != Some(why) {
             out.push(Action::Event(Event::JoinRefused(why)));
         }
     }

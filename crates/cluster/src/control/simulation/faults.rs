@@ -10,7 +10,7 @@ use crate::state::ResignReason;
 
 /// The fault rates and timeouts of one run.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Temper {
+pub(super) struct FaultProfile {
     pub(super) gap_max_ms: u64,
     pub(super) loss_percent: u64,
     pub(super) doubled_percent: u64,
@@ -20,7 +20,7 @@ pub(super) struct Temper {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Blow {
+enum Fault {
     Crash,
     Restart,
     Cut,
@@ -31,23 +31,23 @@ enum Blow {
     StepDown,
 }
 
-const BLOWS: [Blow; 11] = [
-    Blow::Crash,
-    Blow::Restart,
-    Blow::Restart,
-    Blow::Cut,
-    Blow::CutLeader,
-    Blow::Heal,
-    Blow::Heal,
-    Blow::Pause,
-    Blow::Pause,
-    Blow::Failover,
-    Blow::StepDown,
+const FAULTS: [Fault; 11] = [
+    Fault::Crash,
+    Fault::Restart,
+    Fault::Restart,
+    Fault::Cut,
+    Fault::CutLeader,
+    Fault::Heal,
+    Fault::Heal,
+    Fault::Pause,
+    Fault::Pause,
+    Fault::Failover,
+    Fault::StepDown,
 ];
 
-impl Temper {
-    pub(super) fn new(rng: &mut SeededRng) -> Temper {
-        Temper {
+impl FaultProfile {
+    pub(super) fn new(rng: &mut SeededRng) -> FaultProfile {
+        FaultProfile {
             gap_max_ms: rng.pick(&[400, 1_000, 2_500]).expect("some"),
             loss_percent: rng.pick(&[0, 1, 5, 15]).expect("some"),
             doubled_percent: rng.pick(&[0, 2, 20]).expect("some"),
@@ -64,8 +64,8 @@ impl Temper {
     }
 
     /// No faults and no long delays.
-    pub(super) fn quiet() -> Temper {
-        Temper {
+    pub(super) fn quiet() -> FaultProfile {
+        FaultProfile {
             gap_max_ms: 1,
             loss_percent: 0,
             doubled_percent: 0,
@@ -75,7 +75,7 @@ impl Temper {
         }
     }
 
-    pub(super) fn calm(&mut self) {
+    pub(super) fn heal(&mut self) {
         (self.loss_percent, self.doubled_percent, self.late_percent) = (0, 0, 0);
     }
 
@@ -90,49 +90,49 @@ impl Temper {
 
 impl World {
     /// Injects one random fault.
-    pub(super) fn strike(&mut self) -> Result<(), String> {
-        let blow = self.rng.pick(&BLOWS).expect("some");
+    pub(super) fn inject_fault(&mut self) -> Result<(), String> {
+        let fault = self.rng.pick(&FAULTS).expect("some");
         let all = self.nodes();
         let node = self.rng.pick(&all).expect("some");
-        match blow {
-            Blow::Crash => {
+        match fault {
+            Fault::Crash => {
                 let machine = self.machines.get_mut(&node).expect("it exists");
                 if machine.control.is_some() {
                     let waiting = u64::try_from(machine.unsynced()).expect("few");
                     let survive = usize::try_from(self.rng.between(0, waiting)).expect("few");
                     machine.crash(survive);
-                    self.tally.crashes += 1;
+                    self.coverage.crashes += 1;
                     if self.rng.percent(50) {
                         self.start(node)?;
                     }
                 }
             }
-            Blow::Restart => {
+            Fault::Restart => {
                 if self.machines[&node].control.is_none() {
                     self.start(node)?;
                 }
             }
-            Blow::Cut => self.cut(|rng, _| rng.percent(50)),
-            Blow::CutLeader => {
-                let leads = |node: &NodeId| self.machines[node].replica.reign.is_some();
+            Fault::Cut => self.cut(|rng, _| rng.percent(50)),
+            Fault::CutLeader => {
+                let leads = |node: &NodeId| self.machines[node].replica.leader.is_some();
                 let leaders: Vec<NodeId> = all.iter().copied().filter(leads).collect();
                 // Isolate the leader alone, or together with some other nodes.
                 let company = self.rng.percent(40);
                 self.cut(|rng, node| leaders.contains(&node) || company && rng.percent(30));
             }
-            Blow::Heal => self.cuts.clear(),
-            Blow::Pause => {
+            Fault::Heal => self.cuts.clear(),
+            Fault::Pause => {
                 let until_ms = self.now_ms + self.rng.between(20, 900);
                 let machine = self.machines.get_mut(&node).expect("it exists");
                 machine.paused_until_ms = until_ms;
             }
-            Blow::Failover => {
+            Fault::Failover => {
                 let request = Request::Failover { to: None, force: Force::No, within_ms: None };
                 self.with(node, |control, clock_ms, out| {
                     control.request(clock_ms, request, out);
                 })?;
             }
-            Blow::StepDown => {
+            Fault::StepDown => {
                 if let Some(epoch) = self.machines[&node].replica.led()
                     && self.machines[&node].paused_until_ms <= self.now_ms
                 {
