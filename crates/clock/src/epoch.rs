@@ -120,6 +120,7 @@ impl EpochTable {
             }
             common = self.last_of(at, end).min(other.last_of(at, other_end));
         }
+        assert!(common <= end.min(other_end), "the fork point is in both logs");
         common
     }
 

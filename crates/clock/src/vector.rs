@@ -121,6 +121,7 @@ impl VersionVector {
 
     /// Like `advance`, with a guess of the entry's index. Returns the actual index.
     fn advance_near(&mut self, guess: usize, dot: Dot) -> usize {
+        debug_assert!(dot.stamp > Hlc(0), "no entry has timestamp 0");
         let found = self.find_near(guess, dot.origin);
         match found {
             Ok(at) => self.ends[at].1 = self.ends[at].1.max(dot.stamp),

@@ -145,6 +145,7 @@ impl Bootstrap {
         let founder = self.choose_founder(&nodes)?;
         self.supported.insert(founder);
         self.proposal = nodes;
+        assert!(self.supported.is_subset(&self.proposal), "a proposal includes earlier founders");
         if founder != self.own {
             return Err(Waiting::Node(founder));
         }

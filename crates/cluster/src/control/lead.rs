@@ -105,6 +105,7 @@ impl Control {
         };
         let leads = granted.filter(|&epoch| is_known() && self.may_lead(now_ms, epoch));
         self.holder.lead(now_ms, leads, self.raft.quorum());
+        assert!(granted.is_some() || self.holder.until_ms() == 0, "a lease needs a granted epoch");
         self.resign_if_not_leading(now_ms, granted);
         if let Some(renew) = self.holder.due_request(now_ms, self.local.end) {
             for node in renew.voters.nodes() {

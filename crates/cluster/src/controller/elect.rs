@@ -18,7 +18,7 @@ use super::handover::FailoverOrder;
 use super::watch::policy;
 use super::{ControllerInput, Decision, Lack, ShardController, Stage};
 use crate::control::{Event, Force};
-use crate::state::{Command, Failover, ResignReason, Shard};
+use crate::state::{Command, Failover, Granted, ResignReason, Shard};
 
 /// A revocation that this controller knows to be committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,6 +77,9 @@ impl ShardController {
             let records = lacks(rules.leader_end, reports[&node].end);
             out.push(Decision::Event(Event::MayLack { shard: self.shard, node, records }));
         }
+        assert_eq!(shard.granted, Granted::Revoked, "a grant follows a revocation");
+        assert!(shard.electable.contains(&node), "only an electable node is elected");
+        assert!(reports[&node].whole, "a new leader has complete data");
         self.stage = Stage::Granting { to: node };
         let (shard, epoch, generation) =
             (self.shard, shard.epoch.next(), reports[&node].generation);

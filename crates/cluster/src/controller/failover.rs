@@ -112,6 +112,7 @@ impl ShardController {
     }
 
     pub(super) fn propose_failover(&mut self, command: Command, out: &mut Vec<Decision>) {
+        assert!(self.proposed.is_none(), "at most one revocation or grant is in flight");
         out.push(Decision::Propose { command, purpose: Purpose::Failover(self.shard) });
     }
 

@@ -54,7 +54,9 @@ impl LeaseHolder {
 
     /// The time until which the leader may reply to clients; 0 without a lease.
     pub(crate) fn until_ms(&self) -> u64 {
-        self.lease.as_ref().map_or(0, |lease| lease.until_ms)
+        let Some(lease) = &self.lease else { return 0 };
+        assert!(!self.has_resigned(lease.epoch), "a resigned lease is never held");
+        lease.until_ms
     }
 
     pub(crate) fn has_resigned(&self, epoch: Epoch) -> bool {

@@ -115,6 +115,8 @@ impl Greeting {
             match self.step(&input[used..], out) {
                 Ok(Some((bytes, None))) => used += bytes,
                 Ok(Some((bytes, peer))) => {
+                    let is_proved = matches!(self.state, State::AwaitsProof { .. });
+                    assert_eq!(is_proved, self.secret.is_some(), "a secret requires a proof");
                     self.state = State::Complete;
                     return Ok(Greeted { used: used + bytes, peer });
                 }
