@@ -20,11 +20,15 @@
 pub mod bootstrap;
 pub mod control;
 pub mod controller;
+mod event;
 pub mod feature_level;
 pub mod gossip;
 mod lease;
 mod message;
+mod plan;
+mod request;
 pub mod sharding;
+mod stage;
 pub mod state;
 
 pub use trefoil_consensus as raft;

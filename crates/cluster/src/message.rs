@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 
-use crate::control::{Done, Region, Request, RequestError, RequestId};
 use crate::raft;
-use crate::state::{Incarnation, Member, PeerAddress, ResignReason};
+use crate::request::{Done, Request, RequestError, RequestId};
+use crate::state::{Incarnation, Member, PeerAddress, Region, ResignReason};
 
 /// The first byte of a datagram. Other values belong to incompatible releases.
 const VERSION: u8 = 2;

@@ -6,8 +6,7 @@ use super::Violation;
 use super::source::Source;
 
 /// Crates with known cycles. Every other crate, including each new one, is checked.
-const UNLAYERED: [&str; 8] =
-    ["bench", "cluster", "commands", "log", "script", "server", "sim", "store"];
+const UNLAYERED: [&str; 2] = ["server", "sim"];
 
 /// For each module, the modules that it imports, with the file and line of one import.
 type Graph<'s> = BTreeMap<&'s str, BTreeMap<&'s str, (&'s str, usize)>>;

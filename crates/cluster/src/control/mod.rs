@@ -26,7 +26,6 @@ mod apply;
 mod consensus;
 mod decide;
 mod electable;
-mod event;
 mod handover;
 mod lead;
 mod local;
@@ -36,7 +35,6 @@ mod recovery;
 mod register;
 mod rejoin;
 mod report;
-mod request;
 mod requests;
 mod settle;
 #[cfg(test)]
@@ -58,13 +56,14 @@ use crate::message::Message;
 use crate::raft::{self, Index, Raft};
 use crate::state::{ControlState, Member, PeerAddress, ResignReason, Shard};
 
+pub use crate::event::Event;
 pub use crate::message::JoinRefused;
+pub use crate::request::{Done, Force, Request, RequestError, RequestId};
+pub use crate::state::Region;
 pub use action::{Action, ControlWrite, Ticket};
-pub use event::Event;
 pub use local::LocalReport;
-pub use options::{ControlOptions, ControlStart, Region};
+pub use options::{ControlOptions, ControlStart};
 pub use recovery::{Recovery, RecoveryError};
-pub use request::{Done, Force, Request, RequestError, RequestId};
 pub use view::ControlView;
 
 use address_book::AddressBook;

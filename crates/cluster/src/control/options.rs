@@ -1,22 +1,10 @@
 //! The settings and the initial state of a node's control plane.
 
-use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, Epoch, ShardId};
 
 use crate::controller::ControllerOptions;
 use crate::raft;
-use crate::state::{KeyspacePolicy, Member, SHARD_SIZE};
-
-/// What all data nodes of one region must have in common.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Region {
-    /// The region's position in the member list.
-    pub id: u32,
-    /// The parameter `n`. None: every region stores every key.
-    pub replication_factor: Option<usize>,
-    /// The cluster whose member table assigned `id`. None: a static list did.
-    pub member_table: Option<ClusterId>,
-}
+use crate::state::{KeyspacePolicy, Member, Region, SHARD_SIZE};
 
 /// The settings of a [`Control`](super::Control).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use trefoil_clock::{NodeId, ShardId};
 
 use super::{ControllerOptions, Damping};
-use crate::control::{Done, Event, RequestError, RequestId};
+use crate::event::Event;
 use crate::message::Message;
 use crate::raft::{Config, Index, ProgressRow, Quorum};
+use crate::request::{Done, RequestError, RequestId};
 use crate::state::{Command, ControlState};
 
 /// A view of the node's Raft instance and replicated state, valid for one call.

@@ -17,7 +17,8 @@ use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
 use super::handover::FailoverOrder;
 use super::watch::policy;
 use super::{ControllerInput, Decision, Lack, ShardController, Stage};
-use crate::control::{Event, Force};
+use crate::event::Event;
+use crate::request::Force;
 use crate::state::{Command, Failover, Granted, ResignReason, Shard};
 
 /// A revocation that this controller knows to be committed.

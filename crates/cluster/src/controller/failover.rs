@@ -15,9 +15,10 @@ use trefoil_clock::{Epoch, NodeId, ShardId};
 use super::elect::Revocation;
 use super::handover::FailoverOrder;
 use super::{ControllerInput, ControllerOptions, Decision, Lack, Purpose, Received, Stage};
-use crate::control::{Done, Event, RequestError, RequestId};
+use crate::event::Event;
 use crate::message::{Report, Resign, Silence};
 use crate::raft::Index;
+use crate::request::{Done, RequestError, RequestId};
 use crate::state::{Command, Granted};
 
 /// The failover state of one shard.

@@ -8,8 +8,9 @@
 use trefoil_clock::{Epoch, NodeId};
 
 use super::{ControllerInput, Decision, Fitness, Lack, ShardController, Stage};
-use crate::control::{Done, Event, Force, RequestError, RequestId};
+use crate::event::Event;
 use crate::message::{Handover, HandoverFailed, Message};
+use crate::request::{Done, Force, RequestError, RequestId};
 use crate::state::{Granted, MemberKind, Shard};
 
 /// An operator's failover request that is in progress.

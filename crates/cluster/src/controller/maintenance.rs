@@ -10,8 +10,8 @@ use trefoil_clock::NodeId;
 
 use super::voters::{is_witness, without};
 use super::{Controller, ControllerInput, Decision, Purpose, ShardController, Stage};
-use crate::control::RequestId;
 use crate::raft::{Config, Index, ProgressRow};
+use crate::request::RequestId;
 use crate::state::{Command, Granted};
 
 /// A removed member keeps receiving the log for this long, so that it learns of its removal.

@@ -18,11 +18,9 @@ mod handover;
 mod join;
 mod maintenance;
 mod options;
-mod plan;
 mod planning;
 mod rebalance;
 mod requests;
-mod stage;
 mod voters;
 mod watch;
 
@@ -31,16 +29,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{NodeId, ShardId};
 
-use crate::control::RequestError;
 use crate::message::{HandoverFailed, Message, Report, Resign, Silence};
 use crate::raft::Index;
+use crate::request::{RequestError, RequestId};
 use crate::state::Refusal;
 
+pub use crate::plan::{Fitness, Outcome, Plan, PlanRow};
+pub use crate::stage::{Lack, Stage};
 pub(crate) use damping::Damping;
 pub(crate) use decision::{ControllerInput, Decision, Purpose};
 pub use options::ControllerOptions;
-pub use plan::{Fitness, Outcome, Plan, PlanRow};
-pub use stage::{Lack, Stage};
 
 use failover::ShardController;
 use maintenance::Maintenance;
@@ -215,7 +213,7 @@ impl Controller {
     /// Records the log index of a Raft configuration change, or why Raft rejected it.
     pub(crate) fn on_reconfigured(
         &mut self,
-        asker: Option<crate::control::RequestId>,
+        asker: Option<RequestId>,
         result: Result<Index, RequestError>,
         out: &mut Vec<Decision>,
     ) {

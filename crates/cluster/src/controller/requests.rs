@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use trefoil_clock::{Epoch, NodeId};
 
 use super::{Controller, ControllerInput, Decision, Purpose};
-use crate::control::{Done, Request, RequestError, RequestId};
 use crate::raft::{Config, Index};
+use crate::request::{Done, Request, RequestError, RequestId};
 use crate::state::{Command, Granted, Refusal, Shard};
 
 /// The number of results that are kept for retries.

@@ -1,7 +1,7 @@
 //! The record of a member, which exists whether or not the node is reachable.
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::NodeId;
+use trefoil_clock::{ClusterId, NodeId};
 
 use super::Addresses;
 
@@ -45,4 +45,15 @@ pub struct Member {
 #[must_use]
 pub fn next_generation(before: u64, unix_ms: u64) -> u64 {
     (before + 1).max(unix_ms)
+}
+
+/// What all data nodes of one region must have in common.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Region {
+    /// The region's position in the member list.
+    pub id: u32,
+    /// The parameter `n`. None: every region stores every key.
+    pub replication_factor: Option<usize>,
+    /// The cluster whose member table assigned `id`. None: a static list did.
+    pub member_table: Option<ClusterId>,
 }

@@ -30,7 +30,7 @@ pub use address::{Addresses, InvalidAddress, PeerAddress};
 pub use apply::Refusal;
 pub use command::{Command, ResignReason, RevokeReason};
 pub use directive::Directive;
-pub use member::{Member, MemberKind, Place, next_generation};
+pub use member::{Member, MemberKind, Place, Region, next_generation};
 pub use policy::{Failover, KeyspacePolicy, Origin};
 pub use shard::{Granted, Reign, Shard};
 pub use sharding::{

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{Epoch, NodeId, Position};
 
-use super::{Lack, Stage};
+use crate::stage::{Lack, Stage};
 
 /// A dry run of an election in one shard.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

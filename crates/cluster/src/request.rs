@@ -8,8 +8,9 @@ use thiserror::Error;
 use trefoil_clock::{Epoch, NodeId};
 use trefoil_replication::single_leader::Acks;
 
-use crate::controller::{Lack, Plan};
+use crate::plan::Plan;
 use crate::raft::Refused;
+use crate::stage::Lack;
 use crate::state::{KeyspacePolicy, Refusal, ShardCommand};
 
 /// A request's id, unique in the cluster, by which retries are deduplicated.
@@ -71,7 +72,7 @@ pub enum Request {
 
 impl Request {
     /// The time that the request may take in addition to the usual timeout.
-    pub(super) fn takes_ms(&self) -> u64 {
+    pub(crate) fn takes_ms(&self) -> u64 {
         match self {
             Request::Failover { within_ms, .. } => within_ms.unwrap_or(0),
             _ => 0,

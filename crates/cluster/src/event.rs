@@ -4,9 +4,9 @@ use std::fmt;
 
 use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
 
-use crate::controller::Lack;
 use crate::message::JoinRefused;
 use crate::raft::Index;
+use crate::stage::Lack;
 use crate::state::{Migration, PeerAddress, RevokeReason};
 
 /// An event for the driver to log, count or act on.
