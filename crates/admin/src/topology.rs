@@ -12,8 +12,8 @@ use std::net::SocketAddr;
 
 use trefoil_clock::{Epoch, Lsn, NodeId, ShardId};
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::gossip::MemberState;
 use trefoil_cluster::state::{Granted, Member, MemberKind, SlotSet};
+use trefoil_gossip::MemberState;
 use trefoil_node::node::Node;
 use trefoil_replica::control_plane::MemberStatus;
 use trefoil_replica::replication::{FollowerRow, Replication, Role};

@@ -22,7 +22,6 @@ pub mod control;
 pub mod controller;
 mod event;
 pub mod feature_level;
-pub mod gossip;
 mod lease;
 mod message;
 mod plan;

@@ -12,8 +12,8 @@ use std::sync::Mutex;
 
 use anyhow::{Context, Result};
 use indicatif::{ProgressBar, ProgressStyle};
-use trefoil_cluster::gossip::Options as Times;
-use trefoil_cluster::gossip::rehearsal::{Measured, measure};
+use trefoil_gossip::Options as Times;
+use trefoil_gossip::simulation::{Measured, measure};
 use xtask::terminal::{heading, table};
 use xtask::workspace;
 

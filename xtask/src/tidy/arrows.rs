@@ -20,23 +20,24 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/replication", "clock store wire"),
     ("crates/consensus", "clock"),
     ("crates/cluster", "clock consensus replication"),
+    ("crates/gossip", "clock"),
     ("crates/memcache", ""),
-    ("crates/membership", "clock cluster consensus"),
+    ("crates/membership", "clock cluster consensus gossip"),
     ("crates/commands", "clock memcache store wire"),
     ("crates/script", "wire"),
     ("crates/config", "clock commands log replication store"),
     ("crates/telemetry", "commands store wire"),
     (
         "crates/replica",
-        "clock cluster commands config log membership replication script store telemetry wire",
+        "clock cluster commands config gossip log membership replication script store telemetry wire",
     ),
     (
         "crates/node",
-        "clock cluster commands config log replica replication script store telemetry wire",
+        "clock cluster commands config gossip log replica replication script store telemetry wire",
     ),
     (
         "crates/admin",
-        "clock cluster commands config log membership memcache node replica replication script store telemetry wire",
+        "clock cluster commands config gossip log membership memcache node replica replication script store telemetry wire",
     ),
     ("crates/backup", "clock cluster commands config log membership replica store"),
     ("crates/migrate", "clock commands config log replica script store wire"),
@@ -45,19 +46,20 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/bench", ""),
     ("crates/server", "*"),
     ("crates/sim", "*"),
-    ("crates/lab", "check cluster"),
+    ("crates/lab", "check gossip"),
     ("crates/workspace-hack", ""),
     ("xtask", ""),
 ];
 
 /// Crates that are functions of their inputs.
-const PURE: [&str; 11] = [
+const PURE: [&str; 12] = [
     "crates/membership",
     "crates/memcache",
     "crates/script",
     "crates/check",
     "crates/clock",
     "crates/cluster",
+    "crates/gossip",
     "crates/wire",
     "crates/store",
     "crates/commands",

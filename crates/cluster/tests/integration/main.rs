@@ -1,4 +1,3 @@
-//! Simulations of gossip and of a sharded cluster.
+//! A simulation of a sharded cluster.
 
-mod gossip;
 mod sharding;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use trefoil_cluster::gossip::Options;
+use trefoil_gossip::Options;
 
 use super::{Cell, theory};
 

@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use trefoil_cluster::gossip::rehearsal::Measured;
+use trefoil_gossip::simulation::Measured;
 
 use super::{Cell, theory};
 

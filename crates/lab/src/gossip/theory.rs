@@ -1,6 +1,6 @@
 //! What the literature lets one expect of the times that gossip takes.
 
-use trefoil_cluster::gossip::Options;
+use trefoil_gossip::Options;
 
 /// Rounds until a rumour has reached all. A node that knows it sends it to k others per tick, and q of
 /// the datagrams arrive: it grows by 1 + kq per tick, then the last are found with chance 1 - e^(-kq). After Pittel,

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use trefoil_clock::{ClusterId, NodeId};
-use trefoil_cluster::gossip::{
+use trefoil_cluster::state::PeerAddress;
+use trefoil_gossip::{
     Action, Generation, Gossip, Identity, MemberState, Metadata, NodeRecord, Options,
 };
-use trefoil_cluster::state::PeerAddress;
 
 use crate::message::Sighting;
 use crate::table::Table;

@@ -6,10 +6,10 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::gossip::{
+use trefoil_cluster::state::{Member, MemberKind};
+use trefoil_gossip::{
     Action, Event, Generation, Gossip, Identity, Metadata, NodeKind, NodeRecord, Options,
 };
-use trefoil_cluster::state::{Member, MemberKind};
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::control::storage::StorageJob;
 

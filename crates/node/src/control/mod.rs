@@ -20,9 +20,9 @@ use std::sync::Arc;
 
 use trefoil_clock::ClusterId;
 use trefoil_cluster::control::{Control, ControlOptions, ControlStart, Region, RequestId, Ticket};
-use trefoil_cluster::gossip::Gossip;
 use trefoil_cluster::raft::{Index, StartError};
 use trefoil_cluster::state::{KeyspacePolicy, Member, PeerAddress};
+use trefoil_gossip::Gossip;
 use trefoil_replica::control::discovery::Discovery;
 use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
 use trefoil_replica::control::storage::StorageJob;

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::NodeId;
-use trefoil_cluster::gossip::{DiskHealth, Load, Metadata, NodeKind, Seat, ShardClock};
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Member, MemberKind};
 use trefoil_config::version::TREFOIL_VERSION;
+use trefoil_gossip::{DiskHealth, Load, Metadata, NodeKind, Seat, ShardClock};
 use trefoil_replica::wal::LogHealth;
 
 use super::Node;

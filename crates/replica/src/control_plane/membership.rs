@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use trefoil_clock::NodeId;
-use trefoil_cluster::gossip::{MemberRow, MemberState, NodeRecord};
+use trefoil_gossip::{MemberRow, MemberState, NodeRecord};
 
 /// A member, as gossip shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,9 +2,9 @@
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::gossip::MemberState;
 use trefoil_cluster::state::{Member, MemberKind};
 use trefoil_commands::{Command, CommandError, Spec};
+use trefoil_gossip::MemberState;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::control_plane::MemberStatus;
 

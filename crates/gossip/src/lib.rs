@@ -14,6 +14,8 @@
 //! * The numbers of members and records and the size of datagrams are bounded for any input.
 //! * The same seed and calls produce the same actions.
 
+#![forbid(unsafe_code)]
+
 mod action;
 mod effects;
 mod identity;
@@ -21,9 +23,9 @@ mod options;
 mod own;
 mod packet;
 mod record;
-pub mod rehearsal;
 mod roster;
 mod seek;
+pub mod simulation;
 mod sync;
 mod wire;
 

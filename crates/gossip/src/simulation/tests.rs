@@ -1,7 +1,7 @@
 //! Small clusters on a lossy simulated network. `cargo xtask gossip` measures larger ones.
 
-use trefoil_cluster::gossip::rehearsal::{CLUSTER, Network, Weather, measure};
-use trefoil_cluster::gossip::{MemberState, Metadata, Options};
+use super::{CLUSTER, Conditions, Network, measure};
+use crate::{MemberState, Metadata, Options};
 
 const ALIVE: [MemberState; 1] = [MemberState::Alive];
 const DOWN: [MemberState; 1] = [MemberState::Down];
@@ -11,7 +11,7 @@ fn ours() -> Options {
 }
 
 fn validate(network: &Network) {
-    network.living().for_each(trefoil_cluster::gossip::Gossip::validate);
+    network.living().for_each(crate::Gossip::validate);
 }
 
 fn all_see_all(network: &Network, nodes: usize) -> bool {
@@ -21,7 +21,7 @@ fn all_see_all(network: &Network, nodes: usize) -> bool {
 #[test]
 fn nodes_that_know_one_seed_become_a_cluster_that_knows_itself() {
     for (seed, loss) in [(1, 0), (2, 50), (3, 200)] {
-        let mut network = Network::new(seed, Weather::losing(loss));
+        let mut network = Network::new(seed, Conditions::losing(loss));
         network.add(ours());
         let first = network.identity(0).address;
         for _ in 1..10 {
@@ -49,14 +49,14 @@ fn updates_deaths_and_joins_spread_on_a_lossy_network() {
 
 #[test]
 fn without_loss_nobody_is_suspected() {
-    let mut network = Network::running(20, 11, Weather::losing(0));
+    let mut network = Network::running(20, 11, Conditions::losing(0));
     network.run_for(60_000);
     assert_eq!((network.probes_failed(), network.tally().renewals), (0, 0));
 }
 
 #[test]
 fn with_a_tenth_lost_nobody_is_declared_dead() {
-    let mut network = Network::running(20, 12, Weather::losing(100));
+    let mut network = Network::running(20, 12, Conditions::losing(100));
     network.run_for(60_000);
     assert_eq!((network.tally().downs, network.tally().renewals), (0, 0));
     assert!(network.probes_failed() > 0, "there was something to refute");
@@ -65,7 +65,7 @@ fn with_a_tenth_lost_nobody_is_declared_dead() {
 #[test]
 fn both_sides_of_a_partition_find_together_again() {
     for seed in [21, 22] {
-        let mut network = Network::running(9, seed, Weather::losing(20));
+        let mut network = Network::running(9, seed, Conditions::losing(20));
         (0..3).for_each(|node| network.put_on_side(node, 1));
         let parted = |network: &Network| {
             let sees = |at: usize, node: usize| {
@@ -86,7 +86,7 @@ fn both_sides_of_a_partition_find_together_again() {
 #[test]
 fn a_node_cut_off_alone_comes_back_by_itself() {
     for nodes in [2, 3] {
-        let mut network = Network::running(nodes, 31, Weather::losing(20));
+        let mut network = Network::running(nodes, 31, Conditions::losing(20));
         network.put_on_side(0, 1);
         assert!(network.run_until(20_000, |network| network.all_see(0, &DOWN)).is_some());
         network.run_for(10_000);
@@ -99,7 +99,7 @@ fn a_node_cut_off_alone_comes_back_by_itself() {
 
 #[test]
 fn all_members_see_a_restart_as_a_new_generation() {
-    let mut network = Network::running(10, 41, Weather::losing(20));
+    let mut network = Network::running(10, 41, Conditions::losing(20));
     network.kill(3);
     network.restart(3, ours());
     let seed = network.identity(0).address;
@@ -113,7 +113,7 @@ fn all_members_see_a_restart_as_a_new_generation() {
 
 #[test]
 fn the_newest_of_many_changes_is_what_all_hold() {
-    let mut network = Network::running(10, 51, Weather::losing(100));
+    let mut network = Network::running(10, 51, Conditions::losing(100));
     for change in 0..20u32 {
         network.drive(4, |gossip, now_ms, out| {
             let metadata = Metadata { zone: format!("zone {change}"), ..Metadata::default() };
@@ -132,7 +132,7 @@ fn the_newest_of_many_changes_is_what_all_hold() {
 #[test]
 fn one_seed_makes_one_run() {
     let run = || {
-        let mut network = Network::running(12, 61, Weather::losing(100));
+        let mut network = Network::running(12, 61, Conditions::losing(100));
         network.kill(2);
         network.run_for(10_000);
         network.tally()

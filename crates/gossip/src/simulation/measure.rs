@@ -1,7 +1,7 @@
 //! Measures dissemination times, false positives and traffic in the simulation.
 
-use super::{CLUSTER, Network, Weather};
-use crate::gossip::{MemberState, Options};
+use super::{CLUSTER, Conditions, Network};
+use crate::{MemberState, Options};
 use trefoil_clock::NodeId;
 
 /// The time limit of each measurement.
@@ -33,7 +33,7 @@ pub struct Measured {
 /// Runs a cluster of `nodes` through a metadata change, an idle period, a join and a crash.
 #[must_use]
 pub fn measure(nodes: usize, loss_per_mille: u64, seed: u64, quiet_ms: u64) -> Measured {
-    let mut network = Network::running(nodes, seed, Weather::losing(loss_per_mille));
+    let mut network = Network::running(nodes, seed, Conditions::losing(loss_per_mille));
     let updated_ms = update(&mut network);
     let (before, failed) = (network.tally(), network.probes_failed());
     network.run_for(quiet_ms);

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use trefoil_clock::{Epoch, Lsn, ShardId};
 
-use super::rehearsal::CLUSTER;
+use super::simulation::CLUSTER;
 use super::*;
 
 fn address(number: u8) -> SocketAddr {

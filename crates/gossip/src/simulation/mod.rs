@@ -4,6 +4,8 @@
 //! seed determines the run.
 
 mod measure;
+#[cfg(test)]
+mod tests;
 
 pub use measure::{Measured, measure};
 
@@ -27,7 +29,7 @@ const POLL_MS: u64 = 20;
 
 /// The faults and delays of the network.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct Conditions {
     /// Datagrams lost, per thousand.
     pub loss_per_mille: u64,
     /// Datagrams duplicated, per thousand.
@@ -38,11 +40,11 @@ pub struct Weather {
     pub delay_max_ms: u64,
 }
 
-impl Weather {
+impl Conditions {
     /// A local network with this loss rate, which duplicates 1% of the datagrams.
     #[must_use]
-    pub fn losing(loss_per_mille: u64) -> Weather {
-        Weather { loss_per_mille, twice_per_mille: 10, delay_min_ms: 1, delay_max_ms: 5 }
+    pub fn losing(loss_per_mille: u64) -> Conditions {
+        Conditions { loss_per_mille, twice_per_mille: 10, delay_min_ms: 1, delay_max_ms: 5 }
     }
 }
 
@@ -76,7 +78,7 @@ struct InFlight {
 /// The network and the nodes on it. Nodes are numbered as they were added.
 pub struct Network {
     now_ms: u64,
-    weather: Weather,
+    conditions: Conditions,
     random: SplitMix64,
     nodes: Vec<Node>,
     /// Ordered by arrival time, and then randomly.
@@ -88,10 +90,10 @@ pub struct Network {
 impl Network {
     /// A network without nodes.
     #[must_use]
-    pub fn new(seed: u64, weather: Weather) -> Network {
+    pub fn new(seed: u64, conditions: Conditions) -> Network {
         Network {
             now_ms: 1_000,
-            weather,
+            conditions,
             random: SplitMix64::seed_from_u64(seed),
             nodes: Vec::new(),
             in_flight: BTreeMap::new(),
@@ -102,8 +104,8 @@ impl Network {
 
     /// A network of nodes that know each other and have been running for a moment.
     #[must_use]
-    pub fn running(nodes: usize, seed: u64, weather: Weather) -> Network {
-        let mut network = Network::new(seed, weather);
+    pub fn running(nodes: usize, seed: u64, conditions: Conditions) -> Network {
+        let mut network = Network::new(seed, conditions);
         let options = Options { cluster: Some(CLUSTER), ..Options::default() };
         for _ in 0..nodes {
             network.add(options.clone());
@@ -194,13 +196,14 @@ impl Network {
         self.tally.bytes += datagram.len() as u64;
         let SocketAddr::V4(address) = to else { return };
         let to = (address.ip().to_bits() - 0x0a00_0001) as usize;
-        let copies = 1 + usize::from(self.random.next_u64() % 1_000 < self.weather.twice_per_mille);
+        let copies =
+            1 + usize::from(self.random.next_u64() % 1_000 < self.conditions.twice_per_mille);
         for _ in 0..copies {
-            if self.random.next_u64() % 1_000 < self.weather.loss_per_mille {
+            if self.random.next_u64() % 1_000 < self.conditions.loss_per_mille {
                 continue;
             }
-            let spread_ms = self.weather.delay_max_ms - self.weather.delay_min_ms + 1;
-            let delay_ms = self.weather.delay_min_ms + self.random.next_u64() % spread_ms;
+            let spread_ms = self.conditions.delay_max_ms - self.conditions.delay_min_ms + 1;
+            let delay_ms = self.conditions.delay_min_ms + self.random.next_u64() % spread_ms;
             let key = (self.now_ms + delay_ms, self.random.next_u64());
             self.in_flight.insert(key, InFlight { from, to, datagram: datagram.clone() });
         }
