@@ -5,7 +5,7 @@
 //!
 //! * Single-leader mode names a record by its [`Position`], as Raft does by term and index.
 //! * Multi-leader and leaderless modes name a record by its [`Dot`], summarize a replica with a
-//!   [`VersionVector`], and find causally stable records with a [`Horizon`].
+//!   [`VersionVector`], and find causally stable records with a [`MatrixClock`].
 //! * [`HlcClock`] issues the timestamps, and [`Timekeeper`] decides the time that it follows.
 //!
 //! Invariants:
@@ -18,18 +18,18 @@
 pub mod defect;
 mod epoch;
 mod hlc;
-mod horizon;
 mod id;
 mod level;
+mod matrix;
 mod shards;
 mod timekeeper;
 mod vector;
 
 pub use epoch::{EpochEntry, EpochTable, Position};
 pub use hlc::{Hlc, HlcClock, paced_ms};
-pub use horizon::Horizon;
 pub use id::{ClusterId, Epoch, Identity, Lsn, NodeId, Origin, RegionId, ShardId};
 pub use level::FeatureLevel;
+pub use matrix::MatrixClock;
 pub use shards::{SHARDS, Shards};
 pub use timekeeper::{ClockInputs, ClockReport, ClockState, ClockStatus, SavedClock, Timekeeper};
 pub use vector::{Dot, VersionVector};

@@ -6,7 +6,7 @@ use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
 
 use crate::message::JoinRefused;
 use crate::raft::Index;
-use crate::stage::Lack;
+use crate::stage::ElectionBlocker;
 use crate::state::{Migration, PeerAddress, RevokeReason};
 
 /// An event for the driver to log, count or act on.
@@ -39,7 +39,7 @@ pub enum Event {
         /// The shard.
         shard: ShardId,
         /// The reason.
-        lack: Lack,
+        blocker: ElectionBlocker,
     },
     /// The elected node may lack acknowledged writes.
     MayLack {
@@ -123,8 +123,8 @@ impl fmt::Display for Event {
             Event::Granted { shard, epoch, from, to } => {
                 write!(f, "shard {}: node {to} leads in epoch {epoch}, after node {from}", shard.0)
             }
-            Event::ElectionWaits { shard, lack } => {
-                write!(f, "shard {}: the election is waiting: {lack}", shard.0)
+            Event::ElectionWaits { shard, blocker } => {
+                write!(f, "shard {}: the election is waiting: {blocker}", shard.0)
             }
             Event::MayLack { shard, node, records } => write!(
                 f,

@@ -7,7 +7,8 @@
 //!
 //! A failover is safe for three reasons, each of which is argued in one module:
 //! * `lease`: two leaders never serve at the same time (rule 11).
-//! * `controller::choose`: the new leader has every acknowledged write (rule 9).
+//! * `controller::choose`: the new leader has every acknowledged write (rule 9). That module also
+//!   lists the exceptions, such as `acks async`.
 //! * `control::electable`: commits and elections use intersecting quorums, even while the electable
 //!   set changes (rule 10).
 //!

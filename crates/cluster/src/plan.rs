@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{Epoch, NodeId, Position};
 
-use crate::stage::{Lack, Stage};
+use crate::stage::{ElectionBlocker, Stage};
 
 /// A dry run of an election in one shard.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ pub enum Outcome {
     /// This node would lead after a timeout, and may lack acknowledged writes.
     LeadsLacking(NodeId),
     /// No node could be elected.
-    Nobody(Lack),
+    Nobody(ElectionBlocker),
 }
 
 impl fmt::Display for Fitness {
@@ -100,7 +100,7 @@ impl fmt::Display for Outcome {
             Outcome::LeadsLacking(node) => {
                 write!(f, "node {node} would lead, but may lack the latest acknowledged writes")
             }
-            Outcome::Nobody(lack) => write!(f, "no node can be elected: {lack}"),
+            Outcome::Nobody(blocker) => write!(f, "no node can be elected: {blocker}"),
         }
     }
 }

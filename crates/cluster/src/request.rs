@@ -10,7 +10,7 @@ use trefoil_replication::single_leader::Acks;
 
 use crate::plan::Plan;
 use crate::raft::Refused;
-use crate::stage::Lack;
+use crate::stage::ElectionBlocker;
 use crate::state::{KeyspacePolicy, Refusal, ShardCommand};
 
 /// A request's id, unique in the cluster, by which retries are deduplicated.
@@ -139,7 +139,7 @@ pub enum RequestError {
     Busy,
     /// No successor is eligible.
     #[error("cannot fail over: {0}")]
-    NotFit(Lack),
+    NotFit(ElectionBlocker),
     /// The handover failed, and the leader continues.
     #[error("node {0} could not take over in time; the leader is unchanged")]
     HandoverUndone(NodeId),

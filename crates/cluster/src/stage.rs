@@ -32,7 +32,7 @@ pub enum Stage {
         until_ms: u64,
     },
     /// The election is waiting for this reason.
-    Electing(Lack),
+    Electing(ElectionBlocker),
     /// A grant has been proposed.
     Granting {
         /// The elected node.
@@ -42,7 +42,7 @@ pub enum Stage {
 
 /// Why no node is elected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Lack {
+pub enum ElectionBlocker {
     /// The election waits briefly for reports beyond its quorum.
     Settling,
     /// Too few electable nodes have reported.
@@ -79,32 +79,36 @@ pub enum Lack {
     Manual,
 }
 
-impl fmt::Display for Lack {
+impl fmt::Display for ElectionBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Lack::Settling => f.write_str("waiting briefly for more nodes to report"),
-            Lack::Reports { have, need } => write!(
+            ElectionBlocker::Settling => f.write_str("waiting briefly for more nodes to report"),
+            ElectionBlocker::Reports { have, need } => write!(
                 f,
                 "{have} of the electable nodes have reported their log positions, {need} are \
                  needed"
             ),
-            Lack::Doubtful { have, need } => write!(
+            ElectionBlocker::Doubtful { have, need } => write!(
                 f,
                 "{have} of the electable nodes are known to have intact logs, {need} are \
                  needed; others lost power, so all must report or an operator must force the \
                  failover"
             ),
-            Lack::NoCandidate => f.write_str("no electable node is reachable"),
-            Lack::Asked(node) => write!(f, "the requested node {node} is not eligible to lead"),
-            Lack::OtherRegion => f.write_str(
+            ElectionBlocker::NoCandidate => f.write_str("no electable node is reachable"),
+            ElectionBlocker::Asked(node) => {
+                write!(f, "the requested node {node} is not eligible to lead")
+            }
+            ElectionBlocker::OtherRegion => f.write_str(
                 "only nodes in another region are eligible; an operator can force the \
                      failover",
             ),
-            Lack::Behind => f.write_str("no node is known to have every acknowledged write"),
-            Lack::MaxLoss { lacks, allowed } => {
+            ElectionBlocker::Behind => {
+                f.write_str("no node is known to have every acknowledged write")
+            }
+            ElectionBlocker::MaxLoss { lacks, allowed } => {
                 write!(f, "the best node may lack {lacks} records, max-loss allows {allowed}")
             }
-            Lack::Manual => f.write_str("failover is manual: an operator must start it"),
+            ElectionBlocker::Manual => f.write_str("failover is manual: an operator must start it"),
         }
     }
 }

@@ -41,7 +41,7 @@ pub use identity::{Generation, Identity};
 pub use options::Options;
 pub use record::{
     DiskHealth, Load, Metadata, NodeKind, NodeRecord, Presence, RECORD_BYTES_MAX, RecordTooBig,
-    RecordVersion, Seat, ShardClock,
+    RecordVersion, ShardClock, ShardRole,
 };
 pub use seek::SEEDS_MAX;
 pub use wire::DATAGRAM_BYTES_MAX;

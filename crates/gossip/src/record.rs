@@ -39,7 +39,7 @@ pub enum DiskHealth {
 
 /// A node's role in a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Seat {
+pub enum ShardRole {
     /// It considers itself the leader.
     Leader,
     /// It follows.
@@ -54,7 +54,7 @@ pub struct ShardClock {
     /// The shard.
     pub shard: ShardId,
     /// The node's role in it.
-    pub seat: Seat,
+    pub role: ShardRole,
     /// The last record's epoch.
     pub epoch: Epoch,
     /// The last record.
@@ -197,7 +197,7 @@ mod tests {
         let shards = vec![ShardClock {
             keyspace: "default".into(),
             shard: ShardId(0),
-            seat: Seat::Leader,
+            role: ShardRole::Leader,
             epoch: Epoch(2),
             lsn: Lsn(77),
         }];

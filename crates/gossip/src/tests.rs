@@ -276,7 +276,7 @@ fn only_fast_changing_values_are_rate_limited() {
         shards: vec![ShardClock {
             keyspace: "default".into(),
             shard: ShardId(0),
-            seat: Seat::Leader,
+            role: ShardRole::Leader,
             epoch: Epoch(epoch),
             lsn: Lsn(lsn),
         }],

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use varint::{read_varint, varint_len, write_varint};
 
-use crate::collection::SharedLarge;
+use crate::collection::SharedCollection;
 use crate::item::Item;
 use crate::kind::{Kind, Marks};
 use crate::size_class::size_class;
@@ -46,8 +46,8 @@ const SHARED_ALIGN: usize = align_of::<SharedBytes>();
 const _: () = assert!(SHARED_ALIGN <= ALIGN);
 // Either may lie in the payload of an entry.
 const _: () = assert!(
-    size_of::<SharedLarge>() == size_of::<SharedBytes>()
-        && align_of::<SharedLarge>() == SHARED_ALIGN
+    size_of::<SharedCollection>() == size_of::<SharedBytes>()
+        && align_of::<SharedCollection>() == SHARED_ALIGN
 );
 
 const ALIGN: usize = 8;
@@ -81,7 +81,7 @@ pub(crate) enum Payload<'a> {
     /// A large string.
     Shared(&'a SharedBytes),
     /// A collection that is longer than a row.
-    Large(&'a SharedLarge),
+    Large(&'a SharedCollection),
 }
 
 impl<'a> From<Value<'a>> for Payload<'a> {
@@ -212,7 +212,7 @@ impl Entry {
                     base.add(aligned).cast::<SharedBytes>().write(Arc::clone(shared));
                 }
                 Payload::Large(large) => {
-                    base.add(aligned).cast::<SharedLarge>().write(Arc::clone(large));
+                    base.add(aligned).cast::<SharedCollection>().write(Arc::clone(large));
                 }
             }
             if let Some(item) = content.item {
@@ -327,7 +327,7 @@ impl Entry {
         unsafe {
             match self.is_string() {
                 true => Payload::Shared(&*at.cast::<SharedBytes>()),
-                false => Payload::Large(&*at.cast::<SharedLarge>()),
+                false => Payload::Large(&*at.cast::<SharedCollection>()),
             }
         }
     }
@@ -384,11 +384,11 @@ impl Entry {
     ///
     /// # Safety
     /// The value is [`Payload::Large`], and no other reference into this entry is alive.
-    pub(crate) unsafe fn large_mut<'a>(self) -> &'a mut SharedLarge {
+    pub(crate) unsafe fn large_mut<'a>(self) -> &'a mut SharedCollection {
         debug_assert!(self.flags() & SHARED != 0 && !self.is_string());
         let at = self.parts().payload_at;
         // SAFETY: as in `shared_mut`.
-        unsafe { &mut *self.0.as_ptr().add(at).cast::<SharedLarge>() }
+        unsafe { &mut *self.0.as_ptr().add(at).cast::<SharedCollection>() }
     }
 
     /// When the entry expires, Unix milliseconds.

@@ -17,7 +17,7 @@ use trefoil_clock::{Hlc, Lsn, Origin};
 
 use crate::access::AccessMode;
 use crate::catalog::Catalog;
-use crate::collection::{LazyFreeCounts, Rubble, SharedLarge};
+use crate::collection::{LazyFreeCounts, LazyFreeQueue, SharedCollection};
 use crate::crdt::{CrdtState, ShardOwnership};
 use crate::encodings::Encodings;
 use crate::index::BucketHint;
@@ -54,7 +54,7 @@ pub struct Keyspace {
     /// The most rows that a transaction has touched; only in debug builds.
     most_rows: AtomicU64,
     /// Collections that are gone, and not freed yet.
-    rubble: Arc<Rubble>,
+    lazy_free: Arc<LazyFreeQueue>,
     /// Several regions write it, or what it was made for: values of lists have positions.
     is_merged: bool,
     /// Some: several regions write it, and it is remembered who wrote what.
@@ -80,7 +80,7 @@ impl Keyspace {
             catalog: Catalog::default(),
             awaited: CachePadded::default(),
             most_rows: AtomicU64::new(0),
-            rubble: Arc::default(),
+            lazy_free: Arc::default(),
             is_merged: false,
             crdt: None,
         }
@@ -122,7 +122,7 @@ impl Keyspace {
         other.access_mode = self.access_mode.clone();
         other.databases = self.databases;
         other.encodings = self.encodings.clone();
-        other.rubble = Arc::clone(&self.rubble);
+        other.lazy_free = Arc::clone(&self.lazy_free);
         other.is_merged = self.is_merged;
         let (tables, version) = self.names();
         other.restore_names(tables, version);
@@ -204,28 +204,27 @@ impl Keyspace {
         self.most_rows.swap(0, Relaxed)
     }
 
-    /// Takes over a large collection whose key is gone; the caller lets go of it at once.
-    pub(crate) fn leave(&self, large: SharedLarge) {
-        self.rubble.leave(large);
+    /// Queues a deleted collection for lazy freeing. The caller drops its own reference at once.
+    pub(crate) fn defer_free(&self, large: SharedCollection) {
+        self.lazy_free.push(large);
     }
 
-    /// Whether deleted collections have left something to be freed.
+    /// Whether the lazy-free queue has work.
     #[inline]
     #[must_use]
-    pub fn has_rubble(&self) -> bool {
-        self.rubble.is_there()
+    pub fn has_lazy_frees(&self) -> bool {
+        self.lazy_free.is_pending()
     }
 
-    /// Frees a little of what deleted collections have left: up to `rows` rows of elements. Whether there is
-    /// more.
-    pub fn clear_away(&self, rows: usize) -> bool {
-        self.has_rubble() && self.rubble.clear_away(rows)
+    /// Frees up to `rows` rows of deleted collections. Returns whether more remain.
+    pub fn free_lazily(&self, rows: usize) -> bool {
+        self.has_lazy_frees() && self.lazy_free.free_lazily(rows)
     }
 
     /// The counters of the lazy-free queue.
     #[must_use]
     pub fn lazy_free(&self) -> &LazyFreeCounts {
-        &self.rubble.counts
+        &self.lazy_free.counts
     }
 
     /// The counters of a worker.

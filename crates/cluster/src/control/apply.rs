@@ -96,7 +96,7 @@ impl Control {
         let event = event_of(command, &self.state);
         self.state.apply(command)?;
         self.adopt_shard();
-        if matches!(command, Command::Leave(_) | Command::Held { .. }) {
+        if matches!(command, Command::Leave(_) | Command::Synced { .. }) {
             self.synced_indexes.retain_members(&self.state);
         }
         // Entries replayed after a start are history: they cause no events and no damping.
@@ -131,8 +131,8 @@ impl Control {
         }
     }
 
-    /// Reports former voters whose successors have become electable. Left in the electable set, such
-    /// a node would count as one of the failures that an election tolerates.
+    /// Reports former voters whose successors have become electable. Left in the electable set,
+    /// such a node would count as one of the failures that an election tolerates.
     pub(super) fn report_replaced(&mut self, out: &mut Vec<Action>) {
         let shard = self.state.shards.get(&self.shard);
         let Some(shard) = shard.filter(|shard| shard.granted == Granted::Yes) else { return };
@@ -182,6 +182,6 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
         | Command::Bar(_)
         | Command::Unbar(_)
         | Command::Shards(_)
-        | Command::Held { .. } => None,
+        | Command::Synced { .. } => None,
     }
 }

@@ -27,7 +27,7 @@ pub struct ControlOptions {
     /// nodes.
     pub lease_ms: u64,
     /// The interval of a voter's reports on the silence of each leader.
-    pub heard_ms: u64,
+    pub silence_report_ms: u64,
     /// The interval of a member's reports on its replica.
     pub report_ms: u64,
     /// The same interval while the shard's epoch is revoked.
@@ -55,7 +55,7 @@ impl Default for ControlOptions {
             wanted_shard: None,
             renew_ms: 50,
             lease_ms: 350,
-            heard_ms: 100,
+            silence_report_ms: 100,
             report_ms: 500,
             fenced_report_ms: 100,
             ask_ms: 200,

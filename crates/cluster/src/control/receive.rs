@@ -191,16 +191,16 @@ mod tests {
 
     use super::*;
     use crate::control::{ControlOptions, ControlStart};
-    use crate::state::{Addresses, FIRST_SHARD, KeyspacePolicy, Member, MemberKind, Place};
+    use crate::state::{Addresses, FIRST_SHARD, KeyspacePolicy, Location, Member, MemberKind};
 
     /// A cluster of one.
     fn founder(node: u128, cluster: u128) -> Control {
         let peers = PeerAddress::from(([127, 0, 0, 1], node as u16));
         let addresses =
             Addresses { peers, client_host: "h".into(), client_port: 1, client_tls_port: 0 };
-        let (kind, place) = (MemberKind::Data, Place::default());
+        let (kind, location) = (MemberKind::Data, Location::default());
         let start = ControlStart {
-            own: Member { node: NodeId(node), generation: 1, kind, addresses, place },
+            own: Member { node: NodeId(node), generation: 1, kind, addresses, location },
             raft: None,
             cluster: ClusterId(cluster),
             shard: FIRST_SHARD,

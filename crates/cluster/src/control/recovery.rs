@@ -13,7 +13,9 @@ use trefoil_replication::single_leader::Acks;
 use super::{Action, Control, Event, snapshot};
 use crate::message::Message;
 use crate::raft::{Payload, Start};
-use crate::state::{Command, ControlState, Granted, Incarnation, MemberKind, Origin, PeerAddress};
+use crate::state::{
+    Command, ControlState, Granted, Incarnation, MemberKind, PeerAddress, PolicyOrigin,
+};
 
 /// The survivor may have missed failovers. Skipping this many epochs avoids reusing their numbers.
 const EPOCH_GAP: u64 = 1_000;
@@ -62,9 +64,9 @@ impl Recovery {
         after.incarnation = Incarnation { count: before.incarnation.count + 1, at_ms: wall_ms };
         after.members.retain(|&node, _| node == own.node);
         after.barred.clear();
-        after.held.clear();
+        after.synced.clear();
         keep_only_shard(&mut after, own.node);
-        for policy in after.keyspaces.values_mut().filter(|it| it.origin == Origin::Default) {
+        for policy in after.keyspaces.values_mut().filter(|it| it.origin == PolicyOrigin::Default) {
             policy.acks.acks = Acks::Async;
         }
         // The node elects itself through the ordinary failover path when it starts.
@@ -75,7 +77,7 @@ impl Recovery {
             shard.electable = [own.node].into();
             shard.acks = Acks::Async;
             // The replayed entries can include a grant that was never committed.
-            shard.reigns.clear();
+            shard.grants.clear();
         }
         let log = log.force_new_cluster(own.node, snapshot::encode(&after));
         Ok(Recovery { before, after, log })

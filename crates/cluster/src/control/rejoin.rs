@@ -28,8 +28,8 @@ impl Control {
         }
     }
 
-    /// A lone node answers at what this cluster takes for a member's address. `addresses` are the one
-    /// that it sent from and the one that it announces.
+    /// A lone node answers at what this cluster takes for a member's address. `addresses` are the
+    /// one that it sent from and the one that it announces.
     pub(super) fn on_alone(
         &self,
         node: NodeId,

@@ -23,7 +23,8 @@ use crate::raft::{Index, Options, Payload, Raft, Start, StartError};
 use crate::state::{Command, ControlState, Member, PeerAddress, ShardCommand};
 
 impl Control {
-    /// The member records in a stored control log, oldest first: one for each start that it retains.
+    /// The member records in a stored control log, oldest first: one for each start that it
+    /// retains.
     #[must_use]
     pub fn recorded_members(log: &Start) -> Vec<Member> {
         let state = log.snapshot.as_ref().and_then(|kept| snapshot::decode(&kept.data));
@@ -202,7 +203,8 @@ fn founded(start: &ControlStart, options: &ControlOptions) -> Result<ControlStat
     let size = options.shard_size;
     let added = (1..options.shards).map(|id| ShardCommand::Add { shard: ShardId(id), size });
     for command in added.chain([ShardCommand::StartRebalance]) {
-        // An unsharded cluster refuses the rebalance. The caller has checked the count and the size.
+        // An unsharded cluster refuses the rebalance. The caller has checked the count and the
+        // size.
         let _ = state.apply(&Command::Shards(command));
     }
     Ok(state)

@@ -2,8 +2,8 @@
 //!
 //! Raft and the data log assume that a node never forgets what it has synced. A restored node has
 //! forgotten votes, entries and records, so it must not count in any quorum. The Raft leader
-//! periodically commits each member's synced index ([`Command::Held`]), and every datagram carries
-//! its sender's. A member that reports less than its recorded index is ignored.
+//! periodically commits each member's synced index ([`Command::Synced`]), and every datagram
+//! carries its sender's. A member that reports less than its recorded index is ignored.
 //!
 //! Such an entry counts as soon as it is in the local log, because it states an observed fact
 //! whether or not it commits. A restarted node, which knows no commit index yet, is therefore
@@ -43,7 +43,7 @@ impl SyncedIndexes {
         for entry in entries {
             // An entry that cannot be decoded is handled when it commits.
             if let Payload::Command(bytes) = &entry.payload
-                && let Ok(Command::Held { upto, nodes }) = Command::decode(bytes)
+                && let Ok(Command::Synced { upto, nodes }) = Command::decode(bytes)
             {
                 nodes.into_iter().for_each(|node| self.raise(node, upto));
             }
@@ -52,7 +52,7 @@ impl SyncedIndexes {
 
     /// Takes the indexes from a snapshot's state.
     pub(super) fn learn(&mut self, state: &ControlState) {
-        state.held.iter().for_each(|(&node, &upto)| self.raise(node, upto));
+        state.synced.iter().for_each(|(&node, &upto)| self.raise(node, upto));
     }
 
     /// Forgets the nodes that are no longer members.
@@ -62,8 +62,8 @@ impl SyncedIndexes {
     }
 
     fn raise(&mut self, node: NodeId, upto: Index) {
-        let held = self.known.entry(node).or_default();
-        *held = (*held).max(upto);
+        let synced = self.known.entry(node).or_default();
+        *synced = (*synced).max(upto);
     }
 
     /// The last entry that a node is known to have synced.
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn uncommitted_indexes_count_after_a_restart() {
         let node = NodeId(2);
-        let command = Command::Held { upto: Index(7), nodes: BTreeSet::from([node]) };
+        let command = Command::Synced { upto: Index(7), nodes: BTreeSet::from([node]) };
         let payload = Payload::Command(command.encode());
         let entries = vec![Entry { index: Index(9), term: Term(1), payload }];
         let state = ControlState::new(ClusterId(1));

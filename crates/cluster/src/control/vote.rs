@@ -97,7 +97,7 @@ impl Control {
             let renewed_ms =
                 if self.holds_alone(shard) { now_ms } else { watch.voter.renewed_ms() };
             let silent_ms = now_ms.saturating_sub(renewed_ms);
-            watch.next_ms = now_ms.saturating_add(self.options.heard_ms);
+            watch.next_ms = now_ms.saturating_add(self.options.silence_report_ms);
             watch.reported_silent = silent_ms >= self.options.controller.failover_ms;
             let (epoch, leader_end) = (watch.voter.epoch(), watch.voter.leader_end());
             self.send(to, Message::Silence(Silence { shard, epoch, silent_ms, leader_end }), out);

@@ -31,8 +31,8 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::{NodeId, Position};
 
-use super::Lack;
-use crate::state::{ControlState, MemberKind, Place, Shard};
+use super::ElectionBlocker;
+use crate::state::{ControlState, Location, MemberKind, Shard};
 
 /// The report of an electable node that has fenced the revoked epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +89,7 @@ pub(super) enum Choice {
     /// This node is the best available, and may lack acknowledged writes.
     ElectLacking(NodeId),
     /// No node can be elected yet.
-    Nobody(Lack),
+    Nobody(ElectionBlocker),
 }
 
 /// Returns the best eligible node that provably has every acknowledged write. If there is none,
@@ -154,13 +154,13 @@ impl Election<'_> {
         matches!(self.rules.wanted, Wanted::Only(asked) | Wanted::Prefer(asked) if asked == node)
     }
 
-    fn place(&self, node: NodeId) -> Option<&Place> {
-        self.state.members.get(&node).map(|member| &member.place)
+    fn location(&self, node: NodeId) -> Option<&Location> {
+        self.state.members.get(&node).map(|member| &member.location)
     }
 
     /// Whether `node` is in the old leader's region.
     fn is_in_region(&self, node: NodeId) -> bool {
-        let region = |node| self.place(node).map(|place| &place.region);
+        let region = |node| self.location(node).map(|it| &it.region);
         region(node) == region(self.shard.leader)
     }
 
@@ -174,7 +174,7 @@ impl Election<'_> {
             report.healthy,
             node != self.shard.leader,
             node != self.rules.controller,
-            self.place(node) == self.place(self.shard.leader),
+            self.location(node) == self.location(self.shard.leader),
             std::cmp::Reverse(node),
         )
     }
@@ -229,10 +229,10 @@ impl Election<'_> {
         if !self.is_async() {
             let intact = self.intact_reporters().count();
             return match (have >= need, intact >= need) {
-                (false, _) => Choice::Nobody(Lack::Reports { have, need }),
-                (true, true) => Choice::Nobody(Lack::Behind),
+                (false, _) => Choice::Nobody(ElectionBlocker::Reports { have, need }),
+                (true, true) => Choice::Nobody(ElectionBlocker::Behind),
                 (true, false) if self.is_most_advanced_of_all(best) => Choice::ElectLacking(best),
-                (true, false) => Choice::Nobody(Lack::Doubtful { have: intact, need }),
+                (true, false) => Choice::Nobody(ElectionBlocker::Doubtful { have: intact, need }),
             };
         }
         let others = || self.shard.electable.iter().filter(|&&node| node != self.shard.leader);
@@ -242,11 +242,11 @@ impl Election<'_> {
             || (self.rules.max_loss.is_none() && self.rules.waited && 2 * reported >= all);
         if !enough || (reported == 0 && all > 0) {
             let need = if self.rules.max_loss.is_some() { all } else { all.div_ceil(2) };
-            return Choice::Nobody(Lack::Reports { have: reported, need });
+            return Choice::Nobody(ElectionBlocker::Reports { have: reported, need });
         }
         let Some(allowed) = self.rules.max_loss else { return Choice::ElectLacking(best) };
         match self.may_lack(best, allowed) {
-            lacks if lacks > allowed => Choice::Nobody(Lack::MaxLoss { lacks, allowed }),
+            lacks if lacks > allowed => Choice::Nobody(ElectionBlocker::MaxLoss { lacks, allowed }),
             _ => Choice::ElectLacking(best),
         }
     }
@@ -269,18 +269,18 @@ impl Election<'_> {
     }
 
     /// Explains why no node is eligible.
-    fn blocker(&self) -> Lack {
+    fn blocker(&self) -> ElectionBlocker {
         let (have, need) = (self.complete_reporters().count(), self.shard.reports_needed());
         if let Wanted::Only(asked) = self.rules.wanted {
-            return Lack::Asked(asked);
+            return ElectionBlocker::Asked(asked);
         }
         let far = |node: NodeId| self.reports[&node].present && !self.is_in_region(node);
         if have < need && !self.is_async() {
-            Lack::Reports { have, need }
+            ElectionBlocker::Reports { have, need }
         } else if self.complete_reporters().any(far) {
-            Lack::OtherRegion
+            ElectionBlocker::OtherRegion
         } else {
-            Lack::NoCandidate
+            ElectionBlocker::NoCandidate
         }
     }
 }

@@ -16,7 +16,7 @@ use trefoil_clock::{Epoch, NodeId, Position};
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
 use super::handover::FailoverOrder;
 use super::watch::policy;
-use super::{ControllerInput, Decision, Lack, ShardController, Stage};
+use super::{ControllerInput, Decision, ElectionBlocker, ShardController, Stage};
 use crate::event::Event;
 use crate::request::Force;
 use crate::state::{Command, Failover, Granted, ResignReason, Shard};
@@ -58,8 +58,8 @@ impl ShardController {
         let rules = self.election_rules(input, shard, input.now_ms >= async_ms);
         let choice = choose(input.state, shard, &reports, &rules);
         let (node, lacking) = match choice {
-            Choice::Nobody(lack) => {
-                self.stage = Stage::Electing(lack);
+            Choice::Nobody(blocker) => {
+                self.stage = Stage::Electing(blocker);
                 if input.now_ms < async_ms {
                     self.wake(async_ms);
                 }
@@ -70,7 +70,7 @@ impl ShardController {
         };
         let settled_ms = self.settled_ms(revocation, shard, &reports, node, rules.wanted);
         if input.now_ms < settled_ms {
-            self.stage = Stage::Electing(Lack::Settling);
+            self.stage = Stage::Electing(ElectionBlocker::Settling);
             self.wake(settled_ms);
             return;
         }

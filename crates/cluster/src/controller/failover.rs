@@ -14,7 +14,9 @@ use trefoil_clock::{Epoch, NodeId, ShardId};
 
 use super::elect::Revocation;
 use super::handover::FailoverOrder;
-use super::{ControllerInput, ControllerOptions, Decision, Lack, Purpose, Received, Stage};
+use super::{
+    ControllerInput, ControllerOptions, Decision, ElectionBlocker, Purpose, Received, Stage,
+};
 use crate::event::Event;
 use crate::message::{Report, Resign, Silence};
 use crate::raft::Index;
@@ -101,8 +103,8 @@ impl ShardController {
     fn report_stage(&self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
         let shard = self.shard;
         match self.stage {
-            Stage::Electing(lack) if lack != Lack::Settling => {
-                out.push(Decision::Event(Event::ElectionWaits { shard, lack }));
+            Stage::Electing(blocker) if blocker != ElectionBlocker::Settling => {
+                out.push(Decision::Event(Event::ElectionWaits { shard, blocker }));
             }
             Stage::Damped { until_ms } => {
                 let hold_ms = until_ms.saturating_sub(input.now_ms);

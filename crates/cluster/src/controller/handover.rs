@@ -7,7 +7,7 @@
 
 use trefoil_clock::{Epoch, NodeId};
 
-use super::{ControllerInput, Decision, Fitness, Lack, ShardController, Stage};
+use super::{ControllerInput, Decision, ElectionBlocker, Fitness, ShardController, Stage};
 use crate::event::Event;
 use crate::message::{Handover, HandoverFailed, Message};
 use crate::request::{Done, Force, RequestError, RequestId};
@@ -65,7 +65,9 @@ impl ShardController {
             let named = to.filter(|&to| force == Force::Yes || self.is_fit(input, shard, to));
             let Some(target) = named.or_else(|| self.target(input, shard).filter(|_| to.is_none()))
             else {
-                return Some(Err(RequestError::NotFit(to.map_or(Lack::NoCandidate, Lack::Asked))));
+                return Some(Err(RequestError::NotFit(
+                    to.map_or(ElectionBlocker::NoCandidate, ElectionBlocker::Asked),
+                )));
             };
             let within_ms = within_ms.unwrap_or(self.options.handover_ms);
             let until_ms = input.now_ms.saturating_add(within_ms);
@@ -115,7 +117,7 @@ impl ShardController {
         if shard.granted == Granted::Yes && shard.leader == to {
             return Some(RequestError::LeadsAlready(to));
         }
-        (!shard.electable.contains(&to)).then_some(RequestError::NotFit(Lack::Asked(to)))
+        (!shard.electable.contains(&to)).then_some(RequestError::NotFit(ElectionBlocker::Asked(to)))
     }
 
     fn is_fit(&self, input: &ControllerInput<'_>, shard: &Shard, node: NodeId) -> bool {

@@ -54,7 +54,7 @@ impl Controller {
             let chosen = || wanted.or_else(|| self.choose_shard(input, &member));
             let command = match (is_placed && sharding.is_enabled()).then(chosen).flatten() {
                 Some(shard) => {
-                    self.placing.insert(from, (shard, member.place.zone.clone()));
+                    self.placing.insert(from, (shard, member.location.zone.clone()));
                     Command::JoinShard(member, shard)
                 }
                 None => Command::Join(member),
@@ -79,13 +79,13 @@ impl Controller {
                 && self.silent_ms(input, node) >= self.options.alive_ms
         };
         let present = data().filter(|it| !is_gone(it.node));
-        let present = present.map(|it| (state.shard_of(it.node), &it.place.zone));
+        let present = present.map(|it| (state.shard_of(it.node), &it.location.zone));
         let admitted = self.placing.iter().filter(|(node, _)| self.joining.contains_key(node));
         let residents: Vec<Resident<'_>> = present
             .chain(admitted.map(|(_, (shard, zone))| (*shard, zone)))
             .map(|(shard, zone)| Resident { shard, zone })
             .collect();
-        choose_shard(&state.sharding, &residents, &member.place.zone)
+        choose_shard(&state.sharding, &residents, &member.location.zone)
     }
 
     /// Notifies admitted nodes as soon as they are in Raft's configuration, which saves them a

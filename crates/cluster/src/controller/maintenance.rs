@@ -25,7 +25,7 @@ pub(super) struct Maintenance {
     pub(super) even_since_ms: Option<u64>,
     transferred_ms: Option<u64>,
     /// When the members' synced indexes are next committed.
-    held_ms: u64,
+    record_synced_ms: u64,
     /// The members to remove, each with the request that asked for it.
     pub(super) leaving: BTreeMap<NodeId, RequestId>,
     /// Members whose removal was proposed, and until when they stay learners.
@@ -37,12 +37,12 @@ pub(super) struct Maintenance {
 impl Maintenance {
     pub(super) fn new(now_ms: u64, transferred_ms: Option<u64>) -> Maintenance {
         let leaving = BTreeMap::new();
-        let (next_ms, held_ms) = (now_ms, now_ms);
+        let (next_ms, record_synced_ms) = (now_ms, now_ms);
         Maintenance {
             next_ms,
             even_since_ms: None,
             transferred_ms,
-            held_ms,
+            record_synced_ms,
             leaving,
             left: BTreeMap::new(),
             reconciled: None,
@@ -111,10 +111,11 @@ impl Controller {
         let own = (input.durable >= upto).then_some(self.own);
         let is_member = |node: &NodeId| input.state.members.contains_key(node);
         let nodes: BTreeSet<NodeId> = others.chain(own).filter(is_member).collect();
-        let has_new_member = nodes.iter().any(|node| !input.state.held.contains_key(node));
-        if has_new_member || input.now_ms >= self.maintenance.held_ms {
-            self.maintenance.held_ms = input.now_ms.saturating_add(self.options.held_ms);
-            let command = Command::Held { upto, nodes };
+        let has_new_member = nodes.iter().any(|node| !input.state.synced.contains_key(node));
+        if has_new_member || input.now_ms >= self.maintenance.record_synced_ms {
+            self.maintenance.record_synced_ms =
+                input.now_ms.saturating_add(self.options.record_synced_ms);
+            let command = Command::Synced { upto, nodes };
             out.push(Decision::Propose { command, purpose: Purpose::Maintenance });
         }
     }

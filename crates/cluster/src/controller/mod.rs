@@ -35,7 +35,7 @@ use crate::request::{RequestError, RequestId};
 use crate::state::Refusal;
 
 pub use crate::plan::{Fitness, Outcome, Plan, PlanRow};
-pub use crate::stage::{Lack, Stage};
+pub use crate::stage::{ElectionBlocker, Stage};
 pub(crate) use damping::Damping;
 pub(crate) use decision::{ControllerInput, Decision, Purpose};
 pub use options::ControllerOptions;

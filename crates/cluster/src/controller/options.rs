@@ -28,7 +28,7 @@ pub struct ControllerOptions {
     pub maintain_ms: u64,
     /// The interval at which the members' synced indexes are committed. A restored disk is detected
     /// if it predates such an entry.
-    pub held_ms: u64,
+    pub record_synced_ms: u64,
     /// A node counts as unreachable after this long, and a learner in its zone takes over its vote.
     pub alive_ms: u64,
     /// After this long any learner may take over an unreachable node's vote.
@@ -60,7 +60,7 @@ impl Default for ControllerOptions {
             repeat_ms: 50,
             transfer_ms: 5_000,
             maintain_ms: 500,
-            held_ms: 10_000,
+            record_synced_ms: 10_000,
             alive_ms: 2_000,
             dead_ms: 30_000,
             even_ms: 5_000,

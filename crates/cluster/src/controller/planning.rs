@@ -7,7 +7,7 @@ use trefoil_clock::NodeId;
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
 use super::watch::policy;
-use super::{ControllerInput, Fitness, Lack, Outcome, Plan, PlanRow, ShardController};
+use super::{ControllerInput, ElectionBlocker, Fitness, Outcome, Plan, PlanRow, ShardController};
 use crate::message::Report;
 use crate::state::{Failover, Granted, Shard};
 
@@ -45,7 +45,7 @@ impl ShardController {
         shard: &Shard,
         node: NodeId,
     ) -> Fitness {
-        let region = |node: NodeId| input.state.members.get(&node).map(|it| &it.place.region);
+        let region = |node: NodeId| input.state.members.get(&node).map(|it| &it.location.region);
         let received = self.reports.get(&node);
         if shard.leader == node && shard.granted == Granted::Yes {
             return Fitness::Leads;
@@ -74,7 +74,7 @@ impl ShardController {
     /// The result of an election if the leader failed now.
     fn outcome(&self, input: &ControllerInput<'_>, shard: &Shard) -> Outcome {
         if policy(input).failover == Failover::Manual {
-            return Outcome::Nobody(Lack::Manual);
+            return Outcome::Nobody(ElectionBlocker::Manual);
         }
         let gone = |node: NodeId| shard.granted == Granted::Yes && shard.leader == node;
         let report = |&node: &NodeId| {
@@ -99,7 +99,7 @@ impl ShardController {
         match choose(input.state, shard, &reports, &rules) {
             Choice::Elect(node) => Outcome::Leads(node),
             Choice::ElectLacking(node) => Outcome::LeadsLacking(node),
-            Choice::Nobody(lack) => Outcome::Nobody(lack),
+            Choice::Nobody(blocker) => Outcome::Nobody(blocker),
         }
     }
 }

@@ -70,10 +70,11 @@ impl Controller {
         Some(candidates.get(..step)?.iter().copied().fold(input.config.clone(), with))
     }
 
-    /// Hands an unreachable or retired voter's vote to a learner. A learner of another kind or in another zone
-    /// has to wait longer, so that a restart does not undo the operator's placement of the voters.
+    /// Hands an unreachable or retired voter's vote to a learner. A learner of another kind or in
+    /// another zone has to wait longer, so that a restart does not undo the operator's placement of
+    /// the voters.
     pub(super) fn replace_voter(&self, input: &ControllerInput<'_>) -> Option<Config> {
-        let placement = |node| input.state.members.get(&node).map(|it| (it.kind, &it.place));
+        let placement = |node| input.state.members.get(&node).map(|it| (it.kind, &it.location));
         input.config.voters.iter().find_map(|&voter| {
             let is_retired = voter != self.own && input.state.is_retired(voter);
             let silent_ms = self.silent_ms(input, voter);
@@ -94,7 +95,7 @@ impl Controller {
     pub(super) fn spread_voters(&self, input: &ControllerInput<'_>) -> Option<Config> {
         let ControllerInput { state, config, .. } = *input;
         let is_data = |node: &NodeId| !is_witness(input, *node) && !state.is_retired(*node);
-        let zone = |node| state.members.get(&node).map(|member| &member.place.zone);
+        let zone = |node| state.members.get(&node).map(|member| &member.location.zone);
         let votes = |node| {
             let voters = config.voters.iter().copied().filter(is_data);
             voters.filter(|&voter| state.shard_of(voter) == state.shard_of(node)).count()
@@ -131,8 +132,9 @@ impl Controller {
         Some(without(input.config, node))
     }
 
-    /// Whether the learner `node` is not needed as a voter. That is only certain once every voter has
-    /// responded after the learner's previous report, since it may replace one that has just died.
+    /// Whether the learner `node` is not needed as a voter. That is only certain once every voter
+    /// has responded after the learner's previous report, since it may replace one that has just
+    /// died.
     pub(super) fn stays_learner(
         &self,
         input: &ControllerInput<'_>,

@@ -1,6 +1,7 @@
 //! Plans a rebalance: the fewest moves that give each remaining shard an equal share of the slots.
 //!
-//! The plan is derived from the slot map alone, so a new Raft leader continues it without any handover.
+//! The plan is derived from the slot map alone, so a new Raft leader continues it without any
+//! handover.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

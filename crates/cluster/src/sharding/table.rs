@@ -81,8 +81,8 @@ pub struct SlotTable {
 }
 
 impl SlotTable {
-    /// Builds the table of a node in shard `own`, or `None` if the cluster is unsharded. The phase in `previous` lasts
-    /// for as long as its migration does.
+    /// Builds the table of a node in shard `own`, or `None` if the cluster is unsharded. The phase
+    /// in `previous` lasts for as long as its migration does.
     #[must_use]
     pub fn new(state: &ControlState, own: ShardId, previous: Option<&Self>) -> Option<SlotTable> {
         let sharding = Some(&state.sharding).filter(|sharding| sharding.is_enabled())?;

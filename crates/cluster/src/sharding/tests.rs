@@ -7,8 +7,8 @@ use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
 
 use super::*;
 use crate::state::{
-    Addresses, Command, ControlState, FIRST_SHARD, KeyspacePolicy, Member, MemberKind, Migration,
-    Place, RevokeReason, ShardCommand, SlotSet,
+    Addresses, Command, ControlState, FIRST_SHARD, KeyspacePolicy, Location, Member, MemberKind,
+    Migration, RevokeReason, ShardCommand, SlotSet,
 };
 
 fn member(node: u128) -> Member {
@@ -18,8 +18,8 @@ fn member(node: u128) -> Member {
         client_port: 1,
         client_tls_port: 0,
     };
-    let (kind, place) = (MemberKind::Data, Place::default());
-    Member { node: NodeId(node), generation: 1, kind, addresses, place }
+    let (kind, location) = (MemberKind::Data, Location::default());
+    Member { node: NodeId(node), generation: 1, kind, addresses, location }
 }
 
 fn change(state: &mut ControlState, command: ShardCommand) {

@@ -14,7 +14,7 @@ use trefoil_replication::single_leader::Acks;
 
 use super::{
     Command, ControlState, DEFAULT_KEYSPACE, FIRST_SHARD, Granted, KeyspacePolicy, MEMBERS_MAX,
-    Member, MemberKind, NAME_BYTES_MAX, Origin, Shard, ShardRefusal, VOTERS_ALLOWED,
+    Member, MemberKind, NAME_BYTES_MAX, PolicyOrigin, Shard, ShardRefusal, VOTERS_ALLOWED,
 };
 use crate::raft::Index;
 
@@ -118,7 +118,7 @@ impl ControlState {
             Command::SetPolicy { keyspace, policy } => {
                 let known = self.keyspaces.get_mut(keyspace);
                 *known.ok_or_else(|| Refusal::NoKeyspace(keyspace.clone()))? =
-                    KeyspacePolicy { origin: Origin::Chosen, ..*policy };
+                    KeyspacePolicy { origin: PolicyOrigin::Chosen, ..*policy };
                 Ok(())
             }
             Command::Electable { shard, epoch, generation, version, electable, acks } => {
@@ -145,8 +145,8 @@ impl ControlState {
             Command::Grant { shard, epoch, leader, generation } => {
                 self.grant(*shard, *epoch, *leader, *generation)
             }
-            Command::Held { upto, nodes } => {
-                self.note_held(*upto, nodes);
+            Command::Synced { upto, nodes } => {
+                self.note_synced(*upto, nodes);
                 Ok(())
             }
         }
@@ -194,10 +194,10 @@ impl ControlState {
         Ok(())
     }
 
-    fn note_held(&mut self, upto: Index, nodes: &BTreeSet<NodeId>) {
+    fn note_synced(&mut self, upto: Index, nodes: &BTreeSet<NodeId>) {
         for &node in nodes.iter().filter(|node| self.members.contains_key(node)) {
-            let held = self.held.entry(node).or_default();
-            *held = (*held).max(upto);
+            let synced = self.synced.entry(node).or_default();
+            *synced = (*synced).max(upto);
         }
     }
 
@@ -272,7 +272,7 @@ impl ControlState {
             return Err(Refusal::StillElectable(node));
         }
         self.barred.remove(&node);
-        self.held.remove(&node);
+        self.synced.remove(&node);
         self.sharding.assigned.remove(&node);
         self.members.remove(&node).map(|_| ()).ok_or(Refusal::NoMember(node))
     }
@@ -320,7 +320,7 @@ fn granted(shard: Option<&mut Shard>, id: ShardId, epoch: Epoch) -> Result<&mut 
 }
 
 fn check_names(member: &Member) -> Result<(), Refusal> {
-    let names = [&member.place.region, &member.place.zone, &member.addresses.client_host];
+    let names = [&member.location.region, &member.location.zone, &member.addresses.client_host];
     match names.into_iter().map(String::len).find(|&bytes| bytes > NAME_BYTES_MAX) {
         Some(bytes) => Err(Refusal::LongName(bytes)),
         None => Ok(()),

@@ -89,7 +89,7 @@ pub enum Command {
     },
     /// Records that members have synced the control log up to an index. It is proposed
     /// periodically, so that a disk restored from an old copy can be detected.
-    Held {
+    Synced {
         /// A committed index, which no node will truncate.
         upto: Index,
         /// The members that have synced it.

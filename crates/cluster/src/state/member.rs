@@ -16,7 +16,7 @@ pub enum MemberKind {
 
 /// A node's failure domains.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Place {
+pub struct Location {
     /// Automatic failover stays within the leader's region. Only an operator can move it to
     /// another.
     pub region: String,
@@ -36,7 +36,7 @@ pub struct Member {
     /// Its addresses.
     pub addresses: Addresses,
     /// Its region and zone.
-    pub place: Place,
+    pub location: Location,
 }
 
 /// The generation of a node's next process, which exceeds the previous one. It is also at least the

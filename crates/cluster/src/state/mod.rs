@@ -30,9 +30,9 @@ pub use address::{Addresses, InvalidAddress, PeerAddress};
 pub use apply::Refusal;
 pub use command::{Command, ResignReason, RevokeReason};
 pub use directive::Directive;
-pub use member::{Member, MemberKind, Place, Region, next_generation};
-pub use policy::{Failover, KeyspacePolicy, Origin};
-pub use shard::{Granted, Reign, Shard};
+pub use member::{Location, Member, MemberKind, Region, next_generation};
+pub use policy::{Failover, KeyspacePolicy, PolicyOrigin};
+pub use shard::{EpochGrant, Granted, Shard};
 pub use sharding::{
     FIRST_SHARD, Migration, Rebalance, SHARD_SIZE, SHARDS_MAX, ShardCommand, ShardRecord,
     ShardRefusal, Sharding,
@@ -67,7 +67,7 @@ pub struct ControlState {
     pub barred: BTreeSet<NodeId>,
     /// The control log index that each member is known to have synced. A member that reports less
     /// was restored from an old copy of its disk.
-    pub held: BTreeMap<NodeId, Index>,
+    pub synced: BTreeMap<NodeId, Index>,
     /// Snapshots store this separately, so that the other fields keep the encoding of version 1.
     #[serde(skip)]
     pub incarnation: Incarnation,
@@ -96,14 +96,14 @@ impl ControlState {
             shards: BTreeMap::new(),
             voters: VOTERS_WANTED,
             barred: BTreeSet::new(),
-            held: BTreeMap::new(),
+            synced: BTreeMap::new(),
             incarnation: Incarnation::default(),
             sharding: Sharding::default(),
         }
     }
 
-    /// Whether epochs are granted by consensus only: the cluster has several members, was recovered,
-    /// or has a node outside its first shard.
+    /// Whether epochs are granted by consensus only: the cluster has several members, was
+    /// recovered, or has a node outside its first shard.
     #[must_use]
     pub fn is_managed(&self) -> bool {
         self.members.len() > 1 || self.incarnation.count > 0 || !self.sharding.assigned.is_empty()
@@ -120,7 +120,7 @@ impl ControlState {
             assert_eq!(*node, member.node, "a member is stored under its own id");
         }
         let is_member = |node: &NodeId| self.members.contains_key(node);
-        assert!(self.held.keys().all(is_member), "only members have a synced index");
+        assert!(self.synced.keys().all(is_member), "only members have a synced index");
         self.validate_sharding();
     }
 }

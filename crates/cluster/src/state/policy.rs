@@ -39,7 +39,7 @@ impl Failover {
 
 /// Whether an operator has set a policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Origin {
+pub enum PolicyOrigin {
     /// No: the policy adapts to the size of the cluster.
     Default,
     /// Yes: the policy changes only by command.
@@ -50,7 +50,7 @@ pub enum Origin {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyspacePolicy {
     /// Whether an operator has set this policy.
-    pub origin: Origin,
+    pub origin: PolicyOrigin,
     /// When a write is acknowledged.
     pub acks: AckPolicy,
     /// Whether failover is automatic.
@@ -65,7 +65,7 @@ impl KeyspacePolicy {
     #[must_use]
     pub fn alone() -> KeyspacePolicy {
         KeyspacePolicy {
-            origin: Origin::Default,
+            origin: PolicyOrigin::Default,
             acks: AckPolicy {
                 acks: Acks::Async,
                 level: AckLevel::Received,
@@ -80,7 +80,7 @@ impl KeyspacePolicy {
     /// Adapts a default policy to the number of data nodes. From three on, a write needs one
     /// follower's acknowledgement. The policy is not weakened again when nodes leave.
     pub(super) fn on_members(&mut self, data: usize) {
-        if self.origin == Origin::Default && data >= 3 && self.acks.acks == Acks::Async {
+        if self.origin == PolicyOrigin::Default && data >= 3 && self.acks.acks == Acks::Async {
             self.acks.acks = Acks::SemiSync(1);
         }
     }

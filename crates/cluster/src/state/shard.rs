@@ -11,7 +11,7 @@ use trefoil_clock::{Epoch, NodeId};
 use trefoil_replication::single_leader::Acks;
 
 /// The number of past grants that a shard keeps for status commands.
-pub(super) const REIGNS_MAX: usize = 64;
+pub(super) const GRANTS_MAX: usize = 64;
 
 /// Whether a shard's current epoch is in force.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub enum Granted {
 
 /// An entry in a shard's history of leaders.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Reign {
+pub struct EpochGrant {
     /// The granted epoch.
     pub epoch: Epoch,
     /// Its leader.
@@ -51,7 +51,7 @@ pub struct Shard {
     /// The number of changes to `electable` and `acks` in this epoch.
     pub version: u64,
     /// The last 64 grants at most, oldest first.
-    pub reigns: Vec<Reign>,
+    pub grants: Vec<EpochGrant>,
 }
 
 impl Shard {
@@ -66,7 +66,7 @@ impl Shard {
             electable: BTreeSet::from([leader]),
             acks,
             version: 0,
-            reigns: vec![Reign { epoch, leader }],
+            grants: vec![EpochGrant { epoch, leader }],
         }
     }
 
@@ -99,9 +99,9 @@ impl Shard {
         (self.leader, self.generation) = (leader, generation);
         self.granted = Granted::Yes;
         self.version = 0;
-        self.reigns.push(Reign { epoch, leader });
-        if self.reigns.len() > REIGNS_MAX {
-            self.reigns.remove(0);
+        self.grants.push(EpochGrant { epoch, leader });
+        if self.grants.len() > GRANTS_MAX {
+            self.grants.remove(0);
         }
     }
 }

@@ -19,7 +19,7 @@ pub struct Measured {
     /// From a crash until the first member declares the node dead.
     pub detected_ms: Option<u64>,
     /// From a crash until all members declare the node dead.
-    pub mourned_ms: Option<u64>,
+    pub all_detected_ms: Option<u64>,
     /// In an idle cluster: suspicions raised by probes, per node and minute.
     pub false_suspicions: f64,
     /// In an idle cluster: running nodes declared dead, per node and minute.
@@ -40,13 +40,13 @@ pub fn measure(nodes: usize, loss_per_mille: u64, seed: u64, quiet_ms: u64) -> M
     let (after, failed) = (network.tally(), network.probes_failed() - failed);
     let seconds = quiet_ms as f64 / 1_000.0 * nodes as f64;
     let (joined_ms, informed_ms) = join(&mut network);
-    let (detected_ms, mourned_ms) = die(&mut network);
+    let (detected_ms, all_detected_ms) = die(&mut network);
     Measured {
         joined_ms,
         informed_ms,
         updated_ms,
         detected_ms,
-        mourned_ms,
+        all_detected_ms,
         false_suspicions: failed as f64 / seconds * 60.0,
         false_deaths: (after.renewals - before.renewals) as f64 / seconds * 60.0,
         datagrams: (after.datagrams - before.datagrams) as f64 / seconds,

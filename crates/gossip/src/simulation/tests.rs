@@ -42,7 +42,7 @@ fn updates_deaths_and_joins_spread_on_a_lossy_network() {
         let times = [measured.updated_ms, measured.joined_ms, measured.informed_ms];
         let quick = times.iter().all(|ms| ms.is_some_and(|ms| ms < 5_000));
         assert!(quick, "{nodes} nodes, {loss} of 1,000 lost: {measured:?}");
-        let known = measured.mourned_ms.is_some_and(|ms| ms < 15_000);
+        let known = measured.all_detected_ms.is_some_and(|ms| ms < 15_000);
         assert!(known, "{nodes} nodes, {loss} of 1,000 lost: {measured:?}");
     }
 }

@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::element::{FieldElement, Score, ScoredElement, take_bytes, whole};
+use super::lazy_free::Nodes;
 use super::list::{InOrder, ListView};
-use super::rubble::Nodes;
 use super::sorted::{ByScore, Placed, Sorted, SortedView};
 use super::table::{ByHash, Field, TableView};
 use super::tree::{NEVER, Order, Tree};
@@ -18,11 +18,11 @@ use crate::stream::{Element, Stream};
 
 /// A collection that the store, replies and snapshots share; whoever changes it while others do copies what it
 /// touches.
-pub type SharedLarge = Arc<Large>;
+pub type SharedCollection = Arc<LargeCollection>;
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct Large(Form);
+pub struct LargeCollection(Form);
 
 #[derive(Clone, Debug)]
 enum Form {
@@ -103,21 +103,21 @@ impl<'a> Content<'a> {
     }
 }
 
-impl Large {
+impl LargeCollection {
     /// One that is empty.
     ///
     /// # Panics
     /// A string is no collection.
-    pub(crate) fn empty(kind: Kind) -> Large {
-        Large::of_row(kind, &[])
+    pub(crate) fn empty(kind: Kind) -> LargeCollection {
+        LargeCollection::of_row(kind, &[])
     }
 
     /// Of the row of an entry.
     ///
     /// # Panics
-    /// As [`Large::empty`].
-    pub(crate) fn of_row(kind: Kind, row: &[u8]) -> Large {
-        Large(match kind {
+    /// As [`LargeCollection::empty`].
+    pub(crate) fn of_row(kind: Kind, row: &[u8]) -> LargeCollection {
+        LargeCollection(match kind {
             Kind::String => panic!("a string is no collection"),
             Kind::List => Form::List(Tree::of_row::<InOrder>(row)),
             Kind::Set => Form::Set(Tree::of_row::<ByHash<'_>>(row)),
@@ -196,7 +196,7 @@ impl Large {
 
     /// Bytes of memory.
     pub(crate) fn memory(&self) -> usize {
-        let own = size_of::<Large>() + 16;
+        let own = size_of::<LargeCollection>() + 16;
         own + match &self.0 {
             Form::List(tree) => tree.memory(),
             Form::Set(tree) | Form::Hash(tree) => tree.memory(),
@@ -342,9 +342,9 @@ impl Large {
     }
 
     /// Takes up to `count` values out of a list, from `start` on. Many are returned, to be freed later.
-    pub(crate) fn remove_range(&mut self, start: u64, count: u64) -> Option<Large> {
+    pub(crate) fn remove_range(&mut self, start: u64, count: u64) -> Option<LargeCollection> {
         let Form::List(tree) = &mut self.0 else { return None };
-        tree.remove(start, count).map(|gone| Large(Form::List(gone)))
+        tree.remove(start, count).map(|gone| LargeCollection(Form::List(gone)))
     }
 
     /// Puts a field into a hash, or a member into a set. Whether it is new.

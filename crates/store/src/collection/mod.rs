@@ -8,8 +8,8 @@
 
 pub(crate) mod element;
 mod large;
+mod lazy_free;
 pub(crate) mod list;
-mod rubble;
 pub(crate) mod sorted;
 pub(crate) mod table;
 #[cfg(test)]
@@ -18,10 +18,10 @@ mod timed;
 mod tree;
 
 pub use element::{Score, split_placed};
-pub use large::{Content, Large, SharedLarge};
+pub use large::{Content, LargeCollection, SharedCollection};
+pub use lazy_free::LazyFreeCounts;
+pub(crate) use lazy_free::LazyFreeQueue;
 pub use list::ListView;
-pub use rubble::LazyFreeCounts;
-pub(crate) use rubble::Rubble;
 pub use sorted::{Placed, Ranked, SortedView};
 pub use table::{Field, TableView};
 

@@ -23,11 +23,11 @@ fn walked<T>(walk: impl FnOnce(&mut dyn FnMut(T) -> ControlFlow<()>)) -> Vec<T> 
 }
 
 /// What was written by rows is the same collection again.
-fn check_rebuilt(large: &Large, hasher: &KeyHasher) -> Large {
+fn check_rebuilt(large: &LargeCollection, hasher: &KeyHasher) -> LargeCollection {
     let mut elements = Vec::new();
     large.for_each_row(|row| elements.extend_from_slice(row));
     let content = Content::new(large.kind(), &elements).expect("rows hold whole elements");
-    let mut rebuilt = Large::empty(large.kind());
+    let mut rebuilt = LargeCollection::empty(large.kind());
     rebuilt.extend(hasher, content);
     assert_eq!(rebuilt.len(), large.len());
     rebuilt
@@ -64,7 +64,7 @@ proptest! {
     ) {
         let hasher = KeyHasher::new(1);
         let mut model: Vec<Vec<u8>> = (0..start).map(|i| text(i, 9)).collect();
-        let mut list = Large::empty(Kind::List);
+        let mut list = LargeCollection::empty(Kind::List);
         model.iter().for_each(|value| list.insert(u64::MAX, value));
         let shared = list.clone();
         for step in &steps {
@@ -121,7 +121,7 @@ proptest! {
         steps in prop::collection::vec((0u32..3_000, any::<u8>(), 1usize..50), 1..6_000),
     ) {
         let hasher = KeyHasher::new(2);
-        let (mut model, mut hash) = (BTreeMap::new(), Large::empty(Kind::Hash));
+        let (mut model, mut hash) = (BTreeMap::new(), LargeCollection::empty(Kind::Hash));
         for &(name, action, len) in &steps {
             let (name, value) = (text(name, 6), text(u32::from(action), len));
             if action < 90 {
@@ -167,7 +167,7 @@ proptest! {
         let hasher = KeyHasher::new(3);
         let score = |value: u8| Score::new(f64::from(value) - 7.5).expect("a number");
         let (mut scores, mut model) = (BTreeMap::new(), BTreeSet::new());
-        let mut sorted = Large::empty(Kind::SortedSet);
+        let mut sorted = LargeCollection::empty(Kind::SortedSet);
         for &(member, action, value) in &steps {
             let member = text(member, 1 + usize::from(value) / 4 + 5);
             let before = scores.get(&member).copied();
@@ -211,7 +211,7 @@ proptest! {
         waves in prop::collection::vec((0u32..900, 0u32..400), 2..30),
     ) {
         let hasher = KeyHasher::new(5);
-        let (mut set, mut sorted) = (Large::empty(Kind::Set), Large::empty(Kind::SortedSet));
+        let (mut set, mut sorted) = (LargeCollection::empty(Kind::Set), LargeCollection::empty(Kind::SortedSet));
         let mut model = BTreeSet::new();
         for (wave, &(start, count)) in waves.iter().enumerate() {
             for number in start..start + count {
@@ -239,7 +239,7 @@ proptest! {
 #[test]
 fn rows_of_short_members_are_short() {
     let hasher = KeyHasher::new(6);
-    let mut set = Large::empty(Kind::Set);
+    let mut set = LargeCollection::empty(Kind::Set);
     for number in 0..5_000 {
         set.put_field(&hasher, Field { name: &text(number, 4), value: b"", deadline: None });
     }
@@ -251,8 +251,8 @@ fn rows_of_short_members_are_short() {
 #[test]
 fn a_scan_meets_all_that_stays_while_the_hash_grows_and_shrinks() {
     let hasher = KeyHasher::new(4);
-    let mut set = Large::empty(Kind::Set);
-    let put = |set: &mut Large, name: &[u8]| {
+    let mut set = LargeCollection::empty(Kind::Set);
+    let put = |set: &mut LargeCollection, name: &[u8]| {
         set.put_field(&hasher, Field { name, value: b"", deadline: None });
     };
     (0..5_000).for_each(|i| put(&mut set, &text(i, 8)));

@@ -282,12 +282,12 @@ impl<B: Clone> Node<B> {
 }
 
 impl<B> Node<B> {
-    /// Frees this node unless others share it. What hung from it is left in `rubble`.
-    pub(super) fn fell(self, rubble: &mut Vec<Node<B>>) {
+    /// Frees this node unless others share it. What hung from it is left in `orphans`.
+    pub(super) fn fell(self, orphans: &mut Vec<Node<B>>) {
         if let Node::Branch(children) = self
             && let Ok(children) = Arc::try_unwrap(children)
         {
-            rubble.extend(children.into_iter().map(|child| child.node));
+            orphans.extend(children.into_iter().map(|child| child.node));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Keyspace;
-use crate::collection::Rubble;
+use crate::collection::LazyFreeQueue;
 use crate::entry::{Entry, Payload};
 use crate::key::STRIPES;
 use crate::record::codec::TABLES;
@@ -14,16 +14,16 @@ use crate::tally::Tally;
 /// fill. A key with a deadline costs it twice.
 pub const INDEX_BYTES: i64 = 12;
 
-/// Frees an entry; a large collection is left to be cleared away a little at a time.
+/// Frees an entry; a large collection goes to the lazy-free queue.
 ///
 /// # Safety
 /// As of [`Entry::free`].
 #[inline]
 pub(crate) unsafe fn free(keyspace: &Keyspace, entry: Entry) {
     if let Payload::Large(large) = entry.payload()
-        && large.memory() >= Rubble::MEMORY_MIN
+        && large.memory() >= LazyFreeQueue::MEMORY_MIN
     {
-        keyspace.leave(Arc::clone(large));
+        keyspace.defer_free(Arc::clone(large));
     }
     // SAFETY: the caller's promise is the one that is asked for.
     unsafe { entry.free() };

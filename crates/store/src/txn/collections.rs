@@ -1,6 +1,8 @@
 //! Read views of collections.
 
-use crate::collection::{Content, Large, ListView, SharedLarge, SortedView, TableView};
+use crate::collection::{
+    Content, LargeCollection, ListView, SharedCollection, SortedView, TableView,
+};
 use crate::entry::{Entry, Payload};
 use crate::key::{Key, KeyHasher};
 use crate::kind::Kind;
@@ -11,26 +13,26 @@ use super::{Txn, WrongType};
 /// A collection that was picked up to be read beside others: what is large is shared with the store, not copied.
 /// Let go of it before its key is changed, or the change has to copy.
 #[derive(Clone, Debug)]
-pub struct Kept(SharedLarge);
+pub struct Kept(SharedCollection);
 
 impl Kept {
     /// None: the entry holds a string.
     pub(super) fn of_entry(entry: Entry) -> Option<Kept> {
         match entry.payload() {
             _ if entry.is_string() => None,
-            Payload::Large(large) => Some(Kept(SharedLarge::clone(large))),
-            Payload::Inline(row) => Some(Kept(Large::of_row(entry.kind(), row).into())),
+            Payload::Large(large) => Some(Kept(SharedCollection::clone(large))),
+            Payload::Inline(row) => Some(Kept(LargeCollection::of_row(entry.kind(), row).into())),
             Payload::Shared(_) => None,
         }
     }
 
     pub(super) fn of_content(hasher: &KeyHasher, content: Content<'_>) -> Kept {
-        let mut large = Large::empty(content.kind());
+        let mut large = LargeCollection::empty(content.kind());
         large.extend(hasher, content);
         Kept(large.into())
     }
 
-    pub(super) fn shared(&self) -> &SharedLarge {
+    pub(super) fn shared(&self) -> &SharedCollection {
         &self.0
     }
 

@@ -9,7 +9,9 @@
 
 use std::sync::Arc;
 
-use crate::collection::{Field, Large, Placed, Rubble, Score, SortedView, TableView};
+use crate::collection::{
+    Field, LargeCollection, LazyFreeQueue, Placed, Score, SortedView, TableView,
+};
 use crate::entry::{Entry, Payload};
 use crate::index::Found;
 use crate::key::Key;
@@ -27,7 +29,7 @@ pub(super) struct Editor<'t, 'a> {
     pub(super) kind: Kind,
     found: Option<(Found, Entry)>,
     /// The value, unless it lies in its entry as a large one: that is changed where it is.
-    own: Option<Large>,
+    own: Option<LargeCollection>,
     /// Bytes that the entry took before.
     memory: usize,
     /// The edits so far, encoded.
@@ -64,8 +66,8 @@ impl<'t, 'a> Editor<'t, 'a> {
         found: Option<(Found, Entry)>,
     ) -> Editor<'t, 'a> {
         let own = match found.map(|(_, entry)| entry.payload()) {
-            None => Some(Large::empty(kind)),
-            Some(Payload::Inline(row)) => Some(Large::of_row(kind, row)),
+            None => Some(LargeCollection::empty(kind)),
+            Some(Payload::Inline(row)) => Some(LargeCollection::of_row(kind, row)),
             Some(_) => None,
         };
         let edits = std::mem::take(&mut txn.writer.edits);
@@ -106,7 +108,7 @@ impl<'t, 'a> Editor<'t, 'a> {
             .expect("the editor of a hash or a set holds one")
     }
 
-    pub(super) fn value(&self) -> &Large {
+    pub(super) fn value(&self) -> &LargeCollection {
         match (&self.own, self.found.map(|(_, entry)| entry.payload())) {
             (Some(own), _) => own,
             (None, Some(Payload::Large(large))) => large,
@@ -119,7 +121,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     fn edit<T>(
         &mut self,
         edit: Edit<'_>,
-        change: impl FnOnce(&mut Large, &crate::KeyHasher) -> (bool, T),
+        change: impl FnOnce(&mut LargeCollection, &crate::KeyHasher) -> (bool, T),
     ) -> T {
         self.change(change, |edits| edit.encode(edits))
     }
@@ -128,7 +130,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     #[inline]
     pub(super) fn change<T>(
         &mut self,
-        change: impl FnOnce(&mut Large, &crate::KeyHasher) -> (bool, T),
+        change: impl FnOnce(&mut LargeCollection, &crate::KeyHasher) -> (bool, T),
         note: impl FnOnce(&mut Vec<u8>),
     ) -> T {
         let hasher = self.txn.keyspace.hasher();
@@ -189,7 +191,7 @@ impl<'t, 'a> Editor<'t, 'a> {
 
     pub(super) fn remove_range(&mut self, start: u64, count: u64) {
         let positions = if self.is_merged() { self.removal(start, count) } else { Vec::new() };
-        let change = |list: &mut Large, _: &_| {
+        let change = |list: &mut LargeCollection, _: &_| {
             let before = list.len();
             let gone = list.remove_range(start, count);
             (list.len() < before, gone)
@@ -198,8 +200,8 @@ impl<'t, 'a> Editor<'t, 'a> {
             true => Edit::RemoveRange(start, count).encode(edits),
             false => edits.extend_from_slice(&positions),
         });
-        if let Some(gone) = gone.filter(|gone| gone.memory() >= Rubble::MEMORY_MIN) {
-            self.txn.keyspace.leave(Arc::new(gone));
+        if let Some(gone) = gone.filter(|gone| gone.memory() >= LazyFreeQueue::MEMORY_MIN) {
+            self.txn.keyspace.defer_free(Arc::new(gone));
         }
     }
 

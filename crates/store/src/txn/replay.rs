@@ -6,7 +6,7 @@
 
 use trefoil_clock::{Hlc, Lsn};
 
-use crate::collection::{Content, Large, ROW_LEN_MAX, SharedLarge};
+use crate::collection::{Content, LargeCollection, ROW_LEN_MAX, SharedCollection};
 use crate::entry::{Entry, Payload, Value};
 use crate::index::Found;
 use crate::key::Key;
@@ -136,9 +136,9 @@ impl<'a> Txn<'a> {
         let payload = if elements.len() <= ROW_LEN_MAX && kind != crate::Kind::Stream {
             Payload::Inline(elements)
         } else {
-            let mut large = Large::empty(kind);
+            let mut large = LargeCollection::empty(kind);
             large.extend(self.keyspace.hasher(), content);
-            shared = SharedLarge::new(large);
+            shared = SharedCollection::new(large);
             Payload::Large(&shared)
         };
         let value = NewValue { kind, marks, payload, soonest: content.soonest(), item: None };
@@ -187,7 +187,7 @@ impl<'a> Txn<'a> {
             Payload::Large(large) if is_sooner(content.soonest(), entry.soonest()) => {
                 // The entry has no room for the deadline of a field, or a later one.
                 let (kind, marks) = (entry.kind(), entry.marks());
-                let payload = Payload::Large(&SharedLarge::clone(large));
+                let payload = Payload::Large(&SharedCollection::clone(large));
                 let value =
                     NewValue { kind, marks, payload, soonest: content.soonest(), item: None };
                 let stamp = Stamp { lsn: Lsn(entry.version()), hlc: Hlc(0) };
@@ -200,13 +200,13 @@ impl<'a> Txn<'a> {
                 let before = entry.memory() as i64;
                 // SAFETY: the stripe is held, and no view of the entry is alive.
                 let large = unsafe { entry.large_mut() };
-                SharedLarge::make_mut(large).extend(hasher, content);
+                SharedCollection::make_mut(large).extend(hasher, content);
                 self.tally.bytes.add(entry.memory() as i64 - before);
             }
             Payload::Inline(row) if !entry.is_string() => {
-                let mut large = Large::of_row(entry.kind(), row);
+                let mut large = LargeCollection::of_row(entry.kind(), row);
                 large.extend(hasher, content);
-                let payload = Payload::Large(&SharedLarge::new(large));
+                let payload = Payload::Large(&SharedCollection::new(large));
                 let soonest = [entry.soonest(), content.soonest()].into_iter().flatten().min();
                 let value = NewValue {
                     kind: entry.kind(),

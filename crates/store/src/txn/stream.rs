@@ -3,7 +3,7 @@
 //! The differences between one leader and several writers end here: command handlers use the same calls in all modes.
 
 use crate::arrivals::Arrival;
-use crate::collection::Large;
+use crate::collection::LargeCollection;
 use crate::entry::{Entry, Payload};
 use crate::key::Key;
 use crate::kind::Kind;
@@ -385,12 +385,12 @@ impl Editor<'_, '_> {
     }
 
     fn put_element(&mut self, element: Element<'_>) {
-        let put = |value: &mut Large, _: &_| (true, value.stream_mut().put(element));
+        let put = |value: &mut LargeCollection, _: &_| (true, value.stream_mut().put(element));
         self.change(put, |edits| Edit::encode_put_element(&element, edits));
     }
 
     fn remove_element(&mut self, name: Name<'_>) -> bool {
-        let remove = |value: &mut Large, _: &_| {
+        let remove = |value: &mut LargeCollection, _: &_| {
             let existed = value.stream_mut().remove(name);
             (existed, existed)
         };
@@ -399,7 +399,9 @@ impl Editor<'_, '_> {
 
     fn remove_oldest(&mut self, count: u64) {
         if count > 0 {
-            let remove = |value: &mut Large, _: &_| (true, value.stream_mut().remove_oldest(count));
+            let remove = |value: &mut LargeCollection, _: &_| {
+                (true, value.stream_mut().remove_oldest(count))
+            };
             self.change(remove, |edits| Edit::RemoveRange(0, count).encode(edits));
         }
     }

@@ -8,8 +8,8 @@ use trefoil_clock::{EpochEntry, Lsn, Origin, Position, RegionId};
 use super::input::Input;
 use super::kind::Kind;
 use super::message::{
-    Ack, Append, Chunk, Fence, Follow, Heartbeat, Listen, Message, Offer, Publish, Refuse,
-    RefuseReason, SnapshotId, Tell, Welcome, is_slot_name,
+    Ack, Append, Chunk, Fence, Follow, Heartbeat, Message, Offer, Publish, RecordBatch, Refuse,
+    RefuseReason, SnapshotId, Subscribe, Welcome, is_slot_name,
 };
 
 fn put_u64(out: &mut Vec<u8>, value: u64) {
@@ -96,48 +96,54 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
             out.extend_from_slice(publish.channel);
             return publish.payload;
         }
-        Message::Listen(listen) => {
-            put_listen(out, listen);
-            return listen.clock;
+        Message::Subscribe(subscribe) => {
+            put_subscribe(out, subscribe);
+            return subscribe.clock;
         }
         Message::Compare { stripes } => return stripes,
         Message::Relay { regions } => put_u64(out, *regions),
-        Message::Tell(tell) => {
-            put_tell(out, tell);
-            return tell.bytes;
+        Message::RecordBatch(batch) => {
+            put_batch(out, batch);
+            return batch.bytes;
         }
     }
     &[]
 }
 
 /// Appends all fields except the payload of effects.
-fn put_tell(out: &mut Vec<u8>, tell: &Tell<'_>) {
-    put_u64(out, tell.sent_ms);
-    put_u64(out, tell.ahead_ms.cast_unsigned());
-    put_u64(out, tell.shards);
-    put_u64(out, tell.end.0);
-    put_position(out, tell.holds);
-    out.push(u8::from(tell.waits) | u8::from(tell.claims != 0) << 1);
-    if tell.claims != 0 {
-        put_u64(out, tell.claims);
+fn put_batch(out: &mut Vec<u8>, batch: &RecordBatch<'_>) {
+    put_u64(out, batch.sent_ms);
+    put_u64(out, batch.ahead_ms.cast_unsigned());
+    put_u64(out, batch.shards);
+    put_u64(out, batch.end.0);
+    put_position(out, batch.acked);
+    out.push(u8::from(batch.wants_ack) | u8::from(batch.claims != 0) << 1);
+    if batch.claims != 0 {
+        put_u64(out, batch.claims);
     }
-    for field in [tell.asks, tell.wants_leases, tell.answers, tell.leases, tell.len] {
+    for field in [
+        batch.barrier,
+        batch.wants_leases,
+        batch.answered_barrier,
+        batch.granted_leases,
+        batch.uncompressed_len,
+    ] {
         put_u64(out, field);
     }
 }
 
 /// Appends all fields except the version vector, which is the payload.
-fn put_listen(out: &mut Vec<u8>, listen: &Listen<'_>) {
-    out.extend_from_slice(&listen.region.0.to_le_bytes());
-    out.extend_from_slice(&listen.origin.0.to_le_bytes());
-    put_u64(out, listen.relays);
-    put_u64(out, listen.shards);
-    put_u64(out, listen.serves);
-    put_u64(out, listen.takes);
-    out.extend_from_slice(&[listen.copies, u8::from(listen.wants_state)]);
-    let names = u32::try_from(listen.names.len()).expect("names are short");
+fn put_subscribe(out: &mut Vec<u8>, subscribe: &Subscribe<'_>) {
+    out.extend_from_slice(&subscribe.region.0.to_le_bytes());
+    out.extend_from_slice(&subscribe.origin.0.to_le_bytes());
+    put_u64(out, subscribe.relays);
+    put_u64(out, subscribe.shards);
+    put_u64(out, subscribe.serves);
+    put_u64(out, subscribe.acquiring);
+    out.extend_from_slice(&[subscribe.copies, u8::from(subscribe.wants_state)]);
+    let names = u32::try_from(subscribe.names.len()).expect("names are short");
     out.extend_from_slice(&names.to_le_bytes());
-    out.extend_from_slice(listen.names);
+    out.extend_from_slice(subscribe.names);
 }
 
 fn put_follow(out: &mut Vec<u8>, follow: &Follow) {
@@ -196,10 +202,10 @@ pub(super) fn read_body(kind: Kind, body: &[u8]) -> Option<Message<'_>> {
         Kind::Pulled => Message::Pulled { end: input.position()? },
         Kind::Restart => Message::Restart,
         Kind::Publish => Message::Publish(read_publish(&mut input)?),
-        Kind::Listen => Message::Listen(read_listen(&mut input)?),
+        Kind::Subscribe => Message::Subscribe(read_subscribe(&mut input)?),
         Kind::Compare => Message::Compare { stripes: input.rest() },
         Kind::Relay => Message::Relay { regions: input.u64()? },
-        Kind::Tell => Message::Tell(read_tell(&mut input)?),
+        Kind::RecordBatch => Message::RecordBatch(read_batch(&mut input)?),
     };
     input.is_empty().then_some(message)
 }
@@ -245,20 +251,20 @@ fn read_publish<'a>(input: &mut Input<'a>) -> Option<Publish<'a>> {
     Some(Publish { after, sharded, channel, payload })
 }
 
-fn read_listen<'a>(input: &mut Input<'a>) -> Option<Listen<'a>> {
+fn read_subscribe<'a>(input: &mut Input<'a>) -> Option<Subscribe<'a>> {
     let (region, origin) = (RegionId(input.u32()?), Origin(input.u32()?));
     let (relays, shards) = (input.u64()?, input.u64()?);
-    let (serves, takes) = (input.u64()?, input.u64()?);
+    let (serves, acquiring) = (input.u64()?, input.u64()?);
     let (copies, wants_state) = (input.u8()?, input.flag()?);
     let names = input.u32()? as usize;
     let (names, clock) = input.rest().split_at_checked(names)?;
-    Some(Listen {
+    Some(Subscribe {
         region,
         origin,
         relays,
         shards,
         serves,
-        takes,
+        acquiring,
         copies,
         wants_state,
         names,
@@ -266,28 +272,29 @@ fn read_listen<'a>(input: &mut Input<'a>) -> Option<Listen<'a>> {
     })
 }
 
-fn read_tell<'a>(input: &mut Input<'a>) -> Option<Tell<'a>> {
+fn read_batch<'a>(input: &mut Input<'a>) -> Option<RecordBatch<'a>> {
     let (sent_ms, ahead_ms) = (input.u64()?, input.u64()?.cast_signed());
     let (shards, end) = (input.u64()?, input.lsn()?);
-    let (holds, flags) = (input.position()?, input.u8().filter(|flags| *flags < 4)?);
-    let waits = flags & 1 != 0;
+    let (acked, flags) = (input.position()?, input.u8().filter(|flags| *flags < 4)?);
+    let wants_ack = flags & 1 != 0;
     let claims = if flags & 2 == 0 { 0 } else { input.u64().filter(|digest| *digest != 0)? };
-    let (asks, wants_leases) = (input.u64()?, input.u64()?);
-    let (answers, leases, len) = (input.u64()?, input.u64()?, input.u64()?);
+    let (barrier, wants_leases) = (input.u64()?, input.u64()?);
+    let (answered_barrier, granted_leases, uncompressed_len) =
+        (input.u64()?, input.u64()?, input.u64()?);
     let bytes = input.rest();
-    Some(Tell {
+    Some(RecordBatch {
         sent_ms,
         ahead_ms,
         shards,
         end,
-        holds,
-        waits,
-        asks,
+        acked,
+        wants_ack,
+        barrier,
         wants_leases,
-        answers,
-        leases,
+        answered_barrier,
+        granted_leases,
         claims,
-        len,
+        uncompressed_len,
         bytes,
     })
 }

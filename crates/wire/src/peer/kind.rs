@@ -44,10 +44,10 @@ pub enum Kind {
     Restart = 14,
     /// [`Message::Publish`].
     Publish = 15,
-    /// [`Message::Listen`].
-    Listen = 16,
-    /// [`Message::Tell`].
-    Tell = 17,
+    /// [`Message::Subscribe`].
+    Subscribe = 16,
+    /// [`Message::RecordBatch`].
+    RecordBatch = 17,
     /// [`Message::Compare`].
     Compare = 18,
     /// [`Message::Relay`].
@@ -72,8 +72,8 @@ impl Kind {
         Kind::Pulled,
         Kind::Restart,
         Kind::Publish,
-        Kind::Listen,
-        Kind::Tell,
+        Kind::Subscribe,
+        Kind::RecordBatch,
         Kind::Compare,
         Kind::Relay,
     ];
@@ -86,7 +86,7 @@ impl Kind {
     /// as the log allows, so the kinds that carry one have no limit.
     pub(super) fn len_max(self) -> u32 {
         match self {
-            Kind::Append | Kind::Publish | Kind::Tell => u32::MAX,
+            Kind::Append | Kind::Publish | Kind::RecordBatch => u32::MAX,
             Kind::Chunk => FRAME_MAX,
             _ => PLAIN_MAX,
         }
@@ -113,8 +113,8 @@ impl Message<'_> {
             Message::Pulled { .. } => Kind::Pulled,
             Message::Restart => Kind::Restart,
             Message::Publish(_) => Kind::Publish,
-            Message::Listen(_) => Kind::Listen,
-            Message::Tell(_) => Kind::Tell,
+            Message::Subscribe(_) => Kind::Subscribe,
+            Message::RecordBatch(_) => Kind::RecordBatch,
             Message::Compare { .. } => Kind::Compare,
             Message::Relay { .. } => Kind::Relay,
         }

@@ -3,7 +3,7 @@
 //! In single-leader mode a follower dials its leader and sends [`Follow`]. The leader answers with
 //! the point at which their logs diverge ([`Welcome`]) or with a snapshot ([`Offer`]), and then
 //! streams [`Append`] messages, as in Raft's log replication. In the other modes the receiving
-//! replica dials, sends [`Listen`], and gets a stream of [`Tell`] messages.
+//! replica dials, sends [`Subscribe`], and gets a stream of [`RecordBatch`] messages.
 //!
 //! Every message carries a [`Fence`]. The receiver closes the link if the fence does not match,
 //! whatever the message is, so a deposed leader cannot change data. Records and snapshots are
@@ -80,17 +80,17 @@ pub enum Message<'a> {
     /// Leader to follower: a pub/sub message, which is not logged.
     Publish(Publish<'a>),
     /// Receiving replica to sending replica: subscribes to the sender's log.
-    Listen(Listen<'a>),
+    Subscribe(Subscribe<'a>),
     /// Sending replica to receiving replica: records in log order, and the quorum protocol's
     /// fields.
-    Tell(Tell<'a>),
+    RecordBatch(RecordBatch<'a>),
     /// Receiving replica to sending replica: requests anti-entropy for some stripes.
     Compare {
         /// Three bytes for each stripe: the table, and the stripe's number in little-endian.
         stripes: &'a [u8],
     },
-    /// Receiving replica to sending replica: narrows [`Listen::relays`], because the receiver has
-    /// direct links to the other regions again.
+    /// Receiving replica to sending replica: narrows [`Subscribe::relays`], because the receiver
+    /// has direct links to the other regions again.
     Relay {
         /// A bitmap of the regions whose records the sender still relays.
         regions: u64,
@@ -242,7 +242,7 @@ pub struct Chunk<'a> {
 /// A subscription to the log of another region or leaderless node. Sets of shards are encoded by
 /// [`Shards::bits`](trefoil_clock::Shards::bits).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Listen<'a> {
+pub struct Subscribe<'a> {
     /// The subscriber.
     pub region: RegionId,
     /// The origin of the subscriber's current writes, which the sender need not send back.
@@ -256,7 +256,7 @@ pub struct Listen<'a> {
     pub serves: u64,
     /// The shards that the subscriber is taking over. One that is still empty starts with a state
     /// transfer.
-    pub takes: u64,
+    pub acquiring: u64,
     /// The replication factor `n`, or 0 if every replica stores every shard.
     pub copies: u8,
     /// Requests an initial state transfer, because records that other replicas depend on are not
@@ -272,36 +272,36 @@ pub struct Listen<'a> {
 /// acknowledgements, read barriers and read leases on these messages (ADRs 27 and 29). Sets of
 /// shards are encoded by [`Shards::bits`](trefoil_clock::Shards::bits).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Tell<'a> {
+pub struct RecordBatch<'a> {
     /// The sender's time, in Unix milliseconds.
     pub sent_ms: u64,
     /// A lower bound on the lead of the receiver's clock over the sender's, in milliseconds;
     /// [`i64::MIN`] if unknown.
     pub ahead_ms: i64,
-    /// The shards to which [`Tell::holds`] applies.
+    /// The shards to which [`RecordBatch::acked`] applies.
     pub shards: u64,
     /// The position in the sender's log that this batch reaches; 0 if other data, such as a state
     /// transfer, has to be sent first.
     pub end: Lsn,
     /// The acknowledgement: the last record of the receiver's log that the sender has, with the
     /// epoch of the message that brought it.
-    pub holds: Position,
+    pub acked: Position,
     /// Whether a reply waits for the receiver to acknowledge this batch.
-    pub waits: bool,
+    pub wants_ack: bool,
     /// The sender's newest read barrier, which asks for all records that the receiver has
     /// acknowledged. Barriers are numbered from 1.
-    pub asks: u64,
+    pub barrier: u64,
     /// The shards for which the sender requests a read lease with that barrier.
     pub wants_leases: u64,
     /// The receiver's newest read barrier that this batch and the earlier ones answer.
-    pub answers: u64,
+    pub answered_barrier: u64,
     /// The shards for which the sender grants a read lease, counted from the arrival of that
     /// barrier. During the lease, the sender shows its clients nothing that the receiver lacks.
-    pub leases: u64,
+    pub granted_leases: u64,
     /// A digest of the shard primaries' claims that the sender knows; 0 if there are none.
     pub claims: u64,
     /// The length of the effects before compression; 0 if they are not compressed.
-    pub len: u64,
+    pub uncompressed_len: u64,
     /// The encoded effects, which the store decodes.
     pub bytes: &'a [u8],
 }

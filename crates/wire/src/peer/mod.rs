@@ -1,6 +1,6 @@
 //! The protocol between nodes, without I/O. docs/formats/peer.md specifies the bytes.
 //!
-//! A link starts with a handshake ([`Greeting`]), in which both sides choose a version, identify
+//! A link starts with a handshake ([`Handshaker`]), in which both sides choose a version, identify
 //! themselves and prove that they know the cluster secret, if there is one. A replication link then
 //! carries checksummed frames in both directions: [`encode`] and [`encode_head`] write them, and
 //! [`FrameReader`] reads them.
@@ -13,8 +13,8 @@
 mod body;
 mod error;
 mod frame;
-mod greeting;
 mod handshake;
+mod hello;
 mod input;
 mod kind;
 mod message;
@@ -22,14 +22,14 @@ mod reader;
 
 pub use error::FrameError;
 pub use frame::{APPEND_HEAD_BYTES, RUNS_BYTES_MAX, encode, encode_head};
-pub use greeting::{Greeted, Greeting};
-pub use handshake::{
-    ClusterSecret, GreetingError, Hello, LinkKind, PEER_VERSIONS, Peer, Role, SecretState,
+pub use handshake::{HandshakeProgress, Handshaker};
+pub use hello::{
+    ClusterSecret, HandshakeError, Hello, LinkKind, PEER_VERSIONS, Peer, Role, SecretState,
     VersionRange,
 };
 pub use kind::{FRAME_MAX, Kind};
 pub use message::{
-    Ack, Append, Chunk, Fence, Follow, Heartbeat, Listen, Message, Offer, Publish, Refuse,
-    RefuseReason, SnapshotId, Tell, Welcome, is_slot_name,
+    Ack, Append, Chunk, Fence, Follow, Heartbeat, Message, Offer, Publish, RecordBatch, Refuse,
+    RefuseReason, SnapshotId, Subscribe, Welcome, is_slot_name,
 };
 pub use reader::FrameReader;

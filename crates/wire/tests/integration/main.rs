@@ -2,7 +2,7 @@
 
 mod fixture;
 mod peer_frame;
-mod peer_greeting;
+mod peer_handshake;
 mod reply_buf;
 mod resp_client;
 mod resp_reply;

@@ -1,4 +1,4 @@
-//! Frames between nodes: their bytes are pinned, splits do not matter, no bytes do harm.
+//! Tests of frames: the encoding is pinned, and any input in any split is decoded safely.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -21,7 +21,16 @@ fn frame(message: &Message<'_>) -> Vec<u8> {
     out
 }
 
-/// A frame with its checksum made right again.
+/// The name of a kind in the golden file, which dates from protocol version 1.
+fn golden_label(kind: Kind) -> String {
+    match kind {
+        Kind::Subscribe => "Listen".to_owned(),
+        Kind::RecordBatch => "Tell".to_owned(),
+        _ => format!("{kind:?}"),
+    }
+}
+
+/// A frame with its checksum recomputed.
 fn sealed(mut frame: Vec<u8>) -> Vec<u8> {
     let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
     digest.update(&frame[..4]);
@@ -31,7 +40,7 @@ fn sealed(mut frame: Vec<u8>) -> Vec<u8> {
     frame
 }
 
-/// What a reader makes of one frame.
+/// Decodes one frame.
 fn read(frame: &[u8]) -> Result<usize, FrameError> {
     let mut reader = FrameReader::new();
     reader.feed(frame);
@@ -46,7 +55,7 @@ fn read(frame: &[u8]) -> Result<usize, FrameError> {
 fn the_bytes_of_every_message_are_pinned() {
     let actual: String = messages()
         .iter()
-        .map(|message| format!("{:?} {}\n", message.kind(), hex(&frame(message))))
+        .map(|message| format!("{} {}\n", golden_label(message.kind()), hex(&frame(message))))
         .collect();
     assert_eq!(actual, GOLDEN, "what is read and written must stay version 1");
 }
@@ -101,7 +110,7 @@ fn frames_that_cannot_be_are_refused() {
     assert_eq!(read(&with(8, &[99])), Err(FrameError::UnknownKind { kind: 99 }));
     assert_eq!(read(&with(8, &[0])), Err(FrameError::UnknownKind { kind: 0 }));
     assert_eq!(read(&with(20, &[1])), Err(FrameError::Checksum { bytes: 53 }));
-    // As a probe it may not be that long, as records it may.
+    // This length is too long for a probe, but valid for records.
     let long = u32::MAX.to_le_bytes();
     let refused = read(&with(0, &long));
     assert!(matches!(refused, Err(FrameError::TooLong { kind: 7, bytes: u32::MAX, .. })));

@@ -12,7 +12,7 @@ use crate::control::{
 };
 use crate::controller::ControllerOptions;
 use crate::raft::Start;
-use crate::state::{Addresses, KeyspacePolicy, Member, MemberKind, PeerAddress, Place};
+use crate::state::{Addresses, KeyspacePolicy, Location, Member, MemberKind, PeerAddress};
 
 pub(super) const SHARD: ShardId = ShardId(0);
 const FIRST_PORT: u16 = 7_000;
@@ -116,7 +116,7 @@ impl Machine {
                 client_port: 1,
                 client_tls_port: 0,
             },
-            place: Place::default(),
+            location: Location::default(),
         };
         let start = ControlStart {
             own,

@@ -6,9 +6,9 @@ use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Acks;
 
 use super::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
-use crate::controller::Lack;
+use crate::controller::ElectionBlocker;
 use crate::state::{
-    Addresses, Command, ControlState, Granted, KeyspacePolicy, Member, MemberKind, Place, Shard,
+    Addresses, Command, ControlState, Granted, KeyspacePolicy, Location, Member, MemberKind, Shard,
 };
 
 const SHARD: ShardId = ShardId(0);
@@ -27,7 +27,7 @@ fn member(node: NodeId) -> Member {
             client_port: 6_000,
             client_tls_port: 0,
         },
-        place: Place::default(),
+        location: Location::default(),
     }
 }
 
@@ -88,8 +88,8 @@ impl Case {
     }
 
     fn place(&mut self, node: NodeId, region: &str, zone: &str) {
-        let place = Place { region: region.into(), zone: zone.into() };
-        self.state.members.get_mut(&node).expect("it is a member").place = place;
+        let place = Location { region: region.into(), zone: zone.into() };
+        self.state.members.get_mut(&node).expect("it is a member").location = place;
     }
 
     fn choose(&self) -> Choice {
@@ -101,7 +101,7 @@ impl Case {
 fn one_report_is_enough_only_if_everybody_had_to_acknowledge() {
     assert_eq!(case(Acks::Sync).received(C, at(4, 90)).choose(), Choice::Elect(C));
     let semi = case(Acks::SemiSync(1)).received(C, at(4, 90));
-    assert_eq!(semi.choose(), Choice::Nobody(Lack::Reports { have: 1, need: 2 }));
+    assert_eq!(semi.choose(), Choice::Nobody(ElectionBlocker::Reports { have: 1, need: 2 }));
     assert_eq!(semi.received(B, at(4, 80)).choose(), Choice::Elect(C));
 }
 
@@ -136,25 +136,25 @@ fn an_unreachable_remote_or_incomplete_node_is_not_elected() {
     let ready = || case(Acks::Sync).received(B, at(4, 90));
     let mut away = ready();
     away.report(B).present = false;
-    assert_eq!(away.choose(), Choice::Nobody(Lack::NoCandidate));
+    assert_eq!(away.choose(), Choice::Nobody(ElectionBlocker::NoCandidate));
     let mut broken = ready();
     broken.report(B).whole = false;
-    assert_eq!(broken.choose(), Choice::Nobody(Lack::Reports { have: 0, need: 1 }));
+    assert_eq!(broken.choose(), Choice::Nobody(ElectionBlocker::Reports { have: 0, need: 1 }));
     let mut far = ready();
     far.place(B, "south", "");
-    assert_eq!(far.choose(), Choice::Nobody(Lack::OtherRegion));
+    assert_eq!(far.choose(), Choice::Nobody(ElectionBlocker::OtherRegion));
     far.rules.wanted = Wanted::Prefer(B);
     assert_eq!(far.choose(), Choice::Elect(B), "a person asked for it");
     let mut witness = ready();
     witness.state.members.get_mut(&B).expect("it is a member").kind = MemberKind::Witness;
-    assert_eq!(witness.choose(), Choice::Nobody(Lack::NoCandidate));
+    assert_eq!(witness.choose(), Choice::Nobody(ElectionBlocker::NoCandidate));
 }
 
 #[test]
 fn reports_of_nodes_that_are_away_still_count_for_where_the_end_is() {
     let mut case = case(Acks::SemiSync(1)).received(B, at(4, 90)).received(C, at(4, 80));
     case.report(B).present = false;
-    assert_eq!(case.choose(), Choice::Nobody(Lack::Behind), "B may hold what C lacks");
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::Behind), "B may hold what C lacks");
     let case = case.received(C, at(4, 90));
     assert_eq!(case.choose(), Choice::Elect(C));
 }
@@ -166,7 +166,7 @@ fn a_log_that_reaches_the_resigned_leaders_end_is_complete() {
     case.rules.excluded = Some(A);
     assert_eq!(case.choose(), Choice::Elect(B));
     case.rules.final_end = Some(at(4, 101));
-    assert_eq!(case.choose(), Choice::Nobody(Lack::Reports { have: 1, need: 2 }));
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::Reports { have: 1, need: 2 }));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn the_one_that_was_asked_for_is_taken_if_it_is_as_good() {
     case.report(C).end = at(4, 89);
     assert_eq!(case.choose(), Choice::Elect(B));
     case.rules.wanted = Wanted::Only(C);
-    assert_eq!(case.choose(), Choice::Nobody(Lack::Behind));
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::Behind));
     case.rules.forced = true;
     assert_eq!(case.choose(), Choice::ElectLacking(C), "a person takes the loss");
 }
@@ -185,7 +185,11 @@ fn the_one_that_was_asked_for_is_taken_if_it_is_as_good() {
 #[test]
 fn without_acknowledgements_all_others_or_half_of_them_after_a_while_decide() {
     let one = case(Acks::Async).received(B, at(4, 90));
-    assert_eq!(one.choose(), Choice::Nobody(Lack::Reports { have: 1, need: 1 }), "C may come");
+    assert_eq!(
+        one.choose(),
+        Choice::Nobody(ElectionBlocker::Reports { have: 1, need: 1 }),
+        "C may come"
+    );
     let mut waited = case(Acks::Async).received(B, at(4, 90));
     waited.rules.waited = true;
     assert_eq!(waited.choose(), Choice::ElectLacking(B));
@@ -195,18 +199,18 @@ fn without_acknowledgements_all_others_or_half_of_them_after_a_while_decide() {
     assert_eq!(all.choose(), Choice::Elect(C), "nothing can be missing");
     let mut nobody = case(Acks::Async);
     nobody.rules.waited = true;
-    assert_eq!(nobody.choose(), Choice::Nobody(Lack::NoCandidate));
+    assert_eq!(nobody.choose(), Choice::Nobody(ElectionBlocker::NoCandidate));
 }
 
 #[test]
 fn no_more_than_max_loss_is_lost_and_all_are_heard_for_that() {
     let mut case = case(Acks::Async).received(B, at(4, 90));
     (case.rules.max_loss, case.rules.waited) = (Some(10), true);
-    assert_eq!(case.choose(), Choice::Nobody(Lack::Reports { have: 1, need: 2 }));
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::Reports { have: 1, need: 2 }));
     let mut case = case.received(C, at(4, 80));
     assert_eq!(case.choose(), Choice::ElectLacking(B), "10 of 100 are allowed");
     case.rules.max_loss = Some(9);
-    assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 10, allowed: 9 }));
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::MaxLoss { lacks: 10, allowed: 9 }));
     assert_eq!((lacks(at(4, 100), at(4, 90)), lacks(at(4, 100), at(5, 7))), (10, 0));
 }
 
@@ -216,8 +220,8 @@ fn with_max_loss_only_the_best_is_known_to_lack_no_more() {
     case.rules.max_loss = Some(10);
     assert_eq!(case.choose(), Choice::ElectLacking(C));
     // A may have acknowledged 109 by now, ten more than C has.
-    case.state.members.get_mut(&C).expect("a member").place.region = "far".into();
-    assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 14, allowed: 10 }));
+    case.state.members.get_mut(&C).expect("a member").location.region = "far".into();
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::MaxLoss { lacks: 14, allowed: 10 }));
     let case = case.received(A, at(4, 100));
     assert_eq!(case.choose(), Choice::Elect(A), "it is back");
 }
@@ -225,16 +229,16 @@ fn with_max_loss_only_the_best_is_known_to_lack_no_more() {
 #[test]
 fn with_max_loss_a_log_that_ended_in_an_older_epoch_may_lack_anything() {
     let mut case = case(Acks::Async).received(B, at(3, 103)).received(C, at(4, 101));
-    case.state.members.get_mut(&C).expect("a member").place.region = "far".into();
+    case.state.members.get_mut(&C).expect("a member").location.region = "far".into();
     (case.rules.max_loss, case.rules.leader_end) = (Some(10), at(4, 101));
-    assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 111, allowed: 10 }));
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::MaxLoss { lacks: 111, allowed: 10 }));
 }
 
 #[test]
 fn with_max_loss_a_leader_that_was_not_followed_may_have_gone_on_from_where_it_began() {
     let mut case = case(Acks::Async).received(B, at(3, 98)).received(C, at(3, 98));
     (case.rules.max_loss, case.rules.leader_end) = (Some(10), at(3, 100));
-    assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 12, allowed: 10 }));
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::MaxLoss { lacks: 12, allowed: 10 }));
     case.rules.leader_end = at(3, 98);
     assert_eq!(case.choose(), Choice::ElectLacking(B), "it began with no more than they have");
 }
@@ -247,7 +251,7 @@ fn with_max_loss_an_old_leader_that_lost_its_power_is_not_believed_about_its_end
     case.rules.max_loss = Some(10);
     case.rules.leader_end = Position::default();
     case.rules.wanted = Wanted::Only(A);
-    assert_eq!(case.choose(), Choice::Nobody(Lack::MaxLoss { lacks: 29, allowed: 10 }));
+    assert_eq!(case.choose(), Choice::Nobody(ElectionBlocker::MaxLoss { lacks: 29, allowed: 10 }));
 }
 
 #[test]
@@ -255,7 +259,7 @@ fn a_node_that_lost_power_proves_nothing_but_may_lead() {
     // A record that A and C acknowledged may survive only on C, because A lost its log tail.
     let mut one = case(Acks::SemiSync(1)).received(A, at(4, 80)).received(B, at(4, 80));
     one.report(A).intact = false;
-    assert_eq!(one.choose(), Choice::Nobody(Lack::Doubtful { have: 1, need: 2 }));
+    assert_eq!(one.choose(), Choice::Nobody(ElectionBlocker::Doubtful { have: 1, need: 2 }));
     let mut all = one.received(C, at(4, 90));
     assert_eq!(all.choose(), Choice::Elect(C));
     all.report(A).end = at(4, 95);
@@ -267,12 +271,12 @@ fn after_a_total_power_failure_all_must_report_or_an_operator_decides() {
     let mut some = case(Acks::SemiSync(1)).received(B, at(4, 80)).received(C, at(4, 90));
     some.report(B).intact = false;
     some.report(C).intact = false;
-    assert_eq!(some.choose(), Choice::Nobody(Lack::Doubtful { have: 0, need: 2 }));
+    assert_eq!(some.choose(), Choice::Nobody(ElectionBlocker::Doubtful { have: 0, need: 2 }));
     let mut all = some.received(A, at(4, 85));
     all.report(A).intact = false;
     assert_eq!(all.choose(), Choice::ElectLacking(C));
     all.report(C).present = false;
-    assert_eq!(all.choose(), Choice::Nobody(Lack::Doubtful { have: 0, need: 2 }));
+    assert_eq!(all.choose(), Choice::Nobody(ElectionBlocker::Doubtful { have: 0, need: 2 }));
     all.reports.remove(&A);
     all.report(C).present = true;
     all.rules.forced = true;
@@ -298,5 +302,5 @@ fn a_node_loading_a_snapshot_counts_but_does_not_lead() {
     loads.report(C).whole = false;
     assert_eq!(loads.choose(), Choice::Elect(B));
     loads.report(C).end = at(4, 95);
-    assert_eq!(loads.choose(), Choice::Nobody(Lack::Behind), "it has more than B");
+    assert_eq!(loads.choose(), Choice::Nobody(ElectionBlocker::Behind), "it has more than B");
 }

@@ -7,8 +7,8 @@ use trefoil_replication::single_leader::Acks;
 
 use crate::raft::Index;
 use crate::state::{
-    Addresses, Command, ControlState, DEFAULT_KEYSPACE, Directive, Granted, KeyspacePolicy, Member,
-    MemberKind, Origin, Place, Refusal, RevokeReason,
+    Addresses, Command, ControlState, DEFAULT_KEYSPACE, Directive, Granted, KeyspacePolicy,
+    Location, Member, MemberKind, PolicyOrigin, Refusal, RevokeReason,
 };
 
 const SHARD: ShardId = ShardId(0);
@@ -24,7 +24,7 @@ fn member(node: u128) -> Member {
             client_port: 6_000 + node as u16,
             client_tls_port: 0,
         },
-        place: Place::default(),
+        location: Location::default(),
     }
 }
 
@@ -187,7 +187,7 @@ fn a_third_member_makes_the_default_policy_semi_sync() {
     let acks = |state: &ControlState| state.keyspaces[DEFAULT_KEYSPACE].acks.acks;
     assert_eq!(acks(&three()), Acks::SemiSync(1));
     let mut state = ControlState::new(ClusterId(9));
-    let policy = KeyspacePolicy { origin: Origin::Chosen, ..KeyspacePolicy::alone() };
+    let policy = KeyspacePolicy { origin: PolicyOrigin::Chosen, ..KeyspacePolicy::alone() };
     let found = Command::Found { member: member(1), shard: SHARD, epoch: Epoch(4), policy };
     let witness = Member { kind: MemberKind::Witness, ..member(2) };
     for command in [found, Command::Join(witness), Command::Join(member(3))] {
@@ -207,18 +207,18 @@ fn a_third_member_makes_the_default_policy_semi_sync() {
 #[test]
 fn a_synced_index_is_kept_until_the_member_is_removed() {
     let mut state = three();
-    let held = |upto, nodes: &[u128]| Command::Held {
+    let held = |upto, nodes: &[u128]| Command::Synced {
         upto: Index(upto),
         nodes: nodes.iter().copied().map(NodeId).collect(),
     };
     state.apply(&held(20, &[2, 3, 9])).expect("always");
     state.apply(&held(10, &[3])).expect("always");
     state.validate();
-    assert_eq!(state.held.get(&NodeId(3)), Some(&Index(20)), "it had more before");
+    assert_eq!(state.synced.get(&NodeId(3)), Some(&Index(20)), "it had more before");
     let again = Member { generation: 2, ..member(3) };
     state.apply(&Command::Join(again)).expect("it has started again");
-    assert_eq!(state.held.get(&NodeId(3)), Some(&Index(20)), "a start changes nothing about it");
+    assert_eq!(state.synced.get(&NodeId(3)), Some(&Index(20)), "a start changes nothing about it");
     state.apply(&Command::Leave(NodeId(3))).expect("it is not electable");
-    assert_eq!(state.held.keys().collect::<Vec<_>>(), [&NodeId(2)], "9 is no member");
+    assert_eq!(state.synced.keys().collect::<Vec<_>>(), [&NodeId(2)], "9 is no member");
     state.validate();
 }

@@ -12,7 +12,7 @@ use trefoil_cluster::control::{
 use trefoil_cluster::raft::{Index, Start};
 use trefoil_cluster::sharding::SlotTable;
 use trefoil_cluster::state::{
-    Addresses, FIRST_SHARD, KeyspacePolicy, Member, MemberKind, Origin, PeerAddress, Place,
+    Addresses, FIRST_SHARD, KeyspacePolicy, Location, Member, MemberKind, PeerAddress, PolicyOrigin,
 };
 use trefoil_replication::single_leader::Acks;
 
@@ -162,7 +162,7 @@ impl World {
             if at == 0 { (self.options.shards, None) } else { (1, Some(ShardId(node.shard))) };
         let options =
             ControlOptions { seed: self.rng.random(), shards, wanted_shard, ..self.options };
-        let mut policy = KeyspacePolicy { origin: Origin::Chosen, ..KeyspacePolicy::alone() };
+        let mut policy = KeyspacePolicy { origin: PolicyOrigin::Chosen, ..KeyspacePolicy::alone() };
         policy.acks.acks = self.acks;
         let (peers, client_host) = (address(at), "127.0.0.1".into());
         let own = Member {
@@ -170,7 +170,7 @@ impl World {
             generation: node.generation,
             kind: MemberKind::Data,
             addresses: Addresses { peers, client_host, client_port: 1, client_tls_port: 0 },
-            place: Place::default(),
+            location: Location::default(),
         };
         let (raft, cluster) = (Some(node.disk.clone()), ClusterId(node.id));
         let start =

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestError, TestRng, TestRunner};
-use trefoil_clock::{Hlc, Horizon, Origin, RegionId};
+use trefoil_clock::{Hlc, MatrixClock, Origin, RegionId};
 
 use super::specification::value;
 use super::*;
@@ -25,7 +25,7 @@ struct Node {
     /// The delivered events, as a bit set.
     heard: u64,
     last: u64,
-    horizon: Horizon,
+    horizon: MatrixClock,
 }
 
 struct Network {
@@ -82,11 +82,11 @@ impl Network {
                 node.region.hear(record);
                 node.heard |= 1 << at;
                 node.last = node.last.max(record.dot.stamp.0);
-                node.horizon.on_holds(RegionId(from as u32), &record.clock);
+                node.horizon.on_acked(RegionId(from as u32), &record.clock);
             }
             Message::Clocks(holds, knows) => {
-                node.horizon.on_holds(RegionId(from as u32), holds);
-                node.horizon.on_knows(RegionId(from as u32), knows);
+                node.horizon.on_acked(RegionId(from as u32), holds);
+                node.horizon.on_held(RegionId(from as u32), knows);
             }
         }
         self.links[from][to].pop_front();

@@ -9,7 +9,7 @@ mod streams;
 
 use std::ops::ControlFlow;
 
-use trefoil_clock::{Hlc, Horizon, Origin, RegionId};
+use trefoil_clock::{Hlc, MatrixClock, Origin, RegionId};
 
 use super::*;
 use crate::apply::{Record, Stop, apply, apply_alone, apply_live, load_piece};
@@ -70,7 +70,7 @@ struct Region {
     origin: Origin,
     /// Its version vector.
     clock: VersionVector,
-    horizon: Horizon,
+    horizon: MatrixClock,
     /// Its local records in order, each with its version vector.
     log: Vec<(Dot, VersionVector, Vec<u8>)>,
     /// How many records of each region it has merged.
@@ -111,7 +111,7 @@ impl Saving {
 
 impl Region {
     fn new(number: u32) -> Region {
-        let mut horizon = Horizon::default();
+        let mut horizon = MatrixClock::default();
         let others = (0..REGIONS as u32).filter(|&other| other != number).map(RegionId);
         horizon.set_others(&VersionVector::default(), others);
         Region {
@@ -357,7 +357,7 @@ fn deliver(regions: &mut [Region], from: usize, to: usize) -> bool {
     }
     to.publish();
     to.heard[from] += 1;
-    to.horizon.on_holds(RegionId(from as u32), &clock);
+    to.horizon.on_acked(RegionId(from as u32), &clock);
     true
 }
 
@@ -405,8 +405,8 @@ fn compact(regions: &mut [Region]) {
         for (from, (holds, knows)) in told.iter().enumerate().filter(|(from, _)| *from != to) {
             // A version vector arrives only after the records that it covers.
             if region.clock.includes(holds) {
-                region.horizon.on_holds(RegionId(from as u32), holds);
-                region.horizon.on_knows(RegionId(from as u32), knows);
+                region.horizon.on_acked(RegionId(from as u32), holds);
+                region.horizon.on_held(RegionId(from as u32), knows);
             }
         }
         region.stand();

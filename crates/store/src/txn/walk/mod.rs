@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 
 use trefoil_clock::{Lsn, ShardId, Shards};
 
-use crate::collection::{Content, ROW_LEN_MAX, SharedLarge};
+use crate::collection::{Content, ROW_LEN_MAX, SharedCollection};
 use crate::entry::{Entry, Payload, SharedBytes};
 use crate::item::Item;
 use crate::key::{Key, STRIPES, shard_of_stripe};
@@ -327,7 +327,7 @@ pub struct LargeEntry {
 #[derive(Debug)]
 enum LargeValue {
     String(SharedBytes, Option<Item>),
-    Collection(SharedLarge),
+    Collection(SharedCollection),
 }
 
 /// Bytes of elements in a part of a collection, about: encoded in some thirty microseconds.

@@ -1,11 +1,11 @@
-//! The greeting between nodes, from both ends at once.
+//! Tests of the handshake, with both ends in one process.
 
 use std::sync::Arc;
 
 use proptest::prelude::*;
 use trefoil_clock::{ClusterId, NodeId};
 use trefoil_wire::peer::{
-    ClusterSecret, Greeting, GreetingError, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
+    ClusterSecret, HandshakeError, Handshaker, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
     VersionRange,
 };
 
@@ -23,7 +23,7 @@ fn hello(node: u128) -> Hello {
     }
 }
 
-/// No hash, but it depends on the key and on all that it covers.
+/// A stand-in for the HMAC that depends on the key and on every byte of the input.
 fn secret(key: u8) -> Option<ClusterSecret> {
     Some(Arc::new(move |covered: &[u8]| {
         let mut mac = [key; 32];
@@ -34,11 +34,11 @@ fn secret(key: u8) -> Option<ClusterSecret> {
     }))
 }
 
-type Outcome = Result<Peer, GreetingError>;
+type Outcome = Result<Peer, HandshakeError>;
 
-/// Two ends and what each said and came to.
+/// Both ends of a handshake, with their output and results.
 struct Meeting {
-    ends: [Greeting; 2],
+    ends: [Handshaker; 2],
     said: [Vec<u8>; 2],
     heard: [usize; 2],
     outcomes: [Option<Outcome>; 2],
@@ -46,15 +46,15 @@ struct Meeting {
 }
 
 impl Meeting {
-    fn new(dialer: Hello, key: Option<ClusterSecret>, listener: Greeting) -> Meeting {
+    fn new(dialer: Hello, key: Option<ClusterSecret>, listener: Handshaker) -> Meeting {
         let mut said = Vec::new();
-        let dialer = Greeting::dial(dialer, key, &mut said);
+        let dialer = Handshaker::dial(dialer, key, &mut said);
         let transcript = vec![format!("dialer {}", hex(&said))];
         let (heard, outcomes) = ([0; 2], [None, None]);
         Meeting { ends: [dialer, listener], said: [said, vec![]], heard, outcomes, transcript }
     }
 
-    /// Passes at most `most` bytes on to each end, in turn, until nobody has more to say.
+    /// Passes at most `most` bytes on to each end, in turn, until neither sends more.
     fn run(mut self, most: usize) -> Meeting {
         let mut shown = [0usize; 2];
         loop {
@@ -102,7 +102,7 @@ fn hex(bytes: &[u8]) -> String {
 
 fn meet(keys: [Option<ClusterSecret>; 2]) -> Meeting {
     let [dialer, listener] = keys;
-    Meeting::new(hello(1), dialer, Greeting::accept(hello(2), listener)).run(usize::MAX)
+    Meeting::new(hello(1), dialer, Handshaker::accept(hello(2), listener)).run(usize::MAX)
 }
 
 fn peer(node: u128) -> Peer {
@@ -125,28 +125,28 @@ fn the_bytes_of_greetings_are_pinned() {
 }
 
 #[test]
-fn both_learn_who_the_other_is() {
+fn both_ends_learn_the_identity_of_the_other() {
     for keys in [[None, None], [secret(5), secret(5)]] {
         assert_eq!(meet(keys).outcomes(), (Ok(peer(2)), Ok(peer(1))));
     }
 }
 
 #[test]
-fn different_secrets_are_told_to_both() {
+fn different_secrets_are_reported_to_both() {
     let (dialer, listener) = meet([secret(5), secret(6)]).outcomes();
-    assert_eq!(listener, Err(GreetingError::SecretDiffers { node: NodeId(1) }));
-    let Err(GreetingError::Refused { text }) = dialer else { panic!("{dialer:?}") };
+    assert_eq!(listener, Err(HandshakeError::SecretDiffers { node: NodeId(1) }));
+    let Err(HandshakeError::Refused { text }) = dialer else { panic!("{dialer:?}") };
     assert!(text.starts_with("the cluster secrets of this node and of node 0000"), "{text}");
 }
 
 #[test]
-fn a_secret_on_one_side_only_is_told_to_both() {
+fn a_secret_on_one_side_only_is_reported_to_both() {
     let (dialer, listener) = meet([None, secret(6)]).outcomes();
-    assert_eq!(dialer, Err(GreetingError::SecretMissingHere { node: NodeId(2) }));
-    assert_eq!(listener, Err(GreetingError::SecretMissingThere { node: NodeId(1) }));
+    assert_eq!(dialer, Err(HandshakeError::SecretMissingHere { node: NodeId(2) }));
+    assert_eq!(listener, Err(HandshakeError::SecretMissingThere { node: NodeId(1) }));
     let (dialer, listener) = meet([secret(6), None]).outcomes();
-    assert_eq!(dialer, Err(GreetingError::SecretMissingThere { node: NodeId(2) }));
-    assert_eq!(listener, Err(GreetingError::SecretMissingHere { node: NodeId(1) }));
+    assert_eq!(dialer, Err(HandshakeError::SecretMissingThere { node: NodeId(2) }));
+    assert_eq!(listener, Err(HandshakeError::SecretMissingHere { node: NodeId(1) }));
 }
 
 #[test]
@@ -157,10 +157,10 @@ fn the_newest_common_version_is_spoken_or_none() {
     assert_eq!(range(4, 9).highest_common(range(1, 3)), None);
     let (own, other) = (range(2, 3), VERSION_1);
     let dialer = Hello { versions: own, ..hello(1) };
-    let meeting = Meeting::new(dialer, None, Greeting::accept(hello(2), None)).run(usize::MAX);
+    let meeting = Meeting::new(dialer, None, Handshaker::accept(hello(2), None)).run(usize::MAX);
     let (dialer, listener) = meeting.outcomes();
-    assert_eq!(dialer, Err(GreetingError::NoCommonVersion { own, other }));
-    assert_eq!(listener, Err(GreetingError::NoCommonVersion { own: other, other: own }));
+    assert_eq!(dialer, Err(HandshakeError::NoCommonVersion { own, other }));
+    assert_eq!(listener, Err(HandshakeError::NoCommonVersion { own: other, other: own }));
     assert_eq!(
         listener.expect_err("they differ").to_string(),
         "no common protocol version: this node speaks 1, the other one 2 to 3; its cluster is at \
@@ -170,45 +170,45 @@ fn the_newest_common_version_is_spoken_or_none() {
 
 #[test]
 fn a_node_does_not_follow_itself() {
-    let meeting = Meeting::new(hello(1), None, Greeting::accept(hello(1), None)).run(usize::MAX);
-    let same = GreetingError::SameNode { node: NodeId(1) };
+    let meeting = Meeting::new(hello(1), None, Handshaker::accept(hello(1), None)).run(usize::MAX);
+    let same = HandshakeError::SameNode { node: NodeId(1) };
     assert_eq!(meeting.outcomes(), (Err(same.clone()), Err(same)));
 }
 
 #[test]
 fn a_dialer_without_the_magic_gets_no_reply() {
     let mut out = Vec::new();
-    let mut listener = Greeting::accept(hello(2), secret(5));
+    let mut listener = Handshaker::accept(hello(2), secret(5));
     let refused = listener.read(b"GET / HTTP/1.1\r\n\r\n", &mut out);
-    assert_eq!(refused, Err(GreetingError::NotAPeer));
-    assert_eq!(listener.read(b"TREFOILP", &mut out), Err(GreetingError::NotAPeer));
+    assert_eq!(refused, Err(HandshakeError::NotAPeer));
+    assert_eq!(listener.read(b"TREFOILP", &mut out), Err(HandshakeError::NotAPeer));
     assert!(out.is_empty());
 }
 
 #[test]
 fn a_proof_of_another_link_is_worth_nothing() {
     let recorded = meet([secret(5), secret(5)]);
-    let mut listener = Greeting::accept(Hello { nonce: [77; 32], ..hello(2) }, secret(5));
+    let mut listener = Handshaker::accept(Hello { nonce: [77; 32], ..hello(2) }, secret(5));
     let refused = listener.read(&recorded.said[0], &mut Vec::new());
-    assert_eq!(refused, Err(GreetingError::SecretDiffers { node: NodeId(1) }));
+    assert_eq!(refused, Err(HandshakeError::SecretDiffers { node: NodeId(1) }));
 }
 
 #[test]
 fn a_proof_sent_back_to_its_maker_is_worth_nothing() {
     let mut said = Vec::new();
-    let mut dialer = Greeting::dial(hello(1), secret(5), &mut said);
+    let mut dialer = Handshaker::dial(hello(1), secret(5), &mut said);
     let mut listener = Vec::new();
-    Greeting::accept(hello(2), secret(5)).read(&said, &mut listener).expect("a hello");
+    Handshaker::accept(hello(2), secret(5)).read(&said, &mut listener).expect("a hello");
     let mut proof = Vec::new();
     dialer.read(&listener, &mut proof).expect("a hello");
     let refused = dialer.read(&proof, &mut Vec::new());
-    assert_eq!(refused, Err(GreetingError::SecretDiffers { node: NodeId(2) }));
+    assert_eq!(refused, Err(HandshakeError::SecretDiffers { node: NodeId(2) }));
 }
 
 #[test]
-fn what_follows_the_greeting_is_left_alone() {
+fn bytes_after_the_handshake_are_not_consumed() {
     let recorded = meet([secret(5), secret(5)]);
-    let mut listener = Greeting::accept(hello(2), secret(5));
+    let mut listener = Handshaker::accept(hello(2), secret(5));
     let input = [&recorded.said[0][..], b"frames"].concat();
     let greeted = listener.read(&input, &mut Vec::new()).expect("a greeting");
     assert_eq!(greeted.peer, Some(peer(1)));
@@ -218,7 +218,7 @@ fn what_follows_the_greeting_is_left_alone() {
 #[test]
 fn a_hello_of_a_later_version_may_be_longer() {
     let mut said = Vec::new();
-    let _dialer = Greeting::dial(hello(1), None, &mut said);
+    let _dialer = Handshaker::dial(hello(1), None, &mut said);
     said.extend_from_slice(b"more");
     let len = (said.len() - 14) as u32;
     said[8..10].copy_from_slice(&(len as u16).to_le_bytes());
@@ -226,7 +226,7 @@ fn a_hello_of_a_later_version_may_be_longer() {
     digest.update(&len.to_le_bytes());
     digest.update(&said[14..]);
     said[10..14].copy_from_slice(&(digest.finalize() as u32).to_le_bytes());
-    let greeted = Greeting::accept(hello(2), None).read(&said, &mut Vec::new());
+    let greeted = Handshaker::accept(hello(2), None).read(&said, &mut Vec::new());
     assert_eq!(greeted.map(|greeted| greeted.peer), Ok(Some(peer(1))));
 }
 
@@ -235,15 +235,15 @@ fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
     let current = |node| Hello { versions: PEER_VERSIONS, ..hello(node) };
     let dial = |kind| {
         let mut said = Vec::new();
-        (Greeting::dial_for(kind, current(1), secret(5), &mut said), said)
+        (Handshaker::dial_for(kind, current(1), secret(5), &mut said), said)
     };
     for (received, byte) in [(LinkKind::Control, 1), (LinkKind::Forward, 3)] {
         let (mut dialer, said) = (dial(LinkKind::Control).0, dial(received).1);
         assert_eq!((&said[15..19], &said[86..]), (&[2, 0, 3, 0][..], &[byte][..]));
-        assert_eq!(Greeting::requested_kind(&said), Ok(Some(received)));
-        assert!((0..said.len()).all(|end| Greeting::requested_kind(&said[..end]) == Ok(None)));
+        assert_eq!(Handshaker::requested_kind(&said), Ok(Some(received)));
+        assert!((0..said.len()).all(|end| Handshaker::requested_kind(&said[..end]) == Ok(None)));
         let (mut reply, mut proof) = (Vec::new(), Vec::new());
-        let mut listener = Greeting::accept(current(2), secret(5));
+        let mut listener = Handshaker::accept(current(2), secret(5));
         listener.read(&said, &mut reply).expect("a hello");
         dialer.read(&reply, &mut proof).expect("a hello");
         assert_eq!(listener.read(&proof, &mut reply).is_ok(), received == LinkKind::Control);
@@ -253,7 +253,7 @@ fn version_2_appends_the_link_kind_and_the_proof_covers_it() {
 #[test]
 fn a_later_release_falls_back_to_this_version() {
     let later = Hello { versions: VersionRange { min: 2, max: 9 }, ..hello(1) };
-    let listener = Greeting::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, secret(5));
+    let listener = Handshaker::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, secret(5));
     let (dialer, listener) = Meeting::new(later, secret(5), listener).run(usize::MAX).outcomes();
     for outcome in [dialer, listener] {
         assert_eq!(outcome.map(|peer| peer.version), Ok(PEER_VERSIONS.max));
@@ -263,7 +263,7 @@ fn a_later_release_falls_back_to_this_version() {
 #[test]
 fn a_listener_that_requires_a_level_refuses_older_releases_by_name() {
     let meet = |versions| {
-        let mut listener = Greeting::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, None);
+        let mut listener = Handshaker::accept(Hello { versions: PEER_VERSIONS, ..hello(2) }, None);
         listener.offer(VersionRange { min: 3, max: 3 });
         Meeting::new(Hello { versions, ..hello(1) }, None, listener).run(usize::MAX).outcomes()
     };
@@ -282,7 +282,7 @@ fn a_listener_that_requires_a_level_refuses_older_releases_by_name() {
 proptest! {
     #[test]
     fn a_greeting_in_pieces_is_the_same(most in 1usize..200) {
-        let listener = Greeting::accept(hello(2), secret(5));
+        let listener = Handshaker::accept(hello(2), secret(5));
         let meeting = Meeting::new(hello(1), secret(5), listener).run(most);
         prop_assert_eq!(meeting.outcomes(), (Ok(peer(2)), Ok(peer(1))));
     }
@@ -297,7 +297,7 @@ proptest! {
         let mut said = meet([key(), key()]).said[0].clone();
         let at = at.index(said.len());
         said[at] ^= 1u8 << bit;
-        let greeted = Greeting::accept(hello(2), key()).read(&said, &mut Vec::new());
+        let greeted = Handshaker::accept(hello(2), key()).read(&said, &mut Vec::new());
         prop_assert!(!matches!(greeted, Ok(greeted) if greeted.peer.is_some()));
     }
 }

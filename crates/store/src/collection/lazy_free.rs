@@ -1,21 +1,22 @@
-//! What is left of large collections that are gone, to be freed a little at a time.
+//! The lazy-free queue, which frees deleted large collections a little at a time.
 //!
-//! Whoever deletes one holds its key, and must not free millions of rows meanwhile: he leaves his share of it here.
-//! A worker takes it apart between commands. What somebody else still shares (a snapshot, a reply) is his to free.
+//! A command that deletes a collection holds the key's lock, so it must not free millions of rows.
+//! It queues its reference instead, and a worker frees the rows between commands. Parts that a
+//! snapshot or a reply still shares are freed by their last owner.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use super::large::SharedLarge;
+use super::large::SharedCollection;
 use super::tree::Node;
 use crate::sync::{Mutex, lock};
 
-/// See the module.
+/// The deleted collections that wait to be freed.
 #[derive(Default)]
-pub(crate) struct Rubble {
-    /// What was left and not looked at yet. Locked for a moment only: keys are held.
-    left: Mutex<Vec<SharedLarge>>,
+pub(crate) struct LazyFreeQueue {
+    /// Collections not yet started. Locked only briefly, because callers hold stripe locks.
+    waiting: Mutex<Vec<SharedCollection>>,
     nodes: Mutex<Nodes>,
-    is_there: AtomicBool,
+    is_pending: AtomicBool,
     pub(crate) counts: LazyFreeCounts,
 }
 
@@ -28,7 +29,7 @@ pub struct LazyFreeCounts {
     pub freed: AtomicU64,
 }
 
-/// Parts of trees that nobody knows any more.
+/// Tree nodes that no collection refers to any more.
 #[derive(Default)]
 pub(super) struct Nodes {
     /// A collection has been taken from the queue and is not yet counted as freed.
@@ -39,25 +40,25 @@ pub(super) struct Nodes {
     pub(super) stream_pages: Vec<crate::stream::Page>,
 }
 
-impl Rubble {
-    /// Bytes from which on a collection is worth the care: some hundred rows.
+impl LazyFreeQueue {
+    /// The size in bytes from which a collection is freed lazily: several hundred rows.
     pub(crate) const MEMORY_MIN: usize = 128 << 10;
 
-    /// Takes a share of a collection; the caller lets go of his other ones at once.
-    pub(crate) fn leave(&self, large: SharedLarge) {
+    /// Queues a reference to a collection. The caller drops its other references at once.
+    pub(crate) fn push(&self, large: SharedCollection) {
         self.counts.pending.fetch_add(1, Relaxed);
-        lock(&self.left).push(large);
-        self.is_there.store(true, Relaxed);
+        lock(&self.waiting).push(large);
+        self.is_pending.store(true, Relaxed);
     }
 
     /// Whether there is something to be freed.
     #[inline]
-    pub(crate) fn is_there(&self) -> bool {
-        self.is_there.load(Relaxed)
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_pending.load(Relaxed)
     }
 
-    /// Frees up to `rows` rows, about. Whether something is left.
-    pub(crate) fn clear_away(&self, rows: usize) -> bool {
+    /// Frees about `rows` rows. Returns whether more remain.
+    pub(crate) fn free_lazily(&self, rows: usize) -> bool {
         let mut nodes = lock(&self.nodes);
         for _ in 0..rows {
             if nodes.free_one() {
@@ -67,14 +68,14 @@ impl Rubble {
                 self.counts.pending.fetch_sub(1, Relaxed);
                 self.counts.freed.fetch_add(1, Relaxed);
             }
-            let mut left = lock(&self.left);
-            let Some(large) = left.pop() else {
-                self.is_there.store(false, Relaxed);
+            let mut waiting = lock(&self.waiting);
+            let Some(large) = waiting.pop() else {
+                self.is_pending.store(false, Relaxed);
                 return false;
             };
-            drop(left);
+            drop(waiting);
             nodes.is_freeing = true;
-            if let Some(large) = SharedLarge::into_inner(large) {
+            if let Some(large) = SharedCollection::into_inner(large) {
                 large.fell(&mut nodes);
             }
         }
@@ -101,13 +102,13 @@ impl Nodes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::collection::Large;
+    use crate::collection::LargeCollection;
     use crate::{KeyHasher, Kind};
 
     #[test]
     fn what_is_left_is_freed_little_by_little_and_what_is_shared_by_others_is_not() {
-        let (rubble, hasher) = (Rubble::default(), KeyHasher::new(1));
-        let mut sets = [Large::empty(Kind::Set), Large::empty(Kind::Set)];
+        let (queue, hasher) = (LazyFreeQueue::default(), KeyHasher::new(1));
+        let mut sets = [LargeCollection::empty(Kind::Set), LargeCollection::empty(Kind::Set)];
         for set in &mut sets {
             for member in 0..10_000u32 {
                 let name = &member.to_le_bytes()[..];
@@ -117,20 +118,20 @@ mod tests {
                 );
             }
         }
-        let [mine, shared] = sets.map(SharedLarge::new);
-        let others = SharedLarge::clone(&shared);
-        rubble.leave(shared);
-        assert!(rubble.clear_away(1) && !rubble.clear_away(1) && !rubble.is_there());
-        assert_eq!((others.len(), SharedLarge::strong_count(&others)), (10_000, 1));
+        let [mine, shared] = sets.map(SharedCollection::new);
+        let others = SharedCollection::clone(&shared);
+        queue.push(shared);
+        assert!(queue.free_lazily(1) && !queue.free_lazily(1) && !queue.is_pending());
+        assert_eq!((others.len(), SharedCollection::strong_count(&others)), (10_000, 1));
 
-        rubble.leave(SharedLarge::clone(&mine));
+        queue.push(SharedCollection::clone(&mine));
         drop(mine);
-        let counts = || [&rubble.counts.pending, &rubble.counts.freed].map(|it| it.load(Relaxed));
-        assert!(rubble.clear_away(2));
+        let counts = || [&queue.counts.pending, &queue.counts.freed].map(|it| it.load(Relaxed));
+        assert!(queue.free_lazily(2));
         assert_eq!(counts(), [1, 1]);
-        let steps = (1..1_000).take_while(|_| rubble.clear_away(10)).count();
+        let steps = (1..1_000).take_while(|_| queue.free_lazily(10)).count();
         assert!(steps > 10, "one call frees no more than it is asked to: {steps}");
         assert_eq!(counts(), [0, 2]);
-        assert!(!rubble.is_there());
+        assert!(!queue.is_pending());
     }
 }

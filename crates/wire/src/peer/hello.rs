@@ -1,0 +1,342 @@
+//! The messages of the handshake and their encoding: hello, proof and refusal.
+//!
+//! Each is `len u16 | crc u32 | kind u8 | body`, little-endian. `len` counts the bytes after the
+//! checksum, which is CRC-32C over `len` and those bytes. This framing and the fields of [`Hello`]
+//! are the same in every version; later versions may only append to the hello.
+//!
+//! A proof shows only that the peer knew the secret during the handshake. It neither encrypts nor
+//! authenticates the frames that follow, so untrusted networks need TLS.
+
+use std::fmt;
+use std::sync::Arc;
+
+use trefoil_clock::{ClusterId, FeatureLevel, NodeId};
+
+use super::frame::checksum;
+use super::input::Input;
+
+/// The bytes that precede each side's hello.
+pub(super) const MAGIC: [u8; 8] = *b"TREFOILP";
+
+/// The protocol versions that this release supports. Each is the [`FeatureLevel`] of that number.
+pub const PEER_VERSIONS: VersionRange = VersionRange::since(FeatureLevel::BASE);
+
+/// The first version whose hello ends with a [`LinkKind`]. Version 1 is release 0.1.0.
+const LINK_KIND_SINCE: u16 = 2;
+
+/// The largest `len` of a handshake message.
+pub(super) const HANDSHAKE_MAX: usize = 1024;
+
+const PREFIX_BYTES: usize = 6;
+/// The longest text of a refusal, in bytes.
+const TEXT_MAX: usize = 512;
+
+/// Computes HMAC-SHA256 with the cluster secret as the key. The caller supplies the cryptography.
+pub type ClusterSecret = Arc<dyn Fn(&[u8]) -> [u8; 32] + Send + Sync>;
+
+/// An inclusive range of protocol versions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct VersionRange {
+    /// The oldest, at least 1.
+    pub min: u16,
+    /// The newest, at least `min`.
+    pub max: u16,
+}
+
+impl VersionRange {
+    /// The versions that a node offers if it requires `level` of its peers.
+    #[must_use]
+    pub const fn since(level: FeatureLevel) -> VersionRange {
+        VersionRange { min: level.0, max: FeatureLevel::SUPPORTED.0 }
+    }
+
+    /// The newest version in both ranges.
+    #[must_use]
+    pub fn highest_common(self, other: VersionRange) -> Option<u16> {
+        let newest = self.max.min(other.max);
+        (newest >= self.min && newest >= other.min).then_some(newest)
+    }
+}
+
+impl fmt::Display for VersionRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.min == self.max {
+            write!(f, "{}", self.max)
+        } else {
+            write!(f, "{} to {}", self.min, self.max)
+        }
+    }
+}
+
+/// The purpose of a connection, chosen by the dialer. It selects the protocol after the handshake.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(u8)]
+pub enum LinkKind {
+    /// Log records and snapshots.
+    Replication = 0,
+    /// Raft, leases, gossip and bootstrap within one replication group.
+    Control = 1,
+    /// The member table of a multi-leader or leaderless cluster.
+    Membership = 2,
+    /// Forwarded client commands.
+    Forward = 3,
+    /// One status report, for the console and service discovery.
+    Status = 4,
+    /// Slots and the shared catalog, between the leaders of two shards.
+    Shard = 5,
+    /// One exchange of feature level reports. From version 3.
+    Level = 6,
+    /// Repeated exchanges of clock reports. From version 3.
+    Clock = 7,
+}
+
+impl LinkKind {
+    fn from_byte(byte: u8) -> Option<LinkKind> {
+        use LinkKind::{Clock, Control, Forward, Level, Membership, Replication, Shard, Status};
+        [Replication, Control, Membership, Forward, Status, Shard, Level, Clock]
+            .into_iter()
+            .find(|&kind| kind as u8 == byte)
+    }
+}
+
+/// The end of a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum Role {
+    /// The side that opened the connection.
+    Dialer = 1,
+    /// The side that accepted it.
+    Listener = 2,
+}
+
+/// Whether a node has a cluster secret.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum SecretState {
+    /// It neither sends nor requires a proof.
+    Unset = 0,
+    /// It sends a proof and requires one.
+    Set = 1,
+}
+
+/// The first message of each side.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Hello {
+    /// The versions that the sender offers.
+    pub versions: VersionRange,
+    /// The sender's id.
+    pub node: NodeId,
+    /// The cluster that the sender's data belongs to.
+    pub cluster: ClusterId,
+    /// A fresh random value, which makes this link's proofs useless on any other link.
+    pub nonce: [u8; 32],
+    /// The sender's port for clients.
+    pub client_port: u16,
+    /// Whether the sender requires a proof.
+    pub secret: SecretState,
+}
+
+/// The other side of a completed handshake.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Peer {
+    /// The version that both sides use on this link.
+    pub version: u16,
+    /// The versions that it offered.
+    pub versions: VersionRange,
+    /// Its id.
+    pub node: NodeId,
+    /// The cluster that it claims to belong to. The handshake does not check this.
+    pub cluster: ClusterId,
+    /// Its port for clients.
+    pub client_port: u16,
+}
+
+/// Why a handshake failed. The other side is sent the reason, except for
+/// [`HandshakeError::Refused`], [`HandshakeError::NotAPeer`] and [`HandshakeError::Malformed`].
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum HandshakeError {
+    /// The input does not start with the magic.
+    #[error("the other side does not speak the peer protocol")]
+    NotAPeer,
+    /// The input after the magic is invalid or out of order.
+    #[error("the peer's handshake is malformed")]
+    Malformed,
+    /// The two releases share no version.
+    #[error("no common protocol version: this node speaks {own}, the other one {other}{}", upgrade_advice(*.own, *.other))]
+    NoCommonVersion {
+        /// The versions that this node offers.
+        own: VersionRange,
+        /// The versions that the peer offers.
+        other: VersionRange,
+    },
+    /// The node has connected to itself, or to a clone of its data directory.
+    #[error("both ends of the link are the same node, {node}")]
+    SameNode {
+        /// The id of both ends.
+        node: NodeId,
+    },
+    /// Only this node has a secret.
+    #[error("this node has a cluster secret, node {node} has none")]
+    SecretMissingThere {
+        /// The peer.
+        node: NodeId,
+    },
+    /// Only the peer has a secret.
+    #[error("this node has no cluster secret, node {node} has one")]
+    SecretMissingHere {
+        /// The peer.
+        node: NodeId,
+    },
+    /// The peer's proof does not match this node's secret.
+    #[error("the cluster secrets of this node and of node {node} differ")]
+    SecretDiffers {
+        /// The peer.
+        node: NodeId,
+    },
+    /// The peer has rejected the handshake.
+    #[error("the peer refused the connection: {text}")]
+    Refused {
+        /// The peer's reason.
+        text: String,
+    },
+}
+
+fn upgrade_advice(own: VersionRange, other: VersionRange) -> String {
+    let [required, supported] = [own.min, other.max].map(FeatureLevel);
+    match (supported.release(), required.release()) {
+        _ if other.max == 1 => {
+            " (release 0.1.0); stop all nodes, upgrade them and start them together".into()
+        }
+        _ if other.min > own.max => {
+            format!("; its cluster is at feature level {}, so upgrade this node", other.min)
+        }
+        (Some(old), Some(new)) => format!(
+            " (release {old}); the cluster is at feature level {required}, so upgrade the older \
+             node to release {new} or later"
+        ),
+        _ => String::new(),
+    }
+}
+
+impl HandshakeError {
+    /// Whether to send the peer a refusal with this error.
+    pub(super) fn is_sent_to_peer(&self) -> bool {
+        use HandshakeError::{Malformed, NotAPeer, Refused};
+        !matches!(self, Refused { .. } | NotAPeer | Malformed)
+    }
+}
+
+/// One message of the handshake.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum HandshakeMessage {
+    Hello(Hello, LinkKind),
+    Proof([u8; 32]),
+    Refused(String),
+}
+
+const HELLO: u8 = 1;
+const PROOF: u8 = 2;
+const REFUSED: u8 = 3;
+
+impl HandshakeMessage {
+    /// Appends the encoded message, without the magic.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&[0; PREFIX_BYTES]);
+        match self {
+            HandshakeMessage::Hello(hello, kind) => {
+                out.push(HELLO);
+                put_hello(out, hello, *kind);
+            }
+            HandshakeMessage::Proof(mac) => {
+                out.push(PROOF);
+                out.extend_from_slice(mac);
+            }
+            HandshakeMessage::Refused(text) => {
+                out.push(REFUSED);
+                out.extend_from_slice(&text.as_bytes()[..text.floor_char_boundary(TEXT_MAX)]);
+            }
+        }
+        let len = (out.len() - start - PREFIX_BYTES) as u16;
+        let crc = checksum(u32::from(len), &[&out[start + PREFIX_BYTES..]]);
+        out[start..start + 2].copy_from_slice(&len.to_le_bytes());
+        out[start + 2..start + PREFIX_BYTES].copy_from_slice(&crc.to_le_bytes());
+    }
+
+    /// Decodes the message at the start of `bytes`, and returns it with its length. Returns `None`
+    /// if it is incomplete.
+    pub(super) fn decode(
+        bytes: &[u8],
+    ) -> Result<Option<(HandshakeMessage, usize)>, HandshakeError> {
+        let mut input = Input::new(bytes);
+        let (Some(len), crc) = (input.u16(), input.u32()) else { return Ok(None) };
+        if len == 0 || usize::from(len) > HANDSHAKE_MAX {
+            return Err(HandshakeError::Malformed);
+        }
+        let all = PREFIX_BYTES + usize::from(len);
+        let Some(message) = bytes.get(PREFIX_BYTES..all) else { return Ok(None) };
+        if crc != Some(checksum(u32::from(len), &[message])) {
+            return Err(HandshakeError::Malformed);
+        }
+        HandshakeMessage::read(message)
+            .map(|message| Some((message, all)))
+            .ok_or(HandshakeError::Malformed)
+    }
+
+    fn read(bytes: &[u8]) -> Option<HandshakeMessage> {
+        let mut input = Input::new(bytes);
+        match input.u8()? {
+            HELLO => {
+                let hello = read_hello(&mut input)?;
+                let kind = match hello.versions.max >= LINK_KIND_SINCE {
+                    true => LinkKind::from_byte(input.u8()?)?,
+                    false => LinkKind::Replication,
+                };
+                Some(HandshakeMessage::Hello(hello, kind))
+            }
+            PROOF => {
+                let mac = input.array()?;
+                input.is_empty().then_some(HandshakeMessage::Proof(mac))
+            }
+            REFUSED => {
+                let text = String::from_utf8_lossy(input.rest());
+                // The text is logged, so a peer must not be able to inject control characters.
+                let shown = |c: char| if c.is_control() { ' ' } else { c };
+                Some(HandshakeMessage::Refused(text.chars().map(shown).collect()))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Appends the fields of a hello. A proof covers these same bytes.
+pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello, kind: LinkKind) {
+    out.extend_from_slice(&hello.versions.min.to_le_bytes());
+    out.extend_from_slice(&hello.versions.max.to_le_bytes());
+    out.extend_from_slice(&hello.node.0.to_le_bytes());
+    out.extend_from_slice(&hello.cluster.0.to_le_bytes());
+    out.extend_from_slice(&hello.nonce);
+    out.extend_from_slice(&hello.client_port.to_le_bytes());
+    out.push(hello.secret as u8);
+    if hello.versions.max >= LINK_KIND_SINCE {
+        out.push(kind as u8);
+    }
+}
+
+/// Decodes the fields that all versions share. The caller ignores any that a later version appends.
+fn read_hello(input: &mut Input<'_>) -> Option<Hello> {
+    let versions = VersionRange { min: input.u16()?, max: input.u16()? };
+    let node = NodeId(input.u128()?);
+    let cluster = ClusterId(input.u128()?);
+    let nonce = input.array()?;
+    let client_port = input.u16()?;
+    let secret = if input.flag()? { SecretState::Set } else { SecretState::Unset };
+    (versions.min >= 1 && versions.min <= versions.max).then_some(Hello {
+        versions,
+        node,
+        cluster,
+        nonce,
+        client_port,
+        secret,
+    })
+}
