@@ -5,7 +5,7 @@
 
 use trefoil_clock::{ClusterId, NodeId};
 use trefoil_fuzz::fuzz_target;
-use trefoil_wire::peer::{FrameReader, Greeting, Hello, PEER_VERSIONS, SecretState, encode};
+use trefoil_wire::peer::{FrameReader, Handshaker, Hello, PEER_VERSIONS, SecretState, encode};
 
 fn greet(bytes: &[u8]) {
     let hello = Hello {
@@ -17,10 +17,10 @@ fn greet(bytes: &[u8]) {
         secret: SecretState::Unset,
     };
     let mut out = Vec::new();
-    let mut greeting = Greeting::accept(hello, None);
+    let mut greeting = Handshaker::accept(hello, None);
     if let Ok(greeted) = greeting.read(bytes, &mut out) {
         assert!(greeted.used <= bytes.len());
-        assert!(greeted.peer.is_none() || matches!(Greeting::requested_kind(bytes), Ok(Some(_))));
+        assert!(greeted.peer.is_none() || matches!(Handshaker::requested_kind(bytes), Ok(Some(_))));
     }
 }
 
@@ -39,7 +39,7 @@ fn frames(bytes: &[u8], piece: usize) -> Vec<u8> {
 }
 
 fuzz_target!(|bytes: &[u8]| {
-    let _ = Greeting::requested_kind(bytes);
+    let _ = Handshaker::requested_kind(bytes);
     greet(bytes);
     let whole = frames(bytes, bytes.len().max(1));
     assert!(bytes.starts_with(&whole));

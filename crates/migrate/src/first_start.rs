@@ -131,7 +131,7 @@ fn replay(
             let spare =
                 LogBatch { bytes: Vec::with_capacity(BATCH_BYTES + 4_096), ..LogBatch::default() };
             log.send(replayer.writer.log.take(spare)).map_err(io::Error::other)?;
-            while keyspace.clear_away(usize::MAX) {}
+            while keyspace.free_lazily(usize::MAX) {}
             if reported_at.elapsed() >= PROGRESS_INTERVAL {
                 reported_at = Instant::now();
                 tracing::info!("loaded {}%", bytes * 100 / dataset.bytes());

@@ -73,7 +73,7 @@ impl Resolved {
                 event => replayer.apply(event)?,
             }
             replayer.writer.log.take(LogBatch::default());
-            replayed.clear_away(usize::MAX);
+            replayed.free_lazily(usize::MAX);
             Ok(())
         })?;
         let skipped = replayer.skips.count;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trefoil_clock::Lsn;
 use trefoil_cluster::control::{ControlView, Done, Request, RequestError};
-use trefoil_cluster::controller::Lack;
+use trefoil_cluster::controller::ElectionBlocker;
 use trefoil_commands::CommandError;
 use trefoil_node::session::{Asked, Waiting};
 use trefoil_node::worker::NodeCall;
@@ -95,7 +95,12 @@ fn note(call: &mut NodeCall<'_>, asked: Asked) {
 
 /// Whether a retry may soon give a different result.
 pub(super) fn is_early(error: &RequestError) -> bool {
-    matches!(error, RequestError::NotFit(Lack::NoCandidate | Lack::Settling | Lack::Asked(_)))
+    matches!(
+        error,
+        RequestError::NotFit(
+            ElectionBlocker::NoCandidate | ElectionBlocker::Settling | ElectionBlocker::Asked(_)
+        )
+    )
 }
 
 /// Retries the command until the committed change takes effect or `until_ms` passes.

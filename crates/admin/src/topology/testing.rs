@@ -7,7 +7,7 @@ use trefoil_cluster::control::ControlView;
 use trefoil_cluster::controller::Stage;
 use trefoil_cluster::raft::{Index, Term};
 use trefoil_cluster::state::{
-    Addresses, Command, ControlState, KeyspacePolicy, Member, MemberKind, Place,
+    Addresses, Command, ControlState, KeyspacePolicy, Location, Member, MemberKind,
 };
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_replication::single_leader::Acks;
@@ -26,7 +26,7 @@ fn member(node: u128, kind: MemberKind) -> Member {
             client_port,
             client_tls_port: 0,
         },
-        place: Place { region: "eu".into(), zone: "a".into() },
+        location: Location { region: "eu".into(), zone: "a".into() },
     }
 }
 

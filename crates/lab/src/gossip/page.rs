@@ -34,7 +34,7 @@ pub(super) fn row(cell: &Cell) -> [String; 11] {
         time(cell.rounds(|run| run.joined_ms)),
         time(cell.rounds(|run| run.informed_ms)),
         time(cell.rounds(|run| run.detected_ms)),
-        time(cell.rounds(|run| run.mourned_ms)),
+        time(cell.rounds(|run| run.all_detected_ms)),
         format!("{:.2}", cell.mean(|run| run.false_suspicions)),
         format!("{:.4}", cell.mean(|run| run.false_deaths)),
         format!("{:.0}", cell.mean(|run| run.datagrams)),
@@ -125,7 +125,7 @@ fn compared(cells: &[Cell]) -> String {
             format!("{}%", loss / 10),
             mean(cell.rounds(|run| run.updated_ms)),
             format!("{:.1}", theory::spreading(nodes, loss)),
-            mean(cell.rounds(|run| run.mourned_ms)),
+            mean(cell.rounds(|run| run.all_detected_ms)),
             format!("{:.1}", theory::death(nodes, loss)),
         ]
     });

@@ -62,7 +62,7 @@ pub(super) fn svg(cells: &[Cell]) -> String {
         spreading.push(line("news", "update", of(|run| run.updated_ms)));
         spreading.push(line("newcomer", "join seen", of(|run| run.joined_ms)));
         spreading.push(line("theory", "expected", expected(theory::spreading)));
-        deaths.push(line("death", "full detection", of(|run| run.mourned_ms)));
+        deaths.push(line("death", "full detection", of(|run| run.all_detected_ms)));
         deaths.push(line("theory", "expected", expected(theory::death)));
     }
     panel(&mut text, 0.0, "Rounds to spread an update", &spreading);

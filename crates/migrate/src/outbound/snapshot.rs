@@ -75,7 +75,7 @@ pub(super) fn take(
         (RdbWriter::new(context.spool()?, flavor)?, scratch::keyspace(rand::random()));
     for slice in slices() {
         copy.reset();
-        while copy.clear_away(usize::MAX) {}
+        while copy.free_lazily(usize::MAX) {}
         copy.restore_names(names.0, names.1);
         apply(&copy, &mut Writer::new(0, 1), start, &catalog).map_err(io::Error::other)?;
         load_slice(&copy, &mut spool)?;

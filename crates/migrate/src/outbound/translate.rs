@@ -134,7 +134,7 @@ impl Translator {
             self.commands.push(&[b"RESTORE", key, &deadline, &payload, b"REPLACE", b"ABSTTL"]);
         });
         replay(Lsn(2), Effect::Delete { table, key, cause: Cause::Command })?;
-        while self.scratch.clear_away(usize::MAX) {}
+        while self.scratch.free_lazily(usize::MAX) {}
         Ok(())
     }
 }

@@ -115,8 +115,8 @@ fn record(member: &Member) -> NodeRecord {
         address: gossip_address(member.node),
     };
     let metadata = Metadata {
-        region: member.place.region.clone(),
-        zone: member.place.zone.clone(),
+        region: member.location.region.clone(),
+        zone: member.location.zone.clone(),
         kind: match member.kind {
             MemberKind::Data => NodeKind::Data,
             MemberKind::Witness => NodeKind::Witness,

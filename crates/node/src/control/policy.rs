@@ -2,7 +2,7 @@
 //! committed policy, and a lone node commits its own configuration.
 
 use trefoil_cluster::control::{Action, Request};
-use trefoil_cluster::state::{ControlState, DEFAULT_KEYSPACE, KeyspacePolicy, Origin};
+use trefoil_cluster::state::{ControlState, DEFAULT_KEYSPACE, KeyspacePolicy, PolicyOrigin};
 use trefoil_config::settings::Settings;
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::manifest::{ManifestFile, ack_values};
@@ -14,8 +14,8 @@ pub(super) fn founding_policy(settings: &Settings) -> KeyspacePolicy {
     let acks = settings.policy();
     let alone = KeyspacePolicy::alone();
     let origin = match settings.is_given("acks") || acks.acks != alone.acks.acks {
-        true => Origin::Chosen,
-        false => Origin::Default,
+        true => PolicyOrigin::Chosen,
+        false => PolicyOrigin::Default,
     };
     KeyspacePolicy { origin, acks, ..alone }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::NodeId;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Member, MemberKind};
 use trefoil_config::version::TREFOIL_VERSION;
-use trefoil_gossip::{DiskHealth, Load, Metadata, NodeKind, Seat, ShardClock};
+use trefoil_gossip::{DiskHealth, Load, Metadata, NodeKind, ShardClock, ShardRole};
 use trefoil_replica::wal::LogHealth;
 
 use super::Node;
@@ -26,11 +26,11 @@ impl Node {
     #[must_use]
     pub fn about(&self, own: &Member, raft_leader: Option<NodeId>) -> Metadata {
         let standing = self.control_plane.proposals.standing();
-        let seat = if standing.led.is_some() { Seat::Leader } else { Seat::Follower };
+        let seat = if standing.led.is_some() { ShardRole::Leader } else { ShardRole::Follower };
         let shard = ShardClock {
             keyspace: DEFAULT_KEYSPACE.to_owned(),
             shard: self.sharding.shard(),
-            seat,
+            role: seat,
             epoch: standing.end.epoch,
             lsn: standing.end.lsn,
         };
@@ -44,8 +44,8 @@ impl Node {
             client_tls: u16::try_from(self.settings.tls_port.load(Relaxed)).ok().and_then(client),
             sentinel_port: Some(self.settings.process.sentinel_port.load(Relaxed) as u16)
                 .filter(|&port| port != 0),
-            region: own.place.region.clone(),
-            zone: own.place.zone.clone(),
+            region: own.location.region.clone(),
+            zone: own.location.zone.clone(),
             version: TREFOIL_VERSION.to_owned(),
             kind: match own.kind {
                 MemberKind::Data => NodeKind::Data,

@@ -5,7 +5,7 @@ use std::sync::{PoisonError, RwLock};
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::{Control, ControlOptions};
 use trefoil_cluster::state::{
-    FIRST_SHARD, Member, MemberKind, PeerAddress, Place, next_generation,
+    FIRST_SHARD, Location, Member, MemberKind, PeerAddress, next_generation,
 };
 use trefoil_config::region_map::RegionMap;
 use trefoil_config::settings::Settings;
@@ -46,12 +46,17 @@ pub(super) fn open<D: Disk>(
     let generation = next_generation(previous, wall_ms);
     save_generation(disk, generation).map_err(StartupError::SaveGeneration)?;
     let is_member = raft.belongs_to_others(node) || Control::is_managed_in(&raft);
-    let place = Place {
+    let place = Location {
         region: text(&settings.replication.region),
         zone: text(&settings.replication.zone),
     };
-    let own =
-        Member { node, generation, kind: kind(settings), addresses: endpoints.addresses, place };
+    let own = Member {
+        node,
+        generation,
+        kind: kind(settings),
+        addresses: endpoints.addresses,
+        location: place,
+    };
     let seeds = join_addresses(settings)?;
     let options = setup::options(settings);
     let mut setup = ControlSetup { own, seeds, options, raft, is_member, member_table: None };

@@ -109,7 +109,7 @@ impl Worker {
 
     /// Whether this worker frees deleted collections. The first worker does so for all.
     fn clears_away(&self) -> bool {
-        self.index == 0 && self.node.keyspace.has_rubble()
+        self.index == 0 && self.node.keyspace.has_lazy_frees()
     }
 
     /// Does one slice of background work. Call it within a turn.
@@ -122,7 +122,8 @@ impl Worker {
     fn do_slice(&mut self) {
         if self.clears_away() {
             let mut timer = self.start_slice();
-            while timer.elapsed() < CLEARING_SLICE && self.node.keyspace.clear_away(ROWS_PER_LOOK) {
+            while timer.elapsed() < CLEARING_SLICE && self.node.keyspace.free_lazily(ROWS_PER_LOOK)
+            {
             }
         }
         if self.chores.allowance.is_zero() {

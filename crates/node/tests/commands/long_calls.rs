@@ -93,7 +93,7 @@ fn no_command_holds_its_keys_while_it_goes_through_a_large_collection() {
         let rows = node.node.keyspace.take_most_rows();
         assert!(rows <= ROWS_MAX, "{line} touches {rows} rows while it holds its keys");
     }
-    let steps = (1..10_000).take_while(|_| node.node.keyspace.clear_away(10)).count();
+    let steps = (1..10_000).take_while(|_| node.node.keyspace.free_lazily(10)).count();
     assert!(steps > 300, "what was deleted is not freed by the one who deletes: {steps}");
 }
 

@@ -205,7 +205,7 @@ pub(super) fn install<D: Disk>(disk: &D, node: NodeId, start: &Start) -> Result<
 /// The values of `region` that a node has run with, as far as its control log is readable.
 pub(crate) fn recorded_regions<D: Disk>(disk: &D, node: NodeId) -> Vec<String> {
     let members = Control::recorded_members(&read(disk, node).unwrap_or_default()).into_iter();
-    members.filter(|member| member.node == node).map(|member| member.place.region).collect()
+    members.filter(|member| member.node == node).map(|member| member.location.region).collect()
 }
 
 fn open_log<D: Disk>(disk: &D, node: NodeId) -> Result<(ControlLog<D>, Recovered), StorageError> {

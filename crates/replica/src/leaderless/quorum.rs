@@ -7,7 +7,7 @@ use trefoil_replication::leaderless::{
     Delivered, Hedges, LocalLog, Quorum, QuorumAction, Round, RoundInput,
 };
 use trefoil_replication::multi_leader::CausalDelivery;
-use trefoil_wire::peer::Tell;
+use trefoil_wire::peer::RecordBatch;
 
 use crate::regions::Regions;
 use crate::replica::Replica;
@@ -35,7 +35,7 @@ impl Regions {
         }
     }
 
-    pub(crate) fn on_header(&self, replica: &Replica, peer: RegionId, message: &Tell<'_>) {
+    pub(crate) fn on_header(&self, replica: &Replica, peer: RegionId, message: &RecordBatch<'_>) {
         self.quorum.require_acks(replica.settings.replication.write_quorum.load(Relaxed));
         let last = || replica.keyspace.sequencer().last_lsn();
         let log = LocalLog {
@@ -53,14 +53,17 @@ impl Regions {
         replica: &Replica,
         link: &CausalDelivery,
         epoch: Epoch,
-        message: &Tell<'_>,
+        message: &RecordBatch<'_>,
     ) {
-        if message.waits || message.answers > 0 {
+        if message.wants_ack || message.answered_barrier > 0 {
             let delivered = Delivered {
-                at: Position { epoch, lsn: if message.waits { message.end } else { Lsn::ZERO } },
+                at: Position {
+                    epoch,
+                    lsn: if message.wants_ack { message.end } else { Lsn::ZERO },
+                },
                 clock: link.sender_clock().cloned().unwrap_or_default(),
-                answers: message.answers,
-                leases: Shards::of_bits(message.leases),
+                answers: message.answered_barrier,
+                leases: Shards::of_bits(message.granted_leases),
             };
             self.quorum_core().on_delivered(link.peer, delivered);
         } else if !self.quorum_core().has_delivered() {

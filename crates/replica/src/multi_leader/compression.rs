@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use lz4_flex::block;
-use trefoil_wire::peer::Tell;
+use trefoil_wire::peer::RecordBatch;
 
 /// Shorter messages are not compressed.
 const LEN_MIN: usize = 256;
@@ -11,19 +11,23 @@ const LEN_MIN: usize = 256;
 const RATIO_MAX: usize = 255;
 
 /// Compresses the records into `buffer`, unless that saves nothing.
-pub(crate) fn compress<'p>(message: Tell<'p>, buffer: &'p mut Vec<u8>) -> Tell<'p> {
+pub(crate) fn compress<'p>(message: RecordBatch<'p>, buffer: &'p mut Vec<u8>) -> RecordBatch<'p> {
     if message.bytes.len() >= LEN_MIN {
         *buffer = block::compress(message.bytes);
         if buffer.len() < message.bytes.len() {
-            return Tell { len: message.bytes.len() as u64, bytes: buffer, ..message };
+            return RecordBatch {
+                uncompressed_len: message.bytes.len() as u64,
+                bytes: buffer,
+                ..message
+            };
         }
     }
     message
 }
 
 /// Returns the message's records, or `None` if they are corrupt.
-pub(super) fn decompress<'p>(message: &Tell<'p>) -> Option<Cow<'p, [u8]>> {
-    let Tell { len, bytes, .. } = *message;
+pub(super) fn decompress<'p>(message: &RecordBatch<'p>) -> Option<Cow<'p, [u8]>> {
+    let RecordBatch { uncompressed_len: len, bytes, .. } = *message;
     let len = usize::try_from(len).ok()?;
     if len == 0 {
         return Some(bytes.into());
@@ -38,8 +42,8 @@ pub(super) fn decompress<'p>(message: &Tell<'p>) -> Option<Cow<'p, [u8]>> {
 mod tests {
     use super::*;
 
-    fn message(bytes: &[u8]) -> Tell<'_> {
-        Tell { sent_ms: 5, bytes, ..Tell::default() }
+    fn message(bytes: &[u8]) -> RecordBatch<'_> {
+        RecordBatch { sent_ms: 5, bytes, ..RecordBatch::default() }
     }
 
     #[test]
@@ -53,10 +57,10 @@ mod tests {
         let sent = compress(message(&[7; 100_000]), &mut buffer);
         assert!(sent.bytes.len() < 1_000);
         assert!(
-            decompress(&Tell { len: sent.len + 1, ..sent })
-                .is_none_or(|it| it.len() as u64 == sent.len)
+            decompress(&RecordBatch { uncompressed_len: sent.uncompressed_len + 1, ..sent })
+                .is_none_or(|it| it.len() as u64 == sent.uncompressed_len)
         );
-        assert_eq!(decompress(&Tell { len: u64::MAX, ..sent }), None);
-        assert_eq!(decompress(&Tell { bytes: &sent.bytes[1..], ..sent }), None);
+        assert_eq!(decompress(&RecordBatch { uncompressed_len: u64::MAX, ..sent }), None);
+        assert_eq!(decompress(&RecordBatch { bytes: &sent.bytes[1..], ..sent }), None);
     }
 }

@@ -1,4 +1,4 @@
-//! One subscription to a peer's log, from its `Listen` message until the connection closes.
+//! One subscription to a peer's log, from its `Subscribe` message until the connection closes.
 //!
 //! Messages are merged in order, and nothing more is read while one waits for its dependencies. If
 //! they do not arrive, the stream ends and the next subscription is escalated: first the sender
@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{Epoch, FeatureLevel, Identity, RegionId};
 use trefoil_replication::multi_leader::{CausalDelivery, Escalation, LinkError, Subscription};
 use trefoil_store::crdt::clock_to_bytes;
-use trefoil_wire::peer::{Fence, Listen, Message, Peer, Tell, encode};
+use trefoil_wire::peer::{Fence, Message, Peer, RecordBatch, Subscribe, encode};
 
 use super::compression::decompress;
 use super::merge::Delivery;
@@ -83,7 +83,7 @@ pub(super) struct InboundStream {
 /// A message that is not fully merged.
 struct Pending {
     epoch: Epoch,
-    header: Tell<'static>,
+    header: RecordBatch<'static>,
     records: Vec<u8>,
     /// The length of the merged part of `records`.
     merged: usize,
@@ -144,19 +144,19 @@ impl InboundStream {
         let subscription = rx.needed_subscription(now).ok_or(LinkError::NotLeader)?;
         let wants_state = rx.escalation.wants_state() || regions.is_joining(replica);
         let (names, clock) = (regions.map().names(), clock_to_bytes(&replica.keyspace.clock()));
-        let listen = Listen {
+        let listen = Subscribe {
             region: regions.map().own(),
             origin: subscription.origin,
             relays: if rx.escalation.relays_all() { u64::MAX } else { subscription.relays },
             shards: subscription.shards.bits(),
             serves: subscription.serves.bits(),
-            takes: subscription.takes.bits(),
+            acquiring: subscription.takes.bits(),
             copies: regions.map().copies().unwrap_or(0) as u8,
             wants_state,
             names: names.as_bytes(),
             clock: &clock,
         };
-        rx.send(&Message::Listen(listen));
+        rx.send(&Message::Subscribe(listen));
         if wants_state {
             rx.escalation = Escalation::default();
         }
@@ -182,8 +182,8 @@ impl InboundStream {
             return self.resume(rx, pending, now);
         }
         match rx.link.input.next_message().map_err(transport)? {
-            Some((fence, Message::Tell(message))) => {
-                let header = Tell { bytes: &[], ..message };
+            Some((fence, Message::RecordBatch(message))) => {
+                let header = RecordBatch { bytes: &[], ..message };
                 let records = self.on_message(&rx.replica, &message, now)?;
                 let mut rest = &records[..];
                 let outcome = self.merge(&rx.replica, &mut rest, now)?;
@@ -220,7 +220,7 @@ impl InboundStream {
     fn on_message<'m>(
         &self,
         replica: &Replica,
-        message: &Tell<'m>,
+        message: &RecordBatch<'m>,
         now: Now,
     ) -> Result<Cow<'m, [u8]>, LinkError> {
         // The level that the sender requires is stored before any of its records.
@@ -303,7 +303,7 @@ impl InboundStream {
         &self,
         rx: &mut Receiving<H>,
         epoch: Epoch,
-        header: &Tell<'_>,
+        header: &RecordBatch<'_>,
         now: Now,
     ) {
         let (replica, regions) = (&*rx.replica, regions_of(&rx.replica));

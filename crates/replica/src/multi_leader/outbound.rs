@@ -5,7 +5,7 @@ use trefoil_config::region_map::RegionMap;
 use trefoil_log::Disk;
 use trefoil_replication::leaderless::{Outbound, Round, SendPosition};
 use trefoil_replication::multi_leader::Refusal;
-use trefoil_wire::peer::{Listen, Tell};
+use trefoil_wire::peer::{RecordBatch, Subscribe};
 
 use super::compression::compress;
 use super::{LogBounds, SendError, WalSender};
@@ -42,7 +42,7 @@ impl<D: Disk> OutboundLink<D> {
     pub(crate) fn accept(
         replica: &Replica,
         disk: D,
-        listen: &Listen<'_>,
+        listen: &Subscribe<'_>,
         now_ms: u64,
     ) -> Result<Self, Refusal> {
         let regions = replica.regions.as_ref().ok_or(Refusal::SingleLeader)?;
@@ -57,7 +57,7 @@ impl<D: Disk> OutboundLink<D> {
         &mut self,
         cx: &'c mut SendContext<'_>,
         backlog: usize,
-    ) -> Result<Option<Tell<'c>>, SendError> {
+    ) -> Result<Option<RecordBatch<'c>>, SendError> {
         let OutboundLink { peer, sender, core } = self;
         if backlog >= BACKLOG_MAX {
             sender.on_backpressure();
@@ -89,8 +89,13 @@ impl<D: Disk> OutboundLink<D> {
         let Some(header) = header else { return Ok(None) };
         sender.flush_dots(records);
         let ahead_ms = lock(&regions.clock_skew).peer_ahead_ms(*peer);
-        let mut message =
-            Tell { sent_ms: cx.wall_ms, ahead_ms, end, bytes: records, ..header.to_message() };
+        let mut message = RecordBatch {
+            sent_ms: cx.wall_ms,
+            ahead_ms,
+            end,
+            bytes: records,
+            ..header.to_message()
+        };
         // Quorum peers are usually close, so latency matters more until the link backs up.
         if !regions.quorum.waits_for_acks() || backlog > 0 {
             message = compress(message, &mut cx.compressed);
@@ -104,7 +109,7 @@ impl<D: Disk> OutboundLink<D> {
     }
 }
 
-fn check_topology(map: &RegionMap, listen: &Listen<'_>) -> Result<(), Refusal> {
+fn check_topology(map: &RegionMap, listen: &Subscribe<'_>) -> Result<(), Refusal> {
     let (ours, theirs) = (map.copies().unwrap_or(0), usize::from(listen.copies));
     // Under live membership, nodes adopt a new `n` at slightly different times.
     if ours != theirs && !map.is_live() {

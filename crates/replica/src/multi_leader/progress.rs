@@ -130,7 +130,7 @@ impl Regions {
         // Read first, so that the version vector covers at least the records up to here.
         let end = keyspace.sequencer().last_lsn();
         let (map, clock, held) = (self.map(), keyspace.clock(), keyspace.held_by_all(Shards::ALL));
-        for (peer, (theirs, shards)) in map.others().zip(stability.matrix.told()) {
+        for (peer, (theirs, shards)) in map.others().zip(stability.matrix.rows()) {
             let acked = if stability.has_caught_up(peer, map, &clock.within(shards), &held) {
                 Some(end)
             } else {
@@ -146,7 +146,7 @@ impl Regions {
 /// A peer's stream can resume at the newest local progress report that its version vector covers.
 fn retention(stability: &Stability, keyspace: &Keyspace) -> Retention {
     let holds = |(clock, shards)| keyspace.reached_by(clock, shards).map(|lsn| Lsn(lsn.0 - 1));
-    let needed: Vec<Option<Lsn>> = stability.matrix.told().map(holds).collect();
+    let needed: Vec<Option<Lsn>> = stability.matrix.rows().map(holds).collect();
     let by_all = needed.iter().map(|lsn| lsn.unwrap_or(Lsn::ZERO)).min();
     // A sole member keeps no log for others: the next one starts with a state transfer.
     let by_all = by_all.unwrap_or_else(|| keyspace.sequencer().last_lsn());

@@ -6,7 +6,7 @@ use trefoil_clock::{RegionId, Shards};
 use trefoil_replication::multi_leader::{CausalDelivery, Subscription, mask_bit};
 use trefoil_store::crdt::Conflict;
 use trefoil_store::record::DecodeError;
-use trefoil_wire::peer::Tell;
+use trefoil_wire::peer::RecordBatch;
 
 use super::Delivery;
 use crate::outbox::Kind;
@@ -58,7 +58,13 @@ impl Regions {
     }
 
     /// A message arrived. Called before [`Regions::deliver`].
-    pub fn on_message(&self, replica: &Replica, peer: RegionId, message: &Tell<'_>, wall_ms: u64) {
+    pub fn on_message(
+        &self,
+        replica: &Replica,
+        peer: RegionId,
+        message: &RecordBatch<'_>,
+        wall_ms: u64,
+    ) {
         lock(&self.clock_skew).on_message(wall_ms, peer, message);
         lock(&self.links).entry(peer).or_default().on_heard(message.sent_ms, wall_ms);
         self.on_header(replica, peer, message);

@@ -11,7 +11,7 @@ use trefoil_store::key::STRIPES;
 use trefoil_store::record::DecodeError;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::txn::tell_digest;
-use trefoil_wire::peer::Listen;
+use trefoil_wire::peer::Subscribe;
 
 use super::state_transfer::{Sent, StateTransfer, served};
 use crate::data_dir::stream;
@@ -67,12 +67,16 @@ impl<D: Disk> WalSender<D> {
     ///
     /// # Errors
     /// It is malformed, or the receiver has lost data.
-    pub fn new(replica: &Replica, disk: D, listen: &Listen<'_>) -> Result<WalSender<D>, Refusal> {
+    pub fn new(
+        replica: &Replica,
+        disk: D,
+        listen: &Subscribe<'_>,
+    ) -> Result<WalSender<D>, Refusal> {
         let theirs = clock_of_bytes(listen.clock).map_err(|_| Refusal::InvalidClock)?;
         let regions = replica.regions.as_ref().expect("a node of several regions");
         let (map, peer) = (regions.map(), listen.region);
         regions.compare_members(&mut regions.merger(), peer, listen.origin, listen.names.into());
-        let (shards, takes) = (Shards::of_bits(listen.shards), Shards::of_bits(listen.takes));
+        let (shards, takes) = (Shards::of_bits(listen.shards), Shards::of_bits(listen.acquiring));
         let view = SenderView {
             clock: &replica.keyspace.clock(),
             acknowledged: &replica.keyspace.held_by_all(Shards::of_bits(listen.serves)),

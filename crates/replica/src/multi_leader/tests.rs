@@ -5,7 +5,7 @@ use std::sync::Arc;
 use trefoil_clock::{ClusterId, NodeId, RegionId};
 use trefoil_config::settings::Settings;
 use trefoil_replication::multi_leader::LinkError;
-use trefoil_wire::peer::{FrameReader, Greeting, Hello, Message, PEER_VERSIONS, SecretState};
+use trefoil_wire::peer::{FrameReader, Handshaker, Hello, Message, PEER_VERSIONS, SecretState};
 
 use super::{ReceiverHost, ReceiverOptions, ReceiverSet, WalReceiver};
 use crate::host::NoHost;
@@ -84,7 +84,7 @@ impl Region {
             client_port: 9,
             secret: SecretState::Unset,
         };
-        let (mut greeting, mut input) = (Greeting::accept(hello, None), FrameReader::new());
+        let (mut greeting, mut input) = (Handshaker::accept(hello, None), FrameReader::new());
         let mut is_greeted = false;
         self.receiver.link().on_connected();
         for _ in 0..10 {
@@ -97,7 +97,7 @@ impl Region {
                 input.consume(greeted.used);
                 is_greeted = greeted.peer.is_some();
                 link.feed(&reply);
-            } else if let Ok(Some((_, Message::Listen(listen)))) = input.next_message() {
+            } else if let Ok(Some((_, Message::Subscribe(listen)))) = input.next_message() {
                 return listen.relays;
             }
         }

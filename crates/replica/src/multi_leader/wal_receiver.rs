@@ -9,7 +9,7 @@ use std::sync::Arc;
 use trefoil_clock::{Identity, RegionId};
 use trefoil_config::region_map::{Address, Participation};
 use trefoil_replication::multi_leader::{LinkError, Refusal};
-use trefoil_wire::peer::{ClusterSecret, Greeting, Hello, SecretState, VersionRange};
+use trefoil_wire::peer::{ClusterSecret, Handshaker, Hello, SecretState, VersionRange};
 
 use super::inbound::{
     End, IDLE_TICK_US, InboundStream, ReceiverHost, Receiving, TICK_US, check_open, transport,
@@ -53,7 +53,7 @@ enum State {
     },
     Dialing,
     Handshake {
-        greeting: Box<Greeting>,
+        greeting: Box<Handshaker>,
         timeout_at_us: u64,
     },
     Streaming(Box<InboundStream>),
@@ -155,7 +155,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
     }
 
     /// Queues this node's hello.
-    fn greet(&mut self) -> Greeting {
+    fn greet(&mut self) -> Handshaker {
         let Receiving { replica, host, link, .. } = &mut self.receiving;
         let Identity { node, cluster } = replica.replication.identity();
         let own = Hello {
@@ -166,7 +166,7 @@ impl<H: ReceiverHost> WalReceiver<H> {
             client_port: self.options.client_port,
             secret: SecretState::Unset,
         };
-        Greeting::dial(own, self.options.secret.clone(), &mut link.output)
+        Handshaker::dial(own, self.options.secret.clone(), &mut link.output)
     }
 
     /// Records why the link is down. Repeats of the same reason are logged only occasionally.

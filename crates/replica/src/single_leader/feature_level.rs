@@ -6,7 +6,7 @@ use std::io;
 use trefoil_clock::{ClusterId, FeatureLevel, NodeId};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::LinkId;
-use trefoil_wire::peer::{GreetingError, PEER_VERSIONS, Peer, VersionRange};
+use trefoil_wire::peer::{HandshakeError, PEER_VERSIONS, Peer, VersionRange};
 
 use super::Peers;
 use super::link::Inbound;
@@ -40,7 +40,7 @@ impl<D: Disk> Peers<D> {
         }
         let own = VersionRange::since(replica.feature_level.required());
         if peer.version < own.min {
-            return Err(GreetingError::NoCommonVersion { own, other: peer.versions }.to_string());
+            return Err(HandshakeError::NoCommonVersion { own, other: peer.versions }.to_string());
         }
         self.take_level(&peer).map_err(|error| format!("cannot store the feature level: {error}"))
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use trefoil_clock::NodeId;
 use trefoil_wire::peer::{
-    ClusterSecret, Fence, FrameReader, Greeting, Hello, Message, encode, encode_head,
+    ClusterSecret, Fence, FrameReader, Handshaker, Hello, Message, encode, encode_head,
 };
 
 /// A link is not read while this many received bytes are unprocessed.
@@ -14,7 +14,7 @@ const UNREAD_MAX: usize = 16 << 20;
 pub(super) struct Inbound {
     pub(super) reader: FrameReader,
     /// Present during the handshake.
-    pub(super) greeting: Option<Greeting>,
+    pub(super) greeting: Option<Handshaker>,
     /// The peer's id, after the handshake.
     pub(super) peer: Option<NodeId>,
     /// The protocol version, if the link must be closed when the feature level rises above it.
@@ -38,7 +38,7 @@ impl Inbound {
         now_ms: u64,
         out: &mut Outbound,
     ) -> Inbound {
-        Inbound::new(Greeting::dial(own, secret, &mut out.bytes), now_ms, true)
+        Inbound::new(Handshaker::dial(own, secret, &mut out.bytes), now_ms, true)
     }
 
     pub(super) fn accepted(
@@ -47,11 +47,11 @@ impl Inbound {
         now_ms: u64,
         ip: Option<IpAddr>,
     ) -> Inbound {
-        let greeting = Greeting::accept(own, secret);
+        let greeting = Handshaker::accept(own, secret);
         Inbound { ip, ..Inbound::new(greeting, now_ms, false) }
     }
 
-    fn new(greeting: Greeting, now_ms: u64, dialled: bool) -> Inbound {
+    fn new(greeting: Handshaker, now_ms: u64, dialled: bool) -> Inbound {
         Inbound {
             reader: FrameReader::new(),
             greeting: Some(greeting),

@@ -501,7 +501,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn on_message(&mut self, link: LinkId, fence: &Fence, message: &Message<'_>) {
-        if let (Part::Leading(_), Message::Listen(listen)) = (&self.part, message) {
+        if let (Part::Leading(_), Message::Subscribe(listen)) = (&self.part, message) {
             return self.on_subscribe(link, listen);
         }
         if let Message::Compare { stripes } = message {

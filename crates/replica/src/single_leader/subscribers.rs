@@ -10,7 +10,7 @@ use trefoil_log::Disk;
 use trefoil_replication::leaderless::Hedges;
 use trefoil_replication::multi_leader::Refusal;
 use trefoil_replication::single_leader::{Acks, Leader, LinkId, RowState};
-use trefoil_wire::peer::{Listen, Message, RefuseReason};
+use trefoil_wire::peer::{Message, RefuseReason, Subscribe};
 
 use super::{Part, Peers};
 use crate::multi_leader::{LogBounds, OutboundLink, SendContext};
@@ -47,7 +47,7 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    pub(super) fn on_subscribe(&mut self, link: LinkId, listen: &Listen<'_>) {
+    pub(super) fn on_subscribe(&mut self, link: LinkId, listen: &Subscribe<'_>) {
         let node = self.subscribers.unannounced.remove(&link);
         if node
             .zip(self.replica.regions.as_ref())
@@ -143,7 +143,7 @@ impl<D: Disk> Peers<D> {
         for (&link, subscriber) in &mut self.subscribers.links {
             let Some(out) = self.outbound.get_mut(&link) else { continue };
             match subscriber.poll(&mut context, out.unsent().len()) {
-                Ok(Some(message)) => out.put_large(&fence, &Message::Tell(message)),
+                Ok(Some(message)) => out.put_large(&fence, &Message::RecordBatch(message)),
                 Ok(None) => {}
                 Err(error) => failed.push((link, error)),
             }

@@ -60,7 +60,7 @@ impl Shard {
             client_tls_port: 0,
         };
         let (node, kind) = (NodeId(self.id.0.into()), MemberKind::Data);
-        Member { node, generation: 1, kind, addresses, place: Default::default() }
+        Member { node, generation: 1, kind, addresses, location: Default::default() }
     }
 
     fn publish(&self, state: &ControlState) {

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
 
 use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards, VersionVector};
 use trefoil_store::crdt::ShardOwnership;
-use trefoil_wire::peer::Tell;
+use trefoil_wire::peer::RecordBatch;
 
 use super::level::{Quorums, bit, numbers};
 use super::read_lease::LeaseRequests;
@@ -88,19 +88,19 @@ pub struct Header {
 impl Header {
     /// A message with this header and no records.
     #[must_use]
-    pub fn to_message(self) -> Tell<'static> {
+    pub fn to_message(self) -> RecordBatch<'static> {
         let Header { shards, holds, waits, asks, wants_leases, answers, leases, claims } = self;
         let [shards, wants_leases, leases] = [shards, wants_leases, leases].map(Shards::bits);
-        Tell {
+        RecordBatch {
             shards,
-            holds,
-            waits,
-            asks,
+            acked: holds,
+            wants_ack: waits,
+            barrier: asks,
             wants_leases,
-            answers,
-            leases,
+            answered_barrier: answers,
+            granted_leases: leases,
             claims,
-            ..Tell::default()
+            ..RecordBatch::default()
         }
     }
 }
@@ -282,7 +282,7 @@ impl Quorum {
     pub fn on_message(
         &mut self,
         id: RegionId,
-        message: &Tell<'_>,
+        message: &RecordBatch<'_>,
         log: &LocalLog<'_>,
         out: &mut Vec<QuorumAction>,
     ) {
@@ -295,14 +295,17 @@ impl Quorum {
         if log.steady_ms < u64::MAX && !std::mem::replace(&mut self.has_received, true) {
             all.grant_all(log.steady_ms);
         }
-        let is_new_barrier = message.asks > peer.link.barriers.back().map_or(0, |it| it.number);
+        let is_new_barrier = message.barrier > peer.link.barriers.back().map_or(0, |it| it.number);
         if is_new_barrier {
             let leases = all.grant(marks, Shards::of_bits(message.wants_leases), log.steady_ms);
             // A reply released just before the grant may have shown any record.
             let after = if leases.is_empty() { log.end } else { (log.last)() };
-            enqueue(&mut peer.link.barriers, PeerBarrier { number: message.asks, after, leases });
+            enqueue(
+                &mut peer.link.barriers,
+                PeerBarrier { number: message.barrier, after, leases },
+            );
         }
-        if message.waits {
+        if message.wants_ack {
             all.is_awaited.store(true, Relaxed);
         }
         // With sharding, each waiting reply checks its own shards.
@@ -312,7 +315,7 @@ impl Quorum {
             marks.match_lsn.store(0, Release);
             marks.subscribed.set(shards);
         }
-        let Position { epoch, lsn } = message.holds;
+        let Position { epoch, lsn } = message.acked;
         let has_advanced = epoch == log.epoch && marks.match_lsn.fetch_max(lsn.0, AcqRel) < lsn.0;
         let may_confirm = self.primaries.on_message(log.steady_ms, id, message.claims);
         let may_commit = has_advanced

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use trefoil_clock::RegionId;
-use trefoil_wire::peer::Tell;
+use trefoil_wire::peer::RecordBatch;
 
 /// The largest tolerated difference between clocks.
 pub const SKEW_MS_MAX: u64 = 500;
@@ -31,7 +31,7 @@ struct Offsets {
 
 impl ClockSkew {
     /// Takes a sample from a message.
-    pub fn on_message(&mut self, wall_ms: u64, peer: RegionId, message: &Tell<'_>) {
+    pub fn on_message(&mut self, wall_ms: u64, peer: RegionId, message: &RecordBatch<'_>) {
         let offsets = self.peers.entry(peer).or_default();
         offsets.own_ms = Some(message.ahead_ms).filter(|ms| *ms != UNKNOWN);
         offsets.theirs_ms.push_back(message.sent_ms.wrapping_sub(wall_ms).cast_signed());
@@ -45,7 +45,7 @@ impl ClockSkew {
         self.peers.remove(&peer);
     }
 
-    /// The value of [`Tell::ahead_ms`] for the next message to `peer`.
+    /// The value of [`RecordBatch::ahead_ms`] for the next message to `peer`.
     #[must_use]
     pub fn peer_ahead_ms(&self, peer: RegionId) -> i64 {
         self.peers.get(&peer).and_then(|it| it.theirs_ms.iter().copied().max()).unwrap_or(UNKNOWN)
@@ -65,8 +65,8 @@ mod tests {
     const A: RegionId = RegionId(1);
     const B: RegionId = RegionId(2);
 
-    fn message(sent_ms: u64, ahead_ms: i64) -> Tell<'static> {
-        Tell { sent_ms, ahead_ms, ..Tell::default() }
+    fn message(sent_ms: u64, ahead_ms: i64) -> RecordBatch<'static> {
+        RecordBatch { sent_ms, ahead_ms, ..RecordBatch::default() }
     }
 
     #[test]

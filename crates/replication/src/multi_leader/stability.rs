@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_clock::{Dot, Horizon, RegionId, Shards, VersionVector};
+use trefoil_clock::{Dot, MatrixClock, RegionId, Shards, VersionVector};
 use trefoil_store::crdt::RegionProgress;
 
 use super::{Members, mask_bit};
@@ -20,7 +20,7 @@ const LAG_MS_MIN: u64 = 2_000;
 #[derive(Default)]
 pub struct Stability {
     /// The peers' latest reports, and the shards in which each peer counts.
-    pub matrix: Horizon,
+    pub matrix: MatrixClock,
     /// The first record of this epoch.
     epoch_start: Option<Dot>,
     /// Peers whose reports do not cover `epoch_start` yet.
@@ -36,7 +36,7 @@ impl Stability {
     #[must_use]
     pub fn new(previous: &RegionProgress, members: &Members) -> Stability {
         let matrix =
-            Horizon::continuing(previous.held.clone(), previous.stable.clone(), members.others());
+            MatrixClock::resuming(previous.held.clone(), previous.stable.clone(), members.others());
         Stability { matrix, unaware: members.others().collect(), ..Stability::default() }
     }
 
@@ -58,8 +58,8 @@ impl Stability {
         if self.covers_epoch_start(&report.clock) {
             self.unaware.remove(&peer);
             self.acked.entry(peer).or_default().clone_from(&report.acked);
-            self.matrix.on_holds(peer, &report.acked.within(shards));
-            self.matrix.on_knows(peer, &report.held.within(shards));
+            self.matrix.on_acked(peer, &report.acked.within(shards));
+            self.matrix.on_held(peer, &report.held.within(shards));
         }
     }
 
@@ -95,7 +95,7 @@ impl Stability {
         local: &VersionVector,
         acknowledged: &VersionVector,
     ) -> bool {
-        let Some(theirs) = self.matrix.holds(peer) else { return false };
+        let Some(theirs) = self.matrix.acked_by(peer) else { return false };
         let is_abandoned = |dot: Dot| {
             if members.is_gone(dot.origin.region()) {
                 return self.covers_epoch_start(theirs);
@@ -113,7 +113,7 @@ impl Stability {
     /// Returns a bit for each peer that has not acknowledged `local` records for a while.
     #[must_use]
     pub fn lagging(&self, members: &Members, local: &VersionVector, wall_ms: u64) -> u64 {
-        members.others().zip(self.matrix.told()).fold(0, |mask, (peer, (theirs, shards))| {
+        members.others().zip(self.matrix.rows()).fold(0, |mask, (peer, (theirs, shards))| {
             let is_late = |end: Dot| {
                 !theirs.covers(end) && theirs.end(end.origin).millis() + LAG_MS_MIN < wall_ms
             };
@@ -124,7 +124,7 @@ impl Stability {
     /// Panics if an invariant does not hold; for tests and simulations.
     pub fn validate(&self) {
         for peer in &self.unaware {
-            let counted = self.matrix.holds(*peer).map(|clock| clock.ends().len());
+            let counted = self.matrix.acked_by(*peer).map(|clock| clock.ends().len());
             assert_eq!(counted, Some(0), "reports from before this epoch are not counted");
         }
         assert!(

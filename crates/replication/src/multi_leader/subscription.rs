@@ -1,7 +1,7 @@
 //! Opening a link: what the receiver requests, and whether the sender starts with a state transfer.
 
 use trefoil_clock::{Dot, Origin, RegionId, ShardId, Shards, VersionVector};
-use trefoil_wire::peer::Listen;
+use trefoil_wire::peer::Subscribe;
 
 use super::Refusal;
 
@@ -84,11 +84,11 @@ impl SenderView<'_> {
     /// The receiver has lost records, so its next writes would claim a false causal history.
     pub fn on_subscribe(
         &self,
-        listen: &Listen<'_>,
+        listen: &Subscribe<'_>,
         theirs: &VersionVector,
     ) -> Result<Option<TransferPlan>, Refusal> {
         let [shards, serves, takes] =
-            [listen.shards, listen.serves, listen.takes].map(Shards::of_bits);
+            [listen.shards, listen.serves, listen.acquiring].map(Shards::of_bits);
         let is_its = |end: Dot| end.origin.region() == listen.region;
         // Records of its current epoch may have arrived since it subscribed, but no later ones.
         let is_reused = |end: Dot| is_its(end) && end.origin.epoch() > listen.origin.epoch();

@@ -9,7 +9,7 @@ use clap::Args;
 use trefoil_cli::terminal::escape;
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::Recovery;
-use trefoil_cluster::state::{DEFAULT_KEYSPACE, Granted, Origin, Shard};
+use trefoil_cluster::state::{DEFAULT_KEYSPACE, Granted, PolicyOrigin, Shard};
 use trefoil_log::FsDisk;
 use trefoil_replica::control::recover::recover_cluster;
 use trefoil_replica::identity;
@@ -67,7 +67,7 @@ fn describe(recovery: &Recovery, own: NodeId) -> String {
         "  - Writes and policy changes that the others made while this node was down or cut off.\n";
     text += "  - Writes that this node had not synced, if its machine lost power.\n\n";
     match after.keyspaces.get(DEFAULT_KEYSPACE) {
-        Some(policy) if policy.origin == Origin::Default => {
+        Some(policy) if policy.origin == PolicyOrigin::Default => {
             text += "Writes use acks async until the cluster has three data nodes again.\n";
         }
         Some(policy) if policy.acks.acks != Acks::Async => {

@@ -14,7 +14,7 @@ use trefoil_node::auth::Trust;
 use trefoil_node::startup::cluster_secret;
 use trefoil_replica::Replica;
 use trefoil_wire::peer::{
-    ClusterSecret, Greeting, GreetingError, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
+    ClusterSecret, HandshakeError, Handshaker, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
     VersionRange,
 };
 
@@ -101,9 +101,9 @@ impl Connector {
     }
 
     /// The reason why a peer is too old for the feature level, if it is.
-    pub(super) fn refusal(&self, peer: &Peer) -> Option<GreetingError> {
+    pub(super) fn refusal(&self, peer: &Peer) -> Option<HandshakeError> {
         let (own, other) = (VersionRange::since(self.required_level()), peer.versions);
-        (peer.version < own.min).then_some(GreetingError::NoCommonVersion { own, other })
+        (peer.version < own.min).then_some(HandshakeError::NoCommonVersion { own, other })
     }
 
     /// The address that the peer listener is bound to, if there is one.
@@ -195,7 +195,7 @@ impl Connector {
         let transport = self.wrap_dialed(stream, host).map_err(LinkError::Refused)?;
         let mut hello = Vec::new();
         let own = self.hello(self.versions(kind));
-        let greeting = Greeting::dial_for(kind, own, self.0.secret.clone(), &mut hello);
+        let greeting = Handshaker::dial_for(kind, own, self.0.secret.clone(), &mut hello);
         let mut handshake = Handshake::new(transport, greeting, hello);
         let deadline = Instant::now() + timeout;
         loop {
@@ -228,7 +228,7 @@ impl Connector {
             None => Transport::Plain(stream),
             Some(tls) => tls.accept(stream)?,
         };
-        let greeting = Greeting::accept(
+        let greeting = Handshaker::accept(
             self.hello(VersionRange::since(self.required_level())),
             self.0.secret.clone(),
         );

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use trefoil_node::event_loop::write_some;
-use trefoil_wire::peer::{Greeting, GreetingError, LinkKind, Peer, VersionRange};
+use trefoil_wire::peer::{HandshakeError, Handshaker, LinkKind, Peer, VersionRange};
 
 use crate::socket::Transport;
 
@@ -65,10 +65,10 @@ impl From<io::Error> for LinkError {
     }
 }
 
-impl From<GreetingError> for LinkError {
-    fn from(error: GreetingError) -> LinkError {
+impl From<HandshakeError> for LinkError {
+    fn from(error: HandshakeError) -> LinkError {
         match error {
-            GreetingError::SameNode { .. } => LinkError::SameNode,
+            HandshakeError::SameNode { .. } => LinkError::SameNode,
             error => LinkError::Refused(error.to_string()),
         }
     }
@@ -77,7 +77,7 @@ impl From<GreetingError> for LinkError {
 /// A connection that is not yet authenticated. Methods return `None` if the socket would block.
 pub(super) struct Handshake {
     pub(super) transport: Transport,
-    greeting: Greeting,
+    greeting: Handshaker,
     unread: Vec<u8>,
     unsent: Vec<u8>,
     has_received: bool,
@@ -86,7 +86,7 @@ pub(super) struct Handshake {
 
 impl Handshake {
     /// `unsent` is the dialer's hello, or empty on the listening side.
-    pub(super) fn new(transport: Transport, greeting: Greeting, unsent: Vec<u8>) -> Handshake {
+    pub(super) fn new(transport: Transport, greeting: Handshaker, unsent: Vec<u8>) -> Handshake {
         Handshake {
             transport,
             greeting,
@@ -101,14 +101,14 @@ impl Handshake {
     pub(super) fn requested_kind(&mut self) -> Result<Option<LinkKind>, LinkError> {
         self.flush()?;
         loop {
-            let kind = Greeting::requested_kind(&self.unread)?;
+            let kind = Handshaker::requested_kind(&self.unread)?;
             if kind.is_some() || !self.receive()? {
                 return Ok(kind);
             }
         }
     }
 
-    /// See [`Greeting::offer`].
+    /// See [`Handshaker::offer`].
     pub(super) fn offer(&mut self, versions: VersionRange) {
         self.greeting.offer(versions);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use trefoil_clock::{ClusterId, NodeId};
-use trefoil_wire::peer::{Greeting, Hello, PEER_VERSIONS, SecretState};
+use trefoil_wire::peer::{Handshaker, Hello, PEER_VERSIONS, SecretState};
 
 use crate::node::{Node, ask, command, read_to_end, server};
 
@@ -69,7 +69,7 @@ fn greeted(node: &Node) -> TcpStream {
         secret: SecretState::Unset,
     };
     let (mut out, mut unread) = (Vec::new(), Vec::new());
-    let mut greeting = Greeting::dial(own, None, &mut out);
+    let mut greeting = Handshaker::dial(own, None, &mut out);
     stream.write_all(&out).expect("it is read");
     loop {
         let mut byte = [0];

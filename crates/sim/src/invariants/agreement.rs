@@ -73,7 +73,7 @@ impl Judge {
             }
         }
         for (&id, shard) in &view.state.shards {
-            for grant in &shard.reigns {
+            for grant in &shard.grants {
                 let known = *self
                     .agreed
                     .granted
@@ -93,9 +93,9 @@ impl Judge {
 
     /// Leadership moves to another region only on the operator's request.
     fn check_regions(&mut self, view: &ControlView) {
-        let region = |node| view.state.members.get(node).map(|member| &member.place.region);
+        let region = |node| view.state.members.get(node).map(|member| &member.location.region);
         for shard in view.state.shards.values() {
-            let [.., from, to] = &shard.reigns[..] else { continue };
+            let [.., from, to] = &shard.grants[..] else { continue };
             let is_wanted = self.promises.is_forced || self.promises.named.contains(&to.leader);
             if region(&from.leader).zip(region(&to.leader)).is_some_and(|(from, to)| from != to)
                 && !is_wanted

@@ -8,7 +8,7 @@ use trefoil_replica::multi_leader::{Delivery, LogBounds, WalSender};
 use trefoil_replication::leaderless::Header;
 use trefoil_replication::multi_leader::{CausalDelivery, LinkError, Subscription};
 use trefoil_store::crdt::clock_to_bytes;
-use trefoil_wire::peer::{Listen, Tell};
+use trefoil_wire::peer::{RecordBatch, Subscribe};
 
 use super::region::{Region, steady_ms};
 use super::sabotage::{Defect, spoil};
@@ -44,7 +44,7 @@ struct Talk {
     pub(super) told: Told,
 }
 
-/// A [`Tell`] on its way.
+/// A [`RecordBatch`] on its way.
 struct Message {
     epoch: Epoch,
     end: Lsn,
@@ -55,8 +55,8 @@ struct Message {
 }
 
 impl Message {
-    fn tell(&self) -> Tell<'_> {
-        Tell { end: self.end, ..self.says.to_message() }
+    fn tell(&self) -> RecordBatch<'_> {
+        RecordBatch { end: self.end, ..self.says.to_message() }
     }
 }
 
@@ -174,13 +174,13 @@ impl Link {
 
     fn connect(&mut self, to: &Region, from: &Region, asked: Subscription) -> Result<Talk, String> {
         let names = to.regions().map().names();
-        let listen = Listen {
+        let listen = Subscribe {
             region: RegionId(self.to),
             origin: asked.origin,
             relays: if self.stuck > 0 { u64::MAX } else { asked.relays },
             shards: asked.shards.bits(),
             serves: asked.serves.bits(),
-            takes: asked.takes.bits(),
+            acquiring: asked.takes.bits(),
             copies: to.regions().map().copies().unwrap_or(0) as u8,
             wants_state: self.stuck > 1,
             names: names.as_bytes(),

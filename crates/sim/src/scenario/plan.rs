@@ -243,7 +243,7 @@ fn control_timing(dice: &mut Dice) -> ControlOptions {
     // Ordinary faults then move votes, so that other faults hit joint configurations.
     controller.alive_ms = dice.one_of([500, 1_000, 2_000]);
     controller.dead_ms = dice.within(2_000..6_000);
-    controller.held_ms = dice.within(300..1_800);
+    controller.record_synced_ms = dice.within(300..1_800);
     controller.flap_hold_ms = 300;
     controller.flap_hold_max_ms = 1_500;
     controller.flap_window_ms = 5_000;

@@ -56,8 +56,8 @@ fn row(view: &ControlView, member: &Member, seen: &[MemberStatus]) -> Fields {
     fields.flag("electable", shard.is_some_and(|shard| shard.electable.contains(&node)));
     fields.text("address", client_address(member));
     fields.text("peers", member.addresses.peers.to_string());
-    fields.text("region", member.place.region.as_str());
-    fields.text("zone", member.place.zone.as_str());
+    fields.text("region", member.location.region.as_str());
+    fields.text("zone", member.location.zone.as_str());
     fields.number("generation", member.generation);
     let state = match gossiped.map(|it| it.state) {
         _ if node == view.own => "alive",

@@ -5,7 +5,7 @@
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::state::{Granted, KeyspacePolicy, Origin, Shard};
+use trefoil_cluster::state::{Granted, KeyspacePolicy, PolicyOrigin, Shard};
 use trefoil_commands::{Command, CommandError, Flags, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -89,7 +89,7 @@ fn of_keyspace((name, policy): (&String, &KeyspacePolicy)) -> Fields {
     fields.text("ack-level", policy.acks.level.name());
     fields.text("on-lost-acks", policy.acks.on_lost.name());
     fields.number("degrade-after", policy.acks.degrade_after_ms);
-    fields.flag("chosen", policy.origin == Origin::Chosen);
+    fields.flag("chosen", policy.origin == PolicyOrigin::Chosen);
     fields.text("failover", policy.failover.name());
     fields.optional("max-loss", policy.max_loss);
     fields
@@ -106,7 +106,7 @@ fn of_shard(shard: &Shard, since_ms: Option<u64>) -> Fields {
     fields.number("reports-needed", shard.reports_needed() as u64);
     fields.list(
         "reigns",
-        shard.reigns.iter().map(|it| format!("{} {}", it.epoch, it.leader)).collect(),
+        shard.grants.iter().map(|it| format!("{} {}", it.epoch, it.leader)).collect(),
     );
     fields
 }

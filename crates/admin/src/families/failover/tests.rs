@@ -2,7 +2,7 @@
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
 use trefoil_cluster::control::{Done, Force, Request, RequestError};
-use trefoil_cluster::controller::{Fitness, Lack, Outcome, Plan, PlanRow, Stage};
+use trefoil_cluster::controller::{ElectionBlocker, Fitness, Outcome, Plan, PlanRow, Stage};
 use trefoil_node::testing::{TestClient, TestNode};
 use trefoil_node::worker::Flow;
 use trefoil_replica::control_plane::Answer;
@@ -69,7 +69,7 @@ fn refusals_come_with_their_reasons() {
     for (error, text) in [
         (RequestError::Busy, "-ERR FAILOVER already in progress."),
         (
-            RequestError::NotFit(Lack::OtherRegion),
+            RequestError::NotFit(ElectionBlocker::OtherRegion),
             "-ERR cannot fail over: only nodes in another region are eligible; an operator can force the failover",
         ),
         (
@@ -105,7 +105,7 @@ fn refusals_come_with_their_reasons() {
 fn who_has_heard_of_nobody_yet_is_asked_again_for_a_while() {
     for line in ["FAILOVER", "FAILOVER NOW"] {
         let (mut node, mut client) = node_of_three();
-        let early = || Err(RequestError::NotFit(Lack::NoCandidate));
+        let early = || Err(RequestError::NotFit(ElectionBlocker::NoCandidate));
         assert_eq!(answered(&mut node, &mut client, line, early()), "");
         node.check(&mut client, &[(line, "")]);
         assert!(node.node.control_plane.requests.take().is_none(), "{line}: not at once");
@@ -168,7 +168,7 @@ fn a_plan_tells_of_each_candidate_what_it_lacks_and_why_it_may_not_lead() {
         leader_end: end(90),
         reports_needed: 2,
         rows: vec![row(1, 0, Fitness::Leads), row(2, 7, Fitness::OtherRegion)],
-        outcome: Outcome::Nobody(Lack::OtherRegion),
+        outcome: Outcome::Nobody(ElectionBlocker::OtherRegion),
     };
     let answer = Ok(Done::Plan(Box::new(plan)));
     let told = answered(&mut node, &mut client, "FAILOVER PLAN default", answer);

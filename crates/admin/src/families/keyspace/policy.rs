@@ -3,7 +3,7 @@
 //! On a lone node the configuration decides the acknowledgement policy, and consensus follows it.
 
 use trefoil_cluster::control::Request;
-use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, Origin};
+use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, PolicyOrigin};
 use trefoil_commands::{CommandError, parse_i64};
 use trefoil_config::{ConfigError, Value};
 use trefoil_node::node::Node;
@@ -162,7 +162,7 @@ fn changed<'p>(
         let known = PARAMETERS.iter().find(|(known, _)| *known == parameter.name);
         if known.is_some() {
             // The policy no longer follows the cluster's size.
-            policy.origin = Origin::Chosen;
+            policy.origin = PolicyOrigin::Chosen;
         }
         match known.filter(|_| is_managed) {
             Some((_, change)) => change(&mut policy, &value),
@@ -220,7 +220,7 @@ mod tests {
         };
         assert_eq!((keyspace.as_str(), policy.failover), ("default", Failover::Manual));
         assert_eq!((policy.acks.acks, policy.acks.level), (Acks::SemiSync(1), AckLevel::Flushed));
-        assert_eq!((policy.max_loss, policy.origin), (Some(7), Origin::Chosen));
+        assert_eq!((policy.max_loss, policy.origin), (Some(7), PolicyOrigin::Chosen));
         node.node.control_plane.requests.answer(asked.id, Ok(Done::Agreed));
         node.check(&mut client, &[(line, "")]);
         view.state.keyspaces.insert("default".into(), policy);

@@ -24,7 +24,7 @@ impl Quorum {
     fn receive(
         &mut self,
         id: RegionId,
-        message: &Tell<'_>,
+        message: &RecordBatch<'_>,
         log: &LocalLog<'_>,
     ) -> Vec<QuorumAction> {
         let mut out = Vec::new();
@@ -51,9 +51,9 @@ fn at(lsn: u64) -> Position {
     Position { epoch: Epoch(3), lsn: Lsn(lsn) }
 }
 
-fn message(holds: Position, asks: u64) -> Tell<'static> {
+fn message(holds: Position, asks: u64) -> RecordBatch<'static> {
     let shards = Shards::ALL.bits();
-    Tell { shards, holds, asks, waits: true, ..Tell::default() }
+    RecordBatch { shards, acked: holds, barrier: asks, wants_ack: true, ..RecordBatch::default() }
 }
 
 /// Without a clock, so that no leases are granted.
@@ -167,7 +167,7 @@ fn a_stand_in_that_accepts_no_more_hints_is_neither_counted_nor_preferred() {
     quorum.receive(ONE, &message(at(5), 0), &now(9));
     assert_eq!((quorum.held(2, shard), preferred(&quorum)), (Lsn(5), [true, false]));
     let shards = Shards::ALL.without(shard).bits();
-    quorum.receive(ONE, &Tell { shards, ..message(at(9), 0) }, &now(9));
+    quorum.receive(ONE, &RecordBatch { shards, ..message(at(9), 0) }, &now(9));
     assert_eq!((quorum.held(2, shard), preferred(&quorum)), (Lsn(0), [false, true]));
 }
 
@@ -316,7 +316,7 @@ fn a_writer_grants_leases_only_on_other_shards() {
     let last = || Lsn(30);
     let now = LocalLog { epoch: Epoch(3), end: Lsn(9), last: &last, steady_ms: 1_200 };
     let wants_leases = written.with(other).bits();
-    quorum.receive(ONE, &Tell { wants_leases, ..message(at(9), 1) }, &now);
+    quorum.receive(ONE, &RecordBatch { wants_leases, ..message(at(9), 1) }, &now);
     assert_eq!(quorum.respond(ONE, Lsn(30), Lsn(40)).leases, other);
     quorum.expire_grants(1_319);
     let marks = quorum.watermarks();
@@ -324,7 +324,7 @@ fn a_writer_grants_leases_only_on_other_shards() {
     assert_eq!([written, other].map(released), [0, 0], "as if all had been promised before");
     quorum.receive(
         ONE,
-        &Tell { wants_leases, ..message(at(9), 2) },
+        &RecordBatch { wants_leases, ..message(at(9), 2) },
         &LocalLog { steady_ms: 1_300, ..now },
     );
     quorum.expire_grants(1_320);
@@ -362,7 +362,7 @@ fn replies_wait_for_leaseholders() {
         let now = LocalLog { epoch: Epoch(3), end: Lsn(9), last: &last, steady_ms };
         quorum.receive(
             peer,
-            &Tell { wants_leases: u64::from(asks > 0), ..message(at(holds), asks) },
+            &RecordBatch { wants_leases: u64::from(asks > 0), ..message(at(holds), asks) },
             &now,
         );
     };

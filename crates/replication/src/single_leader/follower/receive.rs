@@ -54,8 +54,8 @@ impl Follower {
             | Message::Probe { .. }
             | Message::Fetch { .. }
             | Message::Pulled { .. }
-            | Message::Listen(_)
-            | Message::Tell(_)
+            | Message::Subscribe(_)
+            | Message::RecordBatch(_)
             | Message::Compare { .. }
             | Message::Relay { .. } => {
                 self.close(now_ms, FollowerCloseReason::Malformed, out);

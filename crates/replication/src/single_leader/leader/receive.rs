@@ -59,8 +59,8 @@ impl Leader {
             | Message::Pull { .. }
             | Message::Restart
             | Message::Publish(_)
-            | Message::Listen(_)
-            | Message::Tell(_)
+            | Message::Subscribe(_)
+            | Message::RecordBatch(_)
             | Message::Compare { .. }
             | Message::Relay { .. } => self.close(now_ms, link, CloseReason::Malformed, out),
         }

@@ -5,7 +5,7 @@ use trefoil_replication::leaderless::{
     Delivered, LocalLog, Membership, QUORUM, Quorum, RebalanceAction, RebalanceView, Rebalancer,
 };
 use trefoil_store::crdt::{LastWrites, ShardOwnership};
-use trefoil_wire::peer::Tell;
+use trefoil_wire::peer::RecordBatch;
 
 use super::line::Line;
 use super::multi_leader_stage::{clock, dot};
@@ -57,8 +57,13 @@ impl LeaderlessStage {
             "receive" => {
                 let (holds, asks) =
                     (line.position("ack", Position::default()), line.number("barrier", 0));
-                let message =
-                    Tell { shards: 1, holds, asks, wants_leases: leases.bits(), ..Tell::default() };
+                let message = RecordBatch {
+                    shards: 1,
+                    acked: holds,
+                    barrier: asks,
+                    wants_leases: leases.bits(),
+                    ..RecordBatch::default()
+                };
                 let log = LocalLog {
                     epoch: Epoch(1),
                     end: self.end,

@@ -121,7 +121,7 @@ impl Nemesis {
             else {
                 return false;
             };
-            last.is_some() && view.state.held.get(&node).copied() > last
+            last.is_some() && view.state.synced.get(&node).copied() > last
         };
         let is_known = cluster.active_hosts().filter(|other| *other != host).all(knows);
         if is_known
