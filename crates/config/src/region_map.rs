@@ -23,8 +23,8 @@ pub struct RegionMap {
     /// The nodes of each member; empty for a retired one.
     nodes: Vec<Vec<Address>>,
     members: Membership,
-    /// This member is joining a cluster that already has data.
-    joins: bool,
+    /// The shards that this member stores until its log says otherwise, unless the placement decides.
+    initial_shards: Option<Shards>,
     live: Option<LiveMap>,
 }
 
@@ -78,7 +78,7 @@ impl RegionMap {
             return Err(format!("--n {copies} exceeds the number of entries in --regions ({all})"));
         }
         let map = RegionMap::new((names, nodes), RegionId(number as u32), copies);
-        Ok(Some(RegionMap { joins, ..map }))
+        Ok(Some(RegionMap { initial_shards: joins.then_some(Shards::NONE), ..map }))
     }
 
     fn new(
@@ -91,7 +91,7 @@ impl RegionMap {
             members: Membership::new(&names, retired, own, copies),
             names,
             nodes,
-            joins: false,
+            initial_shards: None,
             live: None,
         }
     }
@@ -109,7 +109,14 @@ impl RegionMap {
         let mut ids = Members::new(own, names.len(), 0);
         ids.all().filter(|id| nodes[id.0 as usize].is_empty()).for_each(|id| ids.retire(id));
         let members = Membership::assigned(&names, ids, placement);
-        RegionMap { members, names, nodes, joins: own != RegionId(0), live: Some(live) }
+        let initial_shards = (own != RegionId(0)).then_some(Shards::NONE);
+        RegionMap { members, names, nodes, initial_shards, live: Some(live) }
+    }
+
+    /// Sets the shards that this member stores until its log says otherwise.
+    #[must_use]
+    pub fn starting_with(self, shards: Shards) -> RegionMap {
+        RegionMap { initial_shards: Some(shards), ..self }
     }
 
     /// Whether the map comes from live membership rather than a static list.
@@ -156,7 +163,7 @@ impl RegionMap {
                 // its shards from the others.
                 let begins =
                     self.placement().map_or(Shards::DATA, |it| it.of(self.own(), |_| true));
-                let serves = if self.joins { Shards::NONE } else { begins };
+                let serves = self.initial_shards.unwrap_or(begins);
                 keyspace.written_in_shards(
                     origin,
                     ShardOwnership { serves, ..ShardOwnership::default() },

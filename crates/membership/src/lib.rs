@@ -7,11 +7,13 @@
 #![forbid(unsafe_code)]
 
 mod agent;
+mod founding;
 mod message;
 mod stored;
 pub mod table;
 
 pub use agent::{Agent, Liveness, Output, Request, View};
+pub use founding::Founding;
 pub use message::{JoinRequest, Message};
 pub use stored::{Stored, StoredError};
 

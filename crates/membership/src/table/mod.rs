@@ -163,6 +163,28 @@ impl Table {
         })
     }
 
+    /// Adds active members to a table from [`Table::found`], and assigns ids by `order`. Leaves out
+    /// a candidate that could not join, or that would join an existing region.
+    pub(crate) fn with_initial_members<K: Ord>(
+        mut self,
+        others: &[Candidate],
+        order: impl FnMut(&Member) -> K,
+    ) -> Table {
+        assert_eq!(self.version.revision, 1, "only an unpublished table skips the join protocol");
+        for candidate in others {
+            let joined = self.after(&Command::Join(candidate.clone()));
+            if joined.is_ok_and(|next| next.members.len() > self.members.len()) {
+                self.members.extend(candidate.to_member(State::Active));
+            }
+        }
+        self.members.sort_by_key(order);
+        if let Some(placement) = &mut self.placement {
+            while placement.step(&self.members) {}
+            placement.previous.clone_from(&placement.homes);
+        }
+        self
+    }
+
     /// The members that are not removed.
     pub fn live(&self) -> impl Iterator<Item = (ReplicaId, &Member)> {
         (0..=ReplicaId::MAX).zip(&self.members).filter(|(_, it)| it.state != State::Removed)

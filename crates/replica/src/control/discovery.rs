@@ -56,6 +56,11 @@ impl Discovery {
         }
     }
 
+    /// The nodes at the seed addresses. Empty if a seed is unreachable.
+    pub fn seed_nodes(&self, network: &impl ControlNetwork) -> BTreeSet<NodeId> {
+        survey(&self.seeds, network).unwrap_or_default()
+    }
+
     /// Ends bootstrap, because a cluster has admitted this node.
     pub fn on_joined(&mut self) {
         self.bootstrap = None;

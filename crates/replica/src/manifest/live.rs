@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use trefoil_clock::{NodeId, RegionId};
+use trefoil_clock::{NodeId, RegionId, Shards};
 use trefoil_config::map_history::MapHistory;
 use trefoil_config::region_map::{LiveMap, Participation, RegionMap};
 use trefoil_config::settings::Settings;
@@ -94,7 +94,8 @@ impl Manifest {
     ) -> Result<(), ManifestError> {
         let removed = || ManifestError::Topology(Refusal::Removed.to_string());
         let (id, member) = table.member_of(node).ok_or_else(removed)?;
-        if let Some(n) = given(settings, "n").filter(|_| !self.is_live()) {
+        let is_first_start = !self.is_live();
+        if let Some(n) = given(settings, "n").filter(|_| is_first_start) {
             if n != n_of(table) {
                 tracing::warn!("ignoring --n {n}: the cluster has n {}", n_of(table));
             }
@@ -111,7 +112,15 @@ impl Manifest {
         self.default_quorums();
         self.values.iter().try_for_each(|(name, value)| set(settings, name, value))?;
         set(settings, "region-joins", if member.state == State::Joining { "yes" } else { "no" })?;
-        let map = map_of(table, RegionId(id.into()), node);
+        let mut map = map_of(table, RegionId(id.into()), node);
+        if table.version.revision == 1 {
+            // The founding members store their shards from the start, as in a static list.
+            let assigned = map.shards_of(map.own()).among(Shards::DATA);
+            map = map.starting_with(assigned);
+        } else if is_first_start {
+            // Shards may have moved already, so even a founding member copies its own.
+            map = map.starting_with(Shards::NONE);
+        }
         settings.replication.live_maps.get_or_init(|| MapHistory::new(map));
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Gives a node its replica id before it loads any data: from its `members` file, from the cluster
 //! that it joins, or by founding a cluster.
 
+use std::collections::BTreeSet;
 use std::sync::{PoisonError, RwLock};
 
 use trefoil_clock::{ClusterId, NodeId};
@@ -9,7 +10,7 @@ use trefoil_cluster::state::{Addresses, PeerAddress, next_generation};
 use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
 use trefoil_membership::table::{Candidate, Command, Endpoints, Refusal, State, Table};
-use trefoil_membership::{JoinRequest, Message, Stored};
+use trefoil_membership::{Founding, JoinRequest, Message, Stored};
 
 use super::TICK_MS;
 use super::error::MembershipError;
@@ -21,6 +22,8 @@ use crate::manifest::{Manifest, founding_n, live_mode, read_members, write_membe
 
 const ASK_INTERVAL_MS: u64 = 150;
 const LOG_INTERVAL_MS: u64 = 2_000;
+/// How long a founder waits for the join requests of the other initial nodes.
+const FOUNDING_TIMEOUT_MS: u64 = 1_000;
 
 /// Whether a starting node has live membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,6 +83,10 @@ pub struct Admission<D> {
     stored: Option<Stored>,
     /// The table of the cluster that this node would found.
     founding: Option<Stored>,
+    /// The requests of the nodes that would found it together with this one.
+    initial: Founding,
+    /// Once bootstrap has chosen this node: the nodes that took part, and the end of the wait.
+    chosen: Option<(BTreeSet<NodeId>, u64)>,
     discovery: Discovery,
     ask_at_ms: u64,
     log_at_ms: u64,
@@ -127,6 +134,8 @@ impl<D: Disk> Admission<D> {
             request,
             stored,
             founding,
+            initial: Founding::default(),
+            chosen: None,
             ask_at_ms: now_ms,
             log_at_ms: now_ms + LOG_INTERVAL_MS,
             logged: String::new(),
@@ -184,7 +193,10 @@ impl<D: Disk> Admission<D> {
         if self.seeds.is_empty() && self.founding.is_some() {
             return Ok(self.founding.take());
         }
-        for (_, message) in input.dispatch(&mut self.discovery, network)? {
+        for (from, message) in input.dispatch(&mut self.discovery, network)? {
+            if let Message::Join(request) = &message {
+                self.initial.on_request(from.node, request.clone());
+            }
             let Message::Table(table) = message else { continue };
             self.discovery.on_joined();
             let Some(reason) = obstacle(&table, &self.request)? else {
@@ -197,7 +209,13 @@ impl<D: Disk> Admission<D> {
         }
         if self.discovery.step(now_ms, network) {
             tracing::info!("founding the cluster: all --join nodes are new");
-            return self.founding.take().map(Some).ok_or(MembershipError::NoMode);
+            self.chosen = Some((self.discovery.seed_nodes(network), now_ms + FOUNDING_TIMEOUT_MS));
+        }
+        if let Some((nodes, until_ms)) = &self.chosen
+            && (self.initial.has_all(nodes, self.request.candidate.node) || *until_ms <= now_ms)
+        {
+            let table = self.founding.take().ok_or(MembershipError::NoMode)?.table;
+            return Ok(Some(Stored::of_founder(self.initial.extend(table, nodes, &self.seeds))));
         }
         if self.ask_at_ms <= now_ms {
             self.ask_at_ms = now_ms + ASK_INTERVAL_MS;
