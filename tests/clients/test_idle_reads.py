@@ -1,18 +1,16 @@
 """Reads don't need an earlier write: on new, restarted and failed-over clusters in every mode."""
 
-import contextlib
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 from clusters import until
-from conftest import binary
 from deployments import MODES, call, deploy, send, wait_ready
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
 from raw_resp import RawConnection
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
+from test_local_cluster import local_cluster
 
 pytestmark = pytest.mark.trefoil
 
@@ -68,21 +66,6 @@ def test_reads_work_after_the_failover_of_an_empty_cluster(acks, tmp_path):
         assert_reads_work(others, NIL)
 
 
-@contextlib.contextmanager
-def local_cluster(folder, arguments, port):
-    log = folder / "cluster.log"
-    with log.open("wb") as output:
-        words = [binary(), "cluster", "--data-dir", folder / "data", "--base-port", str(port), *arguments]
-        process = subprocess.Popen(words, stdout=output, stderr=output)
-    try:
-        until(lambda: process.poll() is not None or "cluster is up" in log.read_text(), "the cluster", 60)
-        assert process.poll() is None, log.read_text()
-        yield
-    finally:
-        process.terminate()
-        process.wait(60)
-
-
 @pytest.mark.parametrize(
     "arguments", ["", "--regions us,eu --nodes 4", "--leaderless", "--leaderless --nodes 5 -- --n 3"]
 )
@@ -93,7 +76,7 @@ def test_a_queue_application_runs_on_a_new_cluster_through_a_restart(arguments, 
         return jobs
 
     port = free_base_port(CLUSTER_PORT_OFFSETS)
-    with local_cluster(tmp_path, arguments.split(), port), ThreadPoolExecutor() as pool:
+    with local_cluster(tmp_path, port, *arguments.split()), ThreadPoolExecutor() as pool:
         retry = Retry(ConstantBackoff(0.1), 3)
         producer, consumer = (redis.Redis(port=port + at, retry=retry, socket_timeout=40) for at in (0, 2))
         assert (producer.get("done"), consumer.get("done")) == (None, None)
@@ -102,7 +85,7 @@ def test_a_queue_application_runs_on_a_new_cluster_through_a_restart(arguments, 
         assert first_half.result() == list(range(20))
         if "--regions" in arguments:
             until(lambda: producer.get("done") == b"20", "replication to the producer's region")
-    with local_cluster(tmp_path, arguments.split(), port):
+    with local_cluster(tmp_path, port, *arguments.split()):
         assert (producer.get("done"), consumer.llen("jobs")) == (b"20", 20)
         producer.rpush("jobs", 40)
         assert work(21) == list(range(20, 41))

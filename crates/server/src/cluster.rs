@@ -10,6 +10,7 @@ mod cable;
 mod child;
 mod display;
 mod layout;
+mod members;
 mod readiness;
 mod recover;
 mod shards;
@@ -85,6 +86,7 @@ enum ClusterCommand {
 
 const EXAMPLES: &str = "\
 Node i listens on 127.0.0.1: BASE+i for clients, BASE+1000+i for HTTP and BASE+2000+i for peers.
+With --round-trip, the peer port is a proxy, and the nodes also use the next N ports.
 It logs to DIR/node-i/output.log and writes its process ID to DIR/node-i/trefoil.pid.
 
 Examples:
@@ -113,7 +115,7 @@ pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     if options.round_trip > 0 && options.regions.is_empty() && !options.leaderless {
         bail!("--round-trip needs --regions or --leaderless");
     }
-    let mut layout = Layout::new(std::env::current_exe()?, &options)?;
+    let layout = Layout::new(std::env::current_exe()?, &options)?;
     stored::check(&layout)?;
     layout.check_ports()?;
     layout.lay_cables()?;

@@ -1,33 +1,67 @@
-//! A cable between regions: what goes in comes out at the other end so much later.
+//! A TCP proxy in front of a node's peer port that simulates the distance between regions.
+//!
+//! A node announces one address to all others, so the proxy also carries the traffic within its
+//! region. It recognizes that by the node id in the peer handshake. Peer TLS hides the id, and then
+//! all traffic is delayed.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use trefoil_replica::identity;
 
-/// Pieces that are under way in one direction; more wait with who sends them.
+/// The most pieces in flight in one direction. Further ones block the sender.
 const UNDER_WAY_MAX: usize = 4_096;
 const PIECE_BYTES: usize = 64 << 10;
+/// The dialer's hello is shorter than this, and is sent in one write.
+const HELLO_BYTES_MAX: usize = 256;
 
-/// Forwards connections to a port of this machine, each way so much later, for as long as the process lives. Returns the
-/// port to connect to instead.
-pub(super) fn lay(to: u16, delay: Duration) -> Result<u16> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let port = listener.local_addr()?.port();
-    thread::Builder::new().name(format!("cable-{to}")).spawn(move || {
-        for here in listener.incoming().flatten() {
-            // Nobody is there: the one who has connected hears of it by the end of his connection.
-            let Ok(there) = TcpStream::connect((Ipv4Addr::LOCALHOST, to)) else { continue };
-            if let (Ok(back), Ok(forth)) = (here.try_clone(), there.try_clone()) {
-                carry(here, forth, delay);
-                carry(there, back, delay);
+pub(super) struct Cable {
+    /// The node's own listener, on loopback.
+    pub(super) target_port: u16,
+    /// The delay in each direction.
+    pub(super) delay: Duration,
+    /// The data directories of the nodes whose connections are not delayed.
+    pub(super) nearby_dirs: Vec<PathBuf>,
+}
+
+impl Cable {
+    /// Forwards the listener's connections until the process ends.
+    pub(super) fn lay(self, listener: TcpListener) -> Result<()> {
+        let cable = Arc::new(self);
+        thread::Builder::new().name(format!("cable-{}", cable.target_port)).spawn(move || {
+            for dialer in listener.incoming().flatten() {
+                let cable = Arc::clone(&cable);
+                // On an error, the dialer sees its connection close.
+                thread::spawn(move || cable.connect(dialer));
             }
-        }
-    })?;
-    Ok(port)
+        })?;
+        Ok(())
+    }
+
+    fn connect(&self, dialer: TcpStream) -> std::io::Result<()> {
+        let target = TcpStream::connect((Ipv4Addr::LOCALHOST, self.target_port))?;
+        dialer.set_nodelay(true)?;
+        target.set_nodelay(true)?;
+        let mut hello = [0; HELLO_BYTES_MAX];
+        let length = dialer.peek(&mut hello)?;
+        let delay = self.delay_for(&hello[..length]);
+        carry(dialer.try_clone()?, target.try_clone()?, delay);
+        carry(target, dialer, delay);
+        Ok(())
+    }
+
+    fn delay_for(&self, hello: &[u8]) -> Duration {
+        let nearby = self.nearby_dirs.iter().filter_map(|dir| identity::of_dir(dir));
+        let mut ids = nearby.map(|identity| identity.node.0.to_le_bytes());
+        let is_nearby = ids.any(|id| hello.windows(id.len()).any(|bytes| bytes == id));
+        if is_nearby { Duration::ZERO } else { self.delay }
+    }
 }
 
 /// Carries bytes one way, with a thread at each end.
@@ -65,10 +99,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_node_of_the_same_region_is_not_delayed() {
+        let dir = tempfile::tempdir().expect("a folder");
+        std::fs::write(dir.path().join("node.id"), "node 7\ncluster 9\n").expect("a file");
+        let delay = Duration::from_millis(30);
+        let cable = Cable { target_port: 0, delay, nearby_dirs: vec![dir.path().into()] };
+        let hello = |node: u128| [&b"TREFOILP"[..], &node.to_le_bytes(), &[1; 16]].concat();
+        assert_eq!([7, 8].map(|node| cable.delay_for(&hello(node))), [Duration::ZERO, delay]);
+    }
+
+    #[test]
     fn what_goes_in_comes_out_later_and_in_order() {
         let target = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let delay = Duration::from_millis(30);
-        let port = lay(target.local_addr().expect("bound").port(), delay).expect("a cable");
+        let target_port = target.local_addr().expect("bound").port();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+        let port = listener.local_addr().expect("bound").port();
+        Cable { target_port, delay, nearby_dirs: Vec::new() }.lay(listener).expect("a cable");
         let mut here = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("it listens");
         let (mut there, _) = target.accept().expect("it goes on");
         let begun = Instant::now();

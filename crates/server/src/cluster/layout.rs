@@ -1,6 +1,5 @@
-//! Which node has which ports, folder and command line.
+//! The ports, directory and command line of each node of a local cluster.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,8 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
+use super::cable::Cable;
+use super::members::Membership;
 use super::shards::{Shards, default_nodes};
-use super::{ClusterOptions, cable, stored};
+use super::{ClusterOptions, stored};
 
 /// HTTP ports start so far above those for clients.
 const HTTP_OFFSET: u16 = 1000;
@@ -26,17 +27,14 @@ pub(super) struct Layout {
     data_dir: PathBuf,
     /// The value of `--acks`, if it was given.
     acks: Option<String>,
-    /// Some nodes have run in this directory before.
-    exists: bool,
     /// Empty: there is only one.
     regions: Vec<String>,
     /// More than half of the nodes have a part in each command.
     leaderless: bool,
     pub(super) shards: Shards,
-    /// One way between two regions.
+    membership: Membership,
+    /// The one-way delay between two regions.
     delay: Duration,
-    /// Where a region finds the peers of another one's node: its number, and the node's.
-    cables: BTreeMap<(u16, u16), u16>,
     parameters: Vec<String>,
 }
 
@@ -72,12 +70,11 @@ impl Layout {
             memcache: options.memcache,
             data_dir: options.data_dir.clone(),
             acks: options.acks.clone(),
-            exists: (0..nodes).any(|node| stored::exists(&node_dir(&options.data_dir, node))),
+            membership: Membership::of(&options.data_dir, nodes, &regions)?,
             regions,
             leaderless: options.leaderless,
             shards: Shards::new(options, nodes)?,
             delay: Duration::from_millis(options.round_trip.into()) / 2,
-            cables: BTreeMap::new(),
             parameters: options.parameters.clone(),
         })
     }
@@ -96,27 +93,18 @@ impl Layout {
         (self.regions.len() as u16).max(1)
     }
 
-    /// Makes regions so far apart as they are to be.
-    pub(super) fn lay_cables(&mut self) -> Result<()> {
-        for region in (0..self.regions_count()).filter(|_| !self.delay.is_zero()) {
-            for node in self.nodes() {
-                if self.region(node) != region {
-                    let port = cable::lay(self.peer_port(node), self.delay)?;
-                    self.cables.insert((region, node), port);
-                }
-            }
+    /// Starts the proxies that delay the traffic between regions, if there is a delay.
+    pub(super) fn lay_cables(&self) -> Result<()> {
+        for node in self.members().filter(|_| !self.delay.is_zero()) {
+            let region = self.nodes().filter(|other| self.region(*other) == self.region(node));
+            let cable = Cable {
+                target_port: self.listening_peer_port(node),
+                delay: self.delay,
+                nearby_dirs: region.map(|other| self.node_dir(other)).collect(),
+            };
+            cable.lay(TcpListener::bind((Ipv4Addr::LOCALHOST, self.peer_port(node)))?)?;
         }
         Ok(())
-    }
-
-    /// What the nodes of a region are told of all: the parameter `regions`.
-    fn regions_seen_by(&self, region: u16) -> String {
-        let seen = self.nodes().map(|node| {
-            let port = self.cables.get(&(region, node)).copied();
-            let name = self.region_name(node).unwrap_or_default();
-            format!("{name}=127.0.0.1:{}", port.unwrap_or(self.peer_port(node)))
-        });
-        seen.collect::<Vec<String>>().join(",")
     }
 
     pub(super) fn nodes(&self) -> std::ops::Range<u16> {
@@ -125,7 +113,30 @@ impl Layout {
 
     /// The nodes to start.
     pub(super) fn members(&self) -> impl Iterator<Item = u16> + '_ {
-        self.nodes().filter(|node| !self.shards.is_removed(*node))
+        self.nodes().filter(|node| !self.is_removed(*node))
+    }
+
+    /// Whether a node has left the cluster for good.
+    pub(super) fn is_removed(&self, node: u16) -> bool {
+        self.shards.is_removed(node) || self.membership.is_removed(node)
+    }
+
+    /// The nodes that must be running before the others start.
+    pub(super) fn first_nodes(&self) -> Vec<u16> {
+        match &self.membership {
+            Membership::Live { admitted, .. } if admitted.is_empty() => self.seeds().collect(),
+            Membership::Live { admitted, .. } => admitted.iter().copied().take(1).collect(),
+            Membership::SingleLeader | Membership::Static => self.members().take(1).collect(),
+        }
+    }
+
+    /// The first node of each region, which is its initial leader.
+    fn seeds(&self) -> impl Iterator<Item = u16> + '_ {
+        self.members().filter(|node| self.first_of_region(*node) == *node)
+    }
+
+    fn first_of_region(&self, node: u16) -> u16 {
+        self.members().find(|other| self.region(*other) == self.region(node)).unwrap_or(node)
     }
 
     pub(super) fn is_sharded(&self) -> bool {
@@ -161,8 +172,14 @@ impl Layout {
         self.base_port + HTTP_OFFSET + node
     }
 
+    /// The port that other nodes connect to.
     fn peer_port(&self, node: u16) -> u16 {
         self.base_port + PEER_OFFSET + node
+    }
+
+    /// The node's own peer listener, which is behind a cable if there is a delay.
+    fn listening_peer_port(&self, node: u16) -> u16 {
+        self.peer_port(node) + if self.delay.is_zero() { 0 } else { self.nodes }
     }
 
     /// The node's data directory.
@@ -185,7 +202,9 @@ impl Layout {
                 ("peers", self.peer_port(node)),
             ];
             let memcache = self.memcache_port(node).map(|port| ("--memcache", port));
-            for (whom, port) in ports.into_iter().chain(memcache) {
+            let cabled =
+                (!self.delay.is_zero()).then(|| ("--round-trip", self.listening_peer_port(node)));
+            for (whom, port) in ports.into_iter().chain(memcache).chain(cabled) {
                 if let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                     taken.push(format!("  {port} (node {node}, {whom}): {error}"));
                 }
@@ -203,19 +222,18 @@ impl Layout {
     }
 
     /// The command that starts a node.
-    ///
-    /// A node that has been part of a cluster remembers its role: it may lead by now, and is not told
-    /// again whom to follow.
     pub(super) fn command(&self, node: u16) -> Command {
         let mut command = Command::new(&self.program);
         // The supervisor does not log in, so the local nodes must not inherit credentials.
         for variable in ["TREFOIL_REQUIREPASS", "TREFOIL_MASTERAUTH", "TREFOIL_PEER_SECRET"] {
             command.env_remove(variable);
         }
-        let address = |port: u16| format!("127.0.0.1:{port}");
         command.arg("server").arg("--data-dir").arg(self.node_dir(node));
         command.args(["--port", &self.client_port(node).to_string()]);
-        command.args(["--peer", &address(self.peer_port(node))]);
+        command.args(["--peer", &address(self.listening_peer_port(node))]);
+        if !self.delay.is_zero() {
+            command.args(["--peer-announce", &address(self.peer_port(node))]);
+        }
         command.args(["--http", &address(self.http_port(node))]);
         if let Some(port) = self.memcache_port(node) {
             command.args(["--memcache", &address(port)]);
@@ -226,35 +244,60 @@ impl Layout {
             command.args(["--acks", &self.acks()]);
         }
         if let Some(name) = self.region_name(node) {
-            command.args(["--region", name, "--regions", &self.regions_seen_by(self.region(node))]);
+            command.args(["--region", name]);
         }
-        if self.exists && !self.regions.is_empty() && !stored::exists(&self.node_dir(node)) {
-            command.args(["--region-joins", "yes"]);
-            if let Some(other) =
-                self.nodes().find_map(|other| stored::manifest(&self.node_dir(other)))
-            {
-                command.args([
-                    "--n",
-                    other.value("n"),
-                    "--r",
-                    other.value("r"),
-                    "--w",
-                    other.value("w"),
-                ]);
+        match &self.membership {
+            Membership::SingleLeader => self.join_own_region(node, &mut command),
+            Membership::Static => {
+                self.list_members(node, &mut command);
+                self.join_own_region(node, &mut command);
             }
-        } else if self.leaderless && needs_defaults {
-            command.args(["--r", "quorum", "--w", "quorum"]);
-        }
-        // The first node of each region leads it at first.
-        let first = self.members().find(|other| self.region(*other) == self.region(node));
-        let first = first.unwrap_or(node);
-        if node != first && !self.node_dir(node).join("replication.role").exists() {
-            command.args(["--join", &address(self.peer_port(first))]);
+            Membership::Live { admitted, .. } => {
+                let mode = if self.leaderless { "leaderless" } else { "multi-leader" };
+                command.args(["--mode", mode, "--join"]);
+                // Members need the seeds too, to find each other after a change of --base-port.
+                command.args(self.seeds().map(|seed| address(self.peer_port(seed))));
+                if self.leaderless && admitted.is_empty() {
+                    command.args(["--n", "all"]);
+                }
+            }
         }
         command.args(self.shards.parameters(node));
         command.args(&self.parameters);
         command
     }
+
+    /// Points a new node at the first node of its region. A node that has a role may lead by now.
+    fn join_own_region(&self, node: u16, command: &mut Command) {
+        let first = self.first_of_region(node);
+        if node != first && !self.node_dir(node).join("replication.role").exists() {
+            command.args(["--join", &address(self.peer_port(first))]);
+        }
+    }
+
+    /// Adds the static member list, and the policies that a node without a manifest needs.
+    fn list_members(&self, node: u16, command: &mut Command) {
+        let entry = |other| {
+            let name = self.region_name(other).unwrap_or_default();
+            format!("{name}={}", address(self.peer_port(other)))
+        };
+        command.args(["--regions", &self.nodes().map(entry).collect::<Vec<_>>().join(",")]);
+        let manifest = |other| stored::manifest(&self.node_dir(other));
+        if !stored::exists(&self.node_dir(node)) {
+            command.args(["--region-joins", "yes"]);
+            if let Some(other) = self.nodes().find_map(manifest) {
+                for name in ["n", "r", "w"] {
+                    command.args([&format!("--{name}"), other.value(name)]);
+                }
+            }
+        } else if self.leaderless && manifest(node).is_none() {
+            command.args(["--r", "quorum", "--w", "quorum"]);
+        }
+    }
+}
+
+fn address(port: u16) -> String {
+    format!("127.0.0.1:{port}")
 }
 
 #[cfg(test)]
@@ -291,13 +334,13 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_each_node_is_a_region() {
+    fn leaderless_nodes_bootstrap_together() {
         let layout = layout_of(3, 7000, "d".into(), true).expect("there are enough nodes");
-        let regions = "n0=127.0.0.1:9000,n1=127.0.0.1:9001,n2=127.0.0.1:9002";
-        let told = words(&layout.command(1));
-        let wanted =
-            format!("--region n1 --regions {regions} --r quorum --w quorum --fsync always");
-        assert!(told.ends_with(&wanted), "{told}");
+        let words = words(&layout.command(1));
+        let wanted = "--region n1 --mode leaderless --join 127.0.0.1:9000 127.0.0.1:9001 \
+                      127.0.0.1:9002 --n all --fsync always";
+        assert!(words.ends_with(wanted), "{words}");
+        assert_eq!(layout.first_nodes(), [0, 1, 2]);
         assert!(layout_of(1, 7000, "d".into(), true).is_err());
     }
 
@@ -329,13 +372,14 @@ mod tests {
     }
 
     #[test]
-    fn nodes_belong_to_regions_in_turn_and_the_first_of_each_leads_it() {
+    fn the_first_node_of_each_static_region_leads_it() {
         let regions = ["us", "eu"].map(str::to_owned).to_vec();
-        let layout = Layout { regions, ..layout(3, 7000, "d".into()) };
+        let membership = Membership::Static;
+        let layout = Layout { regions, membership, ..layout(3, 7000, "d".into()) };
         let all = "--regions us=127.0.0.1:9000,eu=127.0.0.1:9001,us=127.0.0.1:9002";
         let [us, eu, second] = [0, 1, 2].map(|node| words(&layout.command(node)));
-        assert!(us.contains(&format!("--region us {all}")) && !us.contains("--join"));
-        assert!(eu.contains(&format!("--region eu {all}")) && !eu.contains("--join"));
+        assert!(us.contains(&format!("--region us {all}")) && !us.contains("--join "));
+        assert!(eu.contains(&format!("--region eu {all}")) && !eu.contains("--join "));
         assert!(second.contains("--join 127.0.0.1:9000"), "{second}");
     }
 

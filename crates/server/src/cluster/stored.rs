@@ -34,14 +34,22 @@ pub(super) fn complete(options: &mut ClusterOptions) {
     let Some(manifest) = dirs.iter().find_map(|dir| manifest(dir)).filter(|_| !names_mode) else {
         return;
     };
-    let members = manifest.value("regions");
-    if members.starts_with("n0=") {
-        options.leaderless = true;
-        return;
-    }
-    for (name, _) in members.split(',').filter_map(|member| member.split_once('=')) {
-        if !options.regions.iter().any(|known| known == name) {
-            options.regions.push(name.to_owned());
+    let names: Vec<String> = if manifest.is_live() {
+        let manifests = dirs.iter().filter_map(|dir| self::manifest(dir));
+        manifests.map(|manifest| manifest.value("region").to_owned()).collect()
+    } else {
+        let members = manifest.value("regions").split(',');
+        members.filter_map(|member| Some(member.split_once('=')?.0.to_owned())).collect()
+    };
+    // The mode of a static list follows its quorums, which may have been altered.
+    options.leaderless = if manifest.is_live() {
+        manifest.mode() == "leaderless"
+    } else {
+        names.first().is_some_and(|name| name == "n0")
+    };
+    for name in names.into_iter().filter(|_| !options.leaderless) {
+        if !options.regions.contains(&name) {
+            options.regions.push(name);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use trefoil_cli::terminal::{print_error, print_line};
@@ -58,17 +58,20 @@ impl<'a> Supervisor<'a> {
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
         let mut supervisor = Supervisor { layout, nodes: Vec::new(), signals, stop_asked: false };
         let mut display = Display::new(layout);
-        for number in layout.nodes().filter(|number| layout.shards.is_removed(*number)) {
+        for number in layout.nodes().filter(|number| layout.is_removed(*number)) {
             display.show(number, None, &Readiness::Ended("removed from the cluster".into()));
         }
-        let mut members = layout.members();
-        let first = members.next().context("all nodes were removed from the cluster")?;
-        supervisor.nodes.push(Watched::start(layout, first)?);
+        let first = layout.first_nodes();
+        ensure!(!first.is_empty(), "all nodes were removed from the cluster");
+        for number in &first {
+            supervisor.nodes.push(Watched::start(layout, *number)?);
+        }
         let answers = |state: &Readiness| !matches!(state, Readiness::Started | Readiness::Busy(_));
         if supervisor.wait(&mut display, None, answers)? {
-            for number in members {
+            for number in layout.members().filter(|number| !first.contains(number)) {
                 supervisor.nodes.push(Watched::start(layout, number)?);
             }
+            supervisor.nodes.sort_by_key(|node| node.number);
             supervisor.wait(&mut display, Some(PATIENCE), Readiness::is_final)?;
         }
         display.finish();
@@ -92,11 +95,16 @@ impl<'a> Supervisor<'a> {
                 display.show(self.nodes[node].number, self.nodes[node].shard, &state);
                 all &= will_do(&state);
             }
-            if let [first] = &mut self.nodes[..]
-                && let Some(status) = first.process.ended()
-            {
-                let lines = first.process.last_lines().join("\n");
-                bail!("the first node {}; its last lines:\n{lines}", describe(status));
+            // Nothing can start without the first nodes, which get unlimited time.
+            let is_essential = patience.is_none() || self.nodes.len() == 1;
+            for node in self.nodes.iter_mut().filter(|_| is_essential) {
+                let Some(status) = node.process.ended() else { continue };
+                let name = match node.number {
+                    0 => "the first node".to_owned(),
+                    number => format!("node {number}"),
+                };
+                let lines = node.process.last_lines().join("\n");
+                bail!("{name} {}; its last lines:\n{lines}", describe(status));
             }
             if all {
                 return Ok(true);
@@ -116,7 +124,8 @@ impl<'a> Supervisor<'a> {
         }
         let port = self.layout.client_port(*number);
         let mut answer = ask::role(port);
-        if self.layout.is_leaderless() {
+        // A member answers ROLE while it is still joining, or has no quorum.
+        if self.layout.region_name(*number).is_some() && matches!(answer, Ok(Role::Leads { .. })) {
             answer = answer.and_then(|role| ask::read(port).map(|()| role));
         }
         if self.layout.is_sharded() && answer.is_ok() {

@@ -1,0 +1,86 @@
+"""`trefoil cluster` with regions and leaderless nodes: new clusters, and directories of earlier releases."""
+
+import contextlib
+import subprocess
+
+import pytest
+import redis
+from clusters import until
+from conftest import binary
+from live_members import trefoil
+from ports import CLUSTER_PORT_OFFSETS, free_base_port
+from topologies import unpack
+
+pytestmark = pytest.mark.trefoil
+
+
+@contextlib.contextmanager
+def local_cluster(folder, port, *arguments):
+    """Runs the launcher on `folder`/data, and yields its output once the cluster is up."""
+    log = folder / "cluster.log"
+    with log.open("wb") as output:
+        words = [binary(), "cluster", "--data-dir", folder / "data", "--base-port", str(port), *arguments]
+        process = subprocess.Popen(words, stdout=output, stderr=output)
+    try:
+        until(lambda: process.poll() is not None or "cluster is up" in log.read_text(), "the cluster", 90)
+        assert process.poll() is None, log.read_text()
+        yield log.read_text()
+    finally:
+        process.terminate()
+        process.wait(60)
+
+
+def client(port):
+    return redis.Redis(port=port, protocol=3, decode_responses=True, socket_timeout=60)
+
+
+def members(port):
+    table = client(port).execute_command("MEMBER", "LIST")
+    return table["mode"], [row["name"] for row in table["nodes"]]
+
+
+def test_a_leaderless_cluster_grows_shrinks_and_moves(tmp_path):
+    port = free_base_port(CLUSTER_PORT_OFFSETS)
+    with local_cluster(tmp_path, port, "--leaderless"):
+        assert members(port) == ("leaderless", ["n0", "n1", "n2"])
+        assert client(port).set("key", "value")
+    with local_cluster(tmp_path, port, "--nodes", "4"):
+        assert client(port + 3).get("key") == "value"
+        until(lambda: not client(port + 3).execute_command("MEMBER", "LIST")["change"], "the end of the join")
+        assert "n0 was removed" in trefoil("cluster", "remove", "n0", "-p", port + 3)
+    port = free_base_port(CLUSTER_PORT_OFFSETS)
+    with local_cluster(tmp_path, port) as output:
+        assert "node 0: removed from the cluster" in output and "3 of 3 nodes" in output
+        assert members(port + 1) == ("leaderless", ["n1", "n2", "n3"])
+        assert client(port + 1).get("key") == "value"
+
+
+def test_distant_regions_restart_without_flags_and_gain_a_follower(tmp_path):
+    port = free_base_port(CLUSTER_PORT_OFFSETS + [2005])
+    with local_cluster(tmp_path, port, "--regions", "us,eu", "--round-trip", "40"):
+        assert members(port) == ("multi-leader", ["us", "eu"])
+        assert client(port + 1).set("key", "value")
+        until(lambda: client(port).get("key") == "value", "replication")
+    with local_cluster(tmp_path, port, "--nodes", "3", "--round-trip", "40") as output:
+        assert "node 2: caught up" in output
+        assert members(port + 2) == ("multi-leader", ["us", "us", "eu"])
+        assert client(port + 2).append("key", "s") == 6
+        until(lambda: client(port + 1).get("key") == "values", "replication")
+
+
+@pytest.mark.parametrize(("topology", "flags"), [("regions", ["--regions=us,eu"]), ("leaderless", ["--leaderless"])])
+def test_a_directory_with_a_static_list_keeps_it(tmp_path, topology, flags):
+    folders = unpack(tmp_path, topology).folders
+    (tmp_path / "data").mkdir()
+    for folder in folders:
+        (folder / "data").rename(tmp_path / "data" / folder.name)
+    port = free_base_port(CLUSTER_PORT_OFFSETS)
+    # Release 0.1.0 wrote no manifest. After the first run there is one, as in a directory of 0.2.0.
+    for count, arguments in ((len(folders), flags), (len(folders) + 1, ["--nodes", str(len(folders) + 1)])):
+        with local_cluster(tmp_path, port, *arguments):
+            last = client(port + count - 1)
+            assert until(lambda last=last: last.get("log:counter"), "the stored data") == "7"
+            assert last.set("count", count)
+            until(lambda count=count: client(port).get("count") == str(count), "replication")
+            with pytest.raises(redis.ResponseError, match="without --regions"):
+                members(port)
