@@ -116,7 +116,8 @@ def write_fixture(into: Path) -> None:
     """For each topology: an archive with an empty base backup, a full one, and a FLUSHALL at the end."""
     with tempfile.TemporaryDirectory() as name:
         for topology in FIXTURE_TOPOLOGIES:
-            location, deployment = Path(name) / topology, Deployment(Path(name) / f"{topology}-nodes", topology)
+            location = Path(name) / topology
+            deployment = Deployment(Path(name) / f"{topology}-nodes", topology, static=True)
             try:
                 archived(*deployment.start(**archiving(location)))
                 fill_everything(deployment)

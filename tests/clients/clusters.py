@@ -5,6 +5,7 @@ started again, so that others find it; `freeze` and `thaw` are SIGSTOP and SIGCO
 """
 
 import contextlib
+import itertools
 import math
 import pathlib
 import signal
@@ -237,19 +238,21 @@ class SlowLink:
     def accept(self):
         with contextlib.suppress(OSError):
             while self.open:
-                here, _ = self.listener.accept()
-                try:
-                    there = None if self.is_severed else socket.create_connection(("127.0.0.1", self.target))
-                except OSError:
-                    there = None
-                if there is None:
-                    here.close()
-                    continue
-                self.ends += [here, there]
-                if self.is_severed:
-                    self.cut()
-                for source, sink, slow in ((here, there, False), (there, here, True)):
-                    threading.Thread(target=self.pump, args=(source, sink, slow), daemon=True).start()
+                self.carry(self.listener.accept()[0])
+
+    def carry(self, here):
+        try:
+            there = None if self.is_severed else socket.create_connection(("127.0.0.1", self.target))
+        except OSError:
+            there = None
+        if there is None:
+            here.close()
+            return
+        self.ends += [here, there]
+        if self.is_severed:
+            self.cut()
+        for source, sink, slow in ((here, there, False), (there, here, True)):
+            threading.Thread(target=self.pump, args=(source, sink, slow), daemon=True).start()
 
     def pump(self, source, sink, slow):
         allowance, resumed = self.stall if slow and self.stall else (math.inf, None)
@@ -305,15 +308,19 @@ def hang_up(*ends):
 @pytest.fixture
 def node(tmp_path):
     """Starts one more node; all are killed in the end."""
-    nodes = []
+    nodes, numbers = [], itertools.count()
 
-    def start(prefix=(), **options):
-        folder = tmp_path / f"node-{len(nodes)}"
+    def new_folder():
+        folder = tmp_path / f"node-{next(numbers)}"
         folder.mkdir()
-        started = Node(folder, options, prefix)
+        return folder
+
+    def start(prefix=(), folder=None, **options):
+        started = Node(folder or new_folder(), options, prefix)
         nodes.append(started)
         return started
 
+    start.new_folder = new_folder
     yield start
     for started in nodes:
         started.kill()

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from clusters import Node, caught_up, until
 from conftest import free_port
+from founding import live_flags, start_together, static_flags, wait_linked
 from raw_resp import RawConnection, encode
 
 MODES = ["alone", "follower", "regions", "region-follower", "leaderless", "sharded"]
@@ -48,22 +49,33 @@ class Deployment:
         return self.nodes[-1]
 
     def add(self, **options: object) -> Node:
-        folder = self.folder / f"node-{len(self.nodes)}"
-        folder.mkdir()
-        self.nodes.append(HttpNode(folder, {"http": f"127.0.0.1:{free_port()}", **self.options, **options}))
+        self.nodes.append(self.launch(len(self.nodes), **options))
         return self.entry
 
+    def launch(self, number: int, **options: object) -> Node:
+        folder = self.folder / f"node-{number}"
+        folder.mkdir()
+        return HttpNode(folder, {"http": f"127.0.0.1:{free_port()}", **self.options, **options})
+
     def add_followers(self, leader: Node, count: int) -> None:
-        region = {name: value for name, value in leader.options.items() if name.startswith("region")}
+        region = {name: value for name, value in leader.options.items() if name in ("mode", "region", "regions")}
         peer = leader.options.get("peer", f"127.0.0.1:{leader.peer_port}")
         caught_up(leader, *[self.add(join=peer, **region) for _ in range(count)])
 
-    def add_peers(self, count: int, **options: object) -> None:
-        peers = {f"n{at}": f"127.0.0.1:{free_port()}" for at in range(count)}
-        regions = ",".join(f"{name}={peer}" for name, peer in peers.items())
-        for name, peer in peers.items():
-            self.add(region=name, regions=regions, peer=peer, **options)
-        until(lambda: all(row["state"] == "streaming" for node in self.nodes for row in node.lag()), "links")
+    def add_peers(self, count: int, static: bool = False, **options: object) -> None:
+        peers = [f"127.0.0.1:{free_port()}" for _ in range(count)]
+        each = (static_flags if static else live_flags)([f"n{at}" for at in range(count)], peers, options)
+        first, started = len(self.nodes), {}
+
+        def start(at: int) -> Node:
+            started[at] = self.launch(first + at, peer=peers[at], **each[at])
+            return started[at]
+
+        try:
+            start_together(start, [{"at": at} for at in range(count)])
+        finally:
+            self.nodes += [started[at] for at in sorted(started)]
+        wait_linked(self.nodes)
 
     def start(self, mode: str) -> None:
         if mode == "leaderless":
@@ -83,7 +95,7 @@ class Deployment:
 
     def remote(self, name: str) -> str:
         """A key name. If the data is sharded, `entry` doesn't store the key."""
-        if "n" not in self.entry.options:
+        if self.entry.options.get("n", "all") == "all":
             return name
         with RawConnection(self.entry.port) as connection:
             call(connection, "CONFIG SET follower-writes moved")

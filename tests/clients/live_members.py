@@ -1,6 +1,5 @@
 """Clusters with live membership as real processes, and a load that checks acknowledged writes."""
 
-import concurrent.futures
 import itertools
 import json
 import subprocess
@@ -11,10 +10,9 @@ import pytest
 import redis
 from clusters import Node, until
 from conftest import binary, command_line, free_port
+from founding import CHANGE_SECONDS, start_together
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-
-CHANGE_SECONDS = 180
 
 
 class Fleet:
@@ -34,8 +32,7 @@ class Fleet:
         return node
 
     def start_together(self, *options):
-        with concurrent.futures.ThreadPoolExecutor(len(options)) as pool:
-            return list(pool.map(lambda each: self.start(**each), options))
+        return start_together(self.start, options)
 
     def bootstrap(self, names, **options):
         """Starts nodes that all have the same --join list."""

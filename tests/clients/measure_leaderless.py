@@ -56,7 +56,7 @@ def keys_on(node):
 
 def join(start, asked):
     pace = {"move_bandwidth": asked.move_bandwidth} if asked.move_bandwidth else {}
-    world = Replicas(start, 5, {"n": 3, "r": 2, "w": 2, **pace})
+    world = Replicas(start, 5, {"n": 3, "r": 2, "w": 2, **pace}, static=True)
     first = world.nodes[0]
     with contextlib.closing(first.one()) as client:
         for at in range(0, asked.keys, 2_000):

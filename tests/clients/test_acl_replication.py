@@ -123,7 +123,7 @@ def test_users_survive_a_failover(joined):
 
 
 def test_users_reach_the_follower_of_another_region(node):
-    here, there = Replicas(node, 2, {}).nodes
+    here, there = Replicas(node, 2, {}, static=True).nodes
     follower = node(region="n1", regions=there.options["regions"], replicaof=f"127.0.0.1 {there.port}")
     caught_up(there, follower)
     assert Client(here.port)(APP) == OK and eventually_login(follower, "app")("SET a v") == OK
@@ -147,7 +147,7 @@ def test_the_last_change_of_each_user_wins_after_a_partition(node):
 
 @pytest.mark.parametrize("options", [{}, {"n": 2}], ids=["whole", "sharded"])
 def test_a_state_transfer_brings_the_users(node, options):
-    world = Replicas(node, 2, options)
+    world = Replicas(node, 2, options, static=True)
     assert Client(world.nodes[0].port)(APP) == OK and eventually_login(world.nodes[1], "app")
     # The restarts that follow begin at these snapshots, so the log can no longer supply the user.
     assert all(server.ask("SAVE") for server in world.nodes)

@@ -43,8 +43,8 @@ def store(tmp_path):
 def deploy(tmp_path):
     with contextlib.ExitStack() as stack:
 
-        def create(name, topology):
-            deployment = Deployment(tmp_path / name, topology)
+        def create(name, topology, static=False):
+            deployment = Deployment(tmp_path / name, topology, static)
             stack.callback(deployment.kill)
             return deployment
 
@@ -95,7 +95,7 @@ def test_a_flushall_is_undone_and_the_backup_seeds_a_new_cluster(tmp_path, store
     old.kill()
     backup("verify", "--from", store)
 
-    new = deploy("new", topology)
+    new = deploy("new", topology, static=True)
     for at, folder in enumerate(new.folders[:1] if topology == "cluster" else new.folders):
         flags = [f"--{name}={value}" for name, value in new.flags(at).items() if name in ("region", "regions", "n")]
         backup("restore", *point, "--data-dir", folder / "data", *flags)

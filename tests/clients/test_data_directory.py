@@ -35,7 +35,7 @@ def assert_opens_without_flags(deployment):
 
 @pytest.mark.parametrize("stored", SIZES)
 def test_every_other_topology_is_refused_and_omitted_flags_mean_as_stored(tmp_path, cleanup, stored):
-    deployment = Deployment(tmp_path, stored)
+    deployment = Deployment(tmp_path, stored, static=True)
     cleanup(deployment.kill)
     deployment.start()
     deployment.fill()
@@ -76,7 +76,7 @@ def test_directories_of_release_0_1_0_refuse_wrong_flags_and_open_whole(tmp_path
 
 
 def test_a_damaged_manifest_is_refused_and_can_be_rebuilt(tmp_path, cleanup):
-    deployment = Deployment(tmp_path, "regions")
+    deployment = Deployment(tmp_path, "regions", static=True)
     cleanup(deployment.kill)
     manifest = deployment.start()[0].data / "manifest"
     deployment.fill()
@@ -90,7 +90,7 @@ def test_a_damaged_manifest_is_refused_and_can_be_rebuilt(tmp_path, cleanup):
 
 @pytest.mark.parametrize("promoted", [False, True])
 def test_a_single_leader_copy_of_a_region_opens_without_a_manifest(tmp_path, cleanup, node, promoted):
-    deployment = Deployment(tmp_path / "regions", "regions")
+    deployment = Deployment(tmp_path / "regions", "regions", static=True)
     cleanup(deployment.kill)
     copy = node()
     copy.follow(deployment.start()[0])

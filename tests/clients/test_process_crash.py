@@ -132,7 +132,7 @@ def test_a_leaderless_coordinator_alone_with_w_1(tmp_path):
     with contextlib.ExitStack() as stack:
         world = Deployment(tmp_path, {})
         stack.callback(lambda: kill(*world.nodes))
-        world.add_peers(3, mode="leaderless", r=1, w=1)
+        world.add_peers(3, r=1, w=1)
         crash_under_each_policy([world.entry], world.entry)
 
 

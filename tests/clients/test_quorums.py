@@ -13,6 +13,7 @@ import pytest
 import redis
 from clusters import BRIEF, node, pairs, until  # noqa: F401
 from conftest import free_port
+from founding import live_flags, start_together, static_flags, wait_linked
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from test_regions import state
@@ -25,15 +26,13 @@ SECONDS = int(os.environ.get("SECONDS", "8"))
 class Replicas:
     """Nodes that each write, and hear all others."""
 
-    def __init__(self, start, count, options, names=None):
-        ports = [free_port() for _ in range(count)]
-        names = names or [f"n{at}" for at in range(count)]
-        regions = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(names, ports))
-        place = lambda at: {"region": names[at], "regions": regions, "peer": f"127.0.0.1:{ports[at]}"}
+    def __init__(self, start, count, options, names=None, static=False):
+        peers = [f"127.0.0.1:{free_port()}" for _ in range(count)]
+        each = (static_flags if static else live_flags)(names or [f"n{at}" for at in range(count)], peers, options)
         self.start = start
         self.registers = []
-        self.nodes = [start(**place(at), **options) for at in range(count)]
-        until(lambda: all(row["state"] == "streaming" for node in self.nodes for row in node.lag()), "links")
+        self.nodes = start_together(start, [{**flags, "peer": peer} for flags, peer in zip(each, peers)])
+        wait_linked(self.nodes)
 
     def clients(self, **arguments):
         return [node.one(decode_responses=True, **arguments) for node in self.nodes]
@@ -46,7 +45,7 @@ class Replicas:
 
 @pytest.fixture
 def replicas(node):  # noqa: F811
-    return lambda count=3, **options: Replicas(node, count, {"r": 2, "w": 2, **options})
+    return lambda count=3, static=False, **options: Replicas(node, count, {"r": 2, "w": 2, **options}, static=static)
 
 
 def test_who_reads_from_a_quorum_sees_what_a_quorum_holds(replicas):
@@ -183,7 +182,7 @@ def test_a_node_is_not_ready_without_a_quorum(replicas):
 
 
 def test_a_replica_is_added_and_one_removed_while_all_others_go_on(replicas):
-    world = replicas(r="quorum", w="quorum")
+    world = replicas(static=True, r="quorum", w="quorum")
     port = free_port()
 
     def restart(node, regions, but):  # noqa: F811

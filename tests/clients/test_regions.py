@@ -9,13 +9,15 @@ import os
 import pathlib
 import random
 import re
+import socket
 import threading
 import time
 
 import pytest
 import redis
-from clusters import BRIEF, SlowLink, caught_up, node, until  # noqa: F401
+from clusters import BRIEF, SlowLink, caught_up, hang_up, node, until  # noqa: F401
 from conftest import free_port
+from founding import live_flags, start_together, wait_linked
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -52,18 +54,53 @@ def state(node):  # noqa: F811
 class Regions:
     """Nodes by region, and the cables on which each hears the others."""
 
-    def __init__(self, start, options, count=len(NAMES)):
+    def __init__(self, start, options, count=len(NAMES), static=False):
         self.ports = [free_port() for _ in NAMES]
-        self.cables = {}
+        self.cables, self.switches, self.loops = {}, [], []
         for listener, speaker in itertools.permutations(range(len(NAMES)), 2):
             cable = SlowLink(0)
             cable.target = self.ports[speaker]
             self.cables[listener, speaker] = cable
+        if not static:
+            self.bootstrap(start, options, count)
+            return
         self.nodes = [start(**self.options(at), **options) for at in range(count)]
         links = lambda: [row for node in self.nodes for row in node.lag() if row["region"] in NAMES[:count]]
         until(lambda: all(row["state"] == "streaming" for row in links()), "links")
 
+    def bootstrap(self, start, options, count):
+        """With live membership a node has one address for all others, so a switch there picks the cable."""
+        self.folders = [start.new_folder() for _ in range(count)]
+        self.switches = [socket.create_server(("127.0.0.1", free_port())) for _ in range(count)]
+        addresses = [f"127.0.0.1:{switch.getsockname()[1]}" for switch in self.switches]
+        each = live_flags(NAMES[:count], addresses, options)
+        for at, flags in enumerate(each):
+            flags.update(folder=self.folders[at], peer=f"127.0.0.1:{self.ports[at]}", peer_announce=addresses[at])
+            # A node finds itself among its seeds by connecting to them.
+            self.loops.append(SlowLink(0))
+            self.loops[at].target = self.ports[at]
+            threading.Thread(target=self.switch, args=(at,), daemon=True).start()
+        self.nodes = start_together(start, each)
+        wait_linked(self.nodes)
+
+    def switch(self, at):
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self.route, args=(self.switches[at].accept()[0], at), daemon=True).start()
+
+    def route(self, connection, at):
+        """The dialer's first bytes contain its node id."""
+        with contextlib.suppress(OSError):
+            hello = connection.recv(256, socket.MSG_PEEK)
+            for dialer, folder in enumerate(self.folders):
+                with contextlib.suppress(FileNotFoundError):
+                    node_id = re.search(r"^node (\w+)", (folder / "data/node.id").read_text(), re.MULTILINE)[1]
+                    if int(node_id, 16).to_bytes(16, "little") in hello:
+                        return self.cables.get((dialer, at), self.loops[at]).carry(connection)
+        connection.close()
+
     def options(self, at):
+        """A node's flags in the static list."""
         port = lambda other: self.ports[at] if other == at else self.cables[at, other].port
         regions = ",".join(f"{name}=127.0.0.1:{port(other)}" for other, name in enumerate(NAMES))
         return {"region": NAMES[at], "regions": regions, "peer": f"127.0.0.1:{self.ports[at]}"}
@@ -104,16 +141,17 @@ class Regions:
         until(lambda: all(map(is_settled, self.nodes)), "that all forget")
 
     def close(self):
-        for cable in self.cables.values():
-            cable.close()
+        hang_up(*self.switches)
+        for part in (*self.switches, *self.cables.values(), *self.loops):
+            part.close()
 
 
 @pytest.fixture
 def regions(node):  # noqa: F811
     started = []
 
-    def start(count=len(NAMES), **options):
-        started.append(Regions(node, options, count))
+    def start(count=len(NAMES), static=False, **options):
+        started.append(Regions(node, options, count, static))
         return started[-1]
 
     yield start
@@ -356,7 +394,7 @@ def test_changes_and_conflicts_are_told_where_they_arrive(regions):
 
 
 def test_nothing_waits_for_a_region_that_is_gone(regions):
-    world = regions()
+    world = regions(static=True)
     us, eu, ap = world.nodes
     ap.one().set("k", "old")
     world.agree()
@@ -377,7 +415,7 @@ def test_nothing_waits_for_a_region_that_is_gone(regions):
 
 
 def test_a_user_who_moves_finds_what_he_wrote(regions, node):  # noqa: F811
-    world = regions(region_wait=30_000)
+    world = regions(static=True, region_wait=30_000)
     port = free_port()
     options = {**world.options(1), "peer": f"127.0.0.1:{port}", "region_wait": 30_000}
     follower = node(replicaof=f"127.0.0.1 {world.nodes[1].port}", **options)
@@ -575,7 +613,7 @@ def join(world, node, at, seed):  # noqa: F811
 
 @pytest.mark.parametrize("how", [add, join])
 def test_a_region_is_added_while_the_others_write_and_one_comes_back_without_its_disk(regions, node, how):  # noqa: F811
-    world = regions(count=2)
+    world = regions(count=2, static=True)
     us, eu = world.nodes
     us.one().mset({f"old{at}": at for at in range(5_000)})
     us.one().bgsave()
@@ -613,7 +651,7 @@ def test_a_region_is_added_while_the_others_write_and_one_comes_back_without_its
 
 
 def test_a_region_changes_its_leader_and_nothing_is_lost_or_counted_twice(regions, node):  # noqa: F811
-    world = regions()
+    world = regions(static=True)
     us, eu = world.nodes[0], world.nodes[1]
     port = free_port()
     options = {**world.options(0), "peer": f"127.0.0.1:{port}"}

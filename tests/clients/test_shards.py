@@ -20,7 +20,7 @@ BATCH = 4
 
 @pytest.fixture
 def nodes(node):  # noqa: F811
-    return lambda count=5, **options: Replicas(node, count, {"n": 3, "r": 2, "w": 2, "ack_timeout": 30_000, **options})
+    return lambda count=5, static=False, **options: Replicas(node, count, {"n": 3, "r": 2, "w": 2, "ack_timeout": 30_000, **options}, static=static)
 
 
 def test_any_node_answers_for_any_key(nodes):
@@ -200,7 +200,7 @@ def serves_without_the_dead(world):
 
 def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
     """Who is told a copy acknowledges nothing to its donor, of shards that it has already neither."""
-    world = nodes(3, move_bandwidth="100kb")
+    world = nodes(3, static=True, move_bandwidth="100kb")
     keys = [f"key-{at}" for at in range(10_000)]
     assert world.clients()[0].mset(dict.fromkeys(keys, "v" * 100))
     new = world.start(**announce(world, "n3"))
@@ -217,7 +217,7 @@ def test_a_slow_copy_is_hurried_once_its_node_is_needed(nodes):
 
 
 def test_a_sixth_node_takes_its_share_while_all_go_on(nodes):
-    world = nodes()
+    world = nodes(static=True)
     world.clients()[0].mset({f"{{old}}-{at}": at for at in range(3_000)})
     shares = lambda: [node.info()["shards"] for node in world.nodes]
 

@@ -85,7 +85,7 @@ def test_an_unrelated_node_on_a_members_address_keeps_its_data(deployment, node,
 
 
 def test_a_wiped_region_refuses_writes_that_could_never_replicate(tmp_path, request):
-    regions = Deployment(tmp_path, "regions")
+    regions = Deployment(tmp_path, "regions", static=True)
     request.addfinalizer(regions.kill)
     us, eu = regions.start()
     us.ask("DEL", "ready")

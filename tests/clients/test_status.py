@@ -143,7 +143,7 @@ def test_static_regions_show_followers_conflicts_and_links(world):  # noqa: F811
 
 
 def test_static_leaderless_shows_placement_and_hints(world):  # noqa: F811
-    world.add_peers(3, n=2, r=2, w=2, sloppy="yes")
+    world.add_peers(3, static=True, n=2, r=2, w=2, sloppy="yes")
     first, second, lost = world.nodes
     wait_ready(*world.nodes)
     status = eventually(

@@ -13,6 +13,7 @@ import tempfile
 
 from clusters import Node, until
 from conftest import command_line, free_port
+from founding import live_flags, start_together, static_flags, wait_linked
 
 FIXTURES = pathlib.Path(__file__).parents[1] / "fixtures"
 SIZES = {"alone": 1, "cluster": 3, "regions": 2, "leaderless": 3, "partitioned": 5}
@@ -20,41 +21,49 @@ KEYS = 100
 YEAR_2100_MS = 4_102_444_800_000
 
 
-def flags_of(topology, at, peers):
+def flags_of(topology, at, peers, static=True):
     """The topology flags of node `at`."""
     if topology in ("alone", "cluster"):
         return {"join": peers[0]} if at else {}
     names = ["us", "eu"] if topology == "regions" else [f"n{at}" for at in range(SIZES[topology])]
-    flags = {"region": names[at], "regions": ",".join(f"{name}={peers[i]}" for i, name in enumerate(names))}
-    if topology != "regions":
-        flags |= {"r": "quorum", "w": "quorum"}
+    options = {} if topology == "regions" else {"r": "quorum", "w": "quorum"}
     if topology == "partitioned":
-        flags["n"] = 3
-    return flags
+        options["n"] = 3
+    return (static_flags if static else live_flags)(names, peers[: len(names)], options)[at]
 
 
 class Deployment:
-    def __init__(self, folder, topology):
-        self.topology = topology
+    """Regions and leaderless nodes have live membership, unless `static` is set."""
+
+    def __init__(self, folder, topology, static=False):
+        self.topology, self.static = topology, static
         self.peers = [f"127.0.0.1:{free_port()}" for _ in range(max(SIZES.values()))]
         self.folders = [folder / f"node-{at}" for at in range(SIZES[topology])]
         self.nodes = []
 
     def flags(self, at):
-        return flags_of(self.topology, at, self.peers)
+        return flags_of(self.topology, at, self.peers, self.static)
 
     def start(self, flags=None, **more):
         """Starts every node with `flags(at)`, by default the topology's own, and waits until all serve."""
         self.nodes = []
-        for at, folder in enumerate(self.folders):
-            folder.mkdir(parents=True, exist_ok=True)
-            self.nodes.append(Node(folder, {"peer": self.peers[at], **(flags or self.flags)(at), **more}))
+
+        def start(at):
+            self.folders[at].mkdir(parents=True, exist_ok=True)
+            self.nodes.append(Node(self.folders[at], {"peer": self.peers[at], **(flags or self.flags)(at), **more}))
+
+        if self.static or self.topology in ("alone", "cluster"):
+            for at in range(len(self.folders)):
+                start(at)
+        else:
+            start_together(start, [{"at": at} for at in range(len(self.folders))])
+            self.nodes.sort(key=lambda node: node.folder)
         until(lambda: all(node.ask("MSET", "ready", 1) for node in self.nodes), "a deployment that serves")
         if self.topology == "cluster":
             until(lambda: status(self.nodes[0]).startswith("HEALTHY  3 of 3"), "a healthy cluster")
             until(lambda: "3 voters" in status(self.nodes[0]), "three voters")
         elif self.topology != "alone":
-            until(lambda: all(row["state"] == "streaming" for node in self.nodes for row in node.lag()), "links")
+            wait_linked(self.nodes)
         return self.nodes
 
     def stop(self):
@@ -126,12 +135,12 @@ def fingerprint(folder):
 def unpack(folder, topology):
     """The stopped deployment that release 0.1.0 left behind."""
     subprocess.run(["tar", "-xzf", FIXTURES / "0.1.0" / f"{topology}.tar.gz", "-C", folder], check=True)
-    return Deployment(folder, topology)
+    return Deployment(folder, topology, static=True)
 
 
 def write_fixture(topology, into):
     with tempfile.TemporaryDirectory() as folder:
-        deployment = Deployment(pathlib.Path(folder), topology)
+        deployment = Deployment(pathlib.Path(folder), topology, static=True)
         try:
             first = deployment.start()[0]
             if topology in ("alone", "cluster"):
