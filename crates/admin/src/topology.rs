@@ -16,7 +16,8 @@ use trefoil_cluster::state::{Granted, Member, MemberKind, SlotSet};
 use trefoil_gossip::MemberState;
 use trefoil_node::node::Node;
 use trefoil_replica::control_plane::MemberStatus;
-use trefoil_replica::replication::{FollowerRow, Replication, Role};
+use trefoil_replica::replication::FollowerRow;
+use trefoil_status::is_master;
 
 /// A member counts as down after this many milliseconds without contact with the Raft leader.
 const SILENT_MS: u64 = 2_000;
@@ -245,16 +246,6 @@ pub(crate) fn client_address(member: &Member) -> String {
             format!("[{}]:{port}", addresses.client_host)
         }
         port => format!("{}:{port}", addresses.client_host),
-    }
-}
-
-/// Whether the node is a master in Redis's terms: it is the leader, or is becoming it.
-pub(crate) fn is_master(replication: &Replication) -> bool {
-    match replication.role() {
-        Role::Leading | Role::Recovering => true,
-        // Clients that look for a master must not be sent to a deposed leader.
-        Role::Following | Role::Deposed => false,
-        Role::Loading => replication.leader().is_none(),
     }
 }
 

@@ -156,7 +156,7 @@ impl Connection {
         // The server may not know the command, or the user may not run it. That matters only if
         // the server redirects, where SCAN would silently cover a single shard.
         let hello = self.ask_within(timeout, &["HELLO", "3"])?;
-        let hello = crate::record::Record::new(&hello);
+        let hello = trefoil_status::record::Record::new(&hello);
         let is_unknown = matches!(&refusal, AskError::Refused(text) if text.contains("unknown"));
         if hello.text("mode") == "cluster" && !is_unknown { Err(refusal) } else { Ok(()) }
     }

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
+use trefoil_status::record::Record;
+use trefoil_status::text::{short, shortened, span, split_address};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
-use crate::names::{find, short, shortened};
+use crate::names::find;
 use crate::paint::{Look, Tone, usual};
-use crate::record::Record;
 use crate::reply_json::{json, lines};
-use crate::target::{Target, split_address};
-use crate::units::span;
+use crate::target::Target;
 use crate::view::{View, view};
 use crate::{Reader, print};
 

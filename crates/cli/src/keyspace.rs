@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
+use trefoil_status::record::{Record, text};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
 use crate::paint::{Look, Tone, usual};
 use crate::print;
-use crate::record::{Record, text};
 use crate::reply_json::{json, lines};
 use crate::target::{AskOptions, Target};
 
@@ -106,7 +106,7 @@ fn list(options: &AskOptions) -> Result<String> {
         return Ok(lines(&json(&all)));
     }
     let row = |info: Record<'_>| COLUMNS.map(|name| usual(info.text(name)));
-    let rows: Vec<_> = super::record::rows(&all).into_iter().map(row).collect();
+    let rows: Vec<_> = trefoil_status::record::rows(&all).into_iter().map(row).collect();
     Ok(Look::of_stdout().table(COLUMNS, &rows))
 }
 
@@ -164,8 +164,9 @@ fn difference(before: &Value, after: &Value, look: Look) -> String {
     let old = Record::new(before);
     let mut text = String::new();
     for (name, value) in Record::new(after).fields() {
-        let value = super::record::text(value).unwrap_or_else(|| "none".into());
-        let was = old.get(&name).and_then(super::record::text).unwrap_or_else(|| "none".into());
+        let value = trefoil_status::record::text(value).unwrap_or_else(|| "none".into());
+        let was =
+            old.get(&name).and_then(trefoil_status::record::text).unwrap_or_else(|| "none".into());
         if value != was && !SIZES.contains(&name.as_str()) {
             text.push_str(&format!("{name}: {was} -> {}\n", look.paint(Tone::Strong, &value)));
         }

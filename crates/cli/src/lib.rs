@@ -17,18 +17,15 @@ mod names;
 mod paint;
 pub mod pem;
 mod progress;
-mod record;
 mod repair;
 mod reply_json;
 mod sharding;
-mod slot_map;
 mod status;
 mod target;
 pub mod terminal;
 #[cfg(test)]
 mod testing;
 mod transfer;
-mod units;
 mod view;
 
 use std::io::{self, ErrorKind, Write as _};
@@ -40,7 +37,7 @@ pub use keyspace::{KeyspaceOptions, run as keyspace};
 pub use members::{MembersCommand, run as members};
 pub use repair::{RepairOptions, run as repair};
 pub use sharding::{ShardsCommand, run as shards};
-pub use status::{Answer, Contact, NodeFilter, Status, StatusOptions, contacts, run as status};
+pub use status::{StatusOptions, run as status};
 pub use transfer::export::{ExportOptions, run as export};
 pub use transfer::import::{ImportOptions, run as import};
 

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use clap::{Args, Subcommand};
+use trefoil_status::record::{Record, rows};
+use trefoil_status::text::{short, shortened, span, split_address};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
-use crate::member_table::{MemberTable, follow};
-use crate::names::{find, short, shortened};
+use crate::member_table::{self, follow};
+use crate::names::find;
 use crate::paint::{Look, Tone, usual};
 use crate::print;
-use crate::record::{Record, rows};
 use crate::reply_json::{json, lines};
-use crate::target::{Target, split_address};
-use crate::units::span;
+use crate::target::Target;
 use crate::view::{View, view};
 
 /// A change of members waits for a majority of the voters.
@@ -111,10 +111,10 @@ fn list(options: &ListOptions) -> Result<()> {
     let mut connection = target.connect()?;
     let members = connection.ask(&["CLUSTER", "MEMBERS"]).map_err(|error| target.explain(error))?;
     if !options.json
-        && let Some(table) = MemberTable::fetch(&mut connection, target)?
+        && let Some(table) = member_table::fetch(&mut connection, target)?
     {
         let look = Look::of_stdout();
-        print(&table.render(look))?;
+        print(&member_table::render(&table, look))?;
         print(
             &table.progress().map_or(String::new(), |text| look.paint(Tone::Warning, &text) + "\n"),
         )?;
@@ -252,7 +252,9 @@ fn remove_any(RemoveOptions { one, more, force, recover }: &RemoveOptions) -> Re
         );
     }
     let mut connection = one.target.connect()?;
-    let Some(table) = MemberTable::fetch(&mut connection, &one.target)? else { return remove(one) };
+    let Some(table) = member_table::fetch(&mut connection, &one.target)? else {
+        return remove(one);
+    };
     let group = view(&mut connection, &one.target)?.names();
     let is_name = table.nodes.iter().any(|row| row.name == one.node);
     match find(&one.node, &group) {

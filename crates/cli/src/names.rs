@@ -1,37 +1,6 @@
-//! Names of nodes for people: the first digits are enough, and so is an address.
+//! Finds the node that an operator means.
 
 use anyhow::{Result, bail};
-
-/// Digits of a node's name that are shown.
-const SHOWN: usize = 8;
-/// Digits of a whole name.
-const DIGITS: usize = 32;
-
-/// The first digits of a name.
-pub(super) fn short(node: &str) -> &str {
-    match node.is_ascii() && node.len() == DIGITS {
-        true => &node[..SHOWN],
-        false => node,
-    }
-}
-
-/// A text in which whole names are cut to their first digits.
-pub(super) fn shortened(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while !rest.is_empty() {
-        let word = rest.find(|c: char| !c.is_ascii_hexdigit()).unwrap_or(rest.len());
-        if word > 0 {
-            out.push_str(short(&rest[..word]));
-            rest = &rest[word..];
-        } else {
-            let other = rest.find(|c: char| c.is_ascii_hexdigit()).unwrap_or(rest.len());
-            out.push_str(&rest[..other]);
-            rest = &rest[other..];
-        }
-    }
-    out
-}
 
 /// The node that a person means: the beginning of its name, its address for clients, or that address's
 /// port alone. `nodes` are names and addresses.
@@ -79,15 +48,5 @@ mod tests {
         let nobody = find("f", &all).expect_err("nobody").to_string();
         assert!(nobody.contains("127.0.0.1:6379"), "{nobody}");
         assert!(find("", &all).is_err());
-    }
-
-    #[test]
-    fn long_names_in_sentences_are_cut() {
-        let name = &nodes()[0].0;
-        assert_eq!(
-            shortened(&format!("node {name} leads, a bad egg")),
-            "node ab000000 leads, a bad egg"
-        );
-        assert_eq!(shortened(""), "");
     }
 }

@@ -5,9 +5,9 @@ use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use trefoil_status::text::bytes;
 
 use crate::terminal::{escape, print_line};
-use crate::units::bytes;
 
 const LINE_EVERY: Duration = Duration::from_secs(5);
 

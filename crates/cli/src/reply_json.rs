@@ -1,9 +1,8 @@
 //! Any reply of a node as JSON, for programs.
 
 use serde_json::{Map, Number, Value as Json};
+use trefoil_status::record::text;
 use trefoil_wire::resp::client::Value;
-
-use crate::record::text;
 
 /// Maps stay maps; texts that are no UTF-8 have their odd bytes replaced.
 pub(super) fn json(reply: &Value) -> Json {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use clap::Args;
 use rustls::ClientConfig;
+use trefoil_status::text::address;
 
 use crate::connection::{AskError, Connection, Door};
 use crate::pem::NamedFile;
@@ -111,18 +112,6 @@ impl Target {
     }
 }
 
-/// A host and a port, as people write them.
-pub(super) fn address(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// The other way round.
-pub(super) fn split_address(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    Some((host, port.parse().ok().filter(|&port| port > 0)?))
-}
-
 /// What to do about an error that a node has answered with.
 fn advice(text: &str) -> Option<&'static str> {
     const ADVICE: [(&str, &str); 8] = [
@@ -148,17 +137,6 @@ fn advice(text: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn addresses_go_there_and_back() {
-        for (host, port, text) in [("127.0.0.1", 1, "127.0.0.1:1"), ("::1", 2, "[::1]:2")] {
-            assert_eq!(address(host, port), text);
-            assert_eq!(split_address(text), Some((host, port)));
-        }
-        for bad in ["", "x", "x:", "x:0", "x:70000"] {
-            assert_eq!(split_address(bad), None, "{bad}");
-        }
-    }
 
     #[test]
     fn errors_say_what_to_do_next() {

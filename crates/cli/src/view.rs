@@ -1,16 +1,16 @@
 //! The reply of CLUSTER VIEW.
 
 use anyhow::Result;
+use trefoil_status::report::{ClusterView, SlotMap};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::Connection;
-use crate::record::Record;
-use crate::slot_map::SlotMap;
 use crate::target::Target;
 
 /// What a node knows of its cluster. The leader, epoch and electable nodes are those of one shard.
 pub(super) struct View {
     pub(super) reply: Value,
+    state: ClusterView,
     pub(super) managed: bool,
     pub(super) shard: u64,
     pub(super) leader: Option<String>,
@@ -21,58 +21,48 @@ pub(super) struct View {
 impl View {
     /// Describes the shard of the node that replied.
     pub(super) fn new(reply: Value) -> View {
-        let shard = Record::new(&reply).number("own-shard").unwrap_or(0);
+        let shard = ClusterView::decode(&reply).own_shard;
         View::of_shard(reply, shard)
     }
 
     pub(super) fn of_shard(reply: Value, id: u64) -> View {
-        let record = Record::new(&reply);
-        let shards = record.records("shards");
-        let shard = shards.iter().find(|shard| shard.number("shard").unwrap_or(0) == id);
-        let (managed, epoch) =
-            (record.flag("managed"), shard.and_then(|shard| shard.number("epoch")));
-        let leader =
-            shard.filter(|shard| shard.flag("granted")).and_then(|shard| shard.said("leader"));
-        let electable = shard.map(|shard| shard.texts("electable")).unwrap_or_default();
-        View { managed, shard: id, epoch: epoch.unwrap_or(0), leader, electable, reply }
+        let state = ClusterView::decode(&reply);
+        let shard = state.shard(id).cloned().unwrap_or_default();
+        let (managed, leader) = (state.managed, shard.leader().cloned());
+        let (epoch, electable) = (shard.epoch, shard.electable);
+        View { reply, state, managed, shard: id, leader, epoch, electable }
     }
 
     pub(super) fn slot_map(&self) -> Option<SlotMap> {
-        SlotMap::of_view(Record::new(&self.reply))
-    }
-
-    fn member(&self, node: &str) -> Option<Record<'_>> {
-        Record::new(&self.reply).records("members").into_iter().find(|it| it.text("node") == node)
+        self.state.slot_map.clone()
     }
 
     /// The shard of a data node.
     pub(super) fn shard_of(&self, node: &str) -> Option<u64> {
-        self.member(node)?.number("shard")
+        self.state.member(node)?.shard
     }
 
     /// Whether a node leads any shard.
     pub(super) fn is_leader(&self, node: &str) -> bool {
-        let shards = Record::new(&self.reply).records("shards");
-        shards.iter().any(|shard| shard.flag("granted") && shard.text("leader") == node)
+        self.state.shards.iter().any(|shard| shard.leader().is_some_and(|leader| leader == node))
     }
 
     /// The peer address of the node that replied.
     pub(super) fn peer_address(&self) -> String {
-        let own = self.member(&Record::new(&self.reply).text("own"));
-        own.and_then(|own| own.said("peers")).unwrap_or("HOST:PEERPORT".into())
+        let own = self.state.member(&self.state.own).filter(|own| !own.peers.is_empty());
+        own.map_or("HOST:PEERPORT", |own| &own.peers).to_owned()
     }
 
     /// Whether the node that replied is in contact with the control plane's leader.
     pub(super) fn has_majority(&self) -> bool {
-        let record = Record::new(&self.reply);
-        record.said("raft-leader").is_some() && record.number("lapsed-ms").is_none()
+        self.state.control.leader.is_some() && self.state.lapsed_ms.is_none()
     }
 
     /// Whether the node that replied has left a sharded cluster, so that its view is out of date.
     pub(super) fn is_removed(&self) -> bool {
-        let Some(map) = self.slot_map() else { return false };
-        let own = self.member(&Record::new(&self.reply).text("own"));
-        own.is_none_or(|own| own.number("shard").is_some_and(|id| map.shard(id).is_none()))
+        let Some(map) = &self.state.slot_map else { return false };
+        let own = self.state.member(&self.state.own);
+        own.is_none_or(|own| own.shard.is_some_and(|id| map.shard(id).is_none()))
     }
 
     /// Whether the shard is being removed, or has been.
@@ -80,10 +70,9 @@ impl View {
         self.slot_map().is_some_and(|map| map.shard(self.shard).is_none_or(|it| it.draining))
     }
 
-    /// Names and addresses for clients.
+    /// The members' ids and client addresses.
     pub(super) fn names(&self) -> Vec<(String, String)> {
-        let members = Record::new(&self.reply).records("members");
-        members.into_iter().map(|member| (member.text("node"), member.text("address"))).collect()
+        self.state.members.iter().map(|it| (it.node.clone(), it.address.clone())).collect()
     }
 }
 

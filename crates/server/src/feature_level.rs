@@ -5,11 +5,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Result;
-use trefoil_cli::Answer;
 use trefoil_clock::NodeId;
 use trefoil_cluster::feature_level::Report;
 use trefoil_node::node::Node;
 use trefoil_replica::level_poller::LevelPoller;
+use trefoil_status::Answer;
 
 use crate::clock::uptime_ms;
 use crate::polling::{self, Release};
@@ -77,8 +77,8 @@ fn report_from_status(node: NodeId, answer: &Answer) -> Report {
     let followers = answer.followers().into_iter().filter_map(|follower| {
         Some((NodeId(u128::from_str_radix(&follower.node, 16).ok()?), follower.address))
     });
-    let region = answer.info("region").unwrap_or_default().to_owned();
-    Report::of_base_release(node, region, answer.info("role") == Some("master"), followers)
+    let region = answer.region().unwrap_or_default().to_owned();
+    Report::of_base_release(node, region, answer.is_master(), followers)
 }
 
 fn answer_level_links(node: &Arc<Node>, connector: &Connector) {

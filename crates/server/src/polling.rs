@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::thread::Builder;
 
-use trefoil_cli::{Answer, Contact};
 use trefoil_clock::{FeatureLevel, NodeId};
+use trefoil_status::{Answer, Contact};
 
 use crate::allocator::spawn_with_empty_heap;
 use crate::transport::{Connector, LinkKind, PeerStream, status as link};
@@ -47,7 +47,7 @@ pub(crate) fn release_at(connector: &Connector, address: &str) -> Option<Release
     let mut stream = link::dial(connector, address, LinkKind::Status).ok()?;
     let status = link::receive(&mut stream).ok()?;
     Some(match FeatureLevel(stream.peer.version) < FeatureLevel::V0_3 {
-        true => Release::Base(stream.peer.node, Box::new(Answer::new(Contact::default(), status))),
+        true => Release::Base(stream.peer.node, Box::new(Answer::new(Contact::default(), &status))),
         false => Release::Current,
     })
 }

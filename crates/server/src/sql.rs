@@ -1,7 +1,5 @@
 //! Connects the SQL endpoint to the node's users, TLS configuration and replication state.
 
-mod status;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -79,7 +77,7 @@ impl Login for NodeLogin {
     fn status(&mut self) -> Result<Status, Denied> {
         let now_ms = wall_ms();
         match self.login.authorize(&self.node, now_ms) {
-            Ok(()) => Ok(status::sample(&self.node, now_ms)),
+            Ok(()) => Ok(trefoil_sql::sample(&self.node, now_ms)),
             Err(AccessError::Deleted) => Err(Denied::Deleted),
             Err(AccessError::Forbidden) => Err(Denied::Permission),
         }

@@ -2,7 +2,7 @@
 //!
 //! `connection` logs a client in, and `session` answers its messages. `translate` turns a SELECT
 //! into SQLite's dialect, and `engine` runs it on a throwaway in-memory database that holds one
-//! [`Status`]. The crate knows the node only through [`Backend`].
+//! [`Status`]. Connections reach the node only through [`Backend`].
 
 #![forbid(unsafe_code)]
 
@@ -13,6 +13,7 @@ mod error;
 mod lexer;
 mod limits;
 mod parameters;
+mod sample;
 mod server;
 mod session;
 mod statement;
@@ -24,6 +25,7 @@ mod wire;
 pub use backend::{
     Backend, Denied, Login, Receiver, Replica, ReplicaState, Slot, Status, SyncState,
 };
+pub use sample::sample;
 pub use server::Server;
 pub use statement::check_syntax;
 

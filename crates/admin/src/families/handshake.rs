@@ -6,10 +6,10 @@ use trefoil_node::auth;
 use trefoil_node::clients::DEFAULT_USER;
 use trefoil_node::session::Restrictions;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_status::is_master;
 use trefoil_wire::resp::Protocol;
 
 use super::client;
-use crate::topology::is_master;
 
 /// The family's commands.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[AUTH, HELLO];

@@ -11,10 +11,10 @@ use trefoil_replica::redis_links::{LinkPhase, Source};
 use trefoil_replica::replication::{
     FollowerState, LeaderLink, LinkState, PeerCommand, Replication,
 };
+use trefoil_status::is_master;
 
 use super::ordered::carry_out;
 use super::redis_source;
-use crate::topology::is_master;
 
 /// The family's commands.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[REPLICAOF, SLAVEOF, ROLE];

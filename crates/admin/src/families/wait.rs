@@ -9,8 +9,7 @@ use trefoil_node::clients::Wait;
 use trefoil_node::session::Waiting;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler, UNBLOCKED, UNBLOCKED_BY_CLIENT};
 use trefoil_replica::replication::FollowerRow;
-
-use crate::topology::is_master;
+use trefoil_status::is_master;
 
 /// The family's commands.
 pub(super) const COMMANDS: &[Command<NodeHandler>] = &[WAIT, WAITAOF];

@@ -11,7 +11,7 @@ const FOLLOWER_STATE: &[&str] = &["node", "address", "state"];
 
 pub(super) const OF_FOLLOWERS: &[Metric] = &[
     gauge("trefoil_follower_state", "1 for the follower's current state.", |seen, out| {
-        for row in &*seen.followers {
+        for row in &*seen.status.followers {
             let (node, address) = labels(row);
             out.put_state(&[&node, &address], &follower_states(), row.state.name())?;
         }
@@ -105,7 +105,7 @@ pub(super) const OF_LEADER: &[Metric] = &[
         "1 for the current state of the link to the leader.",
         |seen, out| {
             let all = ["connecting", "loading", "streaming", "down"];
-            seen.leader.as_ref().map_or(Ok(()), |leader| {
+            seen.status.leader.as_ref().map_or(Ok(()), |leader| {
                 let now = match leader.state {
                     LinkState::Connecting => all[0],
                     LinkState::Loading { .. } => all[1],
@@ -126,9 +126,7 @@ pub(super) const OF_LEADER: &[Metric] = &[
         "trefoil_leader_silent",
         "Time since the leader's last message; not shown before the first one.",
         |seen, out| {
-            let silent_ms = |heard_ms| seen.now_ms.saturating_sub(heard_ms);
-            let heard_ms = seen.leader.as_ref().map_or(0, |leader| leader.heard_ms);
-            if heard_ms == 0 { Ok(()) } else { out.put(seconds(silent_ms(heard_ms))) }
+            seen.status.leader_silent_ms(seen.now_ms).map_or(Ok(()), |ms| out.put(seconds(ms)))
         },
     )
     .seconds(),
@@ -172,7 +170,7 @@ fn each(
     out: &mut Samples<'_>,
     value: fn(&FollowerRow) -> Option<Number>,
 ) -> fmt::Result {
-    for row in &*seen.followers {
+    for row in &*seen.status.followers {
         if let Some(value) = value(row) {
             let (node, address) = labels(row);
             out.put_for(&[&node, &address], value)?;
@@ -186,7 +184,7 @@ fn of_leader(
     out: &mut Samples<'_>,
     value: fn(&LeaderLink) -> Option<Number>,
 ) -> fmt::Result {
-    match seen.leader.as_ref().and_then(value) {
+    match seen.status.leader.as_ref().and_then(value) {
         Some(value) => out.put(value),
         None => Ok(()),
     }

@@ -1,14 +1,13 @@
 //! Metric declarations and the encoding of their samples.
 
 use std::fmt;
-use std::sync::Arc;
 
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::Unit;
 use trefoil_node::node::Node;
-use trefoil_replica::replication::{FollowerRow, LeaderLink};
+use trefoil_status::{NodeStatus, Positions};
 use trefoil_telemetry::counters::Totals;
 
 /// The state sampled once per scrape.
@@ -16,8 +15,8 @@ pub(super) struct Seen<'a> {
     pub(super) node: &'a Node,
     pub(super) now_ms: u64,
     pub(super) totals: Totals,
-    pub(super) followers: Arc<[FollowerRow]>,
-    pub(super) leader: Option<LeaderLink>,
+    pub(super) status: NodeStatus,
+    pub(super) positions: Positions,
 }
 
 impl Seen<'_> {
@@ -26,8 +25,8 @@ impl Seen<'_> {
             node,
             now_ms,
             totals: node.counters.totals(),
-            followers: node.replication.followers(),
-            leader: node.replication.leader(),
+            status: NodeStatus::of(node, now_ms),
+            positions: Positions::of(node),
         }
     }
 }

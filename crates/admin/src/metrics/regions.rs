@@ -3,7 +3,8 @@
 use std::fmt;
 
 use trefoil_replica::leaderless::Hint;
-use trefoil_replication::multi_leader::LinkStatus;
+use trefoil_replica::replication::Role;
+use trefoil_status::Peer;
 
 use super::metric::{Metric, Number, Samples, Seen, counter, gauge, seconds};
 
@@ -30,10 +31,8 @@ pub(super) const METRICS: &[Metric] = &[
         "trefoil_region_lag",
         "Estimated delay of writes from the region, including clock offset; absent on followers.",
         |seen, out| {
-            let lag_ms = |link: &LinkStatus| {
-                link.lag_ms(seen.now_ms).filter(|_| seen.node.replication.is_leading())
-            };
-            each(seen, out, |link| lag_ms(link).map(|ms| seconds(ms).into()))
+            let is_leading = seen.status.role == Role::Leading;
+            each(seen, out, |link| link.lag_ms.filter(|_| is_leading).map(|ms| seconds(ms).into()))
         },
     )
     .seconds()
@@ -82,12 +81,11 @@ fn sum_hints(seen: &Seen<'_>, out: &mut Samples<'_>, number: fn(&Hint) -> u64) -
 fn each(
     seen: &Seen<'_>,
     out: &mut Samples<'_>,
-    number: impl Fn(&LinkStatus) -> Option<Number>,
+    number: impl Fn(&Peer) -> Option<Number>,
 ) -> fmt::Result {
-    let Some(regions) = &seen.node.regions else { return Ok(()) };
-    for region in regions.map().others() {
-        if let Some(number) = number(&regions.link(region)) {
-            out.put_for(&[regions.map().name(region)], number)?;
+    for peer in &seen.status.peers {
+        if let Some(number) = number(peer) {
+            out.put_for(&[&peer.name], number)?;
         }
     }
     Ok(())

@@ -3,25 +3,21 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::FeatureLevel;
-use trefoil_clock::Lsn;
 use trefoil_cluster::state::Granted;
-use trefoil_node::node::Node;
 use trefoil_replica::replication::{LinkState, Role};
+use trefoil_status::ROLES;
 
-use super::metric::{Metric, counter, gauge, seconds};
-
-const ROLES: [Role; 5] =
-    [Role::Leading, Role::Recovering, Role::Following, Role::Loading, Role::Deposed];
+use super::metric::{Metric, Seen, counter, gauge, seconds};
 
 pub(super) const METRICS: &[Metric] = &[
     gauge("trefoil_replication_role", "1 for the node's current role.", |seen, out| {
-        out.put_state(&[], &ROLES.map(Role::name), seen.node.replication.role().name())
+        out.put_state(&[], &ROLES.map(Role::name), seen.status.role.name())
     })
     .labels(&["role"]),
     gauge(
         "trefoil_replication_has_leader",
         "1 if this node leads with a valid lease, or is connected to its leader.",
-        |seen, out| out.put(has_leader(seen.node)),
+        |seen, out| out.put(has_leader(seen)),
     ),
     gauge(
         "trefoil_replication_lag_objective",
@@ -41,34 +37,34 @@ pub(super) const METRICS: &[Metric] = &[
         |_, out| out.put(u64::from(FeatureLevel::SUPPORTED.0)),
     ),
     gauge("trefoil_replication_epoch", "The current leader epoch.", |seen, out| {
-        out.put(seen.node.replication.epoch().0)
+        out.put(seen.status.epoch.0)
     }),
     gauge(
         "trefoil_replication_commit_lsn",
         "Highest LSN stored on as many nodes as the acks policy requires.",
-        |seen, out| out.put(seen.node.replication.commit().min(end(seen.node)).0),
+        |seen, out| out.put(seen.positions.commit.min(seen.positions.end()).0),
     ),
     gauge(
         "trefoil_replication_released_lsn",
         "Highest LSN that may be acknowledged to clients.",
-        |seen, out| out.put(seen.node.released().min(end(seen.node)).0),
+        |seen, out| out.put(seen.positions.released.min(seen.positions.end()).0),
     ),
     gauge(
         "trefoil_replication_end_lsn",
         "Highest LSN on this node, written locally or received from the leader.",
-        |seen, out| out.put(end(seen.node).0),
+        |seen, out| out.put(seen.positions.end().0),
     ),
     gauge(
         "trefoil_replication_applied_lsn",
         "Highest LSN applied on this follower; absent on a leader.",
         |seen, out| {
-            if seen.leader.is_none() { Ok(()) } else { out.put(seen.node.applier.applied().0) }
+            if seen.status.leader.is_none() { Ok(()) } else { out.put(seen.positions.applied.0) }
         },
     ),
     gauge(
         "trefoil_replication_log_floor_lsn",
         "The LSN just before the oldest record retained in the log.",
-        |seen, out| out.put(seen.node.replication.log_floor().0),
+        |seen, out| out.put(seen.positions.floor.0),
     ),
     gauge(
         "trefoil_replication_readable",
@@ -81,7 +77,7 @@ pub(super) const METRICS: &[Metric] = &[
         |seen, out| out.put(seen.node.replication.members().len()),
     ),
     gauge("trefoil_replication_followers", "Known followers, connected or not.", |seen, out| {
-        out.put(seen.followers.len())
+        out.put(seen.status.followers.len())
     }),
     gauge(
         "trefoil_replication_blocked",
@@ -121,21 +117,15 @@ pub(super) const METRICS: &[Metric] = &[
     ),
 ];
 
-fn has_leader(node: &Node) -> bool {
-    if node.settings.replication.is_witness() {
+fn has_leader(Seen { node, status, .. }: &Seen<'_>) -> bool {
+    if status.is_witness {
         // A witness has no replication link, so it reports the control plane's decision.
         let view = node.control_plane.view().filter(|view| view.raft_leader.is_some());
         let granted = view.and_then(|view| Some(view.state.shards.get(&view.shard)?.granted));
         return granted == Some(Granted::Yes);
     }
-    let is_linked = |state| matches!(state, LinkState::Streaming | LinkState::Loading { .. });
-    match node.replication.role() {
+    match status.role {
         Role::Leading => node.control_plane.lease.holds(),
-        _ => node.replication.leader().is_some_and(|link| is_linked(link.state)),
+        _ => matches!(status.link_state(), LinkState::Streaming | LinkState::Loading { .. }),
     }
-}
-
-/// The node's last record. A follower takes its LSNs from the leader.
-fn end(node: &Node) -> Lsn {
-    node.keyspace.sequencer().last_lsn().max(node.log.appended())
 }

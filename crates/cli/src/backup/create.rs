@@ -9,13 +9,13 @@ use trefoil_backup::create::{Backup, Piece};
 use trefoil_backup::manifest::Source;
 use trefoil_backup::{Error, Location, SlotSet};
 use trefoil_clock::{Epoch, Hlc, Lsn, Position, Shards};
+use trefoil_status::record::Record;
+use trefoil_status::text::{bytes, split_address};
 
 use super::create_sharded::copy_shards;
 use crate::connection::Connection;
 use crate::progress::{Progress, say};
-use crate::record::Record;
-use crate::target::{Target, split_address};
-use crate::units::bytes;
+use crate::target::Target;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);

@@ -10,12 +10,12 @@ use trefoil_backup::Inventory;
 use trefoil_backup::point::{format_time, now_ms, parse_time};
 use trefoil_backup::prune::{Pruning, Scope};
 use trefoil_backup::search::{Filter, Query, search};
+use trefoil_status::text::bytes;
 
 use super::options::Archive;
 use crate::paint::{Look, usual};
 use crate::print;
 use crate::progress::{Progress, say};
-use crate::units::bytes;
 
 #[derive(Args, Debug)]
 pub struct ListOptions {

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use trefoil_status::record::{Record, text};
 use trefoil_wire::resp::client::Value;
 
 use super::super::connection::{AskError, Connection};
-use super::super::record::{Record, text};
 use super::super::reply_json::{json, lines};
 use super::{OneOptions, nodes};
 use crate::view::view;

@@ -12,15 +12,16 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use serde_json::json;
+use trefoil_status::record::{Record, rows};
+use trefoil_status::text::split_address;
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
 use crate::paint::Look;
 use crate::print;
-use crate::record::{Record, rows};
 use crate::reply_json::{self, lines};
 use crate::status::nodes;
-use crate::target::{AskOptions, Target, split_address};
+use crate::target::{AskOptions, Target};
 
 /// Options of `trefoil diverged`.
 #[derive(Args, Debug)]

@@ -1,11 +1,11 @@
 //! Archives, receipts and differences as people read them.
 
+use trefoil_status::record::{Record, rows, text};
+use trefoil_status::text::{bytes, utc};
 use trefoil_wire::resp::client::Value;
 
 use super::super::connection::AskError;
 use super::super::paint::{Look, Tone, usual};
-use super::super::record::{Record, rows, text};
-use super::super::units::{bytes, utc};
 use super::Told;
 
 /// Those who did not answer.

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use redis::Cmd;
+use trefoil_status::record::Record;
+use trefoil_status::text::split_address;
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection, Door};
-use crate::record::Record;
-use crate::target::{Target, split_address};
+use crate::target::Target;
 
 /// A step can hash or copy a large collection.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use trefoil_clock::{Dot, Hlc, Origin, VersionVector};
+use trefoil_status::record::Record;
 use trefoil_wire::resp::client::Value;
 
 use super::members::Members;
 use super::verdict::{Sample, Verdict, compare, majority};
 use crate::progress::Progress;
-use crate::record::Record;
 
 /// Keys in one pipeline, which a node runs without serving its other clients.
 const PIPELINE_KEYS: usize = 64;

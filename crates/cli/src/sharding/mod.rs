@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
+use trefoil_status::report::{Move, Shard, SlotMap};
+use trefoil_status::text::{node_count, short};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::Connection;
-use crate::names::short;
 use crate::paint::{Look, usual};
 use crate::print;
 use crate::progress::{Progress, say};
-use crate::slot_map::{Move, Shard, SlotMap, node_count};
 use crate::target::Target;
 use crate::view::{View, view};
 use watch::Watch;

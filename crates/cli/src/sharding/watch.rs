@@ -5,9 +5,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use trefoil_status::text::split_address;
 
 use crate::connection::{AskError, Connection, Door};
-use crate::target::{Target, split_address};
+use crate::target::Target;
 use crate::view::View;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

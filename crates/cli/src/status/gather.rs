@@ -3,11 +3,12 @@
 use std::thread;
 
 use anyhow::Result;
+use trefoil_status::text::split_address;
+use trefoil_status::{Answer, Contact, contacts, distinct, local_group};
 use trefoil_wire::resp::client::Value;
 
-use super::answer::{Answer, Contact, contacts, local_group};
 use crate::connection::{AskError, Connection, Door};
-use crate::target::{Target, split_address};
+use crate::target::Target;
 
 /// The longest chain is a manual follower, its leader, another region's leader, and its followers.
 const ROUNDS: usize = 4;
@@ -26,7 +27,7 @@ pub(super) fn gather(target: &Target, scope: Scope) -> Result<Vec<Answer>> {
     let door = target.door()?;
     let first = report(&mut target.connect()?).map_err(|error| target.explain(error))?;
     let contact = Contact { address: target.address(), ..Contact::default() };
-    let mut answers = vec![Answer::new(contact, first)];
+    let mut answers = vec![Answer::new(contact, &first)];
     for _ in 0..ROUNDS {
         let asked = thread::scope(|threads| {
             let visit = |contact| threads.spawn(|| visit(&door, contact));
@@ -44,7 +45,7 @@ pub(super) fn gather(target: &Target, scope: Scope) -> Result<Vec<Answer>> {
 /// The client addresses of the target's group, the target's first.
 pub(crate) fn nodes(target: &Target) -> Result<Vec<String>> {
     let answers = gather(target, Scope::Group)?;
-    Ok(super::model::distinct(&answers).iter().map(|it| it.contact.address.clone()).collect())
+    Ok(distinct(&answers).iter().map(|it| it.contact.address.clone()).collect())
 }
 
 fn unvisited(answers: &[Answer], scope: Scope) -> Vec<Contact> {
@@ -70,7 +71,7 @@ fn visit(door: &Door, contact: Contact) -> Answer {
         None => Err(AskError::Unreachable("invalid address".into())),
     };
     match opened.and_then(|mut connection| report(&mut connection)) {
-        Ok(report) => Answer::new(contact, report),
+        Ok(report) => Answer::new(contact, &report),
         Err(AskError::Unreachable(why) | AskError::Refused(why)) => Answer::failed(contact, why),
     }
 }

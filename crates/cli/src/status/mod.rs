@@ -1,45 +1,23 @@
-//! The cluster status model, and `trefoil status`.
-//!
-//! Every node gives its own report ([`Answer`]), and [`Status`] combines them. The command collects
-//! the reports on client ports; the server's HTTP endpoints collect them on peer ports.
+//! `trefoil status`: collects the nodes' reports on their client ports, and prints the result.
 
-mod alerts;
-mod answer;
-mod backup;
-mod clock;
-mod cluster_alerts;
-mod discovery;
 mod gather;
-mod group;
-mod group_alerts;
-mod history;
-mod members;
-mod model;
 mod page;
-mod shard_alerts;
-mod sharded;
-mod shards;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod topology;
-mod upgrade;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use trefoil_status::cluster::{Health, Status};
 
 use crate::paint::{Look, Tone};
 use crate::target::Target;
 use crate::{Reader, print};
-use alerts::Health;
-pub use answer::{Answer, Contact, contacts};
-pub use discovery::NodeFilter;
 pub(crate) use gather::nodes;
 use gather::{Scope, gather};
-pub use model::Status;
 
 /// Options of `trefoil status`.
 #[derive(Args, Debug)]

@@ -1,12 +1,12 @@
 //! The text of `trefoil status`.
 
-use super::alerts::Health;
-use super::group::{Group, Keyspace, Member, Promise};
-use super::model::Status;
+use trefoil_status::cluster::{Group, Health, Keyspace, Member, Status};
+use trefoil_status::report::Promise;
+use trefoil_status::text::{bytes, short, shortened, span, utc};
+
 use super::tables;
-use crate::names::{short, shortened};
+use crate::member_table;
 use crate::paint::{Look, Tone, usual};
-use crate::units::{bytes, span, utc};
 
 /// The page, for a terminal or for a pipe. It ends with a newline.
 pub(super) fn page(status: &Status, look: Look) -> String {
@@ -26,7 +26,10 @@ pub(super) fn page(status: &Status, look: Look) -> String {
     let (has_peers, has_leader) = (!local.name.is_empty(), status.mode != "leaderless");
     section("NODES", has_peers.then(|| tables::nodes(status, look)));
     section("LINKS", tables::links(status, look));
-    section("MEMBERSHIP", status.membership.as_ref().map(|table| table.render(look)));
+    section(
+        "MEMBERSHIP",
+        status.membership.as_ref().map(|table| member_table::render(table, look)),
+    );
     section(
         if has_peers { "THIS REGION" } else { "MEMBERS" },
         has_leader.then(|| members(local, look)),

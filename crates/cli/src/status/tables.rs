@@ -1,14 +1,11 @@
 //! The cluster-wide tables of `trefoil status`. A table without rows is `None`.
 
-use super::group::Group;
-use super::history::Failover;
-use super::model::Status;
-use super::shards::Hints;
-use super::topology::{Link, Node};
-use crate::names::short;
+use trefoil_status::cluster::{Group, Hints, Link, Node, Status};
+use trefoil_status::report::Failover;
+use trefoil_status::report::Shard;
+use trefoil_status::text::{bytes, short, span, utc};
+
 use crate::paint::{Look, Tone, usual};
-use crate::slot_map::Shard;
-use crate::units::{bytes, span, utc};
 
 /// The JSON has more.
 const FAILOVERS_SHOWN: usize = 5;

@@ -1,12 +1,11 @@
 //! Pages and alerts of clusters as they may be.
 
+use trefoil_status::cluster::{Health, Status};
+use trefoil_status::{Answer, Contact};
 use trefoil_wire::resp::client::Value;
 
 use super::super::paint::Look;
 use super::super::testing::{map, name, number, text, texts};
-use super::alerts::Health;
-use super::answer::{Answer, Contact};
-use super::model::Status;
 use super::page::page;
 
 fn address(digits: &str) -> String {
@@ -83,7 +82,7 @@ fn row(digits: &str, state: &str) -> Value {
     ])
 }
 
-fn info(digits: &str, role: &str) -> Vec<(String, String)> {
+fn info(digits: &str, role: &str) -> String {
     let node = name(digits);
     let pairs = [
         ("role", if role == "leader" { "master" } else { "slave" }),
@@ -97,7 +96,7 @@ fn info(digits: &str, role: &str) -> Vec<(String, String)> {
         ("aof_last_write_status", "ok"),
         ("epoch", "4"),
     ];
-    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()
+    pairs.map(|(name, value)| format!("{name}:{value}\r\n")).concat()
 }
 
 fn three() -> Vec<Value> {
@@ -108,16 +107,50 @@ fn three() -> Vec<Value> {
     ]
 }
 
-fn answer(digits: &str, role: &str, members: Vec<Value>) -> Answer {
-    Answer {
+/// A node's reply to REPLICATION STATUS, in parts.
+#[derive(Clone, Default)]
+struct Reply {
+    contact: Contact,
+    trouble: Option<String>,
+    is_late: bool,
+    info: String,
+    view: Option<Value>,
+    promise: Option<Value>,
+    lag: Option<Value>,
+    keyspace: Option<Value>,
+    max_lag_ms: Option<Value>,
+    diverged: i64,
+}
+
+fn status(replies: &[Reply], at_ms: u64) -> Status {
+    let answer = |reply: &Reply| {
+        let part = |value: &Option<Value>| value.clone().unwrap_or(Value::Null);
+        let report = map([
+            ("info", text(&reply.info)),
+            ("view", part(&reply.view)),
+            ("promise", part(&reply.promise)),
+            ("lag", part(&reply.lag)),
+            ("keyspace", part(&reply.keyspace)),
+            ("max-lag-ms", part(&reply.max_lag_ms)),
+            ("diverged", number(reply.diverged)),
+        ]);
+        let mut answer = Answer::new(reply.contact.clone(), &report).late(reply.is_late);
+        answer.trouble.clone_from(&reply.trouble);
+        answer
+    };
+    Status::of(&Vec::from_iter(replies.iter().map(answer)), at_ms)
+}
+
+fn answer(digits: &str, role: &str, members: Vec<Value>) -> Reply {
+    Reply {
         contact: contact(digits),
         view: Some(view(digits, 1, members)),
         info: info(digits, role),
-        ..Answer::default()
+        ..Reply::default()
     }
 }
 
-fn well() -> Vec<Answer> {
+fn well() -> Vec<Reply> {
     let promise = map([
         ("acknowledgements", text("by the own log and followers")),
         ("writes", text("accepted")),
@@ -131,7 +164,7 @@ fn well() -> Vec<Answer> {
     ]);
     let keyspace =
         map([("name", text("default")), ("fsync", text("everysec")), ("keys", number(5))]);
-    let leader = Answer {
+    let leader = Reply {
         promise: Some(promise),
         keyspace: Some(keyspace),
         lag: Some(Value::Array(vec![row("22", "streaming")])),
@@ -142,7 +175,7 @@ fn well() -> Vec<Answer> {
 
 #[test]
 fn a_cluster_that_is_well_fits_on_a_page() {
-    let status = Status::of(&well(), 0);
+    let status = self::status(&well(), 0);
     assert_eq!((status.health, status.alerts.len()), (Health::Healthy, 0), "{:?}", status.alerts);
     let expected = "\
 HEALTHY  3 of 3 nodes reachable; node 11000000 leads the control plane of 3 voters, term 3
@@ -173,7 +206,7 @@ currently at risk from power loss on the leader: 7 records from the last 1.0 s; 
 
 #[test]
 fn programs_get_all_of_it() {
-    let json = serde_json::to_value(Status::of(&well(), 7)).expect("it is plain data");
+    let json = serde_json::to_value(status(&well(), 7)).expect("it is plain data");
     assert_eq!(json["health"], "healthy");
     assert_eq!(json["keyspaces"][0]["electable"][1], name("22"));
     assert_eq!(json["members"][1]["lag"]["records"], 3);
@@ -183,8 +216,8 @@ fn programs_get_all_of_it() {
 
 /// The health, and that this is said.
 #[track_caller]
-fn check(answers: &[Answer], health: Health, part: &str) {
-    let status = Status::of(answers, 0);
+fn check(answers: &[Reply], health: Health, part: &str) {
+    let status = self::status(answers, 0);
     assert_eq!(status.health, health, "{:?}", status.alerts);
     let page = page(&status, Look::Plain);
     assert!(page.contains(part), "{part:?} in {page}");
@@ -228,15 +261,12 @@ fn what_is_wrong_is_said_the_worst_first() {
 #[test]
 fn an_unfinished_upgrade_is_a_note_that_names_the_old_nodes() {
     let mut answers = well();
-    answers[0]
-        .info
-        .retain(|(name, _)| !name.starts_with("feature_level") && name != "trefoil_version");
-    answers[0].info.push(("trefoil_version".into(), "0.1.0".into()));
-    answers[0].rest = Some(map([("max-lag-ms", number(0))]));
+    answers[0].info = answers[0].info.replace("feature_level", "other").replace("0.3.0", "0.1.0");
+    answers[0].max_lag_ms = Some(number(0));
     let note = "note      the upgrade is unfinished: the feature level is 2 and cannot rise to 3 \
                 while 22000000 (127.0.0.1:7022) runs release 0.2.0\n";
     check(&answers, Health::Healthy, note);
-    let json = serde_json::to_value(Status::of(&answers, 0)).expect("it is plain data");
+    let json = serde_json::to_value(status(&answers, 0)).expect("it is plain data");
     assert_eq!(json["nodes"][1]["version"], "0.2.0");
     assert_eq!(json["nodes"][1]["feature-level-supported"], 2);
     assert_eq!(json["upgrade"]["finished"], false);
@@ -246,14 +276,14 @@ fn an_unfinished_upgrade_is_a_note_that_names_the_old_nodes() {
 #[test]
 fn nodes_that_are_led_by_hand_have_a_page_too() {
     let keyspace = map([("name", text("default")), ("acks", text("async")), ("epoch", number(2))]);
-    let solo = |digits: &str, role: &str| Answer {
+    let solo = |digits: &str, role: &str| Reply {
         contact: contact(digits),
         info: info(digits, role),
         keyspace: Some(keyspace.clone()),
-        ..Answer::default()
+        ..Reply::default()
     };
     let lag = Some(Value::Array(vec![row("22", "streaming")]));
-    let leader = Answer { lag, ..solo("11", "leader") };
+    let leader = Reply { lag, ..solo("11", "leader") };
     check(
         &[leader.clone(), solo("22", "follower")],
         Health::Healthy,
@@ -277,12 +307,13 @@ fn a_late_report_does_not_remove_a_live_node_from_discovery() {
             fields.push((text("state"), text(gossip)));
         }
         let mut answers = well();
-        answers[0].info.push(("master_link_status".into(), "up".into()));
+        answers[0].info += "master_host:db\r\nmaster_port:7011\r\nmaster_link_status:up\r\n";
         answers.iter_mut().for_each(|answer| answer.view = None);
         answers.retain(|answer| answer.contact != contact(late));
         answers[0].view = Some(view(if late == "22" { "11" } else { "22" }, 1, members));
-        answers.push(Answer::failed(contact(late), "timed out".into()).late(is_late));
-        let nodes = Status::of(&answers, 0).nodes;
+        let trouble = Some("timed out".into());
+        answers.push(Reply { contact: contact(late), trouble, is_late, ..Reply::default() });
+        let nodes = status(&answers, 0).nodes;
         nodes.iter().map(|node| node.healthy).collect::<Vec<_>>()
     };
     assert_eq!(discovered("11", true, "alive"), [true, true, true]);

@@ -63,7 +63,7 @@ fn poll(clock: &NodeClock, connector: &Connector, address: &str, owner: &Weak<At
 fn ask_old(clock: &NodeClock, connector: &Connector, address: &str) -> Option<()> {
     let asked_us = uptime_us();
     let Release::Base(peer, status) = polling::release_at(connector, address)? else { return None };
-    let time_us = status.info("server_time_usec")?.parse().ok()?;
+    let time_us = status.report.process.server_time_usec?.try_into().ok()?;
     let report = ClockReport::from_numbers(&[time_us, time_us, 0, 0, 0])?;
     clock.on_report(asked_us, peer, report);
     Some(())

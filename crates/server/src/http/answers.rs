@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use hyper::header::{ACCEPT, ALLOW, VARY};
 use hyper::{Method, StatusCode};
 use trefoil_admin::metrics::{Format, exposition};
-use trefoil_cli::{NodeFilter, Status};
 use trefoil_node::node::Node;
 use trefoil_replica::readiness::readiness;
+use trefoil_status::cluster::{NodeFilter, Status};
 
 use super::access::Access;
 use super::message::{Request, Response, json, json_error, response, text, with_header};

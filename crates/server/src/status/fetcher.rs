@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use trefoil_cli::{Answer, Contact};
+use trefoil_status::{Answer, Contact};
 
 use crate::transport::{Connector, status as link};
 
@@ -113,7 +113,7 @@ impl Shared {
     fn fetch(&self, contact: Contact) {
         let address = contact.peers.clone();
         let result = link::fetch(&self.connector, &address);
-        let result = result.map(|report| Arc::new(Answer::new(contact, report)));
+        let result = result.map(|report| Arc::new(Answer::new(contact, &report)));
         if let Some(peer) = self.lock().get_mut(&address) {
             if let (Some(started), Ok(report)) = (peer.started.take(), &result) {
                 (peer.took, peer.report) =

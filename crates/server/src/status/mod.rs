@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use trefoil_admin::status_report;
-use trefoil_cli::{Answer, Contact, Status, contacts};
 use trefoil_cluster::state::PeerAddress;
 use trefoil_node::node::Node;
+use trefoil_status::cluster::Status;
+use trefoil_status::{Answer, Contact, contacts};
 use trefoil_wire::resp::client::{Value, decode};
 
 use crate::allocator::spawn_with_empty_heap;
@@ -111,7 +112,7 @@ fn own_answer(node: &Node) -> Answer {
     };
     let report = decode(&status_report(node, wall_ms())).ok().flatten();
     let report = report.map_or(Value::Null, |(report, _)| report);
-    Answer::new(Contact { address, ..Contact::default() }, report)
+    Answer::new(Contact { address, ..Contact::default() }, &report)
 }
 
 fn address(host: &str, port: u16) -> String {

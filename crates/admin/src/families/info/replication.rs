@@ -8,33 +8,32 @@ use trefoil_node::node::Node;
 use trefoil_replica::good_followers;
 use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LeaderLink, LinkState};
-use trefoil_replication::multi_leader::LinkStatus;
+use trefoil_status::{NodeStatus, Peer, Positions};
 
 use super::redis_links;
 use super::sections::InfoContext;
 use super::text::Lines;
 use crate::families::role;
-use crate::topology::is_master;
 
 pub(super) fn replication(seen: &InfoContext<'_>, lines: &mut Lines) {
     let node = seen.node;
-    let is_master = is_master(&node.replication);
-    let last = node.keyspace.sequencer().last_lsn();
+    let (status, positions) = (NodeStatus::of(node, seen.now_ms), Positions::of(node));
+    let is_master = status.is_master;
     let source = role::shown_source(node);
     lines.field("role", if is_master && source.is_none() { "master" } else { "slave" });
     if let Some(source) = source {
         redis_links::as_slave(seen, &source, lines);
     } else if !is_master {
-        as_slave(seen, lines);
+        as_slave(seen, &status, &positions, lines);
     }
-    followers(node, lines);
+    followers(node, &status.followers, lines);
     redis_links::source(seen, lines);
     redis_links::replicas(seen, lines);
     super::cluster::failover(node, lines);
-    let end = if is_master { last } else { node.log.appended() };
+    let end = if is_master { positions.last } else { positions.written };
     history(node, end, lines);
-    backlog(node, end, lines);
-    own(node, last, lines);
+    backlog(node, positions.floor, end, lines);
+    own(node, &status, &positions, lines);
 }
 
 /// An epoch's replication id: 40 hexadecimal digits of cluster id and epoch.
@@ -56,14 +55,13 @@ fn history(node: &Node, end: Lsn, lines: &mut Lines) {
     lines.field("second_repl_offset", began.unwrap_or("-1".into()));
 }
 
-fn followers(node: &Node, lines: &mut Lines) {
-    let rows = node.replication.followers();
+fn followers(node: &Node, rows: &[FollowerRow], lines: &mut Lines) {
     let attached = || rows.iter().filter(|row| row.state.is_attached());
     lines.field("connected_slaves", attached().count());
     let settings = &node.settings.replication;
     let max_lag_seconds = settings.min_replicas_max_lag_seconds.load(Relaxed);
     if settings.min_replicas_to_write.load(Relaxed) > 0 && max_lag_seconds > 0 {
-        lines.field("min_slaves_good_slaves", good_followers(&rows, max_lag_seconds));
+        lines.field("min_slaves_good_slaves", good_followers(rows, max_lag_seconds));
     }
     for (index, row) in attached().enumerate() {
         let FollowerRow { port, applied, silent_ms, .. } = row;
@@ -77,29 +75,24 @@ fn followers(node: &Node, lines: &mut Lines) {
     lines.field("replicas_waiting_psync", waiting.count());
 }
 
-fn as_slave(seen: &InfoContext<'_>, lines: &mut Lines) {
-    let node = seen.node;
-    let link = node.replication.leader();
-    let since_s = link
-        .as_ref()
-        .filter(|link| link.heard_ms > 0)
-        .map_or(-1, |link| (seen.now_ms.saturating_sub(link.heard_ms) / 1_000).cast_signed());
-    let state = link.as_ref().map_or(LinkState::Down, |link| link.state);
+fn as_slave(seen: &InfoContext<'_>, status: &NodeStatus, positions: &Positions, lines: &mut Lines) {
+    let (node, link, state) = (seen.node, &status.leader, status.link_state());
+    let since_s = status.leader_silent_ms(seen.now_ms).map_or(-1, |ms| (ms / 1_000).cast_signed());
     let is_up = state == LinkState::Streaming;
     lines.field("master_host", link.as_ref().map_or("", |link| link.host.as_str()));
     lines.field("master_port", link.as_ref().map_or(0, |link| link.port));
     lines.field("master_link_status", if is_up { "up" } else { "down" });
     lines.field("master_last_io_seconds_ago", if is_up { since_s } else { -1 });
     lines.field("master_sync_in_progress", u8::from(matches!(state, LinkState::Loading { .. })));
-    lines.field("slave_read_repl_offset", node.log.appended());
-    lines.field("slave_repl_offset", role::applied(node));
+    lines.field("slave_read_repl_offset", positions.written);
+    lines.field("slave_repl_offset", positions.applied);
     if let LinkState::Loading { received, bytes } = state {
-        sync_progress((received, bytes), since_s, lines);
+        sync_progress(received, bytes, since_s, lines);
     }
     if !is_up {
         lines.field("master_link_down_since_seconds", since_s);
     }
-    if let Some(LeaderLink { trouble: Some(trouble), .. }) = &link {
+    if let Some(LeaderLink { trouble: Some(trouble), .. }) = link {
         lines.field("master_link_trouble", trouble.replace(['\r', '\n'], " "));
     }
     let settings = &node.settings.replication;
@@ -108,7 +101,7 @@ fn as_slave(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("replica_announced", 1);
 }
 
-fn sync_progress((received, bytes): (u64, u64), since_s: i64, lines: &mut Lines) {
+fn sync_progress(received: u64, bytes: u64, since_s: i64, lines: &mut Lines) {
     let percent = if bytes == 0 { 0.0 } else { received as f64 * 100.0 / bytes as f64 };
     lines.field("master_sync_total_bytes", bytes);
     lines.field("master_sync_read_bytes", received);
@@ -118,8 +111,7 @@ fn sync_progress((received, bytes): (u64, u64), since_s: i64, lines: &mut Lines)
 }
 
 /// Reports the retained log as Redis's replication backlog.
-fn backlog(node: &Node, end: Lsn, lines: &mut Lines) {
-    let floor = node.replication.log_floor();
+fn backlog(node: &Node, floor: Lsn, end: Lsn, lines: &mut Lines) {
     lines.field("repl_backlog_active", u8::from(end > floor));
     lines.field("repl_backlog_size", node.settings.replication.max_retained_log.load(Relaxed));
     lines.field(
@@ -130,16 +122,15 @@ fn backlog(node: &Node, end: Lsn, lines: &mut Lines) {
 }
 
 /// The fields that Redis does not have.
-fn own(node: &Node, last: Lsn, lines: &mut Lines) {
+fn own(node: &Node, status: &NodeStatus, positions: &Positions, lines: &mut Lines) {
     let (replication, policy) = (&node.replication, node.settings.policy());
-    let rows = replication.followers();
-    let is_witness = node.settings.replication.is_witness();
-    lines.field("trefoil_role", if is_witness { "witness" } else { replication.role().name() });
-    lines.field("trefoil_node", replication.identity().node);
-    lines.field("trefoil_cluster", replication.cluster());
-    lines.field("epoch", replication.epoch());
-    lines.field("commit_lsn", replication.commit().min(last));
-    lines.field("released_lsn", node.released().min(last));
+    let rows = &status.followers;
+    lines.field("trefoil_role", status.role_name());
+    lines.field("trefoil_node", status.node);
+    lines.field("trefoil_cluster", status.cluster);
+    lines.field("epoch", status.epoch);
+    lines.field("commit_lsn", positions.commit.min(positions.last));
+    lines.field("released_lsn", positions.released.min(positions.last));
     lines.field("acks", policy.acks);
     lines.field("ack_level", policy.level.name());
     lines.field("on_lost_acks", policy.on_lost.name());
@@ -153,6 +144,7 @@ fn own(node: &Node, last: Lsn, lines: &mut Lines) {
     if let Some(regions) = &node.regions {
         regional(node, regions, lines);
     }
+    status.peers.iter().for_each(|it| peer(it, lines));
 }
 
 /// The fields about other regions or leaderless nodes.
@@ -185,15 +177,15 @@ fn regional(node: &Node, regions: &Regions, lines: &mut Lines) {
     let conflicts = node.keyspace.conflicts().map_or(0, |conflicts| conflicts.total());
     lines.field("region_conflicts", conflicts);
     lines.field("region_conflict_handler_failures", trefoil_replica::regions::handler_failures());
-    for region in map.others() {
-        let LinkStatus { is_up, last_error, last_ms, records, .. } = regions.link(region);
-        let state = if is_up { "up" } else { "down" };
-        let line = format!("state={state},records={records},last_record_ms={last_ms}");
-        lines.field(&format!("region_{}", map.name(region)), line);
-        if let Some(trouble) = last_error.map(|error| error.to_string()) {
-            let trouble = trouble.replace(['\r', '\n'], " ");
-            lines.field(&format!("region_{}_trouble", map.name(region)), trouble);
-        }
+}
+
+fn peer(peer: &Peer, lines: &mut Lines) {
+    let Peer { name, records, .. } = peer;
+    let (state, last_ms) = (if peer.is_up { "up" } else { "down" }, peer.last_ms.unwrap_or(0));
+    let line = format!("state={state},records={records},last_record_ms={last_ms}");
+    lines.field(&format!("region_{name}"), line);
+    if let Some(error) = &peer.last_error {
+        lines.field(&format!("region_{name}_trouble"), error.replace(['\r', '\n'], " "));
     }
 }
 

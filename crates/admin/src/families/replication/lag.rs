@@ -5,14 +5,12 @@ use std::net::SocketAddr;
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
-use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState};
-use trefoil_replication::multi_leader::LinkStatus;
+use trefoil_status::{NodeStatus, Peer, Positions};
 
 use super::ABOUT;
 use crate::families::fields::{Fields, write_all};
-use crate::families::{keyspace, role};
-use crate::topology::is_master;
+use crate::families::keyspace;
 
 pub(super) const LAG: Command<NodeHandler> = Command::new(
     Spec {
@@ -35,11 +33,11 @@ fn lag(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 /// The reply of REPLICATION LAG.
 pub(super) fn rows(node: &Node, now_ms: u64) -> Vec<Fields> {
-    if is_master(&node.replication) {
-        let regions = node.regions.iter().flat_map(|regions| of_regions(regions, now_ms));
-        node.replication.followers().iter().map(of_follower).chain(regions).collect()
+    let status = NodeStatus::of(node, now_ms);
+    if status.is_master {
+        status.followers.iter().map(of_follower).chain(status.peers.iter().map(of_peer)).collect()
     } else {
-        vec![of_itself(node, now_ms)]
+        vec![of_itself(node, &status, now_ms)]
     }
 }
 
@@ -70,48 +68,38 @@ fn of_follower(row: &FollowerRow) -> Fields {
     fields
 }
 
-/// One row per remote region: what was received from it, and what remains to be sent.
-fn of_regions(regions: &Regions, now_ms: u64) -> Vec<Fields> {
-    let row = |region| {
-        let link = regions.link(region);
-        let lag_ms = link.lag_ms(now_ms);
-        let LinkStatus { is_up, last_error, last_ms, records, states, unsent, .. } = link;
-        let mut fields = Fields::default();
-        fields.text("region", regions.map().name(region));
-        fields.text("state", if is_up { "streaming" } else { "down" });
-        fields.number("heard-records", records);
-        fields.number("heard-states", states);
-        fields.optional("heard-last-ms", Some(last_ms).filter(|&ms| ms > 0));
-        fields.optional("lag-records", unsent);
-        fields.optional("heard-lag-ms", lag_ms);
-        let ahead_ms = regions.ahead_ms(region).map(|ms| ms.max(0).cast_unsigned());
-        fields.optional("clock-ahead-ms", ahead_ms);
-        if let Some(trouble) = last_error.map(|error| error.to_string()) {
-            fields.text("trouble", trouble);
-        }
-        fields
-    };
-    regions.map().others().map(row).collect()
+/// Another region or leaderless node: what was received from it, and what remains to be sent.
+fn of_peer(peer: &Peer) -> Fields {
+    let mut fields = Fields::default();
+    fields.text("region", peer.name.as_str());
+    fields.text("state", peer.state_name());
+    fields.number("heard-records", peer.records);
+    fields.number("heard-states", peer.states);
+    fields.optional("heard-last-ms", peer.last_ms);
+    fields.optional("lag-records", peer.unsent);
+    fields.optional("heard-lag-ms", peer.lag_ms);
+    fields.optional("clock-ahead-ms", peer.clock_ahead_ms);
+    if let Some(error) = &peer.last_error {
+        fields.text("trouble", error.as_str());
+    }
+    fields
 }
 
-fn of_itself(node: &Node, now_ms: u64) -> Fields {
-    let (replication, link) = (&node.replication, node.replication.leader());
-    let applied = role::applied(node).0;
-    let end = link.as_ref().map(|link| link.end.0);
-    let heard_ms = link.as_ref().map(|link| link.heard_ms).filter(|&heard_ms| heard_ms > 0);
-    let fresh_at_ms = Some(replication.fresh_at_ms()).filter(|&at| at > 0);
+fn of_itself(node: &Node, status: &NodeStatus, now_ms: u64) -> Fields {
+    let (link, positions) = (status.leader.as_ref(), Positions::of(node));
+    let end = link.map(|link| link.end.0);
+    let fresh_at_ms = Some(node.replication.fresh_at_ms()).filter(|&at| at > 0);
     let mut fields = Fields::default();
-    fields.text("node", replication.identity().node.to_string());
-    fields
-        .text("leader", link.as_ref().map_or(String::new(), |l| format!("{}:{}", l.host, l.port)));
-    fields.text("state", link_name(link.as_ref().map_or(LinkState::Down, |link| link.state)));
+    fields.text("node", status.node.to_string());
+    fields.text("leader", link.map_or(String::new(), |it| format!("{}:{}", it.host, it.port)));
+    fields.text("state", link_name(status.link_state()));
     fields.optional("leader-lsn", end);
-    fields.number("received-lsn", node.log.appended().0);
-    fields.number("flushed-lsn", node.log.durable().0);
-    fields.number("applied-lsn", applied);
-    fields.optional("lag-records", end.map(|end| end.saturating_sub(applied)));
+    fields.number("received-lsn", positions.written.0);
+    fields.number("flushed-lsn", positions.flushed.0);
+    fields.number("applied-lsn", positions.applied.0);
+    fields.optional("lag-records", end.map(|end| end.saturating_sub(positions.applied.0)));
     fields.optional("lag-ms", fresh_at_ms.map(|at| now_ms.saturating_sub(at)));
-    fields.optional("silent-ms", heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms)));
+    fields.optional("silent-ms", status.leader_silent_ms(now_ms));
     fields
 }
 

@@ -12,12 +12,12 @@ use trefoil_replica::replication::{FollowerRow, LinkState, Role};
 use trefoil_replica::wal::LogHealth;
 use trefoil_replication::leaderless::Watermarks;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks};
+use trefoil_status::is_master;
 
 use super::{ABOUT, lag};
 use crate::families::fields::Fields;
 use crate::families::keyspace::{self, Mode};
 use crate::families::role;
-use crate::topology::is_master;
 
 pub(super) const PROMISE: Command<NodeHandler> = Command::new(
     Spec {

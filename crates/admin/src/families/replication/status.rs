@@ -171,3 +171,27 @@ fn placement(regions: &Regions) -> Option<Fields> {
     fields.maps("shards", Shards::DATA.iter().map(row).collect());
     Some(fields)
 }
+
+#[cfg(test)]
+mod tests {
+    use trefoil_replica::replication::testing::row;
+    use trefoil_replica::replication::{FollowerRow, FollowerState};
+    use trefoil_status::NodeStatus;
+    use trefoil_status::report::Report;
+    use trefoil_wire::resp::client::decode;
+
+    use super::*;
+
+    #[test]
+    fn a_report_decodes_to_the_status_that_was_sampled() {
+        let test = crate::test_node(1);
+        let node = &test.node;
+        node.replication.set_followers(vec![
+            FollowerRow { lag_records: 3, lag_bytes: 90, is_lagging: true, ..row(1) },
+            FollowerRow { state: FollowerState::Snapshot { sent: 5, bytes: 50 }, ..row(2) },
+            FollowerRow { state: FollowerState::Lost, lag_ms: None, silent_ms: u64::MAX, ..row(3) },
+        ]);
+        let (reply, _) = decode(&status_report(node, 1)).expect("RESP").expect("complete");
+        assert_eq!(Report::decode(&reply).status, Some(NodeStatus::of(node, 1)));
+    }
+}

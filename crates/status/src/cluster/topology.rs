@@ -3,17 +3,16 @@
 use serde::Serialize;
 
 use super::group::{Group, Lag, Member, Region};
-use super::upgrade::Release;
-use crate::member_table::MemberTable;
-use crate::names::short;
-use crate::record::Record;
+use crate::report::Release;
+use crate::report::{MemberTable, OtherGroup};
+use crate::text::short;
 
 /// A group that can't be queried counts as reachable while its writes arrive within this time.
 const LINKED_LAG_MS: u64 = 1_000;
 
 /// A node's part in replication.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) enum Role {
+pub enum Role {
     Leader,
     #[default]
     Follower,
@@ -24,7 +23,7 @@ pub(super) enum Role {
 
 /// A node's condition.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) enum State {
+pub enum State {
     Ok,
     Streaming,
     /// A follower over a lag limit.
@@ -39,7 +38,7 @@ pub(super) enum State {
 impl Role {
     pub(super) const ALL: [Role; 4] = [Role::Leader, Role::Follower, Role::Witness, Role::Replica];
 
-    pub(super) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Role::Leader => "leader",
             Role::Follower => "follower",
@@ -50,7 +49,7 @@ impl Role {
 }
 
 impl State {
-    pub(super) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             State::Ok => "ok",
             State::Streaming => "streaming",
@@ -78,34 +77,34 @@ impl Serialize for State {
 /// A node of any group.
 #[derive(Clone, Default, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) struct Node {
+pub struct Node {
     /// The name by which the rest of the status refers to it.
-    pub(super) name: String,
-    pub(super) node: String,
-    pub(super) group: String,
+    pub name: String,
+    pub node: String,
+    pub group: String,
     /// The shard of a data node in a sharded single-leader cluster.
-    pub(super) shard: Option<u64>,
-    pub(super) region: String,
-    pub(super) zone: String,
-    pub(super) role: Role,
-    pub(super) state: State,
-    pub(super) healthy: bool,
+    pub shard: Option<u64>,
+    pub region: String,
+    pub zone: String,
+    pub role: Role,
+    pub state: State,
+    pub healthy: bool,
     /// Why it can't be queried, or is not ready.
-    pub(super) error: Option<String>,
-    pub(super) address: String,
-    pub(super) http: Option<String>,
-    pub(super) lag_ms: Option<u64>,
-    pub(super) lag_records: Option<u64>,
+    pub error: Option<String>,
+    pub address: String,
+    pub http: Option<String>,
+    pub lag_ms: Option<u64>,
+    pub lag_records: Option<u64>,
     #[serde(flatten)]
-    pub(super) release: Release,
-    pub(super) uptime_s: Option<u64>,
-    pub(super) memory: Option<u64>,
-    pub(super) clients: Option<u64>,
-    pub(super) keys: Option<u64>,
+    pub release: Release,
+    pub uptime_s: Option<u64>,
+    pub memory: Option<u64>,
+    pub clients: Option<u64>,
+    pub keys: Option<u64>,
 }
 
 impl Node {
-    pub(super) fn is_reachable(&self) -> bool {
+    pub fn is_reachable(&self) -> bool {
         self.state != State::Unreachable
     }
 }
@@ -113,17 +112,17 @@ impl Node {
 /// One direction of replication.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) struct Link {
-    pub(super) from: String,
-    pub(super) to: String,
+pub struct Link {
+    pub from: String,
+    pub to: String,
     /// `follower` within a group, `peer` between groups.
-    pub(super) kind: &'static str,
-    pub(super) up: bool,
-    pub(super) state: String,
-    pub(super) lag_ms: Option<u64>,
-    pub(super) lag_records: Option<u64>,
-    pub(super) lag_bytes: Option<u64>,
-    pub(super) error: Option<String>,
+    pub kind: &'static str,
+    pub up: bool,
+    pub state: String,
+    pub lag_ms: Option<u64>,
+    pub lag_records: Option<u64>,
+    pub lag_bytes: Option<u64>,
+    pub error: Option<String>,
 }
 
 /// The groups and their named nodes.
@@ -139,15 +138,15 @@ impl<'a> Topology<'a> {
         groups: &'a [Group],
         is_leaderless: bool,
         table: Option<&MemberTable>,
-        described: &[Record<'_>],
+        described: &[OtherGroup],
     ) -> Topology<'a> {
         let mut topology = Topology { groups, nodes: Vec::new(), is_leaderless };
         for group in groups {
             let mut nodes = match group.trouble {
                 None => group.members.iter().map(|it| topology.reported(group, it)).collect(),
                 Some(_) => {
-                    let row = described.iter().find(|row| row.text("name") == group.name);
-                    topology.inferred(group, table, row.copied())
+                    let row = described.iter().find(|row| row.name == group.name);
+                    topology.inferred(group, table, row)
                 }
             };
             let is_sole = nodes.len() == 1;
@@ -210,12 +209,12 @@ impl<'a> Topology<'a> {
         &self,
         group: &Group,
         table: Option<&MemberTable>,
-        described: Option<Record<'_>>,
+        described: Option<&OtherGroup>,
     ) -> Vec<Node> {
         let seen = || self.groups.iter().filter_map(|other| other.peer(&group.name));
         let is_fresh = |peer: &Region| peer.is_up() && peer.lag_ms < Some(LINKED_LAG_MS);
         let is_linked = seen().any(is_fresh);
-        let text = |name: &str| described.map(|row| row.text(name)).unwrap_or_default();
+        let described = described.cloned().unwrap_or_default();
         let rows = table.iter().flat_map(|table| &table.nodes).filter(|row| row.name == group.name);
         let mut known: Vec<(String, String, bool)> = rows
             .map(|row| (row.node.clone(), row.address.clone(), row.gossip == "alive"))
@@ -225,11 +224,11 @@ impl<'a> Topology<'a> {
                 .extend(group.members.iter().map(|it| (it.node.clone(), it.address.clone(), true)));
         }
         if known.is_empty() {
-            known.push((text("node"), text("address"), true));
+            known.push((described.node.clone(), described.address.clone(), true));
         }
         let is_sole = known.len() == 1;
         let node = |(node, address, is_alive): (String, String, bool)| {
-            let leads = is_sole || node == text("node");
+            let leads = is_sole || node == described.node;
             let member = group.members.iter().find(|member| member.node == node);
             Node {
                 http: member.and_then(|member| member.http.clone()),

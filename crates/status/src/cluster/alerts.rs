@@ -2,13 +2,13 @@
 
 use serde::Serialize;
 
-use crate::names::shortened;
-use crate::target::split_address;
+use crate::text::shortened;
+use crate::text::split_address;
 
 /// The severity of an alert. The worst one is the cluster's health.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Health {
+pub enum Health {
     Healthy,
     /// The cluster serves, but needs attention.
     Degraded,
@@ -17,7 +17,8 @@ pub(super) enum Health {
 }
 
 impl Health {
-    pub(super) fn code(self) -> u8 {
+    /// The exit code of `trefoil status`.
+    pub fn code(self) -> u8 {
         self as u8
     }
 }
@@ -48,13 +49,13 @@ pub(super) enum Kind {
 
 /// Something that the operator should know.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct Alert {
+pub struct Alert {
     pub(super) kind: Kind,
-    pub(super) health: Health,
-    pub(super) text: String,
-    pub(super) advice: String,
+    pub health: Health,
+    pub text: String,
+    pub advice: String,
     /// The command to run first. It changes nothing.
-    pub(super) command: String,
+    pub command: String,
 }
 
 /// Collects alerts.

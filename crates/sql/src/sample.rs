@@ -1,11 +1,12 @@
-//! Samples the node's replication state for the SQL views.
+//! Translates a node's status into PostgreSQL's terms.
 
-use trefoil_clock::{NodeId, RegionId};
-use trefoil_node::node::Node;
-use trefoil_replica::regions::Regions;
-use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState};
+use trefoil_clock::NodeId;
+use trefoil_replica::Replica as Node;
+use trefoil_replica::replication::{FollowerRow, FollowerState, LinkState, Role};
 use trefoil_replication::single_leader::Acks;
-use trefoil_sql::{Receiver, Replica, ReplicaState, Slot, Status, SyncState};
+use trefoil_status::{NodeStatus, Peer, Positions};
+
+use crate::backend::{Receiver, Replica, ReplicaState, Slot, Status, SyncState};
 
 /// The parameters in `pg_settings`. `primary_conninfo` would need the permission for CONFIG GET.
 const SETTINGS: [&str; 5] = [
@@ -16,29 +17,26 @@ const SETTINGS: [&str; 5] = [
     "wal_level",
 ];
 
-pub(super) fn sample(node: &Node, now_ms: u64) -> Status {
-    let (replication, mut replicas) = (&node.replication, Vec::new());
-    let is_leading = replication.is_leading();
-    if is_leading {
-        replicas.extend(replication.followers().iter().map(|row| follower(node, row, now_ms)));
-        if let Some(regions) = &node.regions {
-            replicas.extend(regions.map().others().map(|id| peer(node, regions, id)));
-        }
-    }
+/// Samples a node for the views.
+#[must_use]
+pub fn sample(node: &Node, now_ms: u64) -> Status {
+    let (status, positions) = (NodeStatus::of(node, now_ms), Positions::of(node));
+    let is_leading = status.role == Role::Leading;
+    let followers = status.followers.iter().map(|row| follower(node, row, now_ms));
+    let peers = status.peers.iter().filter_map(|it| peer(node, it, &positions));
     let setting = |name: &'static str| {
         let text = trefoil_config::find(name.as_bytes())?.text(&node.settings);
         Some((name, String::from_utf8_lossy(&text).into_owned()))
     };
-    // The node's own positions are read last, so that no replica appears to be ahead of them.
     Status {
         now_ms,
         is_in_recovery: !is_leading,
-        applied: node.keyspace.sequencer().last_lsn().0,
-        flushed: node.log.durable().0,
-        written: node.log.appended().0,
+        applied: positions.last.0,
+        flushed: positions.flushed.0,
+        written: positions.written.0,
         applied_at_ms: Some(node.keyspace.sequencer().last().hlc.millis()).filter(|&ms| ms > 0),
-        replicas,
-        receiver: if is_leading { None } else { receiver(node) },
+        replicas: if is_leading { followers.chain(peers).collect() } else { Vec::new() },
+        receiver: if is_leading { None } else { receiver(node, &status) },
         settings: SETTINGS.into_iter().filter_map(setting).collect(),
     }
 }
@@ -77,13 +75,13 @@ fn follower(node: &Node, row: &FollowerRow, now_ms: u64) -> Replica {
 }
 
 /// Another region or leaderless node. It reports one position: records that are merged and durable.
-fn peer(node: &Node, regions: &Regions, id: RegionId) -> Replica {
-    let link = regions.link(id);
+fn peer(node: &Node, link: &Peer, positions: &Positions) -> Option<Replica> {
+    let (regions, id) = (node.regions.as_ref()?, link.id?);
     let acked = link.acked.map(|lsn| lsn.0);
-    let is_lost = link.acked.is_some_and(|lsn| lsn < node.replication.log_floor());
-    Replica {
+    let is_lost = link.acked.is_some_and(|lsn| lsn < positions.floor);
+    Some(Replica {
         id: id.0 + 1,
-        name: regions.map().name(id).to_owned(),
+        name: link.name.clone(),
         address: regions.member_home(id).map(|home| (home.host.clone(), home.port)),
         state: link.sent.map(|_| match link.acked {
             Some(_) => ReplicaState::Streaming,
@@ -104,20 +102,19 @@ fn peer(node: &Node, regions: &Regions, id: RegionId) -> Replica {
         lag_bytes: None,
         reply_ms: None,
         slot: if is_lost { Slot::Lost } else { Slot::Reserved },
-    }
+    })
 }
 
-fn receiver(node: &Node) -> Option<Receiver> {
-    let replication = &node.replication;
-    let link = replication.leader().filter(|link| link.state != LinkState::Down)?;
+fn receiver(node: &Node, status: &NodeStatus) -> Option<Receiver> {
+    let link = status.leader.clone().filter(|link| link.state != LinkState::Down)?;
     Some(Receiver {
         is_streaming: link.state == LinkState::Streaming,
         host: link.host,
         port: link.port,
-        epoch: replication.epoch().0,
+        epoch: status.epoch.0,
         leader_end: link.end.0,
         received_ms: Some(link.heard_ms).filter(|&ms| ms > 0),
-        slot_name: slot_name(node.settings.postgres.slot_name(), replication.identity().node),
+        slot_name: slot_name(node.settings.postgres.slot_name(), status.node),
     })
 }
 

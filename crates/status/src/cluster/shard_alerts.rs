@@ -1,10 +1,11 @@
 //! The alerts of a sharded single-leader cluster: those of each shard, and of the rebalance.
 
+use super::Status;
 use super::alerts::{Found, Health, Kind};
 use super::group::{Group, Member};
 use super::group_alerts::{about_group, majority, two_voters};
-use super::model::Status;
-use crate::slot_map::{Rebalance, Shard, SlotMap, node_count};
+use crate::report::{Rebalance, Shard, SlotMap};
+use crate::text::node_count;
 
 pub(super) fn about_shards(status: &Status, map: &SlotMap, groups: &[Group], found: &mut Found) {
     let members: Vec<&Member> = groups.iter().flat_map(|group| &group.members).collect();

@@ -1,20 +1,21 @@
-//! A reply of named values, in either protocol: a map, or names and values in turn.
+//! Reads replies of named values: a map in RESP3, or alternating names and values in RESP2.
 //!
-//! What is missing or of another kind reads as nothing: a node of another release may say less.
+//! A field that is missing or of another kind reads as empty, because other releases may send less.
 
 use trefoil_wire::resp::client::Value;
 
-/// See the module.
+/// A reply of named values.
 #[derive(Clone, Copy)]
-pub(super) struct Record<'v>(&'v Value);
+pub struct Record<'v>(&'v Value);
 
 impl<'v> Record<'v> {
-    pub(super) fn new(value: &'v Value) -> Record<'v> {
+    /// Wraps a reply.
+    pub fn new(value: &'v Value) -> Record<'v> {
         Record(value)
     }
 
     /// Its values, in order.
-    pub(super) fn fields(self) -> Vec<(String, &'v Value)> {
+    pub fn fields(self) -> Vec<(String, &'v Value)> {
         match self.0 {
             Value::Map(pairs) => {
                 pairs.iter().filter_map(|(name, it)| Some((text(name)?, it))).collect()
@@ -27,7 +28,8 @@ impl<'v> Record<'v> {
         }
     }
 
-    pub(super) fn get(self, wanted: &str) -> Option<&'v Value> {
+    /// The first value with this name.
+    pub fn get(self, wanted: &str) -> Option<&'v Value> {
         let is_it = |name: &Value| name.as_bytes() == Some(wanted.as_bytes());
         match self.0 {
             Value::Map(pairs) => pairs.iter().find(|(name, _)| is_it(name)).map(|(_, value)| value),
@@ -39,46 +41,52 @@ impl<'v> Record<'v> {
     }
 
     /// Empty if it is not there.
-    pub(super) fn text(self, name: &str) -> String {
+    pub fn text(self, name: &str) -> String {
         self.get(name).and_then(text).unwrap_or_default()
     }
 
-    /// A text that says something.
-    pub(super) fn said(self, name: &str) -> Option<String> {
+    /// A text, unless it is empty.
+    pub fn said(self, name: &str) -> Option<String> {
         self.get(name).and_then(text).filter(|text| !text.is_empty())
     }
 
-    pub(super) fn number(self, name: &str) -> Option<u64> {
-        let value = self.get(name)?;
-        let number = value.as_integer().map(|number| u64::try_from(number).ok());
-        number.unwrap_or_else(|| text(value)?.parse().ok())
+    /// A number that is not negative.
+    pub fn number(self, name: &str) -> Option<u64> {
+        self.get(name).and_then(number)
     }
 
-    pub(super) fn flag(self, name: &str) -> bool {
-        match self.get(name) {
-            Some(Value::Boolean(flag)) => *flag,
-            Some(value) => value.as_integer().is_some_and(|number| number != 0),
-            None => false,
-        }
+    /// False if it is not there.
+    pub fn flag(self, name: &str) -> bool {
+        self.get(name).is_some_and(flag)
     }
 
-    pub(super) fn texts(self, name: &str) -> Vec<String> {
+    /// An array of texts.
+    pub fn texts(self, name: &str) -> Vec<String> {
         let elements = self.get(name).and_then(Value::as_elements).unwrap_or_default();
         elements.iter().filter_map(text).collect()
     }
 
-    pub(super) fn records(self, name: &str) -> Vec<Record<'v>> {
+    /// An array of named values.
+    pub fn records(self, name: &str) -> Vec<Record<'v>> {
         self.get(name).map(rows).unwrap_or_default()
     }
 }
 
 /// The elements of an array of named values.
-pub(super) fn rows(value: &Value) -> Vec<Record<'_>> {
+pub fn rows(value: &Value) -> Vec<Record<'_>> {
     value.as_elements().unwrap_or_default().iter().map(Record).collect()
 }
 
+pub(crate) fn number(value: &Value) -> Option<u64> {
+    text(value)?.parse().ok()
+}
+
+pub(crate) fn flag(value: &Value) -> bool {
+    *value == Value::Boolean(true) || value.as_integer().is_some_and(|number| number != 0)
+}
+
 /// A text or a number, as text.
-pub(super) fn text(value: &Value) -> Option<String> {
+pub fn text(value: &Value) -> Option<String> {
     match value {
         Value::Integer(number) => Some(number.to_string()),
         Value::Boolean(flag) => Some(if *flag { "yes" } else { "no" }.to_owned()),

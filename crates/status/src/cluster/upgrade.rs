@@ -1,39 +1,11 @@
 //! The progress of a rolling upgrade.
 
 use serde::Serialize;
-use trefoil_clock::FeatureLevel;
 
-use super::answer::Answer;
 use super::topology::Node;
-use crate::names::short;
-
-/// A node's release and feature levels.
-#[derive(Clone, Default, Debug, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct Release {
-    pub(super) version: Option<String>,
-    /// The level in force on the node.
-    pub(super) feature_level: Option<u64>,
-    pub(super) feature_level_supported: Option<u64>,
-}
-
-impl Release {
-    pub(super) fn of(answer: &Answer) -> Release {
-        let reported = Release {
-            version: answer.info("trefoil_version").map(str::to_owned),
-            feature_level: answer.number("feature_level"),
-            feature_level_supported: answer.number("feature_level_supported"),
-        };
-        // Release 0.2.0 calls itself 0.1.0, but the real 0.1.0 has no REPLICATION STATUS.
-        let has_status = answer.report().get("max-lag-ms").is_some();
-        if reported.version.as_deref() != Some("0.1.0") || !has_status {
-            return reported;
-        }
-        let level = Some(FeatureLevel::V0_2.0.into());
-        let version = FeatureLevel::V0_2.release().map(str::to_owned);
-        Release { version, feature_level: level, feature_level_supported: level }
-    }
-}
+use crate::answer::Answer;
+use crate::report::Holdout;
+use crate::text::short;
 
 /// The cluster's feature level, and what keeps it from rising.
 #[derive(Debug, Serialize)]
@@ -45,16 +17,6 @@ pub(super) struct Upgrade {
     pub(super) supported: u64,
     pub(super) finished: bool,
     pub(super) waiting_for: Vec<Holdout>,
-}
-
-/// A member that keeps the level from rising.
-#[derive(Debug, Serialize)]
-pub(super) struct Holdout {
-    /// Its id. Empty for a region that has never been reached.
-    pub(super) node: String,
-    pub(super) name: String,
-    pub(super) address: String,
-    pub(super) reason: String,
 }
 
 impl Upgrade {
@@ -100,14 +62,13 @@ fn holdouts(nodes: &[Node], answers: &[&Answer], wanted: u64) -> Vec<Holdout> {
     };
     let mut found: Vec<Holdout> = nodes.iter().filter_map(holdout).collect();
     // A leader can also wait for nodes that no status lists, such as its former leader.
-    let leaders = answers.iter().filter(|answer| answer.info("role") == Some("master"));
-    for row in leaders.flat_map(|answer| answer.report().records("upgrade-waits-for")) {
-        let node = row.text("node");
+    let leaders = answers.iter().filter(|answer| answer.is_master());
+    for row in leaders.flat_map(|answer| &answer.report.upgrade_waits_for) {
+        let node = &row.node;
         let is_listed =
-            nodes.iter().any(|it| it.node == node) || found.iter().any(|it| it.node == node);
+            nodes.iter().any(|it| it.node == *node) || found.iter().any(|it| it.node == *node);
         if !node.is_empty() && !is_listed {
-            let (name, address) = (short(&node).to_owned(), row.text("address"));
-            found.push(Holdout { node, name, address, reason: row.text("reason") });
+            found.push(Holdout { name: short(node).to_owned(), ..row.clone() });
         }
     }
     found

@@ -1,9 +1,10 @@
 //! The alerts within one group: its leadership, its writes and its members.
 
 use super::alerts::{Found, Health, Kind};
-use super::group::{ControlPlane, Group, Keyspace, Member};
-use crate::names::short;
-use crate::units::span;
+use super::group::{Group, Keyspace, Member};
+use crate::report::ControlPlane;
+use crate::text::short;
+use crate::text::span;
 
 /// A member that the control plane has not heard for so long is away, milliseconds.
 const SILENT_MS: u64 = 1_000;

@@ -1,40 +1,22 @@
 //! The state of the leader's log archive, and its alert.
 
-use serde::Serialize;
-
-use super::answer::Answer;
-use crate::units::span;
-
-/// The `backup_*` fields of the leader's INFO.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct Backup {
-    state: String,
-    newest_write_age_ms: Option<u64>,
-    lag_ms: Option<u64>,
-    base_age_ms: Option<u64>,
-    gaps: u64,
-    last_error: Option<String>,
-}
+use crate::answer::Answer;
+use crate::report::Backup;
+use crate::text::span;
 
 impl Backup {
     /// None: no member has `backup-to`.
     pub(super) fn of(leader: &Answer, members: &[&Answer]) -> Option<Backup> {
-        members.iter().find(|member| member.info("backup_state").is_some_and(|it| it != "off"))?;
-        Some(Backup {
-            state: leader.info("backup_state").unwrap_or("off").into(),
-            newest_write_age_ms: leader.number("backup_newest_write_age_ms"),
-            lag_ms: leader.number("backup_lag_ms"),
-            base_age_ms: leader.number("backup_base_age_ms"),
-            gaps: leader.number("backup_gaps").unwrap_or(0),
-            last_error: leader
-                .info("backup_last_error")
-                .filter(|it| !it.is_empty())
-                .map(Into::into),
+        members.iter().find(|member| !matches!(&*member.report.backup.state, "" | "off"))?;
+        let backup = leader.report.backup.clone();
+        Some(if backup.state.is_empty() {
+            Backup { state: "off".into(), ..backup }
+        } else {
+            backup
         })
     }
 
-    pub(super) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         let age = |ms: Option<u64>| ms.map_or("none".into(), |ms| format!("{} old", span(ms)));
         format!(
             "{}; newest archived write: {}; newest base backup: {}; gaps since the start: {}",

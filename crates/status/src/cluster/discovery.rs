@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 
-use super::model::Status;
+use super::Status;
 use super::topology::{Node, Role};
 
 /// A selection of nodes. The default selects all healthy ones.

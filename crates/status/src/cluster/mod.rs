@@ -3,58 +3,74 @@
 //! A cluster consists of groups: one for each shard in single-leader mode, one for each region in
 //! multi-leader mode, and one for each node in leaderless mode.
 
+mod alerts;
+mod backup;
+mod clock;
+mod cluster_alerts;
+mod discovery;
+mod group;
+mod group_alerts;
+mod history;
+mod members;
+mod shard_alerts;
+mod sharded;
+mod shards;
+mod topology;
+mod upgrade;
+
 use serde::Serialize;
 
-use super::alerts::{Alert, Health};
-use super::answer::{Answer, local_group};
-use super::cluster_alerts::alerts;
-use super::group::{Group, GroupSummary};
-use super::history::{Conflicts, Failover, Receipt, conflicts, failovers, receipts};
-use super::sharded;
-use super::shards::{Hints, Placement, hints, placement};
-use super::topology::{Link, Node, Topology};
-use super::upgrade::Upgrade;
-use crate::member_table::MemberTable;
-use crate::names::short;
-use crate::record::Record;
-use crate::slot_map::SlotMap;
+use crate::answer::{Answer, distinct, local_group};
+use crate::report::{Failover, MemberTable, Receipt, SlotMap};
+use crate::text::short;
+pub use alerts::{Alert, Health};
+use cluster_alerts::alerts;
+pub use discovery::NodeFilter;
+use group::GroupSummary;
+pub use group::{Group, Keyspace, Member};
+use history::{Conflicts, conflicts, failovers, receipts};
+pub use shards::Hints;
+use shards::{Placement, hints, placement};
+use topology::Topology;
+pub use topology::{Link, Node};
+use upgrade::Upgrade;
 
 /// The model behind `trefoil status`, `/api/status` and service discovery.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Status {
-    pub(super) health: Health,
+    pub health: Health,
     /// The headline.
-    pub(super) summary: String,
+    pub summary: String,
     /// `single-leader`, `multi-leader` or `leaderless`.
-    pub(super) mode: String,
+    pub mode: String,
     /// The client address of the node that was asked first.
-    pub(super) asked: String,
-    pub(super) at_ms: u64,
-    pub(super) alerts: Vec<Alert>,
-    pub(super) nodes: Vec<Node>,
-    pub(super) links: Vec<Link>,
-    pub(super) groups: Vec<GroupSummary>,
-    pub(super) failovers: Vec<Failover>,
-    pub(super) receipts: Vec<Receipt>,
-    pub(super) conflicts: Option<Conflicts>,
-    pub(super) hints: Vec<Hints>,
-    pub(super) placement: Option<Placement>,
+    pub asked: String,
+    pub at_ms: u64,
+    pub alerts: Vec<Alert>,
+    pub nodes: Vec<Node>,
+    pub links: Vec<Link>,
+    groups: Vec<GroupSummary>,
+    pub failovers: Vec<Failover>,
+    pub receipts: Vec<Receipt>,
+    pub conflicts: Option<Conflicts>,
+    pub hints: Vec<Hints>,
+    pub placement: Option<Placement>,
     /// The feature level and the progress of an upgrade.
-    pub(super) upgrade: Option<Upgrade>,
+    upgrade: Option<Upgrade>,
     /// The member table, with live membership.
-    pub(super) membership: Option<MemberTable>,
+    pub membership: Option<MemberTable>,
     /// The shards of a sharded single-leader cluster, and its rebalance.
-    pub(super) sharding: Option<SlotMap>,
+    pub sharding: Option<SlotMap>,
     /// The group of each entry of `sharding.shards`.
     #[serde(skip)]
-    pub(super) shard_groups: Vec<Group>,
+    pub shard_groups: Vec<Group>,
     /// Whether the node that was asked first belongs to none of these shards any more.
     #[serde(skip)]
-    pub(super) is_removed: bool,
+    is_removed: bool,
     /// The group of the node that was asked first.
     #[serde(flatten)]
-    pub(super) local: Group,
+    pub local: Group,
 }
 
 impl Status {
@@ -66,16 +82,15 @@ impl Status {
         let mut local = Group::of(local_name, &in_group(&answers, local_name));
         // Only a region's leader knows the other regions, and a witness may not even know the mode.
         let informed =
-            || in_group(&answers, local_name).into_iter().filter(|it| it.info("region").is_some());
+            || in_group(&answers, local_name).into_iter().filter(|it| it.region().is_some());
         let source = informed().find(|it| it.node() == local.leader).or_else(|| informed().next());
         let source = source.or(answers.first().copied());
-        let keyspace = source.and_then(|it| it.keyspace.as_ref()).map(Record::new);
-        let policy = |name: &str| keyspace.map(|it| it.text(name)).unwrap_or_default();
-        let table = answers.first().and_then(|it| it.table.as_ref());
-        let membership = table.or(source.and_then(|it| it.table.as_ref())).map(MemberTable::new);
+        let keyspace = source.and_then(|it| it.report.keyspace.clone()).unwrap_or_default();
+        let table = answers.first().and_then(|it| it.report.table.as_ref());
+        let membership = table.or(source.and_then(|it| it.report.table.as_ref())).cloned();
 
-        let described = source.map(|it| it.report().records("groups")).unwrap_or_default();
-        let mut names: Vec<String> = described.iter().map(|row| row.text("name")).collect();
+        let described = source.map(|it| &it.report.groups[..]).unwrap_or_default();
+        let mut names: Vec<String> = described.iter().map(|row| row.name.clone()).collect();
         names.extend(local.regions.iter().map(|region| region.name.clone()));
         names.sort();
         names.dedup();
@@ -94,9 +109,8 @@ impl Status {
             groups.clone_from(&shard_groups);
         }
 
-        let mode = if sharding.is_some() { "single-leader".into() } else { policy("mode") };
-        let topology =
-            Topology::new(&groups, mode == "leaderless", membership.as_ref(), &described);
+        let mode = if sharding.is_some() { "single-leader".into() } else { keyspace.mode };
+        let topology = Topology::new(&groups, mode == "leaderless", membership.as_ref(), described);
         let failovers = failovers(&topology, &answers);
         let mut status = Status {
             health: Health::Healthy,
@@ -120,7 +134,7 @@ impl Status {
             is_removed,
             local,
         };
-        let quorums = ["n", "r", "w"].map(|name| format!("{name} {}", policy(name))).join(", ");
+        let quorums = format!("n {}, r {}, w {}", keyspace.n, keyspace.r, keyspace.w);
         status.summary = status.headline(&quorums);
         status.alerts = alerts(&status, &groups);
         status.health = status.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);
@@ -153,12 +167,6 @@ impl Status {
         };
         format!("{reachable} of {} nodes reachable; {shards}{detail}", self.nodes.len())
     }
-}
-
-/// Drops the later answers of a node that was reached at several addresses.
-pub(super) fn distinct<'a>(answers: impl IntoIterator<Item = &'a Answer>) -> Vec<&'a Answer> {
-    let mut seen = std::collections::BTreeSet::new();
-    answers.into_iter().filter(|answer| answer.node().is_none_or(|id| seen.insert(id))).collect()
 }
 
 /// The answers of one group, reports before failures.

@@ -1,30 +1,10 @@
-//! A node's clock, and the alert about it.
+//! The alert about a node's clock.
 
 use super::alerts::{Found, Health, Kind};
-use crate::record::Record;
-use crate::units::span;
-
-/// The reply of REPLICATION CLOCK. Empty for a node that does not send one.
-#[derive(Clone, Default, Debug)]
-pub(super) struct Clock {
-    state: String,
-    problem: String,
-    advice: String,
-    stamps_ahead_ms: u64,
-}
+use crate::report::Clock;
+use crate::text::span;
 
 impl Clock {
-    /// `report` is the node's REPLICATION STATUS.
-    pub(super) fn of(report: Record<'_>) -> Clock {
-        let Some(clock) = report.get("clock").map(Record::new) else { return Clock::default() };
-        Clock {
-            state: clock.text("state"),
-            problem: clock.text("problem"),
-            advice: clock.text("advice"),
-            stamps_ahead_ms: clock.number("stamps-ahead-ms").unwrap_or(0),
-        }
-    }
-
     pub(super) fn refuses_writes(&self) -> bool {
         self.state == "stamps-ahead"
     }

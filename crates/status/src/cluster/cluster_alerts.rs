@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use super::Status;
 use super::alerts::{Alert, Found, Health, Kind};
 use super::group::{Group, Region};
 use super::group_alerts::about_group;
-use super::model::Status;
 use super::shard_alerts::about_shards;
 use super::upgrade::Upgrade;
-use crate::member_table::MemberTable;
-use crate::units::{bytes, span};
+use crate::report::MemberTable;
+use crate::text::{bytes, span};
 
 /// Fewer unused replica ids than this are worth a warning.
 const IDS_LOW: u64 = 16;

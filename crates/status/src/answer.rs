@@ -1,0 +1,164 @@
+//! One node's report, and the other nodes that reports name.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use trefoil_wire::resp::client::Value;
+
+use crate::node::NodeStatus;
+use crate::report::Report;
+use crate::text::address;
+
+/// A node that another node has named. Unknown parts are empty.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Contact {
+    /// Its id.
+    pub node: String,
+    /// Its region, or its name in a leaderless cluster.
+    pub group: String,
+    /// Its client address.
+    pub address: String,
+    /// Its peer address.
+    pub peers: String,
+}
+
+/// One node's report, or the reason why there is none.
+#[derive(Clone, Default, Debug)]
+pub struct Answer {
+    /// The node that was expected to answer.
+    pub contact: Contact,
+    /// Why it did not answer.
+    pub trouble: Option<String>,
+    /// Its report is overdue but may still arrive.
+    pub(crate) is_late: bool,
+    /// Empty if it did not answer.
+    pub report: Report,
+}
+
+impl Answer {
+    /// Decodes a reply of REPLICATION STATUS.
+    #[must_use]
+    pub fn new(contact: Contact, reply: &Value) -> Answer {
+        Answer { contact, report: Report::decode(reply), ..Answer::default() }
+    }
+
+    /// The answer of a node that could not be queried.
+    #[must_use]
+    pub fn failed(contact: Contact, why: String) -> Answer {
+        Answer { contact, trouble: Some(why), ..Answer::default() }
+    }
+
+    /// Like [`Answer::failed`], but keeps the id and addresses from this earlier report, so that
+    /// monitoring systems go on probing the node.
+    #[must_use]
+    pub fn then_failed(&self, mut contact: Contact, why: String) -> Answer {
+        let node = self.node().unwrap_or_default();
+        if !contact.node.is_empty() && contact.node != node {
+            return Answer::failed(contact, why);
+        }
+        if let Some(own) = self.report.view.as_ref().and_then(|view| view.member(&node)) {
+            contact.address.clone_from(&own.address);
+        }
+        let report = Report { http: self.report.http.clone(), ..Report::default() };
+        Answer { report, ..Answer::failed(Contact { node, ..contact }, why) }
+    }
+
+    /// Marks a failure as a report that is still awaited, which alone says little about the node.
+    #[must_use]
+    pub fn late(self, is_late: bool) -> Answer {
+        Answer { is_late, ..self }
+    }
+
+    /// The id of the node that answered.
+    #[must_use]
+    pub fn node(&self) -> Option<String> {
+        let own = self.report.view.as_ref().map(|view| view.own.clone());
+        own.filter(|own| !own.is_empty()).or_else(|| Some(self.status()?.node.to_string()))
+    }
+
+    /// The followers of a leader.
+    #[must_use]
+    pub fn followers(&self) -> Vec<Contact> {
+        let rows = self.status().into_iter().flat_map(|status| &*status.followers);
+        rows.map(|row| Contact {
+            node: row.node.to_string(),
+            address: row.ip.map_or(String::new(), |ip| SocketAddr::new(ip, row.port).to_string()),
+            ..Contact::default()
+        })
+        .collect()
+    }
+
+    /// The role and links of the node that answered.
+    #[must_use]
+    pub fn status(&self) -> Option<&NodeStatus> {
+        self.report.status.as_ref()
+    }
+
+    /// Whether the node answered as a master.
+    #[must_use]
+    pub fn is_master(&self) -> bool {
+        self.status().is_some_and(|status| status.is_master)
+    }
+
+    /// The node's region, or its name in leaderless mode.
+    #[must_use]
+    pub fn region(&self) -> Option<&str> {
+        self.status()?.region.as_deref()
+    }
+
+    /// The node's group. A witness may not know it, and then belongs to the group that named it.
+    pub(crate) fn group<'a>(&'a self, local_group: &'a str) -> &'a str {
+        let named = Some(self.contact.group.as_str()).filter(|group| !group.is_empty());
+        self.region().or(named).unwrap_or(local_group)
+    }
+}
+
+/// The group of the node that was asked first. It is empty in single-leader mode.
+#[must_use]
+pub fn local_group<'a>(answers: &[&'a Answer]) -> &'a str {
+    answers.iter().find_map(|answer| answer.region()).unwrap_or_default()
+}
+
+/// Drops the later answers of a node that was reached at several addresses.
+pub fn distinct<'a>(answers: impl IntoIterator<Item = &'a Answer>) -> Vec<&'a Answer> {
+    let mut seen = BTreeSet::new();
+    answers.into_iter().filter(|answer| answer.node().is_none_or(|id| seen.insert(id))).collect()
+}
+
+/// The nodes that the answers name and that have not answered yet. One node can appear repeatedly.
+#[must_use]
+pub fn contacts(answers: &[&Answer]) -> Vec<Contact> {
+    let (mut found, local) = (Vec::new(), local_group(answers));
+    for answer in answers {
+        let group = answer.group(local);
+        let members = answer.report.view.iter().flat_map(|view| &view.members);
+        found.extend(members.map(|it| contact(&it.node, group, &it.address, &it.peers)));
+        found.extend(answer.followers().iter().map(|it| contact(&it.node, group, &it.address, "")));
+        let leader = answer.status().and_then(|it| it.leader.as_ref()).filter(|it| it.port != 0);
+        found.extend(leader.map(|it| contact("", group, &address(&it.host, it.port), "")));
+        // The local group's member list is the one that counts: another may name removed members.
+        if group == local {
+            found.extend(other_groups(&answer.report));
+        }
+    }
+    let answered: Vec<String> = answers.iter().filter_map(|answer| answer.node()).collect();
+    found.retain(|contact| !answered.contains(&contact.node));
+    found
+}
+
+fn contact(node: &str, group: &str, address: &str, peers: &str) -> Contact {
+    Contact { node: node.into(), group: group.into(), address: address.into(), peers: peers.into() }
+}
+
+fn other_groups(report: &Report) -> Vec<Contact> {
+    if let Some(table) = &report.table {
+        let nodes = table.nodes.iter();
+        return nodes.map(|it| contact(&it.node, &it.name, &it.address, &it.peers)).collect();
+    }
+    let mut found = Vec::new();
+    for group in &report.groups {
+        found.push(contact(&group.node, &group.name, &group.address, ""));
+        found.extend(group.peers.iter().map(|peers| contact("", &group.name, "", peers)));
+    }
+    found
+}

@@ -1,0 +1,322 @@
+//! One replication group: a leader and its followers, as their reports show them.
+
+use serde::Serialize;
+
+use super::members::{absent, members, regions};
+use crate::answer::Answer;
+use crate::report::{Backup, Clock, ClusterView, ControlPlane, KeyspaceInfo, Promise, Release};
+
+/// The nodes that share one log.
+#[derive(Clone, Default, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Group {
+    /// The name of the region, leaderless node or shard. It is empty for an unsharded
+    /// single-leader cluster.
+    #[serde(skip)]
+    pub name: String,
+    /// The shard's number in a sharded single-leader cluster.
+    #[serde(skip)]
+    pub shard: Option<u64>,
+    /// Why no node gave a report. Then only some of the members are known.
+    #[serde(skip)]
+    pub trouble: Option<String>,
+    /// The client address of a node that answered: the leader, if it did.
+    #[serde(skip)]
+    pub address: String,
+    /// The leader's id.
+    #[serde(skip)]
+    pub leader: Option<String>,
+    /// The leader's `max-lag-ms`, if it is set.
+    #[serde(skip)]
+    pub max_lag_ms: Option<u64>,
+    pub cluster: String,
+    /// Whether the control plane chooses the leader.
+    pub managed: bool,
+    pub control: ControlPlane,
+    pub members: Vec<Member>,
+    /// The links from other groups.
+    pub(super) regions: Vec<Region>,
+    pub keyspaces: Vec<Keyspace>,
+    /// The leader's guarantees.
+    pub promise: Option<Promise>,
+    /// The leader's log archive, if any member has `backup-to`.
+    pub backup: Option<Backup>,
+}
+
+/// A group's entry in the cluster-wide list.
+#[derive(Debug, Serialize)]
+pub(super) struct GroupSummary {
+    pub(super) name: String,
+    shard: Option<u64>,
+    leader: Option<String>,
+    epoch: Option<u64>,
+    failover: String,
+    acks: Option<String>,
+    fsync: Option<String>,
+    guarantee: Option<Promise>,
+    backup: Option<Backup>,
+}
+
+/// A node.
+#[derive(Clone, Default, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Member {
+    pub node: String,
+    /// For clients.
+    pub address: String,
+    /// For other nodes.
+    pub peers: String,
+    /// `data`, `witness`, or `by-hand` for a node that follows by REPLICAOF and is no member.
+    pub kind: String,
+    /// `voter`, `learner` or empty.
+    pub vote: String,
+    pub region: String,
+    pub zone: String,
+    pub generation: u64,
+    /// Why it could not be queried.
+    pub trouble: Option<String>,
+    /// Its role by its own report.
+    pub role: Option<String>,
+    pub leads: bool,
+    pub electable: bool,
+    /// As gossip has it: `alive`, `suspect`, `down` or `left`.
+    pub gossip: Option<String>,
+    /// The time since the control plane's leader last received a message from it.
+    pub silent_ms: Option<u64>,
+    /// The time since its lease expired.
+    pub lapsed_ms: Option<u64>,
+    pub lag: Option<Lag>,
+    #[serde(flatten)]
+    pub release: Release,
+    pub uptime_s: Option<u64>,
+    pub memory: Option<u64>,
+    pub clients: Option<u64>,
+    /// Whether its log can be written.
+    pub log_ok: Option<bool>,
+    /// The number of its diverged archives.
+    pub diverged: u64,
+    /// Its report is overdue, but the other members still receive its heartbeats.
+    #[serde(skip)]
+    pub is_late: bool,
+    /// By its own report, it is connected to its leader.
+    #[serde(skip)]
+    pub is_linked: bool,
+    #[serde(skip)]
+    pub not_ready: Option<String>,
+    #[serde(skip)]
+    pub http: Option<String>,
+    #[serde(skip)]
+    pub keys: Option<u64>,
+    /// A leader's lag behind the other groups.
+    #[serde(skip)]
+    pub majority_lag_ms: Option<u64>,
+    #[serde(skip)]
+    pub(super) clock: Clock,
+}
+
+/// How far a follower is, as its leader sees it.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Lag {
+    pub state: String,
+    pub records: u64,
+    pub bytes: u64,
+    pub ms: Option<u64>,
+    /// The time since its last message.
+    pub silent_ms: Option<u64>,
+    /// More than the configuration allows.
+    pub over: bool,
+    /// Of a snapshot that it loads.
+    pub snapshot_percent: Option<u64>,
+}
+
+/// The link from another region or leaderless node.
+#[derive(Clone, Default, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Region {
+    pub(super) name: String,
+    pub(super) state: String,
+    /// Records not yet sent to it.
+    pub(super) untold: Option<u64>,
+    /// The estimated delay of its writes.
+    pub(super) lag_ms: Option<u64>,
+    pub(super) trouble: Option<String>,
+}
+
+/// A keyspace with its leader and policies.
+#[derive(Clone, Default, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Keyspace {
+    pub name: String,
+    pub leader: Option<String>,
+    pub epoch: u64,
+    pub granted: bool,
+    pub since_ms: Option<u64>,
+    /// The in-sync set: the nodes that may be elected, including the leader.
+    pub electable: Vec<String>,
+    /// The rule in force for elections.
+    pub rule: String,
+    /// The number of them that must report before an election.
+    pub reports_needed: Option<u64>,
+    pub acks: String,
+    pub ack_level: String,
+    pub on_lost_acks: String,
+    pub failover: Option<String>,
+    pub max_loss: Option<u64>,
+    pub fsync: Option<String>,
+    pub keys: Option<u64>,
+}
+
+impl Group {
+    /// Combines the answers of one group's nodes. Reports must come before failures.
+    pub(super) fn of(name: &str, answers: &[&Answer]) -> Group {
+        if answers.first().is_none_or(|first| first.trouble.is_some()) {
+            let why = answers.iter().find_map(|answer| answer.trouble.clone());
+            let trouble = why.or_else(|| Some("its client address is not known".into()));
+            let members = absent(answers);
+            return Group { name: name.into(), trouble, members, ..Group::default() };
+        }
+        Group::with_view(name, answers, best_view(answers))
+    }
+
+    /// Like [`Group::of`], with a view that may come from another group's node.
+    pub(super) fn with_view(name: &str, answers: &[&Answer], view: Option<&ClusterView>) -> Group {
+        let first = answers.first().copied().filter(|first| first.trouble.is_none());
+        let leader = leader(answers, view);
+        let report = leader.as_ref().and_then(|leader| leader.answer);
+        let members = members(answers, view, leader.as_ref());
+        let id = report.or(first).and_then(Answer::node);
+        let answering = members.iter().find(|member| Some(&member.node) == id.as_ref());
+        let address = answering.map(|it| &it.address).or(first.map(|it| &it.contact.address));
+        Group {
+            name: name.into(),
+            shard: None,
+            trouble: None,
+            address: address.cloned().unwrap_or_default(),
+            max_lag_ms: report.and_then(|it| it.report.max_lag_ms).filter(|ms| *ms > 0),
+            cluster: cluster(answers, view),
+            managed: view.is_some_and(|view| view.managed),
+            control: view.map(|view| view.control.clone()).unwrap_or_default(),
+            members,
+            regions: regions(leader.as_ref()),
+            keyspaces: keyspaces(answers, view, leader.as_ref()),
+            promise: report.and_then(|it| it.report.promise.clone()),
+            backup: report.and_then(|report| Backup::of(report, answers)),
+            leader: leader.map(|leader| leader.node),
+        }
+    }
+
+    /// The name to show, which is never empty.
+    pub(super) fn title(&self) -> &str {
+        if self.name.is_empty() { "default" } else { &self.name }
+    }
+
+    /// This group's view of another group.
+    pub(super) fn peer(&self, name: &str) -> Option<&Region> {
+        self.regions.iter().find(|region| region.name == name)
+    }
+
+    /// `leader` is the leader's name in the list of nodes.
+    pub(super) fn summary(&self, leader: Option<String>) -> GroupSummary {
+        let keyspace = self.keyspaces.first();
+        let failover = keyspace.and_then(|it| it.failover.clone()).filter(|_| self.managed);
+        GroupSummary {
+            name: self.title().into(),
+            shard: self.shard,
+            leader,
+            epoch: keyspace.map(|keyspace| keyspace.epoch),
+            failover: failover.unwrap_or_else(|| "manual".into()),
+            acks: keyspace.map(|keyspace| keyspace.acks.clone()),
+            fsync: keyspace.and_then(|keyspace| keyspace.fsync.clone()),
+            guarantee: self.promise.clone(),
+            backup: self.backup.clone(),
+        }
+    }
+}
+
+impl Lag {
+    pub(super) fn is_attached(&self) -> bool {
+        !matches!(self.state.as_str(), "detached" | "lost")
+    }
+}
+
+impl Region {
+    pub(super) fn is_up(&self) -> bool {
+        self.state == "streaming"
+    }
+}
+
+/// A group's leader and its report.
+pub(super) struct Leader<'a> {
+    pub(super) node: String,
+    /// None: it does not answer.
+    pub(super) answer: Option<&'a Answer>,
+}
+
+/// The newest view. Within a term the Raft leader's is best, because it knows who is silent.
+pub(super) fn best_view<'a>(answers: &[&'a Answer]) -> Option<&'a ClusterView> {
+    let views = answers.iter().filter_map(|answer| answer.report.view.as_ref());
+    views.max_by_key(|it| (it.control.term, it.control.leader.as_ref() == Some(&it.own), it.index))
+}
+
+fn leader<'a>(answers: &[&'a Answer], view: Option<&ClusterView>) -> Option<Leader<'a>> {
+    let mut answers = answers.iter().copied();
+    if let Some(view) = view.filter(|view| view.managed) {
+        let node = view.shards.first()?.leader()?.clone();
+        let answer = answers.find(|it| it.trouble.is_none() && it.node().as_ref() == Some(&node));
+        return Some(Leader { node, answer });
+    }
+    // With REPLICAOF, the master of the newest epoch leads; of several, the one asked first.
+    let masters = answers.rev().filter(|answer| answer.is_master());
+    let answer = masters.max_by_key(|answer| answer.status().map(|status| status.epoch))?;
+    Some(Leader { node: answer.node().unwrap_or_default(), answer: Some(answer) })
+}
+
+fn cluster(answers: &[&Answer], view: Option<&ClusterView>) -> String {
+    let reported = || answers.iter().find_map(|it| Some(it.status()?.cluster.to_string()));
+    view.and_then(|view| view.cluster.clone()).or_else(reported).unwrap_or_default()
+}
+
+fn keyspaces(
+    answers: &[&Answer],
+    view: Option<&ClusterView>,
+    leader: Option<&Leader<'_>>,
+) -> Vec<Keyspace> {
+    let source = leader.and_then(|leader| leader.answer).or(answers.first().copied());
+    let info = source.and_then(|it| it.report.keyspace.as_ref());
+    let with_policy = |policy: &KeyspaceInfo| {
+        let info = info.filter(|info| info.name == policy.name);
+        Keyspace {
+            name: policy.name.clone(),
+            acks: policy.acks.clone(),
+            ack_level: policy.ack_level.clone(),
+            on_lost_acks: policy.on_lost_acks.clone(),
+            failover: policy.failover.clone(),
+            max_loss: policy.max_loss,
+            fsync: info.and_then(|info| info.fsync.clone()),
+            keys: info.and_then(|info| info.keys),
+            ..Keyspace::default()
+        }
+    };
+    let Some(view) = view.filter(|view| view.managed) else {
+        return Vec::from_iter(info.map(|info| Keyspace {
+            leader: leader.map(|leader| leader.node.clone()),
+            granted: leader.is_some(),
+            epoch: info.epoch,
+            rule: info.acks.clone(),
+            ..with_policy(info)
+        }));
+    };
+    let shard = view.shards.first().cloned().unwrap_or_default();
+    let with_shard = |policy| Keyspace {
+        leader: shard.leader().cloned(),
+        granted: shard.granted,
+        epoch: shard.epoch,
+        since_ms: shard.since_ms,
+        electable: shard.electable.clone(),
+        rule: shard.acks.clone(),
+        reports_needed: shard.reports_needed,
+        ..with_policy(policy)
+    };
+    view.keyspaces.iter().map(with_shard).collect()
+}

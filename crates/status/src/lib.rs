@@ -1,0 +1,20 @@
+//! The status of one node and of a whole cluster, without any I/O.
+//!
+//! [`NodeStatus::of`] samples a node's role and links for INFO, the metrics and SQL. A node sends
+//! them to others in its [report](report::Report), and [`cluster::Status`] combines the reports for
+//! `trefoil status`, the console and service discovery.
+
+#![forbid(unsafe_code)]
+
+mod answer;
+#[expect(missing_docs, reason = "most fields are JSON keys, which docs/monitoring.md describes")]
+pub mod cluster;
+mod decode;
+mod node;
+pub mod record;
+#[expect(missing_docs, reason = "most fields are the keys of the replies that they decode")]
+pub mod report;
+pub mod text;
+
+pub use answer::{Answer, Contact, contacts, distinct, local_group};
+pub use node::{NodeStatus, Peer, Positions, ROLES, is_master};

@@ -1,0 +1,265 @@
+//! A node's report, decoded from the reply of REPLICATION STATUS.
+//!
+//! The reply is a released format: nodes and tools of different releases exchange it during an
+//! upgrade. It embeds the replies of several commands, and INFO as text. Only this module reads it.
+
+mod member_table;
+mod node;
+mod slot_map;
+mod view;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use trefoil_clock::FeatureLevel;
+use trefoil_wire::resp::client::Value;
+
+use crate::decode::decode;
+use crate::node::NodeStatus;
+use crate::record::Record;
+pub use member_table::{MemberRow, MemberTable};
+pub use slot_map::{Move, Rebalance, Shard, SlotMap};
+pub use view::{ClusterView, ControlPlane, ShardState, ViewMember};
+
+/// What a node says about itself and its cluster. A part that it did not send is empty.
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Report {
+    #[serde(skip)]
+    pub status: Option<NodeStatus>,
+    #[serde(skip)]
+    pub view: Option<ClusterView>,
+    #[serde(skip)]
+    pub(crate) release: Release,
+    #[serde(skip)]
+    pub process: Process,
+    #[serde(skip)]
+    pub(crate) backup: Backup,
+    /// The `region` parameter, which is only a label in single-leader mode.
+    pub(crate) region: String,
+    pub(crate) zone: String,
+    pub(crate) http: Option<String>,
+    pub(crate) not_ready: Option<String>,
+    pub(crate) max_lag_ms: Option<u64>,
+    pub(crate) majority_lag_ms: Option<u64>,
+    /// The number of diverged archives.
+    pub(crate) diverged: u64,
+    pub(crate) table: Option<MemberTable>,
+    pub(crate) promise: Option<Promise>,
+    pub(crate) keyspace: Option<KeyspaceInfo>,
+    pub(crate) clock: Clock,
+    pub(crate) failovers: Vec<Failover>,
+    pub(crate) receipts: Vec<Receipt>,
+    pub(crate) conflicts: Vec<Conflict>,
+    pub(crate) upgrade_waits_for: Vec<Holdout>,
+    pub(crate) groups: Vec<OtherGroup>,
+    pub(crate) placement: Option<ShardReplicas>,
+    pub(crate) hints: Vec<HintedShard>,
+}
+
+impl Report {
+    /// Decodes a reply of any release.
+    #[must_use]
+    pub fn decode(reply: &Value) -> Report {
+        let part = |name| Record::new(reply).get(name).filter(|value| **value != Value::Null);
+        let info = info_fields(part("info").and_then(Value::as_bytes).unwrap_or_default());
+        let mut report = Report {
+            status: node::decode_status(&info, part("lag").unwrap_or(&Value::Null)),
+            view: part("view").map(ClusterView::decode),
+            release: decode(&info),
+            process: decode(&info),
+            backup: decode(&info),
+            ..decode(reply)
+        };
+        // Release 0.2.0 calls itself 0.1.0, but the real 0.1.0 has no REPLICATION STATUS.
+        if report.release.version.as_deref() == Some("0.1.0") && report.max_lag_ms.is_some() {
+            let level = Some(FeatureLevel::V0_2.0.into());
+            let version = FeatureLevel::V0_2.release().map(str::to_owned);
+            report.release =
+                Release { version, feature_level: level, feature_level_supported: level };
+        }
+        report
+    }
+}
+
+fn info_fields(info: &[u8]) -> Value {
+    let text = String::from_utf8_lossy(info);
+    let pairs = text.lines().filter_map(|line| line.split_once(':'));
+    Value::Map(pairs.map(|(name, value)| (Value::bulk(name), Value::bulk(value))).collect())
+}
+
+/// A node's release and feature levels, from INFO.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all(serialize = "kebab-case"))]
+pub struct Release {
+    #[serde(rename(deserialize = "trefoil_version"))]
+    pub version: Option<String>,
+    /// The level in force on the node.
+    pub feature_level: Option<u64>,
+    pub feature_level_supported: Option<u64>,
+}
+
+/// Other fields of INFO.
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default)]
+pub struct Process {
+    pub server_time_usec: Option<u64>,
+    pub(crate) uptime_in_seconds: Option<u64>,
+    pub(crate) used_memory: Option<u64>,
+    pub(crate) connected_clients: Option<u64>,
+    pub(crate) aof_last_write_status: Option<String>,
+    pub(crate) region_conflicts: u64,
+}
+
+/// The state of the log archive, from INFO.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Backup {
+    #[serde(rename(deserialize = "backup_state"))]
+    pub(crate) state: String,
+    #[serde(rename(deserialize = "backup_newest_write_age_ms"))]
+    pub(crate) newest_write_age_ms: Option<u64>,
+    #[serde(rename(deserialize = "backup_lag_ms"))]
+    pub(crate) lag_ms: Option<u64>,
+    #[serde(rename(deserialize = "backup_base_age_ms"))]
+    pub(crate) base_age_ms: Option<u64>,
+    #[serde(rename(deserialize = "backup_gaps"))]
+    pub(crate) gaps: u64,
+    #[serde(rename(deserialize = "backup_last_error"))]
+    pub(crate) last_error: Option<String>,
+}
+
+/// REPLICATION PROMISE: what holds for acknowledged writes now.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Promise {
+    pub acknowledgements: String,
+    pub writes: String,
+    pub acknowledged_writes_survive: Vec<String>,
+    pub may_be_lost_on_power_loss_records: Option<u64>,
+    pub may_be_lost_on_power_loss_ms: Option<u64>,
+    pub may_be_lost_on_failover_records: Option<u64>,
+    pub may_be_lost_on_failover_ms: Option<u64>,
+}
+
+/// KEYSPACE INFO. The keyspaces of CLUSTER VIEW have the fields up to `max_loss`.
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct KeyspaceInfo {
+    pub(crate) name: String,
+    pub(crate) acks: String,
+    pub(crate) ack_level: String,
+    pub(crate) on_lost_acks: String,
+    pub(crate) failover: Option<String>,
+    pub(crate) max_loss: Option<u64>,
+    pub(crate) mode: String,
+    pub(crate) n: String,
+    pub(crate) r: String,
+    pub(crate) w: String,
+    pub(crate) epoch: u64,
+    pub(crate) fsync: Option<String>,
+    pub(crate) keys: Option<u64>,
+}
+
+/// REPLICATION CLOCK.
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct Clock {
+    pub(crate) state: String,
+    pub(crate) problem: String,
+    pub(crate) advice: String,
+    pub(crate) stamps_ahead_ms: u64,
+}
+
+/// A change of a group's leader. A report has node ids and no group; the cluster status has names.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Failover {
+    pub group: String,
+    pub epoch: u64,
+    pub from: String,
+    pub to: String,
+    pub(crate) first_lsn: u64,
+    pub at_ms: Option<u64>,
+}
+
+/// Writes that a node removed from its log because the new leader lacked them. The cluster status
+/// fills in `node`, `group` and `failover_epoch`.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Receipt {
+    pub(crate) node: String,
+    pub group: String,
+    pub(crate) id: String,
+    pub failover_epoch: Option<u64>,
+    pub(crate) cut_at_ms: u64,
+    pub(crate) records: u64,
+    pub acknowledged_records: u64,
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
+    pub(crate) keys_named: Vec<String>,
+    pub(crate) acks: String,
+    pub(crate) dropped_at_ms: Option<u64>,
+}
+
+/// A value that lost to a concurrent write. The fields are in sort order.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct Conflict {
+    #[serde(rename(deserialize = "kept-ms"))]
+    kept_at_ms: u64,
+    #[serde(rename(deserialize = "lost-ms"))]
+    lost_at_ms: u64,
+    kept_region: String,
+    lost_region: String,
+    db: u64,
+    key: String,
+    #[serde(rename(deserialize = "name"))]
+    field: String,
+}
+
+/// A member that keeps the feature level from rising.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Holdout {
+    /// Its id. Empty for a region that has never been reached.
+    pub(crate) node: String,
+    pub(crate) name: String,
+    pub(crate) address: String,
+    pub(crate) reason: String,
+}
+
+/// Another region or leaderless node: its peer addresses, and the node last linked to.
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default)]
+pub(crate) struct OtherGroup {
+    pub(crate) name: String,
+    pub(crate) peers: Vec<String>,
+    pub(crate) node: String,
+    pub(crate) address: String,
+}
+
+/// The replicas of each shard of a leaderless cluster, and the `n` that quorums count.
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default)]
+pub(crate) struct ShardReplicas {
+    pub(crate) n: u64,
+    pub(crate) shards: Vec<PlacedShard>,
+}
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlacedShard {
+    pub(crate) shard: u64,
+    pub(crate) assigned: BTreeSet<String>,
+    pub(crate) serving: BTreeSet<String>,
+}
+
+/// A row of HINTS.
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default)]
+pub(crate) struct HintedShard {
+    pub(crate) replicas: Vec<String>,
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+}

@@ -1,0 +1,144 @@
+//! Formats node ids, addresses, sizes, durations and dates for operators.
+
+use jiff::Timestamp;
+
+/// The digits of a node id that are shown.
+const SHOWN: usize = 8;
+/// The digits of a whole id.
+const DIGITS: usize = 32;
+
+/// The first digits of a node id.
+pub fn short(node: &str) -> &str {
+    match node.is_ascii() && node.len() == DIGITS {
+        true => &node[..SHOWN],
+        false => node,
+    }
+}
+
+/// Shortens all node ids in a text.
+pub fn shortened(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut rest = text;
+    while !rest.is_empty() {
+        let word = rest.find(|c: char| !c.is_ascii_hexdigit()).unwrap_or(rest.len());
+        if word > 0 {
+            out.push_str(short(&rest[..word]));
+            rest = &rest[word..];
+        } else {
+            let other = rest.find(|c: char| c.is_ascii_hexdigit()).unwrap_or(rest.len());
+            out.push_str(&rest[..other]);
+            rest = &rest[other..];
+        }
+    }
+    out
+}
+
+/// `host:port`, with an IPv6 address in brackets.
+pub fn address(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// The inverse of [`address`].
+pub fn split_address(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    Some((host, port.parse().ok().filter(|&port| port > 0)?))
+}
+
+/// A number of nodes, with the noun.
+pub fn node_count(count: u64) -> String {
+    if count == 1 { "1 node".into() } else { format!("{count} nodes") }
+}
+
+/// Bytes, in powers of 1,000 as disks are sold and networks are measured.
+pub fn bytes(count: u64) -> String {
+    const UNITS: [&str; 4] = ["kB", "MB", "GB", "TB"];
+    if count < 1_000 {
+        return format!("{count} B");
+    }
+    let mut value = count as f64 / 1_000.0;
+    let mut unit = 0;
+    while value >= 999.5 && unit + 1 < UNITS.len() {
+        value /= 1_000.0;
+        unit += 1;
+    }
+    let digits = if value < 9.95 { 1 } else { 0 };
+    format!("{value:.digits$} {}", UNITS[unit])
+}
+
+/// A span of time.
+pub fn span(ms: u64) -> String {
+    let (seconds, minutes, hours) = (ms / 1_000, ms / 60_000, ms / 3_600_000);
+    match ms {
+        0..1_000 => format!("{ms} ms"),
+        1_000..10_000 => format!("{}.{} s", seconds, ms % 1_000 / 100),
+        10_000..120_000 => format!("{seconds} s"),
+        120_000..7_200_000 => format!("{minutes} min"),
+        7_200_000..172_800_000 => format!("{hours} h {} min", minutes % 60),
+        _ => format!("{} d {} h", hours / 24, hours % 24),
+    }
+}
+
+/// A time, Unix milliseconds, in UTC.
+pub fn utc(at_ms: u64) -> String {
+    let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    at.unwrap_or(Timestamp::MAX).strftime("%F %T UTC").to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_and_spans_have_two_or_three_digits() {
+        for (count, text) in [
+            (0, "0 B"),
+            (999, "999 B"),
+            (1_500, "1.5 kB"),
+            (999_600, "1.0 MB"),
+            (12_345_678, "12 MB"),
+        ] {
+            assert_eq!(bytes(count), text);
+        }
+        for (ms, text) in [
+            (0, "0 ms"),
+            (1_234, "1.2 s"),
+            (59_999, "59 s"),
+            (150_000, "2 min"),
+            (7_260_000, "2 h 1 min"),
+            (180_000_000, "2 d 2 h"),
+        ] {
+            assert_eq!(span(ms), text);
+        }
+    }
+
+    #[test]
+    fn addresses_go_there_and_back() {
+        for (host, port, text) in [("127.0.0.1", 1, "127.0.0.1:1"), ("::1", 2, "[::1]:2")] {
+            assert_eq!(address(host, port), text);
+            assert_eq!(split_address(text), Some((host, port)));
+        }
+        for bad in ["", "x", "x:", "x:0", "x:70000"] {
+            assert_eq!(split_address(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn long_names_in_sentences_are_cut() {
+        let name = format!("ab{}", "0".repeat(30));
+        assert_eq!(
+            shortened(&format!("node {name} leads, a bad egg")),
+            "node ab000000 leads, a bad egg"
+        );
+        assert_eq!(shortened(""), "");
+    }
+
+    #[test]
+    fn times_are_dates() {
+        assert_eq!(utc(0), "1970-01-01 00:00:00 UTC");
+        assert_eq!(utc(951_782_399_000), "2000-02-28 23:59:59 UTC");
+        assert_eq!(utc(951_782_400_000), "2000-02-29 00:00:00 UTC");
+        assert_eq!(utc(1_735_689_599_999), "2024-12-31 23:59:59 UTC");
+        assert!(utc(u64::MAX).starts_with("9999-"));
+    }
+}
