@@ -1,7 +1,7 @@
 //! `cargo xtask dist`: builds the release tarball and the Debian package in target/dist.
 //!
 //! Both are made from one staging directory that is laid out like /usr. The Debian package's file
-//! list is in crates/server/Cargo.toml.
+//! list is in crates/cli/Cargo.toml.
 
 use std::env::consts::{ARCH, OS};
 use std::fs;

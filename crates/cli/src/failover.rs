@@ -11,11 +11,11 @@ use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
 use crate::names::find;
+use crate::output::{Reader, print};
 use crate::paint::{Look, Tone, usual};
 use crate::reply_json::{json, lines};
 use crate::target::Target;
 use crate::view::{View, view};
-use crate::{Reader, print};
 
 /// A failover may wait for a lease, for reports and for the new leader's first record.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Options of `trefoil failover`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
-pub struct FailoverOptions {
+pub(crate) struct FailoverOptions {
     #[command(flatten)]
     target: Target,
     /// The new leader, as a node ID prefix, client address or client port. [default: the best
@@ -58,7 +58,7 @@ Examples:
   trefoil failover --to 3fa8 --force   promote this node even if it lacks recent writes";
 
 /// Does it, or tells what it would do.
-pub fn run(options: &FailoverOptions) -> Result<ExitCode> {
+pub(crate) fn run(options: &FailoverOptions) -> Result<ExitCode> {
     let (target, mut connection) = connect_to_shard(options)?;
     let target = &target;
     let explain = |error: AskError| target.explain(error);

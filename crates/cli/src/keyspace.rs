@@ -9,8 +9,8 @@ use trefoil_status::record::{Record, text};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
+use crate::output::print;
 use crate::paint::{Look, Tone, usual};
-use crate::print;
 use crate::reply_json::{json, lines};
 use crate::target::{AskOptions, Target};
 
@@ -21,7 +21,7 @@ const COLUMNS: [&str; 7] = ["name", "acks", "ack-level", "on-lost-acks", "fsync"
 
 /// Keyspaces and their policies.
 #[derive(Args, Debug)]
-pub struct KeyspaceOptions {
+pub(crate) struct KeyspaceOptions {
     #[command(subcommand)]
     command: KeyspaceCommand,
 }
@@ -77,7 +77,7 @@ struct AlterOptions {
 }
 
 /// Runs a subcommand.
-pub fn run(options: &KeyspaceOptions) -> Result<ExitCode> {
+pub(crate) fn run(options: &KeyspaceOptions) -> Result<ExitCode> {
     let text = match &options.command {
         KeyspaceCommand::List(options) => list(options)?,
         KeyspaceCommand::Show(options) => {

@@ -7,8 +7,8 @@ use trefoil_status::report::{MemberRow, MemberTable};
 use trefoil_status::text::short;
 
 use crate::connection::{AskError, Connection};
+use crate::output::print;
 use crate::paint::{Look, Tone, usual};
-use crate::print;
 use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

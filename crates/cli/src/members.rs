@@ -13,8 +13,8 @@ use trefoil_wire::resp::client::Value;
 use crate::connection::{AskError, Connection};
 use crate::member_table::{self, follow};
 use crate::names::find;
+use crate::output::print;
 use crate::paint::{Look, Tone, usual};
-use crate::print;
 use crate::reply_json::{json, lines};
 use crate::target::Target;
 use crate::view::{View, view};
@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The subcommands that list and change a running cluster's members.
 #[derive(Subcommand, Clone, Debug)]
-pub enum MembersCommand {
+pub(crate) enum MembersCommand {
     /// List the members and voters of a running cluster.
     #[command(after_help = ADDING, after_long_help = ADDING)]
     Members(ListOptions),
@@ -53,7 +53,7 @@ It copies the data and becomes a follower. For a voter without data, see `trefoi
 
 /// Options of `trefoil cluster members`.
 #[derive(Args, Clone, Debug)]
-pub struct ListOptions {
+pub(crate) struct ListOptions {
     #[command(flatten)]
     target: Target,
     /// Print the result as JSON.
@@ -63,7 +63,7 @@ pub struct ListOptions {
 
 /// A change of one member.
 #[derive(Args, Clone, Debug)]
-pub struct OneOptions {
+pub(crate) struct OneOptions {
     /// Node ID prefix, client address, client port, or the name of a region or leaderless node.
     #[arg(value_name = "NODE")]
     node: String,
@@ -73,7 +73,7 @@ pub struct OneOptions {
 
 /// Options of `trefoil cluster remove`.
 #[derive(Args, Clone, Debug)]
-pub struct RemoveOptions {
+pub(crate) struct RemoveOptions {
     #[command(flatten)]
     one: OneOptions,
     /// With --recover: the other lost members.
@@ -89,7 +89,7 @@ pub struct RemoveOptions {
 }
 
 /// Runs a subcommand.
-pub fn run(command: &MembersCommand) -> Result<ExitCode> {
+pub(crate) fn run(command: &MembersCommand) -> Result<ExitCode> {
     match command {
         MembersCommand::Members(options) => list(options)?,
         MembersCommand::PromoteVoter(options) => {

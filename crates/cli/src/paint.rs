@@ -4,8 +4,7 @@ use std::io::IsTerminal as _;
 
 use comfy_table::{Attribute, Cell, Color, ContentArrangement, Table, presets};
 use owo_colors::{OwoColorize as _, Style};
-
-use crate::terminal::escape;
+use trefoil_server::terminal::escape;
 
 /// See the module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

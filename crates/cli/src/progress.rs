@@ -5,9 +5,8 @@ use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use trefoil_server::terminal::{escape, print_line};
 use trefoil_status::text::bytes;
-
-use crate::terminal::{escape, print_line};
 
 const LINE_EVERY: Duration = Duration::from_secs(5);
 

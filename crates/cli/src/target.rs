@@ -6,10 +6,10 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use clap::Args;
 use rustls::ClientConfig;
+use trefoil_server::pem::NamedFile;
 use trefoil_status::text::address;
 
 use crate::connection::{AskError, Connection, Door};
-use crate::pem::NamedFile;
 
 /// Where the password is looked for: not on the command line, which others can see.
 const PASSWORD_VARIABLES: [&str; 2] = ["TREFOIL_PASSWORD", "REDISCLI_AUTH"];

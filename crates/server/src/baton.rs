@@ -14,7 +14,7 @@ use trefoil_log::FsDisk;
 use trefoil_replica::wal::{LogDriver, LogQueue};
 
 use crate::peers::SharedLinks;
-use crate::threads::give_up;
+use crate::spawn::give_up;
 
 /// After this many consecutive writes, a thread leaves the batches that keep arriving to the log thread.
 const WRITES_MAX: usize = 3;

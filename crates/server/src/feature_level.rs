@@ -13,7 +13,7 @@ use trefoil_status::Answer;
 
 use crate::clock::uptime_ms;
 use crate::polling::{self, Release};
-use crate::threads::{join, spawn};
+use crate::spawn::{join, spawn};
 use crate::transport::{Connector, LinkKind, PeerStream, status as link};
 
 /// Further level links are closed while this many are being answered.

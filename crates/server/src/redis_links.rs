@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, Result};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use trefoil_cli::pem::NamedFile;
 use trefoil_config::settings::Settings;
 use trefoil_log::{EpochCause, FsDisk};
 use trefoil_migrate::outbound::{Client, Primary};
@@ -19,6 +18,7 @@ use trefoil_replica::recovery::Loaded;
 use trefoil_store::Keyspace;
 
 use crate::allocator::spawn_with_empty_heap;
+use crate::pem::NamedFile;
 use crate::socket::Transport;
 
 static PRIMARY: OnceLock<Primary> = OnceLock::new();

@@ -25,28 +25,36 @@ use trefoil_node::startup::{Endpoints, Environment, LiveRegion, Opened, Started}
 use trefoil_replica::regions::Home;
 
 use crate::allocator::spawn_with_empty_heap;
-use crate::clock::{ClockThread, uptime_ms, wall_ms};
+use crate::clock::{uptime_ms, wall_ms};
+use crate::clock_sync::ClockThread;
 use crate::feature_level::LevelThread;
 use crate::front::{self, Acceptor, Listener, ListenerKind};
 use crate::http::Http;
 use crate::membership::{Admitted, admit};
-use crate::options::ServerOptions;
 use crate::runtime_file::RuntimeFile;
-use crate::threads::{Threads, Wiring, join, or_exit, sleep_until, spawn};
+use crate::spawn::{join, or_exit, spawn};
+use crate::threads::{Threads, Wiring, sleep_until};
 use crate::transport::{Connector, PeerListener, announce, text};
 use crate::{sql, startup, supervision};
 
 /// Runs a node until it is told to stop.
-pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
-    let Some(settings) = crate::configuration::settings(options)? else { return Ok(()) };
+///
+/// # Errors
+/// The node cannot start, or did not stop cleanly.
+pub fn serve(settings: Settings) -> Result<()> {
     start(settings, front::bind)
 }
 
+/// Like [`serve`], for a node that has no RESP listener.
+///
+/// # Errors
+/// As for [`serve`].
+pub fn serve_gateways(settings: Settings) -> Result<()> {
+    start(settings, front::bind_gateways)
+}
+
 /// Runs a node with the client listeners that `bind` creates.
-pub(crate) fn start(
-    settings: Settings,
-    bind: fn(&Settings) -> Result<Vec<Listener>>,
-) -> Result<()> {
+fn start(settings: Settings, bind: fn(&Settings) -> Result<Vec<Listener>>) -> Result<()> {
     if supervision::daemonize(&settings.process)? {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use trefoil_replica::link::{Dial, LinkDriver};
 use trefoil_replica::slots::{CatalogSender, Exporter, Importer, SlotContext};
 
 use crate::carrier::{Connection, Signal, carry};
-use crate::threads::{or_exit, spawn};
+use crate::spawn::{or_exit, spawn};
 use crate::transport::forward::dial_for;
 use crate::transport::{Connector, LinkKind};
 

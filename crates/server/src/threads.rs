@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use mio::Poll;
 use trefoil_log::{FsDisk, Writer};
 use trefoil_node::event_loop::{Mailboxes, ProcessHooks};
@@ -18,15 +18,16 @@ use trefoil_node::startup::Started;
 use trefoil_replica::applier::Applier;
 use trefoil_replica::recovery::{Loaded, Report};
 use trefoil_replica::snapshot::Snapshotter;
-use trefoil_replica::wal::{LogFailure, Syncer};
+use trefoil_replica::wal::Syncer;
 use trefoil_replica::wal_tasks::LogTasks;
 
-use crate::allocator::{BurstWatch, MetadataWatch, spawn_with_empty_heap};
+use crate::allocator::{BurstWatch, MetadataWatch};
 use crate::background::make_room_for_others;
 use crate::baton::{Baton, SharedDriver};
 use crate::clock::{uptime_ms, wall_ms};
 use crate::control::{ControlMailbox, ControlThread};
 use crate::peers::{PeersMailbox, PeersParts, PeersThread};
+use crate::spawn::{give_up, join, or_exit, spawn};
 use crate::transport::Connector;
 use crate::wal_receiver::WalReceivers;
 use crate::worker_thread::{Poller, WorkerThread, accept_links};
@@ -282,45 +283,4 @@ fn run_log(mut tasks: LogTasks<FsDisk>, baton: &Baton) {
         // Before the next turn, which may wait for the disk.
         baton.carry(|| ());
     }
-}
-
-/// A log that can't be written any more ends the process.
-pub(crate) fn give_up(error: &LogFailure) -> ! {
-    tracing::error!("{error}");
-    std::process::exit(1);
-}
-
-/// A thread whose panic ends the process: what it held may be half done, and recovery knows what was
-/// promised.
-pub(crate) fn spawn<T: Send + 'static>(
-    name: String,
-    body: impl FnOnce() -> T + Send + 'static,
-) -> Result<JoinHandle<T>> {
-    struct AbortOnPanic;
-    impl Drop for AbortOnPanic {
-        fn drop(&mut self) {
-            if thread::panicking() {
-                std::process::abort();
-            }
-        }
-    }
-    let guarded = move || {
-        let _guard = AbortOnPanic;
-        body()
-    };
-    Ok(spawn_with_empty_heap(thread::Builder::new().name(name), guarded)?)
-}
-
-/// Without one of its threads a node is better restarted.
-pub(crate) fn or_exit(result: std::io::Result<()>) {
-    if let Err(error) = result {
-        let name = thread::current().name().unwrap_or_default().to_string();
-        tracing::error!("stopping because thread {name} failed: {error}");
-        std::process::exit(1);
-    }
-}
-
-/// Waits for its end.
-pub(crate) fn join<T>(thread: JoinHandle<T>) -> Result<T> {
-    thread.join().map_err(|_| anyhow!("a thread panicked"))
 }

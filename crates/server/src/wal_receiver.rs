@@ -19,7 +19,7 @@ use crate::carrier::{Connection, Signal, carry, now};
 use crate::node_link;
 use crate::peers::{PeerTls, connect};
 use crate::socket::Transport;
-use crate::threads::{join, or_exit, spawn};
+use crate::spawn::{join, or_exit, spawn};
 
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long enough for a worker to leave the exclusive gate after a few tries.

@@ -19,7 +19,7 @@ const CLIENT_WORKERS: &str = "6";
 
 /// Packages whose tests use real timers, sockets or processes.
 const REALTIME_PACKAGES: [&str; 6] =
-    ["trefoil", "trefoil-backup", "trefoil-bench", "trefoil-cli", "trefoil-lab", "trefoil-sql"];
+    ["trefoil", "trefoil-backup", "trefoil-bench", "trefoil-lab", "trefoil-server", "trefoil-sql"];
 
 /// Packages with interleaving tests.
 const SHUTTLE_PACKAGES: [&str; 2] = ["trefoil-replica", "trefoil-node"];

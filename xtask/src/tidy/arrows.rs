@@ -42,7 +42,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/status", "clock replica wire"),
     ("crates/backup", "clock cluster commands config log membership replica store"),
     ("crates/migrate", "clock commands config log replica script store wire"),
-    ("crates/cli", "backup clock commands migrate status wire"),
+    ("crates/cli", "*"),
     ("crates/sql", "clock config replica replication status"),
     ("crates/bench", ""),
     ("crates/server", "*"),

@@ -29,7 +29,7 @@ pub(super) fn check(manifests: &[Manifest]) -> Result<Vec<Violation>> {
     }
     for entry in third_party(&server).difference(&third_party(&all)) {
         let message = format!("tests enable more features than `{entry}`: enable them here too");
-        violations.push(Violation::new("crates/server/Cargo.toml", 1, message));
+        violations.push(Violation::new("crates/cli/Cargo.toml", 1, message));
     }
     Ok(violations)
 }

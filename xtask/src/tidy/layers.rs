@@ -5,9 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Violation;
 use super::source::Source;
 
-/// Crates with known cycles. Every other crate, including each new one, is checked.
-const UNLAYERED: [&str; 2] = ["server", "sim"];
-
 /// For each module, the modules that it imports, with the file and line of one import.
 type Graph<'s> = BTreeMap<&'s str, BTreeMap<&'s str, (&'s str, usize)>>;
 
@@ -15,9 +12,6 @@ type Graph<'s> = BTreeMap<&'s str, BTreeMap<&'s str, (&'s str, usize)>>;
 pub(super) fn check(sources: &[Source]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for files in sources.chunk_by(|a, b| a.package() == b.package()) {
-        if UNLAYERED.contains(&files[0].package().trim_start_matches("crates/")) {
-            continue;
-        }
         let graph = imports(files);
         for (from, targets) in &graph {
             for (to, (path, line)) in targets {

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Args, Debug)]
-pub struct CreateOptions {
+pub(crate) struct CreateOptions {
     /// A folder on this machine, or an s3://, gs:// or az:// URL.
     #[arg(long, value_name = "LOCATION")]
     to: String,

@@ -13,12 +13,12 @@ use trefoil_backup::search::{Filter, Query, search};
 use trefoil_status::text::bytes;
 
 use super::options::Archive;
+use crate::output::print;
 use crate::paint::{Look, usual};
-use crate::print;
 use crate::progress::{Progress, say};
 
 #[derive(Args, Debug)]
-pub struct ListOptions {
+pub(crate) struct ListOptions {
     #[command(flatten)]
     archive: Archive,
     /// Print the result as JSON.
@@ -113,7 +113,7 @@ pub(super) fn verify(archive: &Archive) -> Result<()> {
 }
 
 #[derive(Args, Debug)]
-pub struct LogOptions {
+pub(crate) struct LogOptions {
     #[command(flatten)]
     archive: Archive,
     /// Show the writes to this key, and flushes.
@@ -171,7 +171,9 @@ pub(super) fn log(options: &LogOptions) -> Result<()> {
         );
     }
     if changes.len() == query.limit {
-        crate::terminal::print_error("there may be earlier matches; raise --limit or use --until");
+        trefoil_server::terminal::print_error(
+            "there may be earlier matches; raise --limit or use --until",
+        );
     }
     for change in changes {
         let shard = change.shard.map(|shard| format!("shard-{shard}  ")).unwrap_or_default();
@@ -186,7 +188,7 @@ pub(super) fn log(options: &LogOptions) -> Result<()> {
 }
 
 #[derive(Args, Debug)]
-pub struct PruneOptions {
+pub(crate) struct PruneOptions {
     #[command(flatten)]
     archive: Archive,
     /// Keep every restore point since this age (7d) or time (2030-01-31T00:00:00Z).

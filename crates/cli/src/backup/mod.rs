@@ -14,7 +14,7 @@ use clap::Subcommand;
 
 /// The subcommands of `trefoil backup`.
 #[derive(Subcommand, Debug)]
-pub enum BackupCommand {
+pub(crate) enum BackupCommand {
     /// Take a base backup of a running cluster, from a follower if there is one.
     Create(create::CreateOptions),
     /// List the base backups and the ranges of time that can be restored.
@@ -35,7 +35,7 @@ pub enum BackupCommand {
 ///
 /// # Errors
 /// The subcommand failed; the error is meant for the operator.
-pub fn run(command: &BackupCommand) -> Result<ExitCode> {
+pub(crate) fn run(command: &BackupCommand) -> Result<ExitCode> {
     match command {
         BackupCommand::Create(options) => create::run(options),
         BackupCommand::List(options) => inspect::list(options),

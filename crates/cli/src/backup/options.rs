@@ -7,7 +7,7 @@ use trefoil_backup::restore::Request;
 use trefoil_backup::{Inventory, Location};
 
 #[derive(Args, Debug)]
-pub struct Archive {
+pub(crate) struct Archive {
     /// A folder, or an s3://, gs:// or az:// URL.
     #[arg(long, value_name = "LOCATION")]
     from: String,

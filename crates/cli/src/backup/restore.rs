@@ -13,7 +13,7 @@ use crate::progress::{Progress, say};
 const NEW_CLUSTER: &str = "New multi-leader or leaderless cluster (default: a standalone node)";
 
 #[derive(Args, Debug)]
-pub struct RestoreOptions {
+pub(crate) struct RestoreOptions {
     #[command(flatten)]
     archive: Archive,
     /// The data directory to create. It must be empty or absent.

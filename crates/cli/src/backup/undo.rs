@@ -19,7 +19,7 @@ use crate::transfer::connect;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Args, Debug)]
-pub struct UndoOptions {
+pub(crate) struct UndoOptions {
     #[command(flatten)]
     archive: Archive,
     /// The keys to copy back, as a glob pattern; '*' means all. May be repeated.

@@ -32,7 +32,7 @@ pub(super) fn apply(options: &OneOptions) -> Result<String> {
         let dropped = there.ask(&["REPLICATION", "DIVERGED", "DROP", &options.id]);
         if let Err(error) = dropped {
             let error = options.target().explain(error).context("cannot delete the leader's copy");
-            crate::terminal::print_error(&format!("{error:#}"));
+            trefoil_server::terminal::print_error(&format!("{error:#}"));
         }
     }
     let applied = applied.map_err(|error| options.target().explain(error))?;

@@ -17,15 +17,15 @@ use trefoil_status::text::split_address;
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::{AskError, Connection};
+use crate::output::print;
 use crate::paint::Look;
-use crate::print;
 use crate::reply_json::{self, lines};
 use crate::status::nodes;
 use crate::target::{AskOptions, Target};
 
 /// Options of `trefoil diverged`.
 #[derive(Args, Debug)]
-pub struct DivergedOptions {
+pub(crate) struct DivergedOptions {
     #[command(subcommand)]
     command: DivergedCommand,
 }
@@ -83,13 +83,13 @@ struct OneOptions {
 
 /// Options of `trefoil receipts`.
 #[derive(Args, Debug)]
-pub struct ReceiptsOptions {
+pub(crate) struct ReceiptsOptions {
     #[command(flatten)]
     ask: AskOptions,
 }
 
 /// Runs a subcommand.
-pub fn run(options: &DivergedOptions) -> Result<ExitCode> {
+pub(crate) fn run(options: &DivergedOptions) -> Result<ExitCode> {
     let look = Look::of_stdout();
     let text = match &options.command {
         DivergedCommand::List(ask) => {
@@ -104,7 +104,7 @@ pub fn run(options: &DivergedOptions) -> Result<ExitCode> {
 }
 
 /// Tells what was ever cut off from the logs of all members.
-pub fn run_receipts(options: &ReceiptsOptions) -> Result<ExitCode> {
+pub(crate) fn run_receipts(options: &ReceiptsOptions) -> Result<ExitCode> {
     let look = Look::of_stdout();
     let text = told(&options.ask, &["REPLICATION", "RECEIPTS"], |all| page::receipts(all, look))?;
     print(&text)?;

@@ -29,7 +29,7 @@ const INCOMPLETE: u8 = 3;
 /// Options of `trefoil repair`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
-pub struct RepairOptions {
+pub(crate) struct RepairOptions {
     /// Report the differences, but change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -60,9 +60,9 @@ Examples:
 
 /// Runs the command. Failures exit with 3, so that 1 always means a difference.
 #[must_use]
-pub fn run(options: &RepairOptions) -> ExitCode {
+pub(crate) fn run(options: &RepairOptions) -> ExitCode {
     ExitCode::from(repair(options).unwrap_or_else(|error| {
-        crate::terminal::print_error(&format!("{error:#}"));
+        trefoil_server::terminal::print_error(&format!("{error:#}"));
         INCOMPLETE
     }))
 }

@@ -14,8 +14,8 @@ use trefoil_status::text::{node_count, short};
 use trefoil_wire::resp::client::Value;
 
 use crate::connection::Connection;
+use crate::output::print;
 use crate::paint::{Look, usual};
-use crate::print;
 use crate::progress::{Progress, say};
 use crate::target::Target;
 use crate::view::{View, view};
@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The subcommands that change the shards of a running single-leader cluster.
 #[derive(Subcommand, Clone, Debug)]
-pub enum ShardsCommand {
+pub(crate) enum ShardsCommand {
     /// Create an empty shard in a running single-leader cluster.
     ///
     /// Afterwards, start its nodes with --join, and run `trefoil cluster rebalance`. Once a cluster
@@ -51,7 +51,7 @@ Examples:
 
 /// Options of `trefoil cluster add-shard`.
 #[derive(Args, Clone, Debug)]
-pub struct AddOptions {
+pub(crate) struct AddOptions {
     /// Number of nodes that the shard needs before it gets slots. [default: as for the previous
     /// shard, or 3]
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=64))]
@@ -62,7 +62,7 @@ pub struct AddOptions {
 
 /// Options of `trefoil cluster remove-shard`.
 #[derive(Args, Clone, Debug)]
-pub struct RemoveOptions {
+pub(crate) struct RemoveOptions {
     /// Shard number, as `trefoil status` shows it.
     #[arg(value_name = "SHARD")]
     shard: u32,
@@ -75,7 +75,7 @@ pub struct RemoveOptions {
 
 /// Options of `trefoil cluster rebalance`.
 #[derive(Args, Clone, Debug)]
-pub struct RebalanceOptions {
+pub(crate) struct RebalanceOptions {
     /// Only show the plan, and the progress of a running rebalance.
     #[arg(long, conflicts_with_all = ["throttle", "cancel", "auto", "no_wait"])]
     dry_run: bool,
@@ -97,7 +97,7 @@ pub struct RebalanceOptions {
 }
 
 /// Runs a subcommand.
-pub fn run(command: &ShardsCommand) -> Result<ExitCode> {
+pub(crate) fn run(command: &ShardsCommand) -> Result<ExitCode> {
     match command {
         ShardsCommand::AddShard(options) => add_shard(options)?,
         ShardsCommand::RemoveShard(options) => remove_shard(options)?,

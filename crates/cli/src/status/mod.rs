@@ -13,16 +13,16 @@ use anyhow::Result;
 use clap::Args;
 use trefoil_status::cluster::{Health, Status};
 
+use crate::output::{Reader, print};
 use crate::paint::{Look, Tone};
 use crate::target::Target;
-use crate::{Reader, print};
 pub(crate) use gather::nodes;
 use gather::{Scope, gather};
 
 /// Options of `trefoil status`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = EXAMPLES)]
-pub struct StatusOptions {
+pub(crate) struct StatusOptions {
     #[command(flatten)]
     target: Target,
     /// Refresh at this interval in seconds, until Ctrl-C.
@@ -51,7 +51,7 @@ Examples:
 const UNKNOWN: u8 = 3;
 
 /// Shows the page, once or again and again.
-pub fn run(options: &StatusOptions) -> Result<ExitCode> {
+pub(crate) fn run(options: &StatusOptions) -> Result<ExitCode> {
     let look = Look::of_stdout();
     let Some(seconds) = options.watch else {
         return match look_once(options, look) {
@@ -60,7 +60,7 @@ pub fn run(options: &StatusOptions) -> Result<ExitCode> {
                 Ok(ExitCode::from(health.code()))
             }
             Err(error) => {
-                crate::terminal::print_error(&format!("{error:#}"));
+                trefoil_server::terminal::print_error(&format!("{error:#}"));
                 Ok(ExitCode::from(UNKNOWN))
             }
         };

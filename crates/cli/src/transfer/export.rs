@@ -21,7 +21,7 @@ const DATABASES: u8 = 16;
 
 /// The options of `trefoil export`.
 #[derive(Args, Debug)]
-pub struct ExportOptions {
+pub(crate) struct ExportOptions {
     /// The RDB file to create. It must not exist.
     path: PathBuf,
     /// The server that will load the file. This matters only if hash fields expire.
@@ -38,7 +38,7 @@ enum Server {
 }
 
 /// Runs `trefoil export`.
-pub fn run(options: &ExportOptions) -> Result<ExitCode> {
+pub(crate) fn run(options: &ExportOptions) -> Result<ExitCode> {
     let ExportOptions { path, reader, target } = options;
     ensure!(!path.exists(), "{} exists; remove it or choose another name", path.display());
     let file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))
@@ -63,7 +63,7 @@ pub fn run(options: &ExportOptions) -> Result<ExitCode> {
     let file = exporter.rdb.finish()?;
     file.as_file().sync_all()?;
     file.persist_noclobber(path)?;
-    crate::print(&format!(
+    crate::output::print(&format!(
         "exported {} keys and {} function libraries\n",
         exporter.exported,
         libraries.len()

@@ -20,7 +20,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// The options of `trefoil import`.
 #[derive(Args, Debug)]
-pub struct ImportOptions {
+pub(crate) struct ImportOptions {
     /// An RDB file, an AOF file, or the directory or manifest of a multi-part AOF.
     path: PathBuf,
     /// Overwrite existing keys and function libraries instead of stopping.
@@ -37,7 +37,7 @@ pub struct ImportOptions {
 }
 
 /// Runs `trefoil import`.
-pub fn run(options: &ImportOptions) -> Result<ExitCode> {
+pub(crate) fn run(options: &ImportOptions) -> Result<ExitCode> {
     if !options.check {
         // Verifying takes long, so a wrong address or password is reported first.
         connect(&options.target)?;
@@ -64,7 +64,7 @@ pub fn run(options: &ImportOptions) -> Result<ExitCode> {
         })?;
     }
     let verb = if options.check { "found" } else { "imported" };
-    crate::print(&format!(
+    crate::output::print(&format!(
         "{verb} {keys} keys and {} function libraries, skipped {}\n",
         data.libraries().len(),
         data.skipped

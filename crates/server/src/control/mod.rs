@@ -19,7 +19,7 @@ use trefoil_node::node::Node;
 use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, StorageJob};
 
 use crate::clock::uptime_ms;
-use crate::threads::{or_exit, spawn};
+use crate::spawn::{or_exit, spawn};
 use crate::transport::{Connector, LinkKind, Network};
 pub(crate) use mailbox::ControlMailbox;
 use old_release::OldReleaseWatch;

@@ -6,10 +6,10 @@ use std::sync::{Arc, RwLock};
 use anyhow::{Context, Result};
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
-use trefoil_cli::pem::NamedFile;
 use trefoil_config::settings::Settings;
 
 use crate::certificates::Reloadable;
+use crate::pem::NamedFile;
 
 /// `tls-auth-clients`, as its words are numbered.
 const AUTH_NO: u8 = 0;

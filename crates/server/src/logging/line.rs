@@ -9,7 +9,8 @@ use tracing::Level;
 use tracing::field::{Field, Visit};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
-use trefoil_cli::terminal::{escape, needs_escape};
+
+use crate::terminal::{escape, needs_escape};
 
 /// How lines are written.
 #[derive(Clone, Copy, PartialEq, Eq)]

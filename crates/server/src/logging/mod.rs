@@ -20,12 +20,13 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
-use trefoil_cli::terminal::print_error;
 use trefoil_config::settings::LoggingSettings;
 use trefoil_node::node::Node;
 
 use line::{Format, Line};
 use sink::Sink;
+
+use crate::terminal::print_error;
 
 /// The filter for each of [`LoggingSettings::LEVELS`].
 const FILTERS: [LevelFilter; LoggingSettings::LEVELS.len()] = [
@@ -69,7 +70,7 @@ pub(crate) fn start(settings: &LoggingSettings) -> Result<()> {
             default_hook(panic);
         }));
     }
-    crate::threads::spawn("sighup".into(), move || {
+    crate::spawn::spawn("sighup".into(), move || {
         for _ in hangups.forever() {
             logger.on_hangup();
         }
@@ -85,7 +86,7 @@ pub(crate) fn identify(node: &Arc<Node>) {
 }
 
 /// Reports the error that ends the process, on standard error and in the log file if there is one.
-pub(crate) fn report_fatal(error: &Error) {
+pub fn report_fatal(error: &Error) {
     let message = format!("{error:#}");
     match LOGGER.get() {
         Some(logger) if logger.sink.is_file() => {

@@ -21,7 +21,7 @@ use trefoil_replica::membership::{
 };
 
 use crate::clock::{uptime_ms, wall_ms};
-use crate::threads::{join, or_exit, spawn};
+use crate::spawn::{join, or_exit, spawn};
 use crate::transport::{Connector, Introduction, LinkKind, Network, announce};
 
 /// The longest time between two turns of the network, which has timers of its own.

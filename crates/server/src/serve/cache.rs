@@ -14,10 +14,12 @@ use trefoil_replica::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
 use super::{open, wait_for_stop, worker_count};
-use crate::clock::{ClockThread, uptime_ms};
+use crate::clock::uptime_ms;
+use crate::clock_sync::ClockThread;
 use crate::front::Listener;
 use crate::http::Http;
-use crate::threads::{Wiring, join, run_long_calls, spawn, start_workers};
+use crate::spawn::{join, spawn};
+use crate::threads::{Wiring, run_long_calls, start_workers};
 use crate::transport::Connector;
 
 /// Runs the node until it is told to stop.

@@ -12,7 +12,7 @@ use super::acceptor::Acceptor;
 use super::announce::{self, is_local, wait_for};
 use super::dialer::resolve;
 use super::{Connector, PeerTls, text};
-use crate::threads::{or_exit, spawn};
+use crate::spawn::{or_exit, spawn};
 
 /// A bound peer port that does not accept connections yet.
 pub(crate) struct PeerListener {

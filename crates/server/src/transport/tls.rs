@@ -12,11 +12,11 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
-use trefoil_cli::pem::NamedFile;
 use trefoil_config::settings::Settings;
 use webpki::EndEntityCert;
 
 use crate::certificates::Reloadable;
+use crate::pem::NamedFile;
 use crate::socket::Transport;
 
 type TlsStream = rustls::StreamOwned<ClientConnection, std::net::TcpStream>;

@@ -1,13 +1,52 @@
-//! Settings as the configuration file and the command line say.
+//! `trefoil server`: builds the settings from the configuration file and the command line.
 
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use trefoil_cli::terminal::print_error;
+use clap::Args;
 use trefoil_config::Loader;
 use trefoil_config::settings::Settings;
+use trefoil_server::terminal::print_error;
 
-use crate::options::ServerOptions;
+/// How a node starts.
+#[derive(Args, Clone, Default, Debug)]
+#[command(
+    override_usage = "trefoil server [--config FILE] [--NAME VALUE]...",
+    after_help = parameters(),
+    after_long_help = parameters(),
+)]
+pub(crate) struct ServerOptions {
+    /// Read this configuration file first (Redis's syntax).
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Parameters and their values.
+    #[arg(
+        trailing_var_arg = true,
+        allow_hyphen_values = true,
+        value_name = "--NAME VALUE",
+        hide = true
+    )]
+    pub(crate) words: Vec<String>,
+}
+
+pub(crate) const SERVER_EXAMPLES: &str = "\
+Examples:
+  trefoil server --port 7000 --data-dir /var/lib/trefoil
+  trefoil server --maxmemory 2gb --maxmemory-policy allkeys-lru
+  trefoil server --config trefoil.conf --fsync always
+  trefoil server --bind 127.0.0.1 192.0.2.7 --requirepass secret
+
+Many other Redis parameters are accepted without effect; see `trefoil generate config-reference`.";
+
+/// The end of the help text: examples, then all parameters.
+fn parameters() -> String {
+    format!("{SERVER_EXAMPLES}\n{}", crate::parameters::help())
+}
+
+/// The words of `trefoil server` include `--help`, which clap does not look for among them.
+#[derive(Debug, thiserror::Error)]
+#[error("help was requested")]
+pub(crate) struct HelpRequested;
 
 /// What the words of `trefoil server` ask for.
 #[derive(Default, PartialEq, Eq, Debug)]
@@ -18,12 +57,16 @@ struct Asked<'w> {
     parameters: Vec<(&'w str, Vec<&'w str>)>,
 }
 
-/// The settings to start with. None: help was asked for, and given.
-pub(crate) fn settings(options: &ServerOptions) -> Result<Option<Settings>> {
+/// Runs a node until it is told to stop.
+pub(crate) fn serve(options: &ServerOptions) -> Result<()> {
+    trefoil_server::serve(settings(options)?)
+}
+
+/// The settings to start with.
+pub(crate) fn settings(options: &ServerOptions) -> Result<Settings> {
     let mut asked = read_words(&options.words)?;
     if asked.help {
-        crate::options::print_server_help()?;
-        return Ok(None);
+        bail!(HelpRequested);
     }
     let settings = Settings::default();
     let mut loader = Loader::new(&settings);
@@ -38,7 +81,7 @@ pub(crate) fn settings(options: &ServerOptions) -> Result<Option<Settings>> {
         bail!("{last}");
     }
     trefoil_config::settings::secrets::load(&settings, std::env::var_os)?;
-    Ok(Some(settings))
+    Ok(settings)
 }
 
 /// `--name value value --other=value`; a first word without dashes is a configuration file.
@@ -103,7 +146,7 @@ mod tests {
         fs::write(&file, "# a comment\nport 1\nmaxmemory 1mb\nrequirepass \"a b\"\n").expect("ok");
         let config = Some(file.clone());
         let options = ServerOptions { config, words: words("--port 2") };
-        let settings = settings(&options).expect("good").expect("no help");
+        let settings = settings(&options).expect("good");
         assert_eq!(settings.port.load(Relaxed), 2);
         assert_eq!(settings.maxmemory.load(Relaxed), 1 << 20);
         assert_eq!(*settings.requirepass.read().expect("nobody panicked"), b"a b");

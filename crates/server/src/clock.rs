@@ -1,9 +1,5 @@
-//! The process's two clocks, and the threads that check its time against other nodes.
+//! The process's two clocks.
 
-mod links;
-mod thread;
-
-pub(crate) use thread::ClockThread;
 /// The node's time in Unix milliseconds. Use it instead of the system clock; see docs/clocks.md.
 pub(crate) use trefoil_replica::clock::now_ms as wall_ms;
 

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 
-use crate::options::ServerOptions;
+use crate::configuration::ServerOptions;
 
 /// A node that votes only.
 #[derive(Args, Clone, Debug)]
@@ -49,7 +49,7 @@ const DATA_DIR: &str = "trefoil-witness";
 
 /// Runs the node until it is told to stop.
 pub(crate) fn run(options: &WitnessOptions) -> Result<()> {
-    crate::serve::serve(&server_options(options))
+    crate::configuration::serve(&server_options(options))
 }
 
 fn server_options(options: &WitnessOptions) -> ServerOptions {

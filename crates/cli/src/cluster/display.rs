@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use owo_colors::OwoColorize as _;
-use trefoil_cli::terminal::{escape, print_line};
+use trefoil_server::terminal::{escape, print_line};
 
 use super::layout::Layout;
 use super::readiness::Readiness;

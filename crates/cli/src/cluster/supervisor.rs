@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use trefoil_cli::terminal::{print_error, print_line};
+use trefoil_server::terminal::{print_error, print_line};
 
 use super::ask::{self, Role};
 use super::child::{NodeProcess, describe};

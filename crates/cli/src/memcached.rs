@@ -6,8 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
 
-use crate::options::ServerOptions;
-use crate::{configuration, front, serve};
+use crate::configuration::{self, ServerOptions};
 
 /// The flags of `trefoil memcached`, with memcached's names.
 #[derive(Args, Clone, Debug)]
@@ -55,7 +54,7 @@ Examples:
 pub(crate) fn run(options: &MemcachedOptions) -> Result<()> {
     ensure!(options.udp_port == 0, "UDP is not supported; use -U 0 or omit it");
     let server = ServerOptions { words: options.server_words(), ..ServerOptions::default() };
-    let Some(settings) = configuration::settings(&server)? else { return Ok(()) };
+    let settings = configuration::settings(&server)?;
     ensure!(
         !settings.memcache.persistence.load(Relaxed),
         "`trefoil memcached` never persists; use `trefoil server --memcache ADDR` instead"
@@ -63,7 +62,11 @@ pub(crate) fn run(options: &MemcachedOptions) -> Result<()> {
     let serves_resp = settings.port.load(Relaxed) != 0
         || settings.tls_port.load(Relaxed) != 0
         || settings.is_given("unixsocket");
-    serve::start(settings, if serves_resp { front::bind } else { front::bind_gateways })
+    if serves_resp {
+        trefoil_server::serve(settings)
+    } else {
+        trefoil_server::serve_gateways(settings)
+    }
 }
 
 impl MemcachedOptions {

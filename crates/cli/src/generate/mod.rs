@@ -1,16 +1,16 @@
 //! `trefoil generate`: completions and documentation derived from the command line definition.
 
 mod man;
-pub(crate) mod parameters;
 
 use std::io::{self, ErrorKind, Write as _};
 use std::path::PathBuf;
 
 use anyhow::Result;
-use clap::{CommandFactory as _, Subcommand};
+use clap::Subcommand;
 use clap_complete::Shell;
 
-use crate::options::CommandLine;
+use crate::configuration::SERVER_EXAMPLES;
+use crate::parameters;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum GenerateCommand {
@@ -28,24 +28,24 @@ pub(crate) enum GenerateCommand {
     ConfigReference,
 }
 
-pub(crate) fn run(command: &GenerateCommand) -> Result<()> {
+pub(crate) fn run(command: &GenerateCommand, trefoil: clap::Command) -> Result<()> {
     match command {
         GenerateCommand::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(*shell, &mut command_line(), "trefoil", &mut script);
+            clap_complete::generate(*shell, &mut with_parameters(trefoil), "trefoil", &mut script);
             print(&script)
         }
-        GenerateCommand::Man { dir } => man::write_all(command_line(), dir),
+        GenerateCommand::Man { dir } => man::write_all(with_parameters(trefoil), dir),
         GenerateCommand::ConfigReference => print(parameters::markdown().as_bytes()),
     }
 }
 
 /// The command line, with each configuration parameter declared as an option. At run time
 /// [`crate::configuration`] parses those, so clap does not otherwise know them.
-fn command_line() -> clap::Command {
-    CommandLine::command()
+fn with_parameters(trefoil: clap::Command) -> clap::Command {
+    trefoil
         .mut_subcommand("server", |server| {
-            server.args(parameters::options()).after_long_help(crate::options::SERVER_EXAMPLES)
+            server.args(parameters::options()).after_long_help(SERVER_EXAMPLES)
         })
         .mut_subcommand("witness", |witness| witness.args(parameters::options()))
 }

@@ -6,16 +6,15 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
-use trefoil_cli::terminal::escape;
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::Recovery;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Granted, PolicyOrigin, Shard};
 use trefoil_log::FsDisk;
+use trefoil_replica::clock::now_ms as wall_ms;
 use trefoil_replica::control::recover::recover_cluster;
 use trefoil_replica::identity;
 use trefoil_replication::single_leader::Acks;
-
-use crate::clock::wall_ms;
+use trefoil_server::terminal::escape;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct RecoverOptions {

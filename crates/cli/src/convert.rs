@@ -5,18 +5,17 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use trefoil_backup::restore::{Member, convert};
-use trefoil_cli::terminal::escape;
 use trefoil_clock::{Hlc, Lsn};
 use trefoil_config::settings::Settings;
 use trefoil_log::{FsDisk, WriterOptions};
+use trefoil_replica::clock::now_ms as wall_ms;
 use trefoil_replica::data_dir::load_witness;
 use trefoil_replica::identity;
 use trefoil_replica::preflight::check_flags;
 use trefoil_replica::recovery::{StartOptions, load_into};
+use trefoil_server::terminal::escape;
 use trefoil_store::record::codec::TABLES;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
-
-use crate::clock::wall_ms;
 
 /// Options of `trefoil convert`.
 #[derive(Args, Debug)]

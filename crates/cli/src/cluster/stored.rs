@@ -4,15 +4,14 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use trefoil_log::FsDisk;
+use trefoil_replica::clock::now_ms as wall_ms;
 use trefoil_replica::identity;
 use trefoil_replica::manifest::Manifest;
 use trefoil_replica::preflight::check_flags;
 
 use super::ClusterOptions;
 use super::layout::{Layout, node_dir};
-use crate::clock::wall_ms;
-use crate::configuration;
-use crate::options::ServerOptions;
+use crate::configuration::{self, ServerOptions};
 
 /// Whether a node has run in this directory.
 pub(super) fn exists(node_dir: &Path) -> bool {
@@ -59,10 +58,9 @@ pub(super) fn check(layout: &Layout) -> Result<()> {
     for node in layout.members().filter(|&node| exists(&layout.node_dir(node))) {
         let command = layout.command(node);
         let words = command.get_args().skip(1).map(|word| word.to_string_lossy().into()).collect();
-        if let Some(settings) = configuration::settings(&ServerOptions { config: None, words })? {
-            let disk = FsDisk::open_unlocked(&layout.node_dir(node))?;
-            check_flags(&disk, disk.dir(), &settings, wall_ms()).context("no node was started")?;
-        }
+        let settings = configuration::settings(&ServerOptions { config: None, words })?;
+        let disk = FsDisk::open_unlocked(&layout.node_dir(node))?;
+        check_flags(&disk, disk.dir(), &settings, wall_ms()).context("no node was started")?;
     }
     Ok(())
 }

@@ -22,8 +22,9 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
-use trefoil_cli::{MembersCommand, ShardsCommand};
 
+use crate::members::MembersCommand;
+use crate::sharding::ShardsCommand;
 use layout::Layout;
 use supervisor::Supervisor;
 
@@ -105,8 +106,8 @@ the data. Delete DIR to start from scratch.";
 /// Runs the cluster until it is told to stop, or does something with another one's members.
 pub(crate) fn run(options: &ClusterOptions) -> Result<ExitCode> {
     match &options.command {
-        Some(ClusterCommand::Members(command)) => return trefoil_cli::members(command),
-        Some(ClusterCommand::Shards(command)) => return trefoil_cli::shards(command),
+        Some(ClusterCommand::Members(command)) => return crate::members::run(command),
+        Some(ClusterCommand::Shards(command)) => return crate::sharding::run(command),
         Some(ClusterCommand::Recover(options)) => return recover::run(options),
         None => {}
     }

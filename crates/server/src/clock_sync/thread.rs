@@ -13,7 +13,7 @@ use trefoil_replica::Replica;
 use trefoil_replica::clock::{NodeClock, problem};
 
 use super::links::{self, Poller};
-use crate::threads::{join, spawn};
+use crate::spawn::{join, spawn};
 use crate::transport::{Connector, status as link};
 
 const TICK: Duration = Duration::from_millis(100);

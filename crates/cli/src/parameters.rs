@@ -64,7 +64,7 @@ fn help_entry(parameter: &Parameter) -> String {
 }
 
 /// The parameters as options, for completions and man pages.
-pub(super) fn options() -> impl Iterator<Item = Arg> {
+pub(crate) fn options() -> impl Iterator<Item = Arg> {
     trefoil_config::all().filter(has_effect).map(
         |&Parameter { name, shape, doc, default, .. }| {
             let option = Arg::new(name).long(name).value_name("VALUE").help(doc);
@@ -79,7 +79,7 @@ pub(super) fn options() -> impl Iterator<Item = Arg> {
 }
 
 /// The contents of docs/configuration.md.
-pub(super) fn markdown() -> String {
+pub(crate) fn markdown() -> String {
     let mut text = String::from(INTRODUCTION);
     for (title, parameters) in SECTIONS {
         let rows: String = parameters.iter().filter(has_effect).map(full_row).collect();

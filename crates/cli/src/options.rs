@@ -1,9 +1,12 @@
 //! The command line.
 
-use std::path::PathBuf;
+use std::process::ExitCode;
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use trefoil_cli::terminal::escape;
+use anyhow::Result;
+use clap::{CommandFactory as _, Parser, Subcommand};
+use trefoil_server::terminal::escape;
+
+use crate::configuration::ServerOptions;
 
 /// An in-memory, durable, replicated data store that Redis clients use unchanged.
 ///
@@ -43,24 +46,24 @@ pub(crate) enum Command {
     /// Without a subcommand, starts one server process per node on this machine.
     Cluster(crate::cluster::ClusterOptions),
     /// Show a cluster's health, members, lag and guarantees.
-    Status(trefoil_cli::StatusOptions),
+    Status(crate::status::StatusOptions),
     /// Transfer leadership to another node, or preview a failover.
-    Failover(trefoil_cli::FailoverOptions),
+    Failover(crate::failover::FailoverOptions),
     /// List, show or change keyspaces and their policies.
-    Keyspace(trefoil_cli::KeyspaceOptions),
+    Keyspace(crate::keyspace::KeyspaceOptions),
     /// Inspect, reapply or delete writes that were archived after a failover.
-    Diverged(trefoil_cli::DivergedOptions),
+    Diverged(crate::diverged::DivergedOptions),
     /// List past truncations of diverged writes and the acknowledgement policy at the time.
-    Receipts(trefoil_cli::ReceiptsOptions),
+    Receipts(crate::diverged::ReceiptsOptions),
     /// Compare all replicas of a multi-leader or leaderless cluster and fix the differences.
-    Repair(trefoil_cli::RepairOptions),
+    Repair(crate::repair::RepairOptions),
     /// Take, inspect and restore backups, or undo a mistaken write.
     #[command(subcommand)]
-    Backup(trefoil_cli::BackupCommand),
+    Backup(crate::backup::BackupCommand),
     /// Load an RDB or AOF from Redis or Valkey into a running cluster.
-    Import(trefoil_cli::ImportOptions),
+    Import(crate::transfer::import::ImportOptions),
     /// Write the data of a running cluster to an RDB file.
-    Export(trefoil_cli::ExportOptions),
+    Export(crate::transfer::export::ExportOptions),
     /// Put load on a RESP server and report throughput and latency.
     Bench(Box<trefoil_bench::BenchArgs>),
     /// Turn single-leader data into the first member of a multi-leader or leaderless cluster.
@@ -73,44 +76,10 @@ pub(crate) enum Command {
     Generate(crate::generate::GenerateCommand),
 }
 
-/// How a node starts.
-#[derive(Args, Clone, Default, Debug)]
-#[command(
-    override_usage = "trefoil server [--config FILE] [--NAME VALUE]...",
-    after_help = parameters(),
-    after_long_help = parameters(),
-)]
-pub(crate) struct ServerOptions {
-    /// Read this configuration file first (Redis's syntax).
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// Parameters and their values.
-    #[arg(
-        trailing_var_arg = true,
-        allow_hyphen_values = true,
-        value_name = "--NAME VALUE",
-        hide = true
-    )]
-    pub(crate) words: Vec<String>,
-}
-
-pub(crate) const SERVER_EXAMPLES: &str = "\
-Examples:
-  trefoil server --port 7000 --data-dir /var/lib/trefoil
-  trefoil server --maxmemory 2gb --maxmemory-policy allkeys-lru
-  trefoil server --config trefoil.conf --fsync always
-  trefoil server --bind 127.0.0.1 192.0.2.7 --requirepass secret
-
-Many other Redis parameters are accepted without effect; see `trefoil generate config-reference`.";
-
-/// The end of the help text: examples, then all parameters.
-fn parameters() -> String {
-    format!("{SERVER_EXAMPLES}\n{}", crate::generate::parameters::help())
-}
-
 /// Prints what `trefoil server --help` does.
-pub(crate) fn print_server_help() -> std::io::Result<()> {
+pub(crate) fn print_server_help() -> Result<ExitCode> {
     let mut command = CommandLine::command();
     let server = command.find_subcommand_mut("server").expect("`server` is a command");
-    server.print_long_help()
+    server.print_long_help()?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -1,0 +1,48 @@
+//! Starts and joins the threads that a node cannot run without. A failure in one ends the process.
+
+use std::thread::{self, JoinHandle};
+
+use anyhow::{Result, anyhow};
+use trefoil_replica::wal::LogFailure;
+
+use crate::allocator::spawn_with_empty_heap;
+
+/// A log that can't be written any more ends the process.
+pub(crate) fn give_up(error: &LogFailure) -> ! {
+    tracing::error!("{error}");
+    std::process::exit(1);
+}
+
+/// Starts a thread whose panic aborts the process, because its state may be half updated.
+pub(crate) fn spawn<T: Send + 'static>(
+    name: String,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<T>> {
+    struct AbortOnPanic;
+    impl Drop for AbortOnPanic {
+        fn drop(&mut self) {
+            if thread::panicking() {
+                std::process::abort();
+            }
+        }
+    }
+    let guarded = move || {
+        let _guard = AbortOnPanic;
+        body()
+    };
+    Ok(spawn_with_empty_heap(thread::Builder::new().name(name), guarded)?)
+}
+
+/// Exits the process if a thread's work has failed, so that the node can be restarted.
+pub(crate) fn or_exit(result: std::io::Result<()>) {
+    if let Err(error) = result {
+        let name = thread::current().name().unwrap_or_default().to_string();
+        tracing::error!("stopping because thread {name} failed: {error}");
+        std::process::exit(1);
+    }
+}
+
+/// Waits for a thread to end.
+pub(crate) fn join<T>(thread: JoinHandle<T>) -> Result<T> {
+    thread.join().map_err(|_| anyhow!("a thread panicked"))
+}
