@@ -110,7 +110,7 @@ while redis.call('TIME')[1] + 0 < deadline do redis.call('DEL', KEYS[2]) end
 
 
 def test_a_script_whose_node_starts_to_refuse_writes(regions):
-    world = regions(busy_reply_threshold=1)
+    world = regions(static=True, busy_reply_threshold=1)
     emptied = world.nodes[0]
     assert emptied.one().set("lost", 1)
     world.agree()
