@@ -12,6 +12,7 @@ mod convergence;
 mod fresh_reads;
 mod history;
 mod honest_errors;
+mod honest_health;
 mod lost_is_archived;
 mod no_uncommitted_reads;
 mod observe;
@@ -31,6 +32,7 @@ pub(crate) use history::{
     History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
 };
 pub(crate) use honest_errors::is_refusal;
+pub(crate) use honest_health::alerts;
 pub(crate) use sessions::Session;
 pub(crate) use state_is_history::{TYPED_KEYS, digest};
 
@@ -65,6 +67,8 @@ pub(crate) struct Promises {
     pub(crate) lost: BTreeSet<NodeId>,
     /// Those that came back with an old copy.
     pub(crate) restored: BTreeSet<NodeId>,
+    /// The end of the last fault that the status cannot show yet, such as a stuck thread.
+    pub(crate) hides_faults_until: Micros,
     /// When a wall clock was last stepped.
     pub(crate) clock_stepped_at: Option<Micros>,
 }
@@ -79,6 +83,7 @@ pub(crate) struct Judge {
     digests: state_is_history::Digests,
     pub(crate) agreed: agreement::Agreed,
     leaders: one_leader::Leaders,
+    outages: honest_health::Outages,
     violation: Option<String>,
 }
 

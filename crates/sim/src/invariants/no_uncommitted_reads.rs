@@ -14,6 +14,7 @@ impl Judge {
         indexes: Vec<usize>,
     ) {
         self.history.writes[id].outcome = Outcome::Acknowledged { at: now, indexes };
+        self.outages.remove(&host);
         self.check_shown(host, id);
         let Some((epoch, lsn)) = self.history.writes[id].record else { return };
         if self.promises.syncs_always && self.epochs[&epoch].logged_by(epoch.1).durable < lsn {

@@ -76,6 +76,9 @@ impl Client {
     pub(super) fn on_due(&mut self, world: &mut World, judge: &mut Judge) {
         if !self.is_idle() {
             world.coverage.note("client timeouts");
+            if self.pending.iter().any(|request| matches!(request, Request::Append { .. })) {
+                judge.on_write_failed(world.now, self.host());
+            }
             return self.disconnect(world);
         }
         let mut commands = Vec::new();
@@ -183,6 +186,9 @@ impl Client {
             }
             Request::Resume => self.session = Session::default(),
             _ => {}
+        }
+        if matches!(request, Request::Append { .. }) && !error.contains("LOSTBRANCH") {
+            judge.on_write_failed(world.now, host);
         }
         if error.contains("LOSTBRANCH") {
             judge.history.reported_loss.get_or_insert(host);

@@ -13,7 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use trefoil_clock::defect::{Defect, plant};
 
 use crate::dice::Dice;
-use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, World};
+use crate::world::{Coverage, Happening, Host, Keep, MS, Machine, Micros, NEVER, SECOND, World};
 use client::Client;
 use cluster::Cluster;
 use nemesis::Nemesis;
@@ -111,6 +111,7 @@ struct Run {
     stage: Stage,
     /// When the cluster had healed, and the clients stopped.
     healed_at: Option<Micros>,
+    has_failed_again: bool,
     check_at: Micros,
 }
 
@@ -124,6 +125,7 @@ impl Run {
             clients: Vec::new(),
             stage: Stage::Forming,
             healed_at: None,
+            has_failed_again: false,
             check_at: 0,
         }
     }
@@ -181,6 +183,7 @@ impl Run {
         }
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
+            cluster.judge.check_health(&cluster.world);
             self.advance_stage(now);
         }
     }
@@ -193,6 +196,7 @@ impl Run {
                 self.cluster.world.trace(format_args!("*** the faults have ended"));
                 return self.stage = Stage::Healing(now);
             }
+            (Stage::Surviving(since, former), _) => ("honest health", since, self.survive(former)),
             (Stage::Healing(since), None) => ("self-healing", since, self.heal(since)),
             (Stage::Healing(_), Some(since)) => ("convergence", since, self.converge()),
         };
@@ -238,8 +242,44 @@ impl Run {
             .complaint()
             .or_else(|| self.unfinished_change())
             .or(unserved.map(|client| format!("c{client} cannot write")));
-        self.healed_at = missing.is_none().then_some(self.cluster.world.now);
+        let missing = missing.or_else(|| self.cluster.lasting_alert());
+        if missing.is_none() && !self.fail_once_more() {
+            self.healed_at = Some(self.cluster.world.now);
+        }
         missing
+    }
+
+    /// A HEALTHY cluster must survive the loss of its leader. Returns whether this run tests that now.
+    fn fail_once_more(&mut self) -> bool {
+        let cluster = &mut self.cluster;
+        let plan = &cluster.plan;
+        let fails_over = plan.topology == Topology::Managed
+            && !plan.is_failover_manual
+            && plan.far_from == plan.nodes;
+        if !fails_over || std::mem::replace(&mut self.has_failed_again, true) {
+            return false;
+        }
+        let leader = cluster.leader_near(0);
+        cluster.note("leaders killed after healing", leader);
+        cluster.kill(leader);
+        cluster.park(leader);
+        self.stage = Stage::Surviving(cluster.world.now, leader);
+        true
+    }
+
+    /// Restarts the former leader once another node has a lease. Otherwise returns what is missing.
+    fn survive(&mut self, former: Host) -> Option<String> {
+        let cluster = &mut self.cluster;
+        let has_lease = |machine: &Machine| {
+            let now_ms = machine.clock.uptime_ms(cluster.world.now);
+            machine.node().is_some_and(|node| node.control_plane.lease.is_valid_at(now_ms))
+        };
+        if !cluster.world.machines.iter().any(has_lease) {
+            return Some(format!("the cluster was HEALTHY, but does not replace n{former}"));
+        }
+        cluster.unpark(former, cluster.shard_of[former]);
+        self.stage = Stage::Healing(cluster.world.now);
+        None
     }
 
     fn unfinished_change(&self) -> Option<String> {

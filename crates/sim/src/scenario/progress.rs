@@ -4,7 +4,7 @@ use trefoil_replica::readiness::readiness;
 use trefoil_replica::replication::FollowerState;
 
 use super::cluster::Cluster;
-use crate::invariants::{digest, diverged_key, has_foreign_keys};
+use crate::invariants::{alerts, digest, diverged_key, has_foreign_keys};
 use crate::world::Host;
 
 impl Cluster {
@@ -12,6 +12,15 @@ impl Cluster {
     pub(super) fn complaint(&self) -> Option<String> {
         self.active_hosts()
             .find_map(|host| Some(format!("n{host}: {}", self.complaint_about(host)?)))
+    }
+
+    /// An alert that a healed cluster must not have. Archives remain until an operator drops them.
+    pub(super) fn lasting_alert(&self) -> Option<String> {
+        let alerts = alerts(&self.world, self.active_hosts().next()?);
+        alerts
+            .into_iter()
+            .find(|alert| !alert.advice.contains("diverged list"))
+            .map(|alert| alert.text)
     }
 
     fn complaint_about(&self, host: Host) -> Option<String> {

@@ -249,6 +249,14 @@ impl State {
         }
     }
 
+    /// Whether streams pass in both directions.
+    pub(crate) fn streams_pass(&self, one: Host, other: Host) -> bool {
+        self.routes[one][other]
+            .streams_blocked_until
+            .max(self.routes[other][one].streams_blocked_until)
+            <= self.now
+    }
+
     /// Whether datagrams pass in both directions.
     pub(super) fn are_linked(&self, one: Host, other: Host) -> bool {
         let passes =

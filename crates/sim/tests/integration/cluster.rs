@@ -1,4 +1,4 @@
-//! The guarantees of single-leader clusters over many seeds, and that the checkers detect planted defects.
+//! The guarantees of each topology over many seeds, and that the checkers detect planted defects.
 
 use trefoil_clock::defect::Defect;
 use trefoil_sim::{Coverage, Keep, Topology, run};
@@ -94,9 +94,42 @@ fn a_managed_cluster_keeps_its_guarantees_and_heals() {
 }
 
 #[test]
+fn a_sharded_cluster_keeps_its_guarantees_while_slots_move() {
+    let kinds = [
+        "migrations",
+        "migrations aborted",
+        "rebalances cancelled",
+        "nodes retired",
+        "epochs started",
+    ];
+    check_seeds(Topology::Sharded, 12, &[&kinds]);
+}
+
+#[test]
+fn regions_converge_through_failovers_and_membership_changes() {
+    check_seeds(
+        Topology::Regions,
+        6,
+        &[&["members added", "members removed", "revocations of silent leaders"]],
+    );
+}
+
+#[test]
+fn quorums_hold_through_membership_changes() {
+    check_seeds(
+        Topology::Leaderless,
+        6,
+        &[&["members added", "members removed", "members replaced"]],
+    );
+}
+
+#[test]
 fn a_seed_gives_the_same_run_again() {
-    for topology in [Topology::Manual, Topology::Managed] {
-        for seed in 1..6 {
+    use Topology::{Leaderless, Managed, Manual, Regions, Sharded};
+    for (topology, seeds) in
+        [(Manual, 4), (Managed, 4), (Sharded, 1), (Regions, 1), (Leaderless, 1)]
+    {
+        for seed in 1..=seeds {
             let [first, second] = [(); 2].map(|()| run(topology, seed, None, Keep::Text));
             assert_eq!(first.trace, second.trace, "{topology:?}, seed {seed}");
             assert_eq!(first.trace_hash, second.trace_hash, "{topology:?}, seed {seed}");
@@ -150,4 +183,5 @@ detects! {
     detects_an_unsynced_vote: Managed, VoteNotSynced, 1, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 1, ["P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 1, ["P5: max-loss"];
+    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 1, ["deleted data", "P3/P4", "state is history", "P9"];
 }

@@ -186,7 +186,8 @@ impl Nemesis {
     /// Draws the end of a fault that starts now.
     fn draw_end(&mut self, cluster: &mut Cluster) -> Micros {
         let dice = &mut cluster.world.dice;
-        let longest_ms = dice.one_of([100, 400, 800, 2_000, 2_000, 3_000, 7_000]);
+        let longest_ms =
+            dice.one_of([100, 100, 400, 400, 800, 800, 2_000, 2_000, 2_000, 3_000, 7_000, 14_000]);
         let end = cluster.world.now + dice.within(10..longest_ms) * MS;
         self.quiet_at = self.quiet_at.max(end);
         end

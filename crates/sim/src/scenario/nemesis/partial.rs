@@ -13,6 +13,11 @@ const BACKGROUND: [Thread; 6] = [
     Thread::Membership,
 ];
 
+/// The faults under which a node can be ready and HEALTHY although its clients fail. Honest health is not checked
+/// while one of them lasts.
+const HIDDEN_FROM_STATUS: [&str; 4] =
+    ["stuck workers", "stuck background threads", "hung disks", "hung syncs"];
+
 impl Nemesis {
     pub(super) fn fail_in_part(&mut self, cluster: &mut Cluster, host: Host) {
         let until = self.draw_end(cluster);
@@ -62,6 +67,10 @@ impl Nemesis {
                 if offset_ms < before { "clock steps back" } else { "clock steps forward" }
             }
         };
+        if HIDDEN_FROM_STATUS.contains(&name) {
+            let promises = &mut cluster.judge.promises;
+            promises.hides_faults_until = promises.hides_faults_until.max(until);
+        }
         cluster.note(name, host);
         cluster.world.trace(format_args!("    until {until}"));
     }

@@ -37,6 +37,7 @@ impl Operator {
             Stage::Forming => {
                 self.alter_policy(cluster, host).or_else(|| configure(cluster, host, &view))
             }
+            Stage::Surviving(..) => None,
             Stage::Faults if acts => act(cluster, host),
             Stage::Faults if cluster.plan.alters_policy => self.alter_policy(cluster, host),
             Stage::Faults => {

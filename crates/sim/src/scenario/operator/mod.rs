@@ -28,6 +28,8 @@ pub(super) enum Stage {
     Faults,
     /// The last fault ended at this time.
     Healing(Micros),
+    /// The cluster was healthy, and this leader was killed at this time.
+    Surviving(Micros, Host),
 }
 
 /// A command for a node.
