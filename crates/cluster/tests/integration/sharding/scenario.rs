@@ -60,7 +60,7 @@ pub(crate) fn run(seed: u64, defect: Option<Defect>) -> Result<Coverage, String>
         shards: rng.random_range(1..SHARDS),
         shard_size,
         renew_ms: 100,
-        heard_ms: 200,
+        silence_report_ms: 200,
         ask_ms: 100,
         compact_entries: rng.random_range(8..64),
         controller,
