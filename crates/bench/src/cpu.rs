@@ -40,6 +40,9 @@ impl ServerSample {
     }
 }
 
+/// Linux's error for a read from the /proc entry of a thread that has exited since it was opened.
+const ESRCH: i32 = 3;
+
 fn read_sample(pid: u32) -> anyhow::Result<ServerSample> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -56,6 +59,7 @@ fn read_sample(pid: u32) -> anyhow::Result<ServerSample> {
             }
             // The thread ended meanwhile, or the kernel was built without these figures.
             Err(err) if err.kind() == io::ErrorKind::NotFound => {}
+            Err(err) if err.raw_os_error() == Some(ESRCH) => {}
             Err(err) => return Err(err.into()),
         }
     }
