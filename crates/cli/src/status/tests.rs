@@ -275,7 +275,12 @@ fn an_unfinished_upgrade_is_a_note_that_names_the_old_nodes() {
 
 #[test]
 fn nodes_that_are_led_by_hand_have_a_page_too() {
-    let keyspace = map([("name", text("default")), ("acks", text("async")), ("epoch", number(2))]);
+    let keyspace = map([
+        ("name", text("default")),
+        ("acks", text("async")),
+        ("epoch", number(2)),
+        ("max-loss", text("none")),
+    ]);
     let solo = |digits: &str, role: &str| Reply {
         contact: contact(digits),
         info: info(digits, role),
@@ -290,6 +295,7 @@ fn nodes_that_are_led_by_hand_have_a_page_too() {
         "manual failover (REPLICAOF)",
     );
     check(&[solo("11", "leader")], Health::Healthy, "no other members");
+    assert_eq!(status(&[solo("11", "leader")], 0).local.keyspaces[0].max_loss, None);
     check(
         &[leader, solo("22", "leader")],
         Health::Degraded,

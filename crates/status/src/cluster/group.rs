@@ -292,7 +292,7 @@ fn keyspaces(
             ack_level: policy.ack_level.clone(),
             on_lost_acks: policy.on_lost_acks.clone(),
             failover: policy.failover.clone(),
-            max_loss: policy.max_loss,
+            max_loss: policy.max_loss.parse().ok(),
             fsync: info.and_then(|info| info.fsync.clone()),
             keys: info.and_then(|info| info.keys),
             ..Keyspace::default()

@@ -151,7 +151,8 @@ pub(crate) struct KeyspaceInfo {
     pub(crate) ack_level: String,
     pub(crate) on_lost_acks: String,
     pub(crate) failover: Option<String>,
-    pub(crate) max_loss: Option<u64>,
+    /// A number, or a word for no limit.
+    pub(crate) max_loss: String,
     pub(crate) mode: String,
     pub(crate) n: String,
     pub(crate) r: String,
