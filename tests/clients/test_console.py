@@ -142,7 +142,7 @@ def test_multi_leader_shows_lag_and_conflicting_keys_as_text(page, world):
 
 
 def test_leaderless_shows_lag_hints_and_placement(page, world):
-    world.add_peers(4, n=2, r=2, w=2, sloppy="yes")
+    world.add_peers(4, static=True, n=2, r=2, w=2, sloppy="yes")
     wait_ready(*world.nodes)
     visit(page, world.origin)
     expect(page.locator("#topology .link.good")).to_have_count(6)

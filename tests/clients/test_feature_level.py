@@ -199,7 +199,7 @@ def test_an_old_member_is_named_and_is_sent_nothing_new(node):
         listener.settimeout(30)
         peer = f"127.0.0.1:{free_port()}"
         one = node(peer=peer, region="us", regions=f"us={peer},eu=127.0.0.1:{listener.getsockname()[1]}", threads=1)
-        info, kinds = b"role:master\r\nregion:eu\r\n", []
+        info, kinds = b"role:master\r\ntrefoil_node:7\r\nregion:eu\r\n", []
         while kinds.count(STATUS) < 5 or "0.2.0" not in str(waits_for(one)):
             connection, _ = listener.accept()
             with connection, connection.makefile("rb") as stream, contextlib.suppress(OSError):
