@@ -8,9 +8,9 @@ use trefoil_config::settings::Fsync;
 use trefoil_log::{FaultDisk, FaultPlan};
 use trefoil_replica::recovery::{Report, StartError};
 
-use crate::dice::Dice;
 use crate::life::{Life, Setting, WORKERS};
 use crate::model::{Model, State, Transaction};
+use crate::rng::Rng;
 
 /// A defect that is built in, to see that the checkers find it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,7 +91,7 @@ struct World {
     disk: FaultDisk,
     fsync: Fsync,
     now_ms: Arc<AtomicU64>,
-    dice: Dice,
+    rng: Rng,
     model: Model,
     /// The longest time between two turns of the log thread in this life.
     gap_ms: u64,
@@ -112,8 +112,8 @@ struct Bounds {
 /// # Errors
 /// A promise was broken.
 pub fn run(seed: u64, sabotage: Sabotage) -> Result<Coverage, Failure> {
-    let mut dice = Dice::new(seed);
-    let fsync = [Fsync::Always, Fsync::Everysec, Fsync::No][dice.below(3) as usize];
+    let mut rng = Rng::new(seed);
+    let fsync = [Fsync::Always, Fsync::Everysec, Fsync::No][rng.below(3) as usize];
     let mut world = World {
         coverage: Coverage::default(),
         seed,
@@ -121,13 +121,13 @@ pub fn run(seed: u64, sabotage: Sabotage) -> Result<Coverage, Failure> {
         disk: FaultDisk::new(),
         fsync,
         now_ms: Arc::new(AtomicU64::new(0)),
-        dice,
+        rng,
         model: Model::default(),
         gap_ms: 0,
         disturbed: false,
     };
     let mut bounds = Bounds { end: End::Clean, floor: 0, ceiling: 0, died_ms: 0 };
-    for _ in 0..3 + world.dice.below(4) {
+    for _ in 0..3 + world.rng.below(4) {
         let mut life = world.restart(&bounds)?;
         bounds = world.live(&mut life)?;
     }
@@ -203,7 +203,7 @@ impl World {
             region: None,
             forgets_epochs: false,
         };
-        Life::begin(&self.disk, setting, &mut self.dice)
+        Life::begin(&self.disk, setting, &mut self.rng)
     }
 
     /// P2: the first record that was published more than a second before the end, and is lost.
@@ -227,21 +227,21 @@ impl World {
     fn live(&mut self, life: &mut Life) -> Result<Bounds, Failure> {
         let end =
             [End::PowerLoss, End::PowerLoss, End::PowerOff, End::Kill, End::Clean, End::Decay]
-                [self.dice.below(6) as usize];
+                [self.rng.below(6) as usize];
         (self.gap_ms, self.disturbed) = (0, false);
-        let steps = 10 + self.dice.below(150);
-        let off_at = self.dice.below(steps);
+        let steps = 10 + self.rng.below(150);
+        let off_at = self.rng.below(steps);
         let (mut last_turn, mut full) = (self.now(), false);
         for step in 0..steps {
             if end == End::PowerOff && step == off_at {
-                let last = self.disk.changes_done() + self.dice.below(40);
+                let last = self.disk.changes_done() + self.rng.below(40);
                 self.disk.plan(FaultPlan { power_off_after: Some(last), ..FaultPlan::default() });
                 self.disturbed = true;
-            } else if end != End::PowerOff && self.dice.one_in(60) {
+            } else if end != End::PowerOff && self.rng.one_in(60) {
                 full = !full;
                 self.fill(full);
             }
-            self.now_ms.fetch_add(self.dice.below(80), Relaxed);
+            self.now_ms.fetch_add(self.rng.below(80), Relaxed);
             self.coverage.disk_full += u64::from(full && life.refuses());
             if self.step(life)? {
                 self.gap_ms = self.gap_ms.max(self.now() - last_turn);
@@ -261,15 +261,15 @@ impl World {
     /// Lets the disk be full, or not.
     fn fill(&mut self, full: bool) {
         self.disturbed = true;
-        let capacity_bytes = full.then(|| self.disk.used_bytes() + self.dice.below(3_000));
+        let capacity_bytes = full.then(|| self.disk.used_bytes() + self.rng.below(3_000));
         self.disk.plan(FaultPlan { capacity_bytes, ..FaultPlan::default() });
     }
 
     /// One thing happens. Whether it was a turn of the log thread.
     fn step(&mut self, life: &mut Life) -> Result<bool, Failure> {
-        match self.dice.below(11) {
+        match self.rng.below(11) {
             0..=4 if !life.refuses() => {
-                let (written, mut changes) = life.transact(self.now(), &mut self.dice);
+                let (written, mut changes) = life.transact(self.now(), &mut self.rng);
                 let Some(lsn) = written else {
                     return match self.model.misses(&changes) {
                         Some(change) => self.fail(format!("{change:?} has no record")),
@@ -283,22 +283,22 @@ impl World {
                 Ok(false)
             }
             10 if !life.refuses() => {
-                let steps = self.dice.below(2_500);
+                let steps = self.rng.below(2_500);
                 let expired = life.expire(self.now(), steps);
                 self.coverage.expired += expired.len() as u64;
                 expired.into_iter().for_each(|transaction| self.model.add(transaction));
                 Ok(false)
             }
             5 | 6 => {
-                let worker = self.dice.below(WORKERS as u64) as usize;
+                let worker = self.rng.below(WORKERS as u64) as usize;
                 self.publish(life, worker);
-                if self.dice.one_in(2) {
+                if self.rng.one_in(2) {
                     life.write_inline();
                 }
                 Ok(false)
             }
             7 => {
-                let steps = 1 + self.dice.below(1_500);
+                let steps = 1 + self.rng.below(1_500);
                 life.work_on_snapshot(steps);
                 Ok(false)
             }
@@ -342,7 +342,7 @@ impl World {
         };
         let floor = match end {
             End::PowerLoss | End::PowerOff => {
-                self.disk.crash(self.dice.roll());
+                self.disk.crash(self.rng.roll());
                 // P1.
                 if self.fsync == Fsync::Always { acknowledged.max(durable.0) } else { durable.0 }
             }
@@ -355,12 +355,12 @@ impl World {
     /// Flips a bit of a stored file and says which.
     fn flip_a_bit(&mut self) -> Option<(String, u64, u8)> {
         let names: Vec<String> = trefoil_log::Disk::list(&self.disk).ok()?;
-        let name = names.get(self.dice.below(names.len().max(1) as u64) as usize)?.clone();
+        let name = names.get(self.rng.below(names.len().max(1) as u64) as usize)?.clone();
         let len = self.disk.contents(&name)?.len() as u64;
         if len == 0 {
             return None;
         }
-        let (byte, bit) = (self.dice.below(len), self.dice.below(8) as u8);
+        let (byte, bit) = (self.rng.below(len), self.rng.below(8) as u8);
         self.disk.flip_bit(&name, byte, bit);
         Some((name, byte, bit))
     }

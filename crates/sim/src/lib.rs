@@ -9,15 +9,15 @@
 #![forbid(unsafe_code)]
 
 mod data;
-mod dice;
 pub mod durability;
 mod invariants;
 mod life;
 mod model;
 pub mod regions;
+mod rng;
 mod scenario;
 mod world;
 
-pub use dice::Dice;
+pub use rng::Rng;
 pub use scenario::{Outcome, Topology, run};
 pub use world::{Coverage, Keep};

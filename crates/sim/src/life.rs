@@ -23,8 +23,8 @@ use trefoil_store::walk::each_key;
 use trefoil_store::{KeyHasher, Keyspace, Kind, Sequencer};
 
 use crate::data::{Lengths, Line, Shown, draw};
-use crate::dice::Dice;
 use crate::model::{Change, DBS, State, Transaction};
+use crate::rng::Rng;
 
 /// Workers; their records interleave in the log.
 pub(crate) const WORKERS: usize = 2;
@@ -92,7 +92,7 @@ impl Life {
     pub(crate) fn begin(
         disk: &FaultDisk,
         Setting { fsync, now_ms, region, forgets_epochs }: Setting<'_>,
-        dice: &mut Dice,
+        rng: &mut Rng,
     ) -> Result<(Life, Report), StartError> {
         let number = region.map_or(0, |place| place.own);
         let identity = Identity {
@@ -100,11 +100,11 @@ impl Life {
             cluster: ClusterId(8 + u128::from(number)),
         };
         let log = WriterOptions {
-            segment_bytes: 2_048 << dice.below(4),
-            buffer_bytes: 1_024 << dice.below(6),
+            segment_bytes: 2_048 << rng.below(4),
+            buffer_bytes: 1_024 << rng.below(6),
             ..WriterOptions::default()
         };
-        let hasher = KeyHasher::new(dice.roll());
+        let hasher = KeyHasher::new(rng.roll());
         let options = StartOptions { identity, hasher, tallies: WORKERS + 1, log };
         let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
         let keyspace = Keyspace::new(hasher, sequencer, options.tallies);
@@ -207,9 +207,9 @@ impl Life {
         now_ms: u64,
         db: u8,
         lines: &[Line],
-        dice: &mut Dice,
+        rng: &mut Rng,
     ) -> Option<Lsn> {
-        let writer = &mut self.writers[dice.below(WORKERS as u64) as usize];
+        let writer = &mut self.writers[rng.below(WORKERS as u64) as usize];
         writer.now_ms = now_ms;
         let keyspace = &self.node.keyspace;
         let keys = lines.iter().flat_map(Line::keys);
@@ -221,13 +221,13 @@ impl Life {
     }
 
     /// Runs a random transaction on a random worker. Its record, if it wrote one, and what there is now.
-    pub(crate) fn transact(&mut self, now_ms: u64, dice: &mut Dice) -> (Option<Lsn>, Vec<Change>) {
-        let db = dice.below(DBS as u64) as u8;
-        if dice.one_in(40) {
-            let writer = &mut self.writers[dice.below(WORKERS as u64) as usize];
+    pub(crate) fn transact(&mut self, now_ms: u64, rng: &mut Rng) -> (Option<Lsn>, Vec<Change>) {
+        let db = rng.below(DBS as u64) as u8;
+        if rng.one_in(40) {
+            let writer = &mut self.writers[rng.below(WORKERS as u64) as usize];
             writer.now_ms = now_ms;
             let mut txn = Txn::exclusive(&self.node.keyspace, writer, db);
-            let change = if dice.one_in(2) {
+            let change = if rng.one_in(2) {
                 txn.flush(db);
                 Change::Flush(db.into())
             } else {
@@ -236,9 +236,9 @@ impl Life {
             };
             return (txn.commit().written, vec![change]);
         }
-        let lines: Vec<Line> = (0..1 + dice.below(3)).map(|_| line(now_ms, dice)).collect();
+        let lines: Vec<Line> = (0..1 + rng.below(3)).map(|_| line(now_ms, rng)).collect();
         let keys: BTreeSet<Vec<u8>> = lines.iter().flat_map(Line::keys).collect();
-        let written = self.run(now_ms, db, &lines, dice);
+        let written = self.run(now_ms, db, &lines, rng);
         (written, keys.into_iter().map(|key| self.became(db, key)).collect())
     }
 
@@ -350,7 +350,7 @@ impl Life {
 }
 
 /// A random command, mostly on one key.
-pub(crate) fn line(now_ms: u64, dice: &mut Dice) -> Line {
+pub(crate) fn line(now_ms: u64, rng: &mut Rng) -> Line {
     const KINDS: [(Kind, &str); 6] = [
         (Kind::String, "string"),
         (Kind::List, "list"),
@@ -359,16 +359,16 @@ pub(crate) fn line(now_ms: u64, dice: &mut Dice) -> Line {
         (Kind::SortedSet, "sorted"),
         (Kind::Stream, "stream"),
     ];
-    let (kind, name) = KINDS[dice.below(KINDS.len() as u64) as usize];
-    let (a, b) = (dice.below(KEYS_OF_KIND), dice.below(KEYS_OF_KIND));
-    if !dice.one_in(8) {
-        return Line::new(draw(kind, &format!("{name}:{a}"), now_ms, Lengths::Any, dice));
+    let (kind, name) = KINDS[rng.below(KINDS.len() as u64) as usize];
+    let (a, b) = (rng.below(KEYS_OF_KIND), rng.below(KEYS_OF_KIND));
+    if !rng.one_in(8) {
+        return Line::new(draw(kind, &format!("{name}:{a}"), now_ms, Lengths::Any, rng));
     }
-    Line::new(match (kind, dice.below(4)) {
+    Line::new(match (kind, rng.below(4)) {
         (_, 0) => format!("RENAME {name}:{a} {name}:{b}"),
         (_, 1) => format!("COPY {name}:{a} {name}:{b} REPLACE"),
         (Kind::List, _) => format!("LMOVE list:{a} list:{b} RIGHT LEFT"),
-        (Kind::Set, 2) => format!("SMOVE set:{a} set:{b} {}", dice.below(6)),
+        (Kind::Set, 2) => format!("SMOVE set:{a} set:{b} {}", rng.below(6)),
         (Kind::Set, _) => format!("SUNIONSTORE set:{a} set:{a} set:{b}"),
         (Kind::SortedSet, 2) => format!("ZUNIONSTORE sorted:{a} 2 set:{b} sorted:{b}"),
         (Kind::SortedSet, _) => format!("ZRANGESTORE sorted:{a} sorted:{b} 0 3"),

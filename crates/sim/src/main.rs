@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use trefoil_check::linearizable::{Limits, check};
+use trefoil_clock::defect::Defect;
 use trefoil_sim::durability::{self, Failure, Sabotage};
 use trefoil_sim::{Coverage, Keep, Topology, regions};
 
@@ -38,6 +39,9 @@ struct Options {
     /// Instead of simulating, check that a history of real clients (JSON) is linearizable.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
+    /// Plant this defect in the production code. It needs a build with debug assertions.
+    #[arg(long, value_parser = parse_defect)]
+    defect: Option<Defect>,
     /// Continue after a failure.
     #[arg(long)]
     keep_going: bool,
@@ -147,10 +151,49 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
         Mode::Races => return model(regions::run_races(seed, regions::Defect::None).err()),
         Mode::Quorums => return model(regions::run_leaderless(seed).err()),
     };
-    let outcome =
-        trefoil_sim::run(topology, seed, None, if options.trace { Keep::Text } else { Keep::Hash });
+    let outcome = trefoil_sim::run(
+        topology,
+        seed,
+        options.defect,
+        if options.trace { Keep::Text } else { Keep::Hash },
+    );
     print!("{}", outcome.trace.unwrap_or_default());
     (outcome.violation, outcome.coverage)
+}
+
+fn parse_defect(name: &str) -> Result<Defect, String> {
+    let defects = [
+        Defect::AckBeforeFlush,
+        Defect::ReadPassesGate,
+        Defect::ReplyBeforeWrite,
+        Defect::OldEpochAccepted,
+        Defect::PreviousNotChecked,
+        Defect::OldEpochContinued,
+        Defect::SnapshotBeforeFlush,
+        Defect::SessionForgotten,
+        Defect::NonMemberCounts,
+        Defect::ServesBeforeReady,
+        Defect::CutWithoutArchive,
+        Defect::ListRemovalLost,
+        Defect::ListRemovalTwice,
+        Defect::FieldDeadlineLost,
+        Defect::SetRemovalLost,
+        Defect::ScoreLost,
+        Defect::LeaseNotChecked,
+        Defect::EpochMinted,
+        Defect::ElectableEarly,
+        Defect::GrantWithoutWait,
+        Defect::NoBarrier,
+        Defect::VoteNotSynced,
+        Defect::OldCopyTrusted,
+        Defect::LossUnbounded,
+        Defect::StartsAsLeader,
+    ];
+    let defect = defects.into_iter().find(|defect| format!("{defect:?}") == name);
+    match cfg!(debug_assertions) {
+        true => defect.ok_or_else(|| format!("the defects are {defects:?}")),
+        false => Err("this build has no debug assertions".to_owned()),
+    }
 }
 
 fn check_history(path: &Path) -> std::io::Result<ExitCode> {

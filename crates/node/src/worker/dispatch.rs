@@ -228,10 +228,7 @@ impl Worker {
             flow = Flow::Wait;
         }
         let own_len = serve_arrived(node, &mut txn, &mut self.served);
-        let Outcome { mut depends_on, written } = txn.commit();
-        if written.is_none() && is_planted(Defect::ReadPassesGate) {
-            depends_on = Lsn::ZERO;
-        }
+        let Outcome { depends_on, written } = with_planted_defect(txn.commit());
         self.settle(entry.spec.events(args), written, own_len);
         if locks == Locks::Everything {
             self.leave_exclusive();
@@ -288,4 +285,11 @@ pub(super) fn serve_arrived(node: &Node, txn: &mut Txn<'_>, served: &mut Vec<Ser
     let own_len = txn.effects_since(0).len();
     serve(node, txn, served);
     own_len
+}
+
+/// Makes a read depend on no record, if [`Defect::ReadPassesGate`] is planted.
+#[inline]
+fn with_planted_defect(outcome: Outcome) -> Outcome {
+    let passes = is_planted(Defect::ReadPassesGate) && outcome.written.is_none();
+    if passes { Outcome { depends_on: Lsn::ZERO, ..outcome } } else { outcome }
 }

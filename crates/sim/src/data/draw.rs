@@ -2,7 +2,7 @@
 
 use trefoil_store::Kind;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// Names of elements, fields and members: few, so that commands meet each other's.
 const ELEMENTS: u64 = 12;
@@ -19,129 +19,123 @@ pub(crate) enum Lengths {
 }
 
 /// A command on a key of this kind, or a script that runs several.
-pub(crate) fn draw(
-    kind: Kind,
-    key: &str,
-    now_ms: u64,
-    lengths: Lengths,
-    dice: &mut Dice,
-) -> String {
-    if !dice.one_in(8) {
-        return command(kind, key, now_ms, lengths, dice);
+pub(crate) fn draw(kind: Kind, key: &str, now_ms: u64, lengths: Lengths, rng: &mut Rng) -> String {
+    if !rng.one_in(8) {
+        return command(kind, key, now_ms, lengths, rng);
     }
     let commands: Vec<_> =
-        (0..2 + dice.below(3)).map(|_| command(kind, key, now_ms, lengths, dice)).collect();
+        (0..2 + rng.below(3)).map(|_| command(kind, key, now_ms, lengths, rng)).collect();
     format!("EVAL {key} {} ;", commands.join(" ; "))
 }
 
-fn command(kind: Kind, key: &str, now_ms: u64, lengths: Lengths, dice: &mut Dice) -> String {
-    if dice.one_in(10) {
-        return of_any_kind(key, now_ms, dice);
+fn command(kind: Kind, key: &str, now_ms: u64, lengths: Lengths, rng: &mut Rng) -> String {
+    if rng.one_in(10) {
+        return of_any_kind(key, now_ms, rng);
     }
-    let mut value = || match (lengths, dice.below(40)) {
-        (Lengths::Any, 0) => format!("{}{}", name(dice), "x".repeat(17 << 10)),
-        (Lengths::Any, 1..=8) => format!("{}{}", name(dice), "y".repeat(100)),
-        _ => name(dice),
+    let mut value = || match (lengths, rng.below(40)) {
+        (Lengths::Any, 0) => format!("{}{}", name(rng), "x".repeat(17 << 10)),
+        (Lengths::Any, 1..=8) => format!("{}{}", name(rng), "y".repeat(100)),
+        _ => name(rng),
     };
     let (a, b) = (value(), value());
     match kind {
-        Kind::String => of_string(key, &a, now_ms, dice),
-        Kind::List => of_list(key, (&a, &b), dice),
-        Kind::Hash => of_hash(key, (&a, &b), now_ms, dice),
-        Kind::Set => of_set(key, (&a, &b), dice),
-        Kind::SortedSet => of_sorted_set(key, (&a, &b), dice),
-        Kind::Stream => of_stream(key, &a, dice),
+        Kind::String => of_string(key, &a, now_ms, rng),
+        Kind::List => of_list(key, (&a, &b), rng),
+        Kind::Hash => of_hash(key, (&a, &b), now_ms, rng),
+        Kind::Set => of_set(key, (&a, &b), rng),
+        Kind::SortedSet => of_sorted_set(key, (&a, &b), rng),
+        Kind::Stream => of_stream(key, &a, rng),
     }
 }
 
 /// A number, or a word.
-fn name(dice: &mut Dice) -> String {
-    let number = dice.below(ELEMENTS);
+fn name(rng: &mut Rng) -> String {
+    let number = rng.below(ELEMENTS);
     if number < ELEMENTS / 2 { number.to_string() } else { format!("e{number}") }
 }
 
-fn deadline(now_ms: u64, dice: &mut Dice) -> u64 {
-    if dice.one_in(2) { FAR_MS } else { now_ms + 1 + dice.below(1_000) }
+fn deadline(now_ms: u64, rng: &mut Rng) -> u64 {
+    if rng.one_in(2) { FAR_MS } else { now_ms + 1 + rng.below(1_000) }
 }
 
-fn of_any_kind(key: &str, now_ms: u64, dice: &mut Dice) -> String {
-    match dice.below(4) {
+fn of_any_kind(key: &str, now_ms: u64, rng: &mut Rng) -> String {
+    match rng.below(4) {
         0 => format!("DEL {key}"),
         1 => format!("PERSIST {key}"),
-        _ => format!("PEXPIREAT {key} {}", deadline(now_ms, dice)),
+        _ => format!("PEXPIREAT {key} {}", deadline(now_ms, rng)),
     }
 }
 
-fn of_string(key: &str, value: &str, now_ms: u64, dice: &mut Dice) -> String {
-    match dice.below(6) {
+fn of_string(key: &str, value: &str, now_ms: u64, rng: &mut Rng) -> String {
+    match rng.below(6) {
         0 => format!("APPEND {key} {value}"),
-        1 => format!("SETRANGE {key} {} {value}", dice.below(50)),
-        2 => format!("INCRBY {key} {}", dice.below(9)),
-        3 => format!("SET {key} {value} PXAT {}", deadline(now_ms, dice)),
+        1 => format!("SETRANGE {key} {} {value}", rng.below(50)),
+        2 => format!("INCRBY {key} {}", rng.below(9)),
+        3 => format!("SET {key} {value} PXAT {}", deadline(now_ms, rng)),
         _ => format!("SET {key} {value}"),
     }
 }
 
-fn of_list(key: &str, (a, b): (&str, &str), dice: &mut Dice) -> String {
-    match dice.below(12) {
-        0..=2 => format!("RPUSH {key} {a} {b} {}", name(dice)),
+fn of_list(key: &str, (a, b): (&str, &str), rng: &mut Rng) -> String {
+    match rng.below(12) {
+        0..=2 => format!("RPUSH {key} {a} {b} {}", name(rng)),
         3 | 4 => format!("LPUSH {key} {a} {b}"),
         5 => format!("LPOP {key}"),
-        6 => format!("RPOP {key} {}", 1 + dice.below(3)),
-        7 => format!("LTRIM {key} {} {}", dice.below(3), 2 + dice.below(9)),
-        8 => format!("LSET {key} {} {a}", dice.below(4)),
-        9 => format!("LREM {key} 1 {}", name(dice)),
+        6 => format!("RPOP {key} {}", 1 + rng.below(3)),
+        7 => format!("LTRIM {key} {} {}", rng.below(3), 2 + rng.below(9)),
+        8 => format!("LSET {key} {} {a}", rng.below(4)),
+        9 => format!("LREM {key} 1 {}", name(rng)),
         10 => format!("LMOVE {key} {key} LEFT RIGHT"),
-        _ => format!("LINSERT {key} BEFORE {} {a}", name(dice)),
+        _ => format!("LINSERT {key} BEFORE {} {a}", name(rng)),
     }
 }
 
-fn of_hash(key: &str, (a, b): (&str, &str), now_ms: u64, dice: &mut Dice) -> String {
-    let field = name(dice);
-    match dice.below(10) {
-        0..=3 => format!("HSET {key} {field} {a} {} {b}", name(dice)),
-        4 => format!("HDEL {key} {field} {}", name(dice)),
+fn of_hash(key: &str, (a, b): (&str, &str), now_ms: u64, rng: &mut Rng) -> String {
+    let field = name(rng);
+    match rng.below(10) {
+        0..=3 => format!("HSET {key} {field} {a} {} {b}", name(rng)),
+        4 => format!("HDEL {key} {field} {}", name(rng)),
         5 => format!("HINCRBY {key} {field} 3"),
         6 => format!("HPERSIST {key} FIELDS 1 {field}"),
-        7 => format!("HSETEX {key} PXAT {} FIELDS 1 {field} {a}", deadline(now_ms, dice)),
-        _ => format!("HPEXPIREAT {key} {} FIELDS 1 {field}", deadline(now_ms, dice)),
+        7 => format!("HSETEX {key} PXAT {} FIELDS 1 {field} {a}", deadline(now_ms, rng)),
+        _ => format!("HPEXPIREAT {key} {} FIELDS 1 {field}", deadline(now_ms, rng)),
     }
 }
 
-fn of_set(key: &str, (a, b): (&str, &str), dice: &mut Dice) -> String {
-    match dice.below(7) {
-        0..=3 => format!("SADD {key} {a} {b} {}", name(dice)),
-        4 => format!("SPOP {key} {}", 1 + dice.below(2)),
-        _ => format!("SREM {key} {} {}", name(dice), name(dice)),
+fn of_set(key: &str, (a, b): (&str, &str), rng: &mut Rng) -> String {
+    match rng.below(7) {
+        0..=3 => format!("SADD {key} {a} {b} {}", name(rng)),
+        4 => format!("SPOP {key} {}", 1 + rng.below(2)),
+        _ => format!("SREM {key} {} {}", name(rng), name(rng)),
     }
 }
 
-fn of_sorted_set(key: &str, (a, b): (&str, &str), dice: &mut Dice) -> String {
-    let score = dice.below(20);
-    match dice.below(10) {
-        0..=3 => format!("ZADD {key} {score} {a} {} {b}", dice.below(20)),
+fn of_sorted_set(key: &str, (a, b): (&str, &str), rng: &mut Rng) -> String {
+    let score = rng.below(20);
+    match rng.below(10) {
+        0..=3 => format!("ZADD {key} {score} {a} {} {b}", rng.below(20)),
         4 | 5 => format!("ZINCRBY {key} 1.5 {a}"),
-        6 => format!("ZREM {key} {} {}", name(dice), name(dice)),
+        6 => format!("ZREM {key} {} {}", name(rng), name(rng)),
         7 => format!("ZPOPMIN {key}"),
         8 => format!("ZPOPMAX {key} 2"),
         _ => format!("ZREMRANGEBYSCORE {key} {score} {}", score + 2),
     }
 }
 
-fn of_stream(key: &str, value: &str, dice: &mut Dice) -> String {
-    let (group, consumer) = (dice.below(2), dice.below(3));
+fn of_stream(key: &str, value: &str, rng: &mut Rng) -> String {
+    let (group, consumer) = (rng.below(2), rng.below(3));
     // Explicit ids are small, so that later commands can name them and concurrent writers collide.
-    let id = 1 + dice.below(8);
-    match dice.below(22) {
+    let id = 1 + rng.below(8);
+    match rng.below(22) {
         0..=3 => format!("XADD {key} {id} f {value}"),
-        4 | 5 => format!("XADD {key} * {} {value}", name(dice)),
+        4 | 5 => format!("XADD {key} * {} {value}", name(rng)),
         6 | 7 => format!("XADD {key} MAXLEN 6 * f {value}"),
         8..=10 => format!("XGROUP CREATE {key} {group} 0 MKSTREAM"),
         11..=13 => format!("XREADGROUP GROUP {group} {consumer} COUNT 2 STREAMS {key} >"),
         14 | 15 => format!("XACK {key} {group} {id} {} {}", id + 1, id + 2),
         16 => format!("XAUTOCLAIM {key} {group} {consumer} 0 - COUNT 2"),
         17 => format!("XDEL {key} {id}"),
-        18 => format!("XTRIM {key} MAXLEN {}", dice.below(4)),
+        18 => format!("XTRIM {key} MAXLEN {}", rng.below(4)),
         19 => format!("XGROUP SETID {key} {group} {id}"),
         20 => format!("XGROUP DELCONSUMER {key} {group} {consumer}"),
         _ => format!("XGROUP DESTROY {key} {group}"),
@@ -161,13 +155,13 @@ mod tests {
     fn keys_of_each_type_come_go_and_change_all_the_time() {
         let sequencer = Sequencer::starting_after(Lsn(0), Hlc(0));
         let keyspace = Keyspace::new(KeyHasher::new(1), sequencer, 1);
-        let (mut writer, mut dice) = (Writer::new(0, 1), Dice::new(1));
+        let (mut writer, mut rng) = (Writer::new(0, 1), Rng::new(1));
         for kind in [Kind::String, Kind::List, Kind::Hash, Kind::Set, Kind::SortedSet, Kind::Stream]
         {
             let (mut gone, mut changed, mut before) = (0, 0, None);
             for now_ms in 1..1_000 {
                 writer.now_ms = now_ms;
-                let line = Line::new(draw(kind, "key", now_ms, Lengths::Any, &mut dice));
+                let line = Line::new(draw(kind, "key", now_ms, Lengths::Any, &mut rng));
                 let mut txn = Txn::exclusive(&keyspace, &mut writer, 0);
                 line.run(&mut txn, 0);
                 txn.commit();

@@ -2,9 +2,9 @@
 //! any client has written or read, in the same places.
 
 use super::history::{Outcome, WriteId};
-use super::{Judge, Survivor};
+use super::{Checker, Survivor};
 
-impl Judge {
+impl Checker {
     /// Whether a list has an element, and has it at `index` if places are fixed.
     pub(super) fn has(&self, list: &[WriteId], index: usize, id: WriteId) -> bool {
         list.get(index) == Some(&id) || (self.promises.is_merging && list.contains(&id))

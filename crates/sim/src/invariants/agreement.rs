@@ -10,7 +10,7 @@ use trefoil_cluster::raft::{Index, Term};
 use trefoil_cluster::state::Shard;
 use trefoil_node::node::Node;
 
-use super::Judge;
+use super::Checker;
 use super::observe::group_of;
 use crate::world::{Host, Micros, World};
 
@@ -41,7 +41,7 @@ impl Agreed {
     }
 }
 
-impl Judge {
+impl Checker {
     pub(super) fn check_agreement(&mut self, world: &World, host: Host, node: &Node) {
         let Some(view) = node.control_plane.view().filter(|view| view.state.is_managed()) else {
             return;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use trefoil_node::node::Node;
 
-use super::Judge;
+use super::Checker;
 use super::history::Outcome;
 use super::observe::ends;
 use crate::world::{Host, World};
 
-impl Judge {
+impl Checker {
     /// Counts the acknowledged writes that a new leader lacks.
     pub(super) fn check_loss(&mut self, world: &mut World, host: Host, node: &Node) {
         let Some(allowed) = self.promises.max_loss.filter(|_| !self.promises.is_forced) else {

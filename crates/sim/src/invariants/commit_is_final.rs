@@ -1,13 +1,14 @@
 //! A leader commits a record only when enough members have it (P3, P4 and safety rules 7, 9 and 10), and every later
 //! history contains that record.
 
-use trefoil_clock::{Lsn, NodeId};
+use trefoil_clock::{Epoch, Lsn, NodeId};
 use trefoil_node::node::Node;
+use trefoil_replica::data_dir::load_members;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, Leader};
 
 use super::observe::{Leading, ends};
-use super::{Judge, Survivor};
-use crate::world::Host;
+use super::{Checker, Survivor};
+use crate::world::{Host, Machine};
 
 /// The policy in force, if it waits for followers.
 fn strict_policy(core: &Leader) -> Option<AckPolicy> {
@@ -15,9 +16,10 @@ fn strict_policy(core: &Leader) -> Option<AckPolicy> {
     Some(core.policy()).filter(|policy| is_settled && policy.acks != Acks::Async)
 }
 
-impl Judge {
+impl Checker {
     /// Notes the commit position of a node that was the leader before this step.
-    pub(super) fn observe_commit(&mut self, host: Host, node: &Node, core: Option<&Leader>) {
+    pub(super) fn observe_commit(&mut self, host: Host, machine: &Machine, node: &Node) {
+        let core = machine.peers().and_then(|peers| peers.leader());
         let Some(leading) = &mut self.nodes[host].leading else { return };
         let (before, replication) = (*leading, &node.replication);
         let core = core.filter(|core| replication.is_leading() && core.epoch() == before.epoch.0);
@@ -29,6 +31,10 @@ impl Judge {
         if commit <= before.commit {
             return;
         }
+        // A new leader starts with the commit position that it had as a follower.
+        if is_gated && before.written > Lsn::ZERO && core.is_some() {
+            self.check_barrier(host, before.epoch.0, commit);
+        }
         let protection = core.zip(strict.filter(|_| strict == before.strict));
         for (epoch, last) in ends(&self.nodes[host].epochs, commit) {
             let progress = self.epochs.entry(epoch).or_default();
@@ -38,28 +44,42 @@ impl Judge {
             }
         }
         if let Some((core, policy)) = protection {
-            self.check_quorum(host, node, core, policy.level);
+            self.check_quorum(host, machine, node, core, policy.level);
             self.check_election_rule(host, node, core);
         }
     }
 
-    fn check_quorum(&mut self, host: Host, node: &Node, core: &Leader, level: AckLevel) {
+    /// Safety rule 7: inherited records commit only together with a record of the new epoch.
+    fn check_barrier(&mut self, host: Host, epoch: Epoch, commit: Lsn) {
+        if self.nodes[host].epochs.position(commit).epoch != epoch && self.promises.is_managed {
+            self.fail(
+                "P9: barrier",
+                format!("n{host} commits the inherited record {commit} in epoch {epoch}"),
+            );
+        }
+    }
+
+    fn check_quorum(
+        &mut self,
+        host: Host,
+        machine: &Machine,
+        node: &Node,
+        core: &Leader,
+        level: AckLevel,
+    ) {
         let commit = core.commit();
         let Some(entry) = self.nodes[host].epochs.entry_of(commit) else { return };
-        if entry.epoch != core.epoch() && self.promises.is_managed {
-            let text = format!(
-                "n{host} commits {commit} of epoch {} in epoch {}",
-                entry.epoch,
-                core.epoch()
-            );
-            return self.fail("P9: barrier", text);
-        }
         let progress = self.epochs.entry((entry.epoch, entry.leader)).or_default();
         let has_it = |member: &&NodeId| match level {
             AckLevel::Received => progress.logged_by(**member).appended >= commit,
             AckLevel::Flushed | AckLevel::Applied => progress.logged_by(**member).durable >= commit,
         };
-        let holders = core.members().iter().filter(has_it).count();
+        // A REPLICAOF leader that restarts knows only the members that it has saved.
+        let members = match self.promises.is_managed {
+            true => core.members(),
+            false => load_members(&machine.disk).unwrap_or_default().nodes,
+        };
+        let holders = members.iter().filter(has_it).count();
         if core.needed_acks().is_some_and(|needed| holders < needed) && node.replication.gates() {
             let text =
                 format!("n{host} commits {commit}, which only {holders} members have {level:?}");

@@ -4,11 +4,11 @@
 //! The lists only grow, and a write's reply gives its place. Together with
 //! [`acknowledged_survive`](super::acknowledged_survive), this is therefore linearizability.
 
-use super::Judge;
+use super::Checker;
 use super::history::{Outcome, WriteId};
 use crate::world::{Micros, SECOND};
 
-impl Judge {
+impl Checker {
     /// Whether a read that has just ended must show the writes up to `time`.
     pub(super) fn owes_freshness(&self, time: Micros, is_bounded: bool) -> bool {
         // The simulated nodes have no timekeeper, so a step of the system clock reaches their timers.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Judge;
+use super::Checker;
 use super::history::{Outcome, WriteId};
 
 /// The errors that promise that a command was not executed.
@@ -27,7 +27,7 @@ pub(crate) fn is_refusal(error: &str) -> bool {
     REFUSALS.iter().any(|code| error.starts_with(code))
 }
 
-impl Judge {
+impl Checker {
     pub(super) fn check_no_duplicates(&mut self, list: &[WriteId]) {
         let mut seen = vec![false; self.history.writes.len()];
         if let Some(id) = list.iter().find(|id| std::mem::replace(&mut seen[**id], true)) {

@@ -8,7 +8,7 @@ use trefoil_status::cluster::{Alert, Status};
 use trefoil_status::{Answer, Contact};
 use trefoil_wire::resp::client::decode;
 
-use super::Judge;
+use super::Checker;
 use crate::world::{CLIENT_PORT, Host, Micros, SECOND, Thread, World, ip_of, peer_address};
 
 /// How long writes may fail before a node must admit it.
@@ -52,7 +52,7 @@ pub(crate) fn alerts(world: &World, asked: Host) -> Vec<Alert> {
     Status::of(&answers, world.machines[asked].clock.wall_ms(world.now)).alerts
 }
 
-impl Judge {
+impl Checker {
     /// A write got an error or no reply.
     pub(crate) fn on_write_failed(&mut self, now: Micros, host: Host) {
         let outage =

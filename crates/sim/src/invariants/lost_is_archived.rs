@@ -2,11 +2,11 @@
 
 use trefoil_log::{Disk as _, FaultDisk};
 
-use super::Judge;
+use super::Checker;
 use super::history::{WriteId, element};
 use crate::world::World;
 
-impl Judge {
+impl Checker {
     pub(super) fn check_archived(&mut self, world: &World, lost: &[WriteId]) {
         for &id in lost {
             let Some((epoch, _)) = self.history.writes[id].record else { continue };

@@ -1,7 +1,7 @@
 //! What must hold in every run. Each file checks one guarantee or safety rule.
 //!
-//! The judge has two sources. Clients append unique elements to lists and read them back, so each reply shows a key's
-//! whole history. And after each step the judge reads the node's state, which tells it in which epoch and at which LSN
+//! The checker has two sources. Clients append unique elements to lists and read them back, so each reply shows a key's
+//! whole history. And after each step the checker reads the node's state, which tells it in which epoch and at which LSN
 //! each element was written, and when it was logged and committed.
 
 mod acknowledged_survive;
@@ -36,7 +36,7 @@ pub(crate) use honest_health::alerts;
 pub(crate) use sessions::Session;
 pub(crate) use state_is_history::{TYPED_KEYS, digest};
 
-/// What the configuration and the operator's actions allow the judge to expect.
+/// What the configuration and the operator's actions allow the checker to expect.
 #[derive(Default, Debug)]
 pub(crate) struct Promises {
     /// The cluster elects its leaders.
@@ -75,7 +75,7 @@ pub(crate) struct Promises {
 
 /// The checkers, and all that they have seen.
 #[derive(Default)]
-pub(crate) struct Judge {
+pub(crate) struct Checker {
     pub(crate) promises: Promises,
     pub(crate) history: History,
     nodes: Vec<observe::Observed>,
@@ -93,7 +93,7 @@ struct Survivor {
     end: Lsn,
 }
 
-impl Judge {
+impl Checker {
     /// Records a violation. The first one ends the run.
     pub(crate) fn fail(&mut self, invariant: &str, text: impl AsRef<str>) {
         self.violation.get_or_insert_with(|| format!("{invariant}: {}", text.as_ref()));

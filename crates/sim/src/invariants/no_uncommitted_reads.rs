@@ -1,10 +1,13 @@
 //! A reply shows a write only when its leader has logged it (P2), synced it if it must (P1), and committed it (P3).
 
-use super::Judge;
+use trefoil_clock::Lsn;
+
+use super::Checker;
 use super::history::{Outcome, Read, WriteId};
+use super::observe::EpochId;
 use crate::world::{Host, Micros};
 
-impl Judge {
+impl Checker {
     /// A client has been told that its element is at these places.
     pub(crate) fn on_acknowledged(
         &mut self,
@@ -31,6 +34,16 @@ impl Judge {
         read.fresh_as_of =
             read.fresh_as_of.filter(|&time| self.owes_freshness(time, read.is_bounded));
         self.history.reads.push(read);
+    }
+
+    /// A follower serves reads with its data at this record.
+    pub(super) fn check_visible(&mut self, host: Host, epoch: EpochId, lsn: Lsn) {
+        if self.epochs.get(&epoch).is_none_or(|progress| progress.committed < lsn) {
+            self.fail(
+                "P3",
+                format!("n{host} serves record {lsn} of epoch {} before it is committed", epoch.0),
+            );
+        }
     }
 
     fn check_shown(&mut self, host: Host, id: WriteId) {

@@ -6,7 +6,7 @@ use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId, ShardId};
 use trefoil_node::node::Node;
 use trefoil_replication::single_leader::AckPolicy;
 
-use super::Judge;
+use super::Checker;
 use super::history::{KEYS, walk_back};
 use crate::world::{Host, Thread, World};
 
@@ -81,12 +81,10 @@ pub(super) fn ends(epochs: &EpochTable, end: Lsn) -> impl Iterator<Item = (Epoch
 
 /// A node's group of one leader and its followers: its shard, or else its region.
 pub(super) fn group_of(node: &Node) -> ShardId {
-    node.regions
-        .as_ref()
-        .map_or(node.sharding.shard(), |regions| ShardId(regions.map().own().0.into()))
+    node.regions.as_ref().map_or(node.sharding.shard(), |regions| ShardId(regions.map().own().0))
 }
 
-impl Judge {
+impl Checker {
     /// Checks a machine after one of its threads has run.
     pub(crate) fn on_step(&mut self, world: &mut World, host: Host, thread: Thread) {
         let machine = &world.machines[host];
@@ -102,7 +100,7 @@ impl Judge {
         }
         let Some(peers) = world.machines[host].peers() else { return };
         // A leader may commit and step down within one step.
-        self.observe_commit(host, &node, peers.leader());
+        self.observe_commit(host, &world.machines[host], &node);
         if peers.is_in_transition() {
             self.nodes[host].compared = None;
             self.nodes[host].leading.take_if(|_| !node.replication.is_leading());
@@ -136,8 +134,7 @@ impl Judge {
             self.epochs.entry(epoch).or_default().shard = Some(group_of(node));
             self.check_new_leader(world, host, epoch);
             self.check_loss(world, host, node);
-            let core = world.machines[host].peers().and_then(|peers| peers.leader());
-            self.observe_commit(host, node, core);
+            self.observe_commit(host, &world.machines[host], node);
         }
     }
 

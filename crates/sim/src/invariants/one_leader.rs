@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Epoch, ShardId};
 
-use super::Judge;
+use super::Checker;
 use super::observe::{EpochId, group_of};
 use crate::world::{Host, Micros, NEVER, World};
 
@@ -26,7 +26,7 @@ pub(super) struct Leaders {
     pub(super) revoked: BTreeSet<(ShardId, Epoch)>,
 }
 
-impl Judge {
+impl Checker {
     pub(super) fn check_new_leader(&mut self, world: &World, host: Host, (epoch, leader): EpochId) {
         let Some(node) = world.machines[host].node() else { return };
         let (shard, led) = (group_of(node), &mut self.leaders.led);

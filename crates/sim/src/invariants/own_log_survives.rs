@@ -4,11 +4,11 @@
 use trefoil_node::node::Node;
 use trefoil_replica::control::storage;
 
-use super::Judge;
+use super::Checker;
 use super::observe::ends;
 use crate::world::{Host, Thread, World};
 
-impl Judge {
+impl Checker {
     /// Ends a process, and notes what its next start must recover.
     pub(crate) fn kill(&mut self, world: &mut World, host: Host) {
         self.note_owed(world, host, |node| node.log.appended());

@@ -5,14 +5,14 @@ use trefoil_cluster::raft::Payload;
 use trefoil_cluster::state::{Command, RevokeReason};
 use trefoil_replica::control::storage::StorageJob;
 
-use super::Judge;
+use super::Checker;
 use super::observe::group_of;
 use crate::world::{Host, Micros, SECOND, World};
 
 /// After this long, no voter's report of an earlier silence is still current.
 const REPORTS_EXPIRE: Micros = SECOND;
 
-impl Judge {
+impl Checker {
     /// Checks the entries that a node is about to write to its control log.
     pub(super) fn check_revocations(&mut self, world: &World, host: Host) {
         let entries = world.control_jobs(host).iter().flat_map(|job| match job {

@@ -2,14 +2,14 @@
 //! records were lost.
 
 use super::history::{KEYS, WriteId};
-use super::{Judge, Survivor};
+use super::{Checker, Survivor};
 use crate::world::Host;
 
 /// For each list, the newest element that a session has written or read, and its index.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Session([Option<(usize, WriteId)>; KEYS]);
 
-impl Judge {
+impl Checker {
     /// A session's element was appended at `index`.
     pub(crate) fn on_session_write(
         &mut self,

@@ -7,7 +7,7 @@ use trefoil_clock::Lsn;
 use trefoil_node::node::Node;
 use trefoil_store::{Keyspace, Kind};
 
-use super::Judge;
+use super::Checker;
 use super::history::{KEYS, walk_back};
 use super::observe::EpochId;
 use crate::data::Shown;
@@ -30,7 +30,7 @@ pub(super) type Digests = BTreeMap<(EpochId, Lsn), (u64, Host)>;
 pub(crate) fn digest(keyspace: &Keyspace) -> u64 {
     let mut digest = 0u64;
     let mut mix = |number: u64| {
-        digest = (digest ^ number).wrapping_mul(0x0000_0100_0000_01b3).wrapping_add(1)
+        digest = (digest ^ number).wrapping_mul(0x0000_0100_0000_01b3).wrapping_add(1);
     };
     for (_, name) in TYPED_KEYS {
         mix(Shown::of(keyspace, 0, name.as_bytes()).map_or(0, |shown| shown.print().into()));
@@ -45,7 +45,7 @@ pub(crate) fn digest(keyspace: &Keyspace) -> u64 {
     digest
 }
 
-impl Judge {
+impl Checker {
     pub(super) fn check_state(&mut self, host: Host, node: &Node) {
         let (observed, lsn) = (&mut self.nodes[host], node.keyspace.sequencer().last_lsn());
         // Until a follower is ready, its data may come from a snapshot that replay has yet to make consistent.
@@ -53,6 +53,9 @@ impl Judge {
             return;
         }
         let Some(entry) = observed.epochs.entry_of(lsn) else { return };
+        if !node.replication.is_leading() {
+            self.check_visible(host, (entry.epoch, entry.leader), lsn);
+        }
         let own = digest(&node.keyspace);
         let (first, other) =
             *self.digests.entry(((entry.epoch, entry.leader), lsn)).or_insert((own, host));

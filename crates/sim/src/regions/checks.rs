@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use trefoil_clock::{Dot, Lsn, VersionVector};
 
 use crate::data::{Line, Shown};
-use crate::dice::Dice;
 use crate::model::State;
+use crate::rng::Rng;
 
 use super::region::Region;
 
@@ -51,9 +51,9 @@ enum What {
 
 impl Ledger {
     /// A client writes something to a region.
-    pub(super) fn write(&mut self, at: usize, region: &mut Region, now_ms: u64, dice: &mut Dice) {
+    pub(super) fn write(&mut self, at: usize, region: &mut Region, now_ms: u64, rng: &mut Rng) {
         let name = format!("{at}-{}", self.writes.len());
-        let (kind, line) = match dice.below(3) {
+        let (kind, line) = match rng.below(3) {
             0 => (0, format!("INCRBY {NUMBER} 1")),
             1 => (1, format!("SADD {SET} {name}")),
             _ => (2, format!("SET {STRING} {name}")),
@@ -63,7 +63,7 @@ impl Ledger {
             return;
         }
         let life = region.life();
-        let Some(lsn) = life.run(now_ms, DB, &[line], dice) else { return };
+        let Some(lsn) = life.run(now_ms, DB, &[line], rng) else { return };
         let what = match kind {
             0 => What::Counted,
             1 => What::Added(name),
@@ -77,14 +77,14 @@ impl Ledger {
     }
 
     /// A client creates a set that expires soon, or renews one of the last few.
-    pub(super) fn create_or_renew(&mut self, at: usize, region: &mut Region, dice: &mut Dice) {
-        let (now_ms, creates) = (region.now_ms(), dice.one_in(2));
+    pub(super) fn create_or_renew(&mut self, at: usize, region: &mut Region, rng: &mut Rng) {
+        let (now_ms, creates) = (region.now_ms(), rng.one_in(2));
         self.sessions += u64::from(creates);
-        let key = session(self.sessions.saturating_sub(if creates { 0 } else { dice.below(4) }));
-        let lines = match dice.one_in(2) {
+        let key = session(self.sessions.saturating_sub(if creates { 0 } else { rng.below(4) }));
+        let lines = match rng.one_in(2) {
             _ if creates => vec![
                 format!("SADD {key} {}", MEMBERS.join(" ")),
-                format!("PEXPIREAT {key} {}", now_ms + 100 + dice.below(1_500)),
+                format!("PEXPIREAT {key} {}", now_ms + 100 + rng.below(1_500)),
             ],
             true => vec![format!("PEXPIREAT {key} {RENEWED_MS}")],
             false => vec![format!("PERSIST {key}")],
@@ -93,7 +93,7 @@ impl Ledger {
             return;
         }
         let lines: Vec<Line> = lines.into_iter().map(Line::new).collect();
-        let lsn = region.life().run(now_ms, DB, &lines, dice);
+        let lsn = region.life().run(now_ms, DB, &lines, rng);
         // A renewal that comes too late deletes the key instead.
         let exists = Shown::of(&region.node().keyspace, DB, key.as_bytes()).is_some();
         if lsn.is_some() && exists && !creates {

@@ -19,9 +19,9 @@ use trefoil_log::FaultDisk;
 use trefoil_replica::multi_leader::Delivery;
 
 use crate::data::Line;
-use crate::dice::Dice;
 use crate::durability::Failure;
 use crate::life::{Place, line};
+use crate::rng::Rng;
 use checks::Ledger;
 use link::Link;
 use quorums::Quorums;
@@ -95,7 +95,7 @@ struct World {
     mode: &'static str,
     seed: u64,
     defect: Defect,
-    dice: Dice,
+    rng: Rng,
     regions: Vec<Region>,
     /// Who hears whom.
     links: Vec<Link>,
@@ -124,24 +124,24 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
     if matches!(defect, Defect::NoPrimary | Defect::UnfencedPrimary) {
         return run_races(seed, defect);
     }
-    let mut dice = Dice::new(seed);
-    let has_quorums = defect.is_of_quorums() || dice.one_in(2);
+    let mut rng = Rng::new(seed);
+    let has_quorums = defect.is_of_quorums() || rng.one_in(2);
     let fsync = match has_quorums {
         true => Fsync::Always,
-        false => [Fsync::Always, Fsync::Everysec, Fsync::No][dice.below(3) as usize],
+        false => [Fsync::Always, Fsync::Everysec, Fsync::No][rng.below(3) as usize],
     };
     let place = match defect {
         Defect::HintsCount => Place { count: 5, copies: Some(3), sloppy: true, ..Place::default() },
         Defect::CountsOneSet => Place { count: 6, copies: Some(5), ..Place::default() },
         Defect::HoldsInMemory => Place { count: 3, ..Place::default() },
-        _ if defect.is_of_leases() => match dice.one_in(2) {
+        _ if defect.is_of_leases() => match rng.one_in(2) {
             true => Place { count: 4, copies: Some(3), ..Place::default() },
             false => Place { count: 3, ..Place::default() },
         },
-        _ if has_quorums && dice.one_in(4) => draw_place(5 + dice.below(5), &mut dice),
-        _ => draw_place(2 + dice.below(3), &mut dice),
+        _ if has_quorums && rng.one_in(4) => draw_place(5 + rng.below(5), &mut rng),
+        _ => draw_place(2 + rng.below(3), &mut rng),
     };
-    run_in(("merges", seed), defect, Plan { place, fsync, has_quorums }, dice)
+    run_in(("merges", seed), defect, Plan { place, fsync, has_quorums }, rng)
 }
 
 /// Runs a seed with five to nine replicas, whose clients need quorums.
@@ -149,10 +149,10 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
 /// # Errors
 /// A promise was broken.
 pub fn run_leaderless(seed: u64) -> Result<Met, Failure> {
-    let mut dice = Dice::new(seed);
-    let place = draw_place(5 + dice.below(5), &mut dice);
+    let mut rng = Rng::new(seed);
+    let place = draw_place(5 + rng.below(5), &mut rng);
     let plan = Plan { place, fsync: Fsync::Always, has_quorums: true };
-    run_in(("quorums", seed), Defect::None, plan, dice)
+    run_in(("quorums", seed), Defect::None, plan, rng)
 }
 
 /// Runs a seed in which clients race for a lock and for jobs on three to five leaderless nodes.
@@ -166,7 +166,7 @@ pub fn run_races(seed: u64, defect: Defect) -> Result<Met, Failure> {
         fsync: Fsync::Always,
         has_quorums: true,
     };
-    run_in((RACES, seed), defect, plan, Dice::new(seed))
+    run_in((RACES, seed), defect, plan, Rng::new(seed))
 }
 
 /// What a run begins with.
@@ -181,10 +181,10 @@ fn run_in(
     (mode, seed): (&'static str, u64),
     defect: Defect,
     Plan { place, fsync, has_quorums }: Plan,
-    mut dice: Dice,
+    mut rng: Rng,
 ) -> Result<Met, Failure> {
     let Place { count, sloppy, .. } = place;
-    let regions = (0..count).map(|own| Region::new(Place { own, ..place }, fsync, &mut dice));
+    let regions = (0..count).map(|own| Region::new(Place { own, ..place }, fsync, &mut rng));
     let mut regions: Vec<Region> = regions.collect();
     let pairs = (0..count).flat_map(|to| (0..count).map(move |from| (to, from)));
     let links = pairs.filter(|(to, from)| to != from).map(|(to, from)| Link::new(to, from));
@@ -193,15 +193,15 @@ fn run_in(
         // Without a bound, so that it is found soon.
         regions.iter_mut().for_each(|region| region.skew_ms_max = BAD_CLOCK_MS);
     }
-    let has_writer = defect.is_of_leases() || dice.one_in(3);
-    let writer = has_writer.then(|| dice.below(count.into()) as usize);
+    let has_writer = defect.is_of_leases() || rng.one_in(3);
+    let writer = has_writer.then(|| rng.below(count.into()) as usize);
     let quorums = has_quorums.then(|| Quorums::new(sloppy, writer, defect));
-    let (is_quick, now_ms) = (dice.one_in(2), START_MS);
+    let (is_quick, now_ms) = (rng.one_in(2), START_MS);
     let mut world = World {
         mode,
         seed,
         defect,
-        dice,
+        rng,
         regions,
         links,
         ledger,
@@ -221,10 +221,10 @@ fn run_in(
 }
 
 /// What lies where, among so many regions.
-fn draw_place(count: u64, dice: &mut Dice) -> Place {
+fn draw_place(count: u64, rng: &mut Rng) -> Place {
     // In some runs not everything lies everywhere.
-    let copies = (count > 2 && dice.one_in(2)).then(|| 2 + dice.below(count - 2) as usize);
-    let sloppy = copies.is_some() && dice.one_in(3);
+    let copies = (count > 2 && rng.one_in(2)).then(|| 2 + rng.below(count - 2) as usize);
+    let sloppy = copies.is_some() && rng.one_in(3);
     Place { count: count as u32, copies, sloppy, ..Place::default() }
 }
 
@@ -239,9 +239,9 @@ impl World {
         for at in 0..self.regions.len() {
             self.start(at)?;
         }
-        for _ in 0..200 + self.dice.below(1_500) {
+        for _ in 0..200 + self.rng.below(1_500) {
             // Answers have to come soon to last.
-            let ms = self.dice.below(if self.has_writer { 3 } else { 12 });
+            let ms = self.rng.below(if self.has_writer { 3 } else { 12 });
             self.pass(ms);
             if self.mode == RACES { self.race()? } else { self.step()? }
         }
@@ -286,14 +286,14 @@ impl World {
         }
         let is_divided = self.regions[0].place.copies.is_some();
         let only_moves = self.only_moves();
-        if is_divided && self.met.came == 0 && (only_moves || self.dice.one_in(20)) {
+        if is_divided && self.met.came == 0 && (only_moves || self.rng.one_in(20)) {
             self.count += 1;
         } else if !only_moves
             && self.members().len() > 2
             && self.gone.is_none()
-            && self.dice.one_in(30)
+            && self.rng.one_in(30)
         {
-            let lost = self.dice.below(self.regions.len() as u64) as usize;
+            let lost = self.rng.below(self.regions.len() as u64) as usize;
             self.crash(lost, true);
             self.regions[lost].disk = FaultDisk::new();
             self.ledger.on_loss(lost);
@@ -320,7 +320,7 @@ impl World {
     /// The next one is told who is a member, or the new one comes once all others know of it.
     fn go_on_changing(&mut self) -> Result<(), Failure> {
         if let Some(at) = self.stale() {
-            match self.dice.one_in(2) {
+            match self.rng.one_in(2) {
                 true => self.crash(at, false),
                 false => self.stop(at),
             }
@@ -333,7 +333,7 @@ impl World {
         }
         let (count, gone) = (self.count, self.gone);
         let place = Place { own, count, gone, copies, joins: true, sloppy };
-        self.regions.push(Region::new(place, self.fsync, &mut self.dice));
+        self.regions.push(Region::new(place, self.fsync, &mut self.rng));
         self.met.came += 1;
         self.start(own as usize)
     }
@@ -342,7 +342,7 @@ impl World {
         let place = &mut self.regions[at].place;
         (place.count, place.gone) = (self.count, self.gone);
         let forgets_epochs = self.defect == Defect::OriginReused;
-        match self.regions[at].start(forgets_epochs, &mut self.dice) {
+        match self.regions[at].start(forgets_epochs, &mut self.rng) {
             Ok(from_snapshot) => self.met.snapshots += u64::from(from_snapshot),
             Err(error) => return self.fail(format!("region {at} does not start: {error}")),
         }
@@ -351,7 +351,7 @@ impl World {
 
     /// A region is gone, with what was not synced if the power went.
     fn crash(&mut self, at: usize, loses_power: bool) {
-        let kept = self.regions[at].crash(loses_power, &mut self.dice);
+        let kept = self.regions[at].crash(loses_power, &mut self.rng);
         self.on_end(at, kept);
     }
 
@@ -372,9 +372,9 @@ impl World {
 
     /// Serves clients that have waited for others.
     fn serve(&mut self) -> Result<(), Failure> {
-        self.races.advance(&mut self.regions, self.defect, &mut self.dice);
+        self.races.advance(&mut self.regions, self.defect, &mut self.rng);
         let Some(quorums) = &mut self.quorums else { return Ok(()) };
-        let served = quorums.go_on(&mut self.regions, &mut self.dice);
+        let served = quorums.go_on(&mut self.regions, &mut self.rng);
         (self.met.reads, self.met.leased) = (quorums.reads, quorums.leased);
         served.or_else(|what| self.fail(what))
     }
@@ -383,22 +383,22 @@ impl World {
     fn race(&mut self) -> Result<(), Failure> {
         self.pass(15);
         self.serve()?;
-        let at = self.dice.below(self.regions.len() as u64) as usize;
-        match self.dice.below(200) {
+        let at = self.rng.below(self.regions.len() as u64) as usize;
+        match self.rng.below(200) {
             _ if self.regions[at].life.is_none() => {
-                if self.dice.one_in(20) {
+                if self.rng.one_in(20) {
                     self.start(at)?;
                 }
             }
             0 => {
-                let loses_power = self.dice.one_in(2);
+                let loses_power = self.rng.one_in(2);
                 self.met.crashes += 1;
                 self.crash(at, loses_power);
             }
             1 => self.part(),
             2 => {
-                let cut = self.dice.below(self.links.len() as u64) as usize;
-                self.links[cut].sever(self.now_ms + self.dice.below(4_000));
+                let cut = self.rng.below(self.links.len() as u64) as usize;
+                self.links[cut].sever(self.now_ms + self.rng.below(4_000));
             }
             3..=6 if self.regions[0].place.copies.is_some() => {
                 self.count = 5;
@@ -406,7 +406,7 @@ impl World {
                     self.go_on_changing()?;
                 }
             }
-            7..=99 => self.races.begin(&self.regions[at], &mut self.dice),
+            7..=99 => self.races.begin(&self.regions[at], &mut self.rng),
             _ => self.go_round(0)?,
         }
         Ok(())
@@ -417,21 +417,21 @@ impl World {
         self.serve()?;
         if let Some(coordinator) = self.quorums.as_mut().and_then(|it| it.acknowledged_by.take())
             && self.cuts_power_after_acks()
-            && self.dice.one_in(4)
+            && self.rng.one_in(4)
         {
             self.cut_power_except(coordinator);
         }
         let only_moves = self.only_moves();
         let is_often = only_moves || self.has_writer;
-        if self.is_quick && self.dice.one_in(if is_often { 2 } else { 8 }) {
+        if self.is_quick && self.rng.one_in(if is_often { 2 } else { 8 }) {
             return self.go_round(100);
         }
-        let at = self.dice.below(self.regions.len() as u64) as usize;
+        let at = self.rng.below(self.regions.len() as u64) as usize;
         if self.regions[at].life.is_none() {
-            let starts = self.gone != Some(at as u32) && self.dice.one_in(4);
+            let starts = self.gone != Some(at as u32) && self.rng.one_in(4);
             return if starts { self.start(at) } else { Ok(()) };
         }
-        match self.dice.below(40) {
+        match self.rng.below(40) {
             16..=21 if only_moves => {
                 let is_whole = self.links.iter().all(|link| !link.is_severed(self.now_ms));
                 if is_whole && self.regions[at].has_surplus(quorums::REGISTER) {
@@ -440,35 +440,35 @@ impl World {
             }
             0..=7 if self.has_writer => self.ask(at),
             0..=11 => self.write(at),
-            12..=15 => self.regions[at].work(&mut self.dice),
+            12..=15 => self.regions[at].work(&mut self.rng),
             16 => self.regions[at].expire(2_500),
             17 => {
-                let steps = 1 + self.dice.below(3_000);
+                let steps = 1 + self.rng.below(3_000);
                 self.regions[at].life().work_on_snapshot(steps);
             }
             18 => self.regions[at].tick(),
-            19 if self.dice.one_in(4) => {
-                let loses_power = self.dice.one_in(2);
+            19 if self.rng.one_in(4) => {
+                let loses_power = self.rng.one_in(2);
                 self.met.crashes += 1;
                 self.crash(at, loses_power);
             }
-            19 if self.dice.one_in(6) => {
+            19 if self.rng.one_in(6) => {
                 self.met.stops += 1;
                 self.stop(at);
             }
-            20 if self.dice.one_in(3) => {
-                let cut = self.dice.below(self.links.len() as u64) as usize;
-                self.links[cut].sever(self.now_ms + self.dice.below(4_000));
+            20 if self.rng.one_in(3) => {
+                let cut = self.rng.below(self.links.len() as u64) as usize;
+                self.links[cut].sever(self.now_ms + self.rng.below(4_000));
                 self.met.cuts += 1;
             }
-            21 if self.dice.one_in(3) => self.regions[at].skew(&mut self.dice),
+            21 if self.rng.one_in(3) => self.regions[at].skew(&mut self.rng),
             22 => self.change_members()?,
-            27 if self.dice.one_in(20) => self.part(),
+            27 if self.rng.one_in(20) => self.part(),
             23..=26 if self.quorums.is_some() => self.ask(at),
             _ => {
                 // Each link has its turn as often, however many there are.
                 for _ in 0..=self.links.len() / 8 {
-                    let link = self.dice.below(self.links.len() as u64) as usize;
+                    let link = self.rng.below(self.links.len() as u64) as usize;
                     self.exchange(link)?;
                 }
             }
@@ -494,13 +494,13 @@ impl World {
     fn ask(&mut self, at: usize) {
         let (region, quorums) = (&self.regions[at], self.quorums.as_mut());
         if let Some(quorums) = quorums.filter(|_| region.has(quorums::REGISTER)) {
-            quorums.begin(at, region, &mut self.dice);
+            quorums.begin(at, region, &mut self.rng);
         }
     }
 
     /// Two groups can't hear each other for a while.
     fn part(&mut self) {
-        let (group, until_ms) = (self.dice.roll(), self.now_ms + self.dice.below(4_000));
+        let (group, until_ms) = (self.rng.roll(), self.now_ms + self.rng.below(4_000));
         let is_across = |link: &&mut Link| (group >> link.to ^ group >> link.from) & 1 == 1;
         self.links.iter_mut().filter(is_across).for_each(|link| link.sever(until_ms));
         self.met.parted += 1;
@@ -514,19 +514,19 @@ impl World {
         if life.refuses() {
             return;
         }
-        if self.dice.one_in(3) {
-            self.ledger.write(at, region, now_ms, &mut self.dice);
-        } else if self.dice.one_in(4) {
-            self.ledger.create_or_renew(at, region, &mut self.dice);
-        } else if self.dice.one_in(60) {
+        if self.rng.one_in(3) {
+            self.ledger.write(at, region, now_ms, &mut self.rng);
+        } else if self.rng.one_in(4) {
+            self.ledger.create_or_renew(at, region, &mut self.rng);
+        } else if self.rng.one_in(60) {
             life.flush(now_ms, 1);
-        } else if self.quorums.is_none() && self.dice.one_in(60) {
-            life.set_handler(now_ms, &b"123456789"[..self.dice.below(10) as usize]);
+        } else if self.quorums.is_none() && self.rng.one_in(60) {
+            life.set_handler(now_ms, &b"123456789"[..self.rng.below(10) as usize]);
         } else {
             let mut lines: Vec<Line> =
-                (0..1 + self.dice.below(3)).map(|_| line(now_ms, &mut self.dice)).collect();
+                (0..1 + self.rng.below(3)).map(|_| line(now_ms, &mut self.rng)).collect();
             lines.retain(|line| region.has_keys_of(line));
-            region.life().run(now_ms, self.dice.below(2) as u8, &lines, &mut self.dice);
+            region.life().run(now_ms, self.rng.below(2) as u8, &lines, &mut self.rng);
         }
     }
 

@@ -11,7 +11,7 @@ use trefoil_replica::WriteQuorum;
 use super::region::{Region, steady_ms};
 use super::sabotage::Defect;
 use crate::data::{Line, Shown};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 const DB: u8 = 0;
 pub(super) const REGISTER: &str = "register";
@@ -75,10 +75,10 @@ impl Quorums {
     }
 
     /// A client comes to a replica.
-    pub(super) fn begin(&mut self, at: usize, region: &Region, dice: &mut Dice) {
+    pub(super) fn begin(&mut self, at: usize, region: &Region, rng: &mut Rng) {
         // Who has come since is to be noticed by those who rely on the others.
         let is_writer = self.writer.is_none_or(|writer| writer == at) || region.place.joins;
-        let writes = dice.one_in(if is_writer { 2 } else { 30 });
+        let writes = rng.one_in(if is_writer { 2 } else { 30 });
         let shard = region.shard_of(REGISTER);
         let (question, _) = region.regions().quorum.request_barrier(region.majority(), shard);
         let is_blind = match self.defect {
@@ -97,7 +97,7 @@ impl Quorums {
     }
 
     /// Serves who has waited for long enough.
-    pub(super) fn go_on(&mut self, regions: &mut [Region], dice: &mut Dice) -> Result<(), String> {
+    pub(super) fn go_on(&mut self, regions: &mut [Region], rng: &mut Rng) -> Result<(), String> {
         for waiting in std::mem::take(&mut self.waiting) {
             let region = &mut regions[waiting.region];
             if !region.has(REGISTER) {
@@ -112,7 +112,7 @@ impl Quorums {
             if !is_answered && !is_leased {
                 self.waiting.push(waiting);
             } else if waiting.writes {
-                self.write(&waiting, region, dice)?;
+                self.write(&waiting, region, rng)?;
             } else {
                 self.read(&waiting, region)?;
             }
@@ -145,7 +145,7 @@ impl Quorums {
         &mut self,
         waiting: &Waiting,
         region: &mut Region,
-        dice: &mut Dice,
+        rng: &mut Rng,
     ) -> Result<(), String> {
         let (now_ms, name) = (region.now_ms(), format!("value-{}", self.dots.len()));
         if region.life().refuses() {
@@ -153,7 +153,7 @@ impl Quorums {
         }
         region.regions().quorum.on_write(region.shard_of(REGISTER), steady_ms());
         let line = Line::new(format!("SET {REGISTER} {name}"));
-        let Some(lsn) = region.life().run(now_ms, DB, &[line], dice) else { return Ok(()) };
+        let Some(lsn) = region.life().run(now_ms, DB, &[line], rng) else { return Ok(()) };
         let keyspace = &region.node().keyspace;
         let origin = keyspace.standing().expect("a region").origin;
         let dot = Dot { stamp: keyspace.sequencer().last().hlc, origin };

@@ -12,7 +12,7 @@ use trefoil_replication::leaderless::{PrimaryRoute, Term};
 use super::region::{Region, steady_ms};
 use super::sabotage::Defect;
 use crate::data::{Line, Shown};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 const DB: u8 = 0;
 const LOCK: &str = "{race}lock";
@@ -45,7 +45,7 @@ struct Ran {
 
 impl Races {
     /// A client sends a command to a node.
-    pub(super) fn begin(&mut self, region: &Region, dice: &mut Dice) {
+    pub(super) fn begin(&mut self, region: &Region, rng: &mut Rng) {
         let (node, operation) = (region.number() as usize, self.history.len());
         if self.pending.iter().filter(|it| it.node == node).count() >= CLIENTS_MAX {
             return;
@@ -55,7 +55,7 @@ impl Races {
         let may_push =
             first(region, QUEUE).is_none() && self.pending.iter().filter(is_push).count() < 2;
         let token = format!("t{operation}");
-        let (key, action) = match dice.below(6) {
+        let (key, action) = match rng.below(6) {
             0 | 1 => (LOCK, Action::SetIfAbsent(token)),
             2 => (LOCK, Action::DeleteIfEqual(first(region, LOCK).unwrap_or(token))),
             3 if may_push => (QUEUE, Action::Push(token)),
@@ -80,12 +80,12 @@ impl Races {
     }
 
     /// Advances every command.
-    pub(super) fn advance(&mut self, regions: &mut [Region], defect: Defect, dice: &mut Dice) {
+    pub(super) fn advance(&mut self, regions: &mut [Region], defect: Defect, rng: &mut Rng) {
         self.pending.retain_mut(|pending| {
             let (region, operation) =
                 (&mut regions[pending.node], &mut self.history[pending.operation]);
             let Some(Ran { term, depends_on, reply }) = &pending.ran else {
-                return pending.try_run(region, operation, defect, dice);
+                return pending.try_run(region, operation, defect, rng);
             };
             let quorum =
                 WriteQuorum { word: None, shards: Some(region.shard_of(LOCK)), term: *term };
@@ -119,7 +119,7 @@ impl Pending {
         region: &mut Region,
         operation: &mut Operation,
         defect: Defect,
-        dice: &mut Dice,
+        rng: &mut Rng,
     ) -> bool {
         let (shards, size) = (region.shard_of(LOCK), usize::from(region.majority()));
         let is_plain = matches!(operation.action, Action::Push(_)) || defect == Defect::NoPrimary;
@@ -149,7 +149,7 @@ impl Pending {
             _ => (format!("LPOP {QUEUE}"), Reply::Value(before)),
         };
         let now_ms = region.now_ms();
-        if region.life().run(now_ms, DB, &[Line::new(line)], dice).is_some() {
+        if region.life().run(now_ms, DB, &[Line::new(line)], rng).is_some() {
             operation.end = End::Unknown;
         }
         self.ran =

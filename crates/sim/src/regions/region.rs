@@ -13,9 +13,9 @@ use trefoil_replica::regions::Regions;
 use trefoil_replication::multi_leader::LinkStatus;
 
 use crate::data::Line;
-use crate::dice::Dice;
 use crate::life::{Life, Place, Setting, WORKERS};
 use crate::model::State;
+use crate::rng::Rng;
 
 /// Clocks differ by less than a region waits for, milliseconds.
 const SKEW_MS_MAX: u64 = 400;
@@ -47,7 +47,7 @@ pub(super) struct Region {
 }
 
 impl Region {
-    pub(super) fn new(place: Place, fsync: Fsync, dice: &mut Dice) -> Region {
+    pub(super) fn new(place: Place, fsync: Fsync, rng: &mut Rng) -> Region {
         let mut region = Region {
             place,
             disk: FaultDisk::new(),
@@ -57,7 +57,7 @@ impl Region {
             skew_ms_max: SKEW_MS_MAX,
             life: None,
         };
-        region.skew(dice);
+        region.skew(rng);
         region.set_clock(super::START_MS);
         region
     }
@@ -66,11 +66,11 @@ impl Region {
     pub(super) fn start(
         &mut self,
         forgets_epochs: bool,
-        dice: &mut Dice,
+        rng: &mut Rng,
     ) -> Result<bool, StartError> {
         let (fsync, now_ms) = (self.fsync, &self.clock);
         let setting = Setting { fsync, now_ms, region: Some(self.place), forgets_epochs };
-        let (life, report) = Life::begin(&self.disk, setting, dice)?;
+        let (life, report) = Life::begin(&self.disk, setting, rng)?;
         life.node.control_plane.lease.set_clock(steady_ms);
         self.life = Some(life);
         self.regions().begin_epoch(self.node(), self.now_ms());
@@ -78,14 +78,14 @@ impl Region {
     }
 
     /// The last record that is left for certain. None: it was down.
-    pub(super) fn crash(&mut self, loses_power: bool, dice: &mut Dice) -> Option<Lsn> {
+    pub(super) fn crash(&mut self, loses_power: bool, rng: &mut Rng) -> Option<Lsn> {
         let life = self.life.take()?;
         let (written, durable) = life.progress();
         drop(life);
         if !loses_power {
             return Some(written);
         }
-        self.disk.crash(dice.roll());
+        self.disk.crash(rng.roll());
         Some(durable)
     }
 
@@ -173,8 +173,8 @@ impl Region {
         self.clock.fetch_max(now_ms + self.skew_ms, Relaxed);
     }
 
-    pub(super) fn skew(&mut self, dice: &mut Dice) {
-        self.skew_ms = dice.below(self.skew_ms_max);
+    pub(super) fn skew(&mut self, rng: &mut Rng) {
+        self.skew_ms = rng.below(self.skew_ms_max);
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -182,8 +182,8 @@ impl Region {
     }
 
     /// Workers hand over what they have, or the log thread has its turn.
-    pub(super) fn work(&mut self, dice: &mut Dice) {
-        let worker = dice.below(WORKERS as u64 + 2) as usize;
+    pub(super) fn work(&mut self, rng: &mut Rng) {
+        let worker = rng.below(WORKERS as u64 + 2) as usize;
         if worker < WORKERS {
             self.life().publish(worker);
         } else {

@@ -1,4 +1,4 @@
-//! A client: it sends small pipelines to a random node, reports the replies to the judge, and reconnects elsewhere.
+//! A client: it sends small pipelines to a random node, reports the replies to the checker, and reconnects elsewhere.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use trefoil_wire::resp::client::Value;
 use super::Topology;
 use super::plan::Plan;
 use super::workload::{Request, draw_request};
-use crate::invariants::{Judge, Read, Session, WriteId, is_refusal, parse_element};
+use crate::invariants::{Checker, Read, Session, WriteId, is_refusal, parse_element};
 use crate::world::{Connection, Host, MS, Micros, SECOND, World, words};
 
 /// A client's consistency level.
@@ -42,14 +42,14 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(number: usize, world: &mut World, plan: &Plan) -> Client {
-        let bounded = Level::Bounded(world.dice.one_of([20, 150, 600]));
+        let bounded = Level::Bounded(world.rng.one_of([20, 150, 600]));
         let [named, token] = [false, true].map(|has_token| Level::Session { has_token });
         Client {
             number,
             level: match plan.topology {
                 Topology::Leaderless => Level::Quorum,
-                Topology::Regions => world.dice.one_of([Level::Eventual, named, token, token]),
-                _ => world.dice.one_of([
+                Topology::Regions => world.rng.one_of([Level::Eventual, named, token, token]),
+                _ => world.rng.one_of([
                     Level::Eventual,
                     named,
                     token,
@@ -73,20 +73,20 @@ impl Client {
     }
 
     /// Sends the next requests, or drops a connection whose replies are overdue.
-    pub(super) fn on_due(&mut self, world: &mut World, judge: &mut Judge) {
+    pub(super) fn on_due(&mut self, world: &mut World, checker: &mut Checker) {
         if !self.is_idle() {
             world.coverage.note("client timeouts");
             if self.pending.iter().any(|request| matches!(request, Request::Append { .. })) {
-                judge.on_write_failed(world.now, self.host());
+                checker.on_write_failed(world.now, self.host());
             }
             return self.disconnect(world);
         }
         let mut commands = Vec::new();
-        if self.connection.is_none() || world.dice.one_in(12) {
-            self.connect(world, judge, &mut commands);
+        if self.connection.is_none() || world.rng.one_in(12) {
+            self.connect(world, checker, &mut commands);
         }
-        for _ in 0..world.dice.one_of([1, 1, 1, 2, 4]) {
-            self.pending.extend(draw_request(world, &mut judge.history, &mut commands));
+        for _ in 0..world.rng.one_of([1, 1, 1, 2, 4]) {
+            self.pending.extend(draw_request(world, &mut checker.history, &mut commands));
         }
         if self.level == (Level::Session { has_token: true }) {
             self.ask(Request::Token, "SESSION TOKEN", &mut commands);
@@ -96,7 +96,7 @@ impl Client {
         let (number, host) = (self.number, connection.host);
         world.trace(format_args!("c{number} asks n{host}: {:?}", self.pending));
         self.sent_at = world.now;
-        self.due = world.now + world.dice.one_of([SECOND / 2, 2 * SECOND, 7 * SECOND]);
+        self.due = world.now + world.rng.one_of([SECOND / 2, 2 * SECOND, 7 * SECOND]);
     }
 
     fn ask(&mut self, request: Request, line: &str, commands: &mut Vec<Vec<String>>) {
@@ -104,10 +104,10 @@ impl Client {
         commands.push(words(line));
     }
 
-    fn connect(&mut self, world: &mut World, judge: &Judge, commands: &mut Vec<Vec<String>>) {
+    fn connect(&mut self, world: &mut World, checker: &Checker, commands: &mut Vec<Vec<String>>) {
         let running: Vec<Host> =
             world.hosts().filter(|host| world.machines[*host].node().is_some()).collect();
-        let host = world.dice.pick(&running).copied().unwrap_or_default();
+        let host = world.rng.pick(&running).copied().unwrap_or_default();
         self.connection = Some(Connection::open(&world.network, host, self.number));
         self.ask(Request::Other, &format!("CLIENT SETNAME c{}", self.number), commands);
         let level = match self.level {
@@ -119,7 +119,7 @@ impl Client {
         };
         self.ask(Request::Other, &format!("CONSISTENCY {level}"), commands);
         // Without a token, a new connection covers what the leader has acknowledged and not lost.
-        let promises = &judge.promises;
+        let promises = &checker.promises;
         if !(promises.is_managed && promises.is_always_strict && !promises.is_forced) {
             self.session = Session::default();
         }
@@ -132,11 +132,11 @@ impl Client {
     fn disconnect(&mut self, world: &mut World) {
         self.connection = None;
         self.pending.clear();
-        self.due = world.now + world.dice.within(MS..100 * MS);
+        self.due = world.now + world.rng.within(MS..100 * MS);
     }
 
     /// Takes the replies that have arrived.
-    pub(super) fn on_readable(&mut self, world: &mut World, judge: &mut Judge, plan: &Plan) {
+    pub(super) fn on_readable(&mut self, world: &mut World, checker: &mut Checker, plan: &Plan) {
         while let Some(connection) = &mut self.connection {
             let host = connection.host;
             let reply = match connection.receive() {
@@ -145,21 +145,21 @@ impl Client {
                 Err(_) => return self.disconnect(world),
             };
             let Some(request) = self.pending.pop_front() else {
-                return judge.fail(
+                return checker.fail(
                     "protocol",
                     format!("n{host} sends a reply that answers nothing: {reply:?}"),
                 );
             };
             if self.is_idle() {
-                self.due = world.now + world.dice.below(2 * plan.request_gap);
+                self.due = world.now + world.rng.below(2 * plan.request_gap);
             }
             match reply {
                 Value::Error(text) => {
-                    self.on_error(world, judge, &request, &String::from_utf8_lossy(&text))
+                    self.on_error(world, checker, &request, &String::from_utf8_lossy(&text));
                 }
                 reply => {
-                    if self.on_reply(world, judge, plan, &request, &reply).is_none() {
-                        judge.fail(
+                    if self.on_reply(world, checker, plan, &request, &reply).is_none() {
+                        checker.fail(
                             "protocol",
                             format!("n{host} answers {request:?} with {reply:?}"),
                         );
@@ -169,7 +169,13 @@ impl Client {
         }
     }
 
-    fn on_error(&mut self, world: &mut World, judge: &mut Judge, request: &Request, error: &str) {
+    fn on_error(
+        &mut self,
+        world: &mut World,
+        checker: &mut Checker,
+        request: &Request,
+        error: &str,
+    ) {
         let host = self.host();
         world.trace(format_args!("c{} gets for {request:?}: {error}", self.number));
         let code = ["UNKNOWN", "LOSTBRANCH", "NOREPLICAS", "MISCONF"]
@@ -177,9 +183,11 @@ impl Client {
             .find(|code| error.starts_with(code));
         code.into_iter().for_each(|code| world.coverage.note(code));
         match request {
-            Request::Append { id, .. } if is_refusal(error) => judge.history.on_refused(*id, error),
+            Request::Append { id, .. } if is_refusal(error) => {
+                checker.history.on_refused(*id, error)
+            }
             Request::Append { .. } | Request::Read(_) if !is_refusal(error) && code.is_none() => {
-                judge.fail(
+                checker.fail(
                     "honest errors",
                     format!("n{host} answers with an undocumented error: {error}"),
                 );
@@ -188,13 +196,13 @@ impl Client {
             _ => {}
         }
         if matches!(request, Request::Append { .. }) && !error.contains("LOSTBRANCH") {
-            judge.on_write_failed(world.now, host);
+            checker.on_write_failed(world.now, host);
         }
         if error.contains("LOSTBRANCH") {
-            judge.history.reported_loss.get_or_insert(host);
+            checker.history.reported_loss.get_or_insert(host);
             (self.token, self.session) = (None, Session::default());
         }
-        if self.is_idle() && world.dice.one_in(2) {
+        if self.is_idle() && world.rng.one_in(2) {
             self.connection = None;
         }
     }
@@ -207,7 +215,7 @@ impl Client {
     fn on_reply(
         &mut self,
         world: &mut World,
-        judge: &mut Judge,
+        checker: &mut Checker,
         plan: &Plan,
         request: &Request,
         reply: &Value,
@@ -219,7 +227,7 @@ impl Client {
             }
             Request::Token => {
                 self.token =
-                    Some((String::from_utf8(reply.as_bytes()?.to_vec()).ok()?, self.session))
+                    Some((String::from_utf8(reply.as_bytes()?.to_vec()).ok()?, self.session));
             }
             Request::Append { id, keys } => {
                 let lengths = reply.as_elements().unwrap_or(std::slice::from_ref(reply));
@@ -233,15 +241,15 @@ impl Client {
                     .filter(|_| matches!(self.level, Level::Session { .. }))
                 {
                     let host = self.connection.as_ref()?.host;
-                    judge.on_session_write(&mut self.session, host, *key, *index, *id);
+                    checker.on_session_write(&mut self.session, host, *key, *index, *id);
                 }
                 self.last_write = Some((self.host(), self.sent_at));
-                judge.on_acknowledged(world.now, self.host(), *id, indexes);
+                checker.on_acknowledged(world.now, self.host(), *id, indexes);
                 world.coverage.note("acknowledged writes");
             }
             Request::Read(key) => {
                 let elements = reply.as_elements()?.iter().map(|it| parse_element(it.as_bytes()?));
-                self.on_list(world, judge, plan, *key, elements.collect::<Option<_>>()?);
+                self.on_list(world, checker, plan, *key, elements.collect::<Option<_>>()?);
             }
         }
         Some(())
@@ -250,7 +258,7 @@ impl Client {
     fn on_list(
         &mut self,
         world: &mut World,
-        judge: &mut Judge,
+        checker: &mut Checker,
         plan: &Plan,
         key: usize,
         elements: Vec<WriteId>,
@@ -266,13 +274,13 @@ impl Client {
         let fresh_as_of = match self.level {
             Level::Eventual => None,
             Level::Session { .. } => {
-                judge.on_session_read(&mut self.session, host, key, &elements);
+                checker.on_session_read(&mut self.session, host, key, &elements);
                 None
             }
             Level::Bounded(ms) => self.sent_at.checked_sub(ms * MS + plan.drift_over(ms * MS)),
             Level::Linearizable | Level::Quorum => Some(self.sent_at),
         };
         let is_bounded = matches!(self.level, Level::Bounded(_));
-        judge.on_read(Read { host, key, fresh_as_of, is_bounded, elements });
+        checker.on_read(Read { host, key, fresh_as_of, is_bounded, elements });
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster of a run: the world, the judge that watches it, and the supervisor that restarts its processes.
+//! The cluster of a run: the world, the checker that watches it, and the supervisor that restarts its processes.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,14 @@ use trefoil_log::FaultDisk;
 use trefoil_replica::identity;
 
 use super::plan::Plan;
-use crate::invariants::Judge;
+use crate::invariants::Checker;
 use crate::world::{CLIENT_PORT, Exit, Host, Micros, NEVER, World, ip_of};
 
 /// What faults, clients and the operator act on.
 pub(super) struct Cluster {
     pub(super) plan: Plan,
     pub(super) world: World,
-    pub(super) judge: Judge,
+    pub(super) checker: Checker,
     /// When each machine's process starts next.
     pub(super) start_at: Vec<Micros>,
     /// The leader that the operator has chosen, under REPLICAOF.
@@ -27,20 +27,20 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(plan: Plan, mut world: World) -> Cluster {
-        world.machines = plan.machines(&mut world.dice);
+        world.machines = plan.machines(&mut world.rng);
         let mut network = world.network.lock();
-        network.window_bytes = world.dice.one_of([512, 4_096, 1 << 20, 1 << 20]);
-        network.datagram_losses = world.dice.one_of([0, 0, 5, 20]);
+        network.window_bytes = world.rng.one_of([512, 4_096, 1 << 20, 1 << 20]);
+        network.datagram_losses = world.rng.one_of([0, 0, 5, 20]);
         drop(network);
-        let start_at = world.hosts().map(|_| world.dice.below(plan.restart_after)).collect();
-        let mut judge = Judge::default();
-        judge.promises = plan.promises();
+        let start_at = world.hosts().map(|_| world.rng.below(plan.restart_after)).collect();
+        let mut checker = Checker::default();
+        checker.promises = plan.promises();
         let shard_of = world.hosts().map(|host| ShardId((host / plan.shard_size) as u32)).collect();
         let spare = plan.nodes - plan.spare_nodes()..plan.nodes;
         let mut cluster = Cluster {
             plan,
             world,
-            judge,
+            checker,
             start_at,
             intended: 0,
             shard_of,
@@ -81,7 +81,7 @@ impl Cluster {
 
     pub(super) fn any_host(&mut self) -> Host {
         let hosts: Vec<Host> = self.active_hosts().collect();
-        *self.world.dice.pick(&hosts).expect("a cluster has nodes")
+        *self.world.rng.pick(&hosts).expect("a cluster has nodes")
     }
 
     pub(super) fn is_running(&self, host: Host) -> bool {
@@ -125,24 +125,24 @@ impl Cluster {
 
     fn restart_later(&mut self, host: Host) {
         self.start_at[host] =
-            self.world.now + 1 + self.world.dice.below(2 * self.plan.restart_after);
+            self.world.now + 1 + self.world.rng.below(2 * self.plan.restart_after);
     }
 
     pub(super) fn kill(&mut self, host: Host) {
-        self.judge.kill(&mut self.world, host);
+        self.checker.kill(&mut self.world, host);
         self.restart_later(host);
     }
 
     pub(super) fn power_off(&mut self, host: Host) {
-        self.judge.power_off(&mut self.world, host);
+        self.checker.power_off(&mut self.world, host);
         self.restart_later(host);
     }
 
     /// Replaces a machine's disk. It then joins the others, as the manual says.
     pub(super) fn replace_disk(&mut self, host: Host, disk: FaultDisk) {
-        self.judge.promises.lost.extend(self.node_id(host));
+        self.checker.promises.lost.extend(self.node_id(host));
         self.world.power_off(host);
-        self.judge.on_disk_lost(host);
+        self.checker.on_disk_lost(host);
         self.restart_later(host);
         let leader =
             if host == self.intended { (host + 1) % self.plan.nodes } else { self.intended };
@@ -175,21 +175,21 @@ impl Cluster {
             Exit::Stopped => self.kill(host),
             Exit::Failed(_) if is_disk_faulty => self.kill(host),
             Exit::Failed(error) if error.contains("removed") && host + 1 == self.plan.nodes => {
-                self.kill(host)
+                self.kill(host);
             }
-            Exit::Failed(error) if error.contains("fenced") && self.judge.promises.is_forced => {
+            Exit::Failed(error) if error.contains("fenced") && self.checker.promises.is_forced => {
                 self.note("old members fenced", host);
                 self.replace_disk(host, FaultDisk::new());
             }
             Exit::Failed(_)
                 if self
                     .node_id(host)
-                    .is_some_and(|it| self.judge.promises.restored.contains(&it)) =>
+                    .is_some_and(|it| self.checker.promises.restored.contains(&it)) =>
             {
                 self.replace_disk(host, FaultDisk::new());
             }
             Exit::Failed(error) => {
-                self.judge.fail("exit", format!("n{host} fails without a fault: {error}"))
+                self.checker.fail("exit", format!("n{host} fails without a fault: {error}"));
             }
         }
     }

@@ -12,16 +12,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use trefoil_clock::defect::{Defect, plant};
 
-use crate::dice::Dice;
-use crate::world::{Coverage, Happening, Host, Keep, MS, Machine, Micros, NEVER, SECOND, World};
+use crate::rng::Rng;
+use crate::world::{Coverage, Happening, Host, Keep, MS, Machine, Micros, NEVER, World};
 use client::Client;
 use cluster::Cluster;
 use nemesis::Nemesis;
 use operator::{OPERATOR, Operator, Stage};
 use plan::Plan;
 
-/// How long a cluster may take to form, to heal after the last fault, and to converge after the last write.
-const PATIENCE: Micros = 30 * SECOND;
 const CHECK_INTERVAL: Micros = 50 * MS;
 
 /// Log messages that show that a run has reached a rare state, and their names in the coverage.
@@ -78,23 +76,23 @@ pub struct Outcome {
 /// Simulates one seed, optionally with a defect in the production code.
 #[must_use]
 pub fn run(topology: Topology, seed: u64, defect: Option<Defect>, keep: Keep) -> Outcome {
-    let mut dice = Dice::new(seed);
-    let plan = Plan::draw(topology, &mut dice);
-    let mut world = World::new(dice, keep);
+    let mut rng = Rng::new(seed);
+    let plan = Plan::draw(topology, &mut rng);
+    let mut world = World::new(rng, keep);
     world.trace(format_args!("{plan:?}"));
     let mut run = Run::new(Cluster::new(plan, world));
     plant(defect);
     let result = catch_unwind(AssertUnwindSafe(|| run.run()));
     plant(None);
-    let Cluster { world, mut judge, .. } = run.cluster;
+    let Cluster { world, mut checker, .. } = run.cluster;
     if let Err(panic) = result {
         let text = panic
             .downcast_ref::<String>()
             .map(String::as_str)
             .or(panic.downcast_ref::<&str>().copied());
-        judge.fail("assertion", text.unwrap_or_default());
+        checker.fail("assertion", text.unwrap_or_default());
     }
-    let violation = judge.violation().map(|text| format!("{text} (at {} µs)", world.now));
+    let violation = checker.violation().map(|text| format!("{text} (at {} µs)", world.now));
     Outcome {
         violation,
         coverage: world.coverage,
@@ -131,7 +129,7 @@ impl Run {
     }
 
     fn run(&mut self) {
-        while self.cluster.judge.violation().is_none() && self.check_at != NEVER {
+        while self.cluster.checker.violation().is_none() && self.check_at != NEVER {
             let timers = [self.check_at, self.nemesis.deadline(), self.operator.due].into_iter();
             let timers = timers.chain(self.clients.iter().map(|client| client.due));
             let deadline =
@@ -139,7 +137,7 @@ impl Run {
             let cluster = &mut self.cluster;
             match cluster.world.step(deadline) {
                 Happening::Ran(host, thread) => {
-                    cluster.judge.on_step(&mut cluster.world, host, thread);
+                    cluster.checker.on_step(&mut cluster.world, host, thread);
                     if cluster.world.machines[host].is_cut_off() {
                         cluster.on_exit(host, &crate::world::Exit::Stopped);
                     }
@@ -150,7 +148,7 @@ impl Run {
                 Happening::Readable(client) => {
                     self.clients[client].on_readable(
                         &mut cluster.world,
-                        &mut cluster.judge,
+                        &mut cluster.checker,
                         &cluster.plan,
                     );
                 }
@@ -178,12 +176,12 @@ impl Run {
         for client in self.clients.iter_mut().filter(|client| client.due <= now) {
             match self.healed_at.is_some() && client.is_idle() {
                 true => client.due = NEVER,
-                false => client.on_due(&mut cluster.world, &mut cluster.judge),
+                false => client.on_due(&mut cluster.world, &mut cluster.checker),
             }
         }
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;
-            cluster.judge.check_health(&cluster.world);
+            cluster.checker.check_health(&cluster.world);
             self.advance_stage(now);
         }
     }
@@ -200,8 +198,8 @@ impl Run {
             (Stage::Healing(since), None) => ("self-healing", since, self.heal(since)),
             (Stage::Healing(_), Some(since)) => ("convergence", since, self.converge()),
         };
-        if let Some(missing) = missing.filter(|_| now > since + PATIENCE) {
-            self.cluster.judge.fail(invariant, missing);
+        if let Some(missing) = missing.filter(|_| now > since + self.cluster.plan.stage_timeout()) {
+            self.cluster.checker.fail(invariant, missing);
         }
     }
 
@@ -221,8 +219,8 @@ impl Run {
             .or((!is_configured).then(|| "the policies are not set".to_owned()));
         if missing.is_none() {
             cluster.world.trace(format_args!("*** the cluster has formed"));
-            cluster.judge.promises.max_loss = cluster.plan.max_loss;
-            cluster.judge.promises.is_failover_manual = cluster.plan.is_failover_manual;
+            cluster.checker.promises.max_loss = cluster.plan.max_loss;
+            cluster.checker.promises.is_failover_manual = cluster.plan.is_failover_manual;
             self.stage = Stage::Faults;
             self.clients = (0..cluster.plan.clients)
                 .map(|it| Client::new(it, &mut cluster.world, &cluster.plan))
@@ -304,7 +302,7 @@ impl Run {
         let missing =
             missing.or_else(|| Some(format!("the replicas of {} differ", cluster.diverged_key()?)));
         if missing.is_none() {
-            cluster.judge.finish(&mut cluster.world);
+            cluster.checker.finish(&mut cluster.world);
             self.check_at = NEVER;
         }
         missing

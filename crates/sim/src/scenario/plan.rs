@@ -6,8 +6,8 @@ use trefoil_log::{Allocate, WriterOptions};
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks, OnLost};
 
 use super::Topology;
-use crate::dice::Dice;
 use crate::invariants::Promises;
+use crate::rng::Rng;
 use crate::world::{
     CLIENT_PORT, Clock, Config, Host, MS, Machine, Micros, SECOND, ip_of, peer_address,
 };
@@ -50,50 +50,51 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn draw(topology: Topology, dice: &mut Dice) -> Plan {
+    pub(super) fn draw(topology: Topology, rng: &mut Rng) -> Plan {
         let (shards, shard_size) = match topology {
-            Topology::Manual => (1, dice.one_of([2, 3, 3, 3, 4, 5])),
-            Topology::Managed => (1, dice.one_of([3, 3, 3, 4, 5])),
-            Topology::Sharded => dice.one_of([(2, 3), (3, 2)]),
+            Topology::Manual => (1, rng.one_of([2, 3, 3, 3, 4, 5])),
+            Topology::Managed => (1, rng.one_of([3, 3, 3, 4, 5])),
+            Topology::Sharded => rng.one_of([(2, 3), (3, 2)]),
             Topology::Regions => (2, 3),
-            Topology::Leaderless => (dice.one_of([3, 4]), 1),
+            Topology::Leaderless => (rng.one_of([3, 4]), 1),
         };
         let is_merging = matches!(topology, Topology::Regions | Topology::Leaderless);
         let (nodes, is_plain) =
             (shards * shard_size + usize::from(is_merging), topology == Topology::Managed);
-        let witness = (is_plain && nodes == 3 && dice.one_in(5)).then_some(2);
+        let witness = (is_plain && nodes == 3 && rng.one_in(5)).then_some(2);
         let policy = match topology {
             Topology::Leaderless => Settings::default().policy(),
-            _ => draw_policy(shard_size - witness.iter().len(), dice),
+            _ => draw_policy(shard_size - witness.iter().len(), rng),
         };
         let bounds_loss = is_plain && policy.acks == Acks::Async;
-        let max_loss = dice.one_of([None, Some(0), Some(2), Some(20)]).filter(|_| bounds_loss);
+        let max_loss = rng.one_of([None, Some(0), Some(2), Some(20)]).filter(|_| bounds_loss);
         Plan {
             topology,
             nodes,
             shards,
             shard_size,
-            clients: dice.within(2..6) as usize,
+            clients: rng.within(2..6) as usize,
             policy,
-            alters_policy: dice.one_in(4) && max_loss.is_none() && !is_merging,
-            is_reckless: dice.one_in(4) && !is_merging,
-            syncs_always: dice.one_in(3),
-            voters: if nodes == 5 && dice.one_in(2) { 5 } else { 3 },
+            alters_policy: rng.one_in(4) && max_loss.is_none() && !is_merging,
+            is_reckless: rng.one_in(4) && !is_merging,
+            // Leaderless shards move in many small steps, each of which waits for a sync.
+            syncs_always: rng.one_in(3) != (topology == Topology::Leaderless),
+            voters: if nodes == 5 && rng.one_in(2) { 5 } else { 3 },
             witness,
-            far_from: if is_plain && dice.one_in(5) {
-                dice.within(1..nodes as u64) as usize
+            far_from: if is_plain && rng.one_in(5) {
+                rng.within(1..nodes as u64) as usize
             } else {
                 nodes
             },
-            is_failover_manual: is_plain && dice.one_in(10),
+            is_failover_manual: is_plain && rng.one_in(10),
             max_loss,
-            discovers: (is_plain || is_merging) && dice.one_in(2),
-            drifts_most: dice.one_in(2) && !is_merging,
-            faults_for: dice.within(4 * SECOND..9 * SECOND),
-            fault_gap: dice.within(150 * MS..SECOND),
-            action_gap: dice.within(300 * MS..2_500 * MS),
-            request_gap: dice.within(20 * MS..120 * MS),
-            restart_after: dice.within(20 * MS..1_500 * MS),
+            discovers: if is_merging { !rng.one_in(6) } else { is_plain && rng.one_in(2) },
+            drifts_most: rng.one_in(2) && !is_merging,
+            faults_for: rng.within(4 * SECOND..9 * SECOND),
+            fault_gap: rng.within(150 * MS..SECOND),
+            action_gap: rng.within(300 * MS..2_500 * MS),
+            request_gap: rng.within(20 * MS..120 * MS),
+            restart_after: rng.within(20 * MS..1_500 * MS),
         }
     }
 
@@ -141,36 +142,41 @@ impl Plan {
         }
     }
 
+    /// How long the cluster may take to form, to heal after the last fault, and to converge after the last write.
+    pub(super) fn stage_timeout(&self) -> Micros {
+        if self.topology == Topology::Leaderless { 120 * SECOND } else { 30 * SECOND }
+    }
+
     /// How much two clocks can disagree about a duration.
     pub(super) fn drift_over(&self, duration: Micros) -> Micros {
         4 * MS + duration * 2 * DRIFT_PPM_MAX as u64 / 1_000_000
     }
 
-    pub(super) fn machines(&self, dice: &mut Dice) -> Vec<Machine> {
+    pub(super) fn machines(&self, rng: &mut Rng) -> Vec<Machine> {
         let config = Config {
             flags: vec![
                 format!("fsync {}", if self.syncs_always { "always" } else { "everysec" }),
-                format!("repl-timeout {}", dice.one_of([1, 2, 10])),
-                format!("session-wait {}", dice.one_of([0, 100, 100])),
-                format!("failover-per-minute-max {}", dice.within(3..9)),
+                format!("repl-timeout {}", rng.one_of([1, 2, 10])),
+                format!("session-wait {}", rng.one_of([0, 100, 100])),
+                format!("failover-per-minute-max {}", rng.within(3..9)),
             ],
             workers: 1,
             log: WriterOptions {
-                segment_bytes: 2_048 << dice.below(5),
-                buffer_bytes: 1_024 << dice.below(6),
+                segment_bytes: 2_048 << rng.below(5),
+                buffer_bytes: 1_024 << rng.below(6),
                 allocate: if self.syncs_always { Allocate::ZeroFill } else { Allocate::Fallocate },
                 ..WriterOptions::default()
             },
-            writes_inline: dice.one_in(2),
-            retained_bytes_max: 2_048 << dice.below(7),
-            transfer_shift: dice.within(8..13) as u8,
-            control: control_timing(dice),
+            writes_inline: rng.one_in(2),
+            retained_bytes_max: 2_048 << rng.below(7),
+            transfer_shift: rng.within(8..13) as u8,
+            control: control_timing(rng),
         };
-        let sync_time = dice.one_of([MS / 2, 2 * MS, 10 * MS]);
+        let sync_time = rng.one_of([MS / 2, 2 * MS, 10 * MS]);
         let machine = |host| {
-            let mut config = Config { workers: dice.within(1..3) as usize, ..config.clone() };
+            let mut config = Config { workers: rng.within(1..3) as usize, ..config.clone() };
             config.flags.extend(self.flags_of(host));
-            Machine::new(config, self.draw_clock(dice), sync_time)
+            Machine::new(config, self.draw_clock(rng), sync_time)
         };
         (0..self.nodes).map(machine).collect()
     }
@@ -205,45 +211,45 @@ impl Plan {
             .fold("join".to_owned(), |flag, host| format!("{flag} {}", peer_address(host)))
     }
 
-    fn draw_clock(&self, dice: &mut Dice) -> Clock {
-        let usual = dice.below(2 * DRIFT_PPM_USUAL) as i64 - DRIFT_PPM_USUAL as i64;
-        let extreme = dice.one_of([DRIFT_PPM_MAX, -DRIFT_PPM_MAX, usual]);
+    fn draw_clock(&self, rng: &mut Rng) -> Clock {
+        let usual = rng.below(2 * DRIFT_PPM_USUAL) as i64 - DRIFT_PPM_USUAL as i64;
+        let extreme = rng.one_of([DRIFT_PPM_MAX, -DRIFT_PPM_MAX, usual]);
         Clock {
             drift_ppm: if self.drifts_most { extreme } else { usual },
-            initial_uptime_ms: dice.within(1_000..1_000_000),
-            offset_ms: dice.below(50) as i64,
+            initial_uptime_ms: rng.within(1_000..1_000_000),
+            offset_ms: rng.below(50) as i64,
         }
     }
 }
 
-pub(super) fn draw_policy(data_nodes: usize, dice: &mut Dice) -> AckPolicy {
-    let semi_sync = Acks::SemiSync(if data_nodes > 3 && dice.one_in(3) { 2 } else { 1 });
+pub(super) fn draw_policy(data_nodes: usize, rng: &mut Rng) -> AckPolicy {
+    let semi_sync = Acks::SemiSync(if data_nodes > 3 && rng.one_in(3) { 2 } else { 1 });
     AckPolicy {
-        acks: dice.one_of([Acks::Async, semi_sync, semi_sync, Acks::Sync]),
-        level: dice.one_of([
+        acks: rng.one_of([Acks::Async, semi_sync, semi_sync, Acks::Sync]),
+        level: rng.one_of([
             AckLevel::Received,
             AckLevel::Flushed,
             AckLevel::Flushed,
             AckLevel::Applied,
         ]),
-        on_lost: if dice.one_in(4) { OnLost::Degrade } else { OnLost::Block },
-        degrade_after_ms: dice.within(100..500),
+        on_lost: if rng.one_in(4) { OnLost::Degrade } else { OnLost::Block },
+        degrade_after_ms: rng.within(100..500),
     }
 }
 
 /// The lease and the failure detection have their real timers. Those that take minutes are shortened.
-fn control_timing(dice: &mut Dice) -> ControlOptions {
-    let compact_entries = dice.one_of([8, 64, 512]);
+fn control_timing(rng: &mut Rng) -> ControlOptions {
+    let compact_entries = rng.one_of([8, 64, 512]);
     let mut options =
         ControlOptions { request_ms: 3_000, compact_entries, ..ControlOptions::default() };
     let controller = &mut options.controller;
-    controller.handover_ms = dice.within(200..1_000);
+    controller.handover_ms = rng.within(200..1_000);
     controller.handover_slack_ms = 100;
     controller.transfer_ms = 1_000;
     // Ordinary faults then move votes, so that other faults hit joint configurations.
-    controller.alive_ms = dice.one_of([500, 1_000, 2_000]);
-    controller.dead_ms = dice.within(2_000..6_000);
-    controller.record_synced_ms = dice.within(300..1_800);
+    controller.alive_ms = rng.one_of([500, 1_000, 2_000]);
+    controller.dead_ms = rng.within(2_000..6_000);
+    controller.record_synced_ms = rng.within(300..1_800);
     controller.flap_hold_ms = 300;
     controller.flap_hold_max_ms = 1_500;
     controller.flap_window_ms = 5_000;

@@ -30,7 +30,8 @@ impl Cluster {
         };
         if let Err(reason) = readiness(node) {
             let trouble = node.replication.leader().and_then(|link| link.trouble);
-            return Some(format!("{reason} ({})", trouble.unwrap_or_default()));
+            let import = node.regions.as_ref().and_then(|regions| regions.import());
+            return Some(format!("{reason} (link: {trouble:?}, import: {import:?})"));
         }
         let own = node.replication.identity().node;
         if self.plan.is_managed() && !self.plan.is_merging() {

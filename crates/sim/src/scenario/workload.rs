@@ -27,21 +27,21 @@ pub(super) fn draw_request(
     history: &mut History,
     commands: &mut Vec<Vec<String>>,
 ) -> Vec<Request> {
-    let dice = &mut world.dice;
-    let key = dice.below(KEYS as u64) as usize;
-    let keys = match dice.below(12) {
+    let rng = &mut world.rng;
+    let key = rng.below(KEYS as u64) as usize;
+    let keys = match rng.below(12) {
         0..=3 => {
             commands.push(words(&format!("LRANGE {} 0 -1", key_name(key))));
             return vec![Request::Read(key)];
         }
         4..=6 => {
-            let (kind, name) = dice.one_of(TYPED_KEYS);
+            let (kind, name) = rng.one_of(TYPED_KEYS);
             commands.push(typed_command(&draw(
                 kind,
                 name,
                 START_MS + world.now / MS,
                 Lengths::Short,
-                dice,
+                rng,
             )));
             return vec![Request::Other];
         }
@@ -49,12 +49,12 @@ pub(super) fn draw_request(
         _ => vec![key],
     };
     let id = history.begin_write(keys.clone());
-    let element = element(id, dice.one_of([0, 0, 20, 300]));
+    let element = element(id, rng.one_of([0, 0, 20, 300]));
     let append = |key: &usize| words(&format!("RPUSH {} {element}", key_name(*key)));
     let mut requests = Vec::new();
     if keys.len() == 1 {
         commands.push(append(&key));
-    } else if dice.one_in(4) {
+    } else if rng.one_in(4) {
         let script = ["EVAL", APPEND_TWICE, "2"].map(str::to_owned).into_iter();
         commands.push(script.chain(keys.iter().copied().map(key_name)).chain([element]).collect());
     } else {

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use trefoil_config::settings::Fsync;
 use trefoil_replica::control::storage::StorageJob;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 pub(crate) use address::{CLIENT_PORT, ip_of, peer_address};
 pub(crate) use agenda::{MS, Micros, NEVER, SECOND};
 pub(crate) use clock::{Clock, START_MS};
@@ -65,7 +65,7 @@ pub(crate) enum Happening {
 /// The machines, the network and the time.
 pub(crate) struct World {
     pub(crate) now: Micros,
-    pub(crate) dice: Dice,
+    pub(crate) rng: Rng,
     pub(crate) network: Network,
     pub(crate) machines: Vec<Machine>,
     pub(crate) trace: Trace,
@@ -75,12 +75,12 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(mut dice: Dice, keep: Keep) -> World {
+    pub(crate) fn new(mut rng: Rng, keep: Keep) -> World {
         logs::install();
         World {
             now: 0,
-            network: Network::new(dice.roll()),
-            dice,
+            network: Network::new(rng.roll()),
+            rng,
             machines: Vec::new(),
             trace: Trace::new(keep),
             coverage: Coverage::default(),
@@ -191,9 +191,9 @@ impl World {
             thread => matches!(thread, Thread::Sync | Thread::ControlLog),
         };
         let sync_time =
-            if syncs { self.dice.within(machine.sync_time / 2..machine.sync_time * 2) } else { 0 };
-        let preempted = if self.dice.one_in(200) { self.dice.below(5 * MS) } else { 0 };
-        1 + self.dice.below(WAKE_DELAY_MAX) + sync_time + preempted
+            if syncs { self.rng.within(machine.sync_time / 2..machine.sync_time * 2) } else { 0 };
+        let preempted = if self.rng.one_in(200) { self.rng.below(5 * MS) } else { 0 };
+        1 + self.rng.below(WAKE_DELAY_MAX) + sync_time + preempted
     }
 
     fn wake(&mut self, host: Host, thread: Thread) {
@@ -278,14 +278,14 @@ impl World {
                 machine,
                 &self.network,
                 &self.directory,
-                &mut self.dice,
+                &mut self.rng,
             )?),
         };
         if let Some(next_ms) = booting.step()? {
             machine.booting = Some(booting);
             return Ok(Some(next_ms));
         }
-        let process = process::start(*booting, &machine.config, &mut self.dice)?;
+        let process = process::start(*booting, &machine.config, &mut self.rng)?;
         let node = process.node.replication.identity().node;
         for thread in
             [Thread::Log, Thread::Control, Thread::Snapshots, Thread::Slots, Thread::Peers]
@@ -294,8 +294,8 @@ impl World {
         }
         (machine.process, machine.starts) = (Some(Box::new(process)), machine.starts + 1);
         // The other threads may run for a while before the node has a role.
-        let peers_delay = self.dice.one_of([MS, MS, 20 * MS, 200 * MS]);
-        machine.stall(&[Thread::Peers], self.now + self.dice.below(peers_delay));
+        let peers_delay = self.rng.one_of([MS, MS, 20 * MS, 200 * MS]);
+        machine.stall(&[Thread::Peers], self.now + self.rng.below(peers_delay));
         self.trace(format_args!("n{host} starts as node {node}"));
         Ok(None)
     }
@@ -321,7 +321,7 @@ impl World {
         self.network.lock().power_off(host);
         self.kill(host);
         let machine = &mut self.machines[host];
-        machine.disk.crash(self.dice.roll());
+        machine.disk.crash(self.rng.roll());
         machine.plan_disk(|_| {});
         machine.boots += 1;
     }

@@ -12,7 +12,7 @@ use trefoil_replica::control::network::Received;
 
 use super::agenda::Agenda;
 use super::{MS, Micros, Thread};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// A machine's index, or [`OUTSIDE`].
 pub(crate) type Host = usize;
@@ -117,7 +117,7 @@ pub(crate) struct State {
     /// Of a thousand datagrams, this many are lost and as many are duplicated.
     pub(crate) datagram_losses: u64,
     pub(super) is_powered: [bool; OUTSIDE + 1],
-    dice: Dice,
+    rng: Rng,
     ends: Vec<End>,
     agenda: Agenda<Event>,
 }
@@ -136,7 +136,7 @@ impl Network {
             window_bytes: 1 << 20,
             datagram_losses: 0,
             is_powered: [true; OUTSIDE + 1],
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             ends: Vec::new(),
             agenda: Agenda::default(),
         })))
@@ -198,7 +198,7 @@ impl End {
 impl State {
     fn arrival_time(&mut self, from: Host, to: Host) -> Micros {
         let latency = self.routes[from][to].latency;
-        self.now + latency + self.dice.below(latency / 2 + 1)
+        self.now + latency + self.rng.below(latency / 2 + 1)
     }
 
     fn send(&mut self, id: usize, segment: Segment) {
@@ -219,7 +219,7 @@ impl State {
         };
         let sending = &mut self.ends[id].sending;
         if blocked_until > self.now && !sending.is_empty() {
-            self.agenda.put(blocked_until + self.dice.below(50 * MS), Event::Segment(id));
+            self.agenda.put(blocked_until + self.rng.below(50 * MS), Event::Segment(id));
             return None;
         }
         let (_, segment) = sending.pop_front()?;
@@ -236,7 +236,7 @@ impl State {
     pub(super) fn send_datagram(&mut self, to: Host, datagram: &Datagram) {
         let from = datagram.from;
         let blocked_for = self.routes[from][to].datagrams_blocked_until.saturating_sub(self.now);
-        let copies = match self.dice.below(1_000) {
+        let copies = match self.rng.below(1_000) {
             roll if blocked_for > 0 => u64::from(roll < 20),
             roll if roll < self.datagram_losses => 0,
             roll if roll < 2 * self.datagram_losses => 2,
@@ -279,7 +279,7 @@ impl State {
         let pairs = self.ends.chunks(2).enumerate();
         let open: Vec<_> =
             pairs.filter(|(_, ends)| ends.iter().all(is_open)).map(|it| it.0).collect();
-        let Some(&pair) = self.dice.pick(&open) else { return false };
+        let Some(&pair) = self.rng.pick(&open) else { return false };
         for id in [2 * pair, 2 * pair + 1] {
             self.ends[id].is_reset = true;
             self.ends[id].sending.clear();

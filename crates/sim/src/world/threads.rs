@@ -63,6 +63,11 @@ impl Wakeups {
         self.0.fetch_or(1 << thread as u32, Relaxed);
     }
 
+    pub(super) fn waker(&self, thread: Thread) -> Box<dyn Fn() + Send + Sync> {
+        let wakeups = self.clone();
+        Box::new(move || wakeups.wake(thread))
+    }
+
     pub(super) fn take(&self) -> impl Iterator<Item = Thread> + use<> {
         let woken = self.0.swap(0, Relaxed);
         Thread::ALL.into_iter().filter(move |thread| woken & 1 << *thread as u32 != 0)

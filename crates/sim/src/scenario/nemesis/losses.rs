@@ -12,7 +12,7 @@ use crate::world::{Host, SECOND};
 
 impl Nemesis {
     pub(super) fn lose_data(&mut self, cluster: &mut Cluster, host: Host) {
-        match cluster.world.dice.below(12) {
+        match cluster.world.rng.below(12) {
             0..=2 if self.may_lose_power(cluster, host) => {
                 cluster.note("power failures", host);
                 cluster.power_off(host);
@@ -37,7 +37,7 @@ impl Nemesis {
                 cluster.replace_disk(host, FaultDisk::new());
             }
             7..=10 if cluster.plan.is_managed() && !cluster.plan.is_merging() => {
-                self.restore_old_copy(cluster, host)
+                self.restore_old_copy(cluster, host);
             }
             11 => self.strike_disaster(cluster),
             _ => {}
@@ -51,7 +51,7 @@ impl Nemesis {
             || plan.alters_policy
             || plan.topology == Topology::Leaderless;
         self.losses += 1;
-        !(is_promised && cluster.judge.promises.keeps_commits) || self.losses <= plan.losses_max()
+        !(is_promised && cluster.checker.promises.keeps_commits) || self.losses <= plan.losses_max()
     }
 
     fn may_lose_power(&mut self, cluster: &Cluster, host: Host) -> bool {
@@ -82,7 +82,7 @@ impl Nemesis {
                 && is_whole
                 && self.take_loss(cluster);
         }
-        let lost = &cluster.judge.promises.lost;
+        let lost = &cluster.checker.promises.lost;
         let is_other_holder = |other: Host| {
             let holder =
                 cluster.world.machines[other].node().filter(|it| it.replication.is_ready());
@@ -92,7 +92,7 @@ impl Nemesis {
                     && cluster.shard_of[other] == cluster.shard_of[host]
             });
             let electable =
-                cluster.judge.agreed.shard(node.sharding.shard()).map(|shard| &shard.electable);
+                cluster.checker.agreed.shard(node.sharding.shard()).map(|shard| &shard.electable);
             holder.map(|it| it.replication.identity().node).is_some_and(|id| {
                 !lost.contains(&id) && electable.is_none_or(|electable| electable.contains(&id))
             })
@@ -130,10 +130,10 @@ impl Nemesis {
         {
             cluster.note("old copies restored", host);
             let leader = cluster.leader_near(host);
-            cluster.judge.promises.restored.insert(node);
+            cluster.checker.promises.restored.insert(node);
             cluster.replace_disk(host, copy);
             // It does most harm where few others know better.
-            if leader != host && cluster.world.dice.one_in(2) {
+            if leader != host && cluster.world.rng.one_in(2) {
                 self.isolate(cluster, leader);
             }
         }
@@ -143,8 +143,8 @@ impl Nemesis {
     fn strike_disaster(&mut self, cluster: &mut Cluster) {
         let is_allowed = cluster.plan.is_reckless
             && cluster.plan.shards == 1
-            && cluster.judge.promises.lost.is_empty();
-        let Some(view) = cluster.judge.agreed.newest().filter(|_| is_allowed) else {
+            && cluster.checker.promises.lost.is_empty();
+        let Some(view) = cluster.checker.agreed.newest().filter(|_| is_allowed) else {
             return;
         };
         let has_data = |host: Host| {
@@ -168,7 +168,8 @@ impl Nemesis {
         };
         self.needs_recovery = true;
         self.copies.fill(None);
-        (cluster.judge.promises.is_forced, cluster.judge.promises.keeps_commits) = (true, false);
+        (cluster.checker.promises.is_forced, cluster.checker.promises.keeps_commits) =
+            (true, false);
         for host in lost {
             cluster.note(name, host);
             cluster.replace_disk(host, FaultDisk::new());
@@ -178,13 +179,13 @@ impl Nemesis {
 
 /// Whether a majority of the voters keeps its disks if one more is lost.
 fn can_lose_voter(cluster: &Cluster) -> bool {
-    let agreed = &cluster.judge.agreed;
+    let agreed = &cluster.checker.agreed;
     let Some(newest) = agreed.newest() else { return false };
     let mut views =
         cluster.world.machines.iter().filter_map(|machine| machine.node()?.control_plane.view());
     let is_settled = agreed.voters_changed_at + 2 * SECOND < cluster.world.now
         && views.all(|view| view.voters == newest.voters)
         && newest.state.barred.is_empty();
-    let lost = newest.voters.intersection(&cluster.judge.promises.lost).count();
+    let lost = newest.voters.intersection(&cluster.checker.promises.lost).count();
     is_settled && lost + 1 < newest.voters.len().div_ceil(2)
 }

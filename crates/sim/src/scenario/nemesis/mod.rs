@@ -91,7 +91,7 @@ impl Nemesis {
                 Delayed::Kill(host) if cluster.is_running(host) => cluster.kill(host),
                 Delayed::Kill(_) => {}
                 Delayed::FreeDisk(host) => {
-                    cluster.world.machines[host].plan_disk(|it| it.capacity_bytes = None)
+                    cluster.world.machines[host].plan_disk(|it| it.capacity_bytes = None);
                 }
                 Delayed::RestoreSyncTime(host, time) => {
                     let machine = &mut cluster.world.machines[host];
@@ -107,7 +107,7 @@ impl Nemesis {
             self.next_at = NEVER;
             return self.disarm(cluster);
         }
-        self.next_at = self.until.min(now + cluster.world.dice.below(2 * cluster.plan.fault_gap));
+        self.next_at = self.until.min(now + cluster.world.rng.below(2 * cluster.plan.fault_gap));
         self.inject(cluster);
     }
 
@@ -126,13 +126,13 @@ impl Nemesis {
 
     fn inject(&mut self, cluster: &mut Cluster) {
         let any = cluster.any_host();
-        let host = if cluster.world.dice.one_in(2) { cluster.leader_near(any) } else { any };
+        let host = if cluster.world.rng.one_in(2) { cluster.leader_near(any) } else { any };
         if !cluster.is_running(host) {
             return;
         }
-        match cluster.world.dice.below(16) {
+        match cluster.world.rng.below(16) {
             0..=2 => self.crash(cluster, host),
-            3 => self.ambushes.push(cluster.world.dice.one_of(AMBUSHES)),
+            3 => self.ambushes.push(cluster.world.rng.one_of(AMBUSHES)),
             4..=7 => self.break_network(cluster, host),
             8..=11 => self.fail_in_part(cluster, host),
             _ => self.lose_data(cluster, host),
@@ -141,8 +141,8 @@ impl Nemesis {
 
     fn crash(&mut self, cluster: &mut Cluster, host: Host) {
         let raft_leader =
-            cluster.judge.agreed.newest().and_then(|view| cluster.host_of(view.raft_leader?));
-        match (cluster.world.dice.below(6), raft_leader) {
+            cluster.checker.agreed.newest().and_then(|view| cluster.host_of(view.raft_leader?));
+        match (cluster.world.rng.below(6), raft_leader) {
             (0, _) => {
                 cluster.note("clean restarts", host);
                 cluster.world.terminate(host);
@@ -170,11 +170,11 @@ impl Nemesis {
         let ambush = self.ambushes.remove(at);
         let host = if ambush.hits_leader { cluster.leader_near(host) } else { host };
         cluster.note(ambush.name, host);
-        if !ambush.hits_leader && cluster.world.dice.one_in(2) {
+        if !ambush.hits_leader && cluster.world.rng.one_in(2) {
             return cut_off(cluster, host);
         }
-        let within = cluster.world.dice.one_of([2 * MS, 10 * MS, 60 * MS]);
-        let at = cluster.world.now + cluster.world.dice.below(within);
+        let within = cluster.world.rng.one_of([2 * MS, 10 * MS, 60 * MS]);
+        let at = cluster.world.now + cluster.world.rng.below(within);
         self.delay(at, Delayed::Kill(host));
     }
 
@@ -185,10 +185,10 @@ impl Nemesis {
 
     /// Draws the end of a fault that starts now.
     fn draw_end(&mut self, cluster: &mut Cluster) -> Micros {
-        let dice = &mut cluster.world.dice;
+        let rng = &mut cluster.world.rng;
         let longest_ms =
-            dice.one_of([100, 100, 400, 400, 800, 800, 2_000, 2_000, 2_000, 3_000, 7_000, 14_000]);
-        let end = cluster.world.now + dice.within(10..longest_ms) * MS;
+            rng.one_of([100, 100, 400, 400, 800, 800, 2_000, 2_000, 2_000, 3_000, 7_000, 14_000]);
+        let end = cluster.world.now + rng.within(10..longest_ms) * MS;
         self.quiet_at = self.quiet_at.max(end);
         end
     }
@@ -197,6 +197,6 @@ impl Nemesis {
 /// Has the process die after a few more changes to its disk.
 fn cut_off(cluster: &mut Cluster, host: Host) {
     let machine = &mut cluster.world.machines[host];
-    let last = machine.disk.changes_done() + cluster.world.dice.within(1..20);
+    let last = machine.disk.changes_done() + cluster.world.rng.within(1..20);
     machine.plan_disk(|faults| faults.power_off_after = faults.power_off_after.or(Some(last)));
 }

@@ -17,9 +17,9 @@ enum Traffic {
 impl Nemesis {
     pub(super) fn break_network(&mut self, cluster: &mut Cluster, host: Host) {
         let (until, other, sides) =
-            (self.draw_end(cluster), cluster.any_host(), cluster.world.dice.roll());
+            (self.draw_end(cluster), cluster.any_host(), cluster.world.rng.roll());
         let touches = move |from, to| from == host || to == host;
-        let name = match cluster.world.dice.below(12) {
+        let name = match cluster.world.rng.below(12) {
             0..=2 => block(cluster, Traffic::All, until, "isolated nodes", touches),
             3 => {
                 block(cluster, Traffic::Data, until, "nodes cut off from replication only", touches)
@@ -44,7 +44,7 @@ impl Nemesis {
                 (sides >> from ^ sides >> to) & 1 == 1
             }),
             9 => {
-                let latency = cluster.world.dice.one_of([5 * MS, 40 * MS, 250 * MS]);
+                let latency = cluster.world.rng.one_of([5 * MS, 40 * MS, 250 * MS]);
                 for (from, to) in [(host, other), (other, host)] {
                     cluster.world.network.lock().routes[from][to].latency = latency;
                     self.delay(until, Delayed::RestoreLatency(from, to));

@@ -21,21 +21,21 @@ const HIDDEN_FROM_STATUS: [&str; 4] =
 impl Nemesis {
     pub(super) fn fail_in_part(&mut self, cluster: &mut Cluster, host: Host) {
         let until = self.draw_end(cluster);
-        let (machine, dice) = (&mut cluster.world.machines[host], &mut cluster.world.dice);
-        let name = match dice.below(12) {
+        let (machine, rng) = (&mut cluster.world.machines[host], &mut cluster.world.rng);
+        let name = match rng.below(12) {
             0..=2 => {
                 machine.stall(&Thread::ALL, until);
                 "pauses"
             }
             3 => {
                 machine.stall(
-                    &[Thread::WORKERS[dice.below(machine.config.workers as u64) as usize]],
+                    &[Thread::WORKERS[rng.below(machine.config.workers as u64) as usize]],
                     until,
                 );
                 "stuck workers"
             }
             4 | 5 => {
-                machine.stall(&[dice.one_of(BACKGROUND)], until);
+                machine.stall(&[rng.one_of(BACKGROUND)], until);
                 "stuck background threads"
             }
             6 => {
@@ -48,12 +48,12 @@ impl Nemesis {
             }
             8 => {
                 let usual =
-                    std::mem::replace(&mut machine.sync_time, dice.within(30 * MS..300 * MS));
+                    std::mem::replace(&mut machine.sync_time, rng.within(30 * MS..300 * MS));
                 self.delay(until, Delayed::RestoreSyncTime(host, usual));
                 "slow disks"
             }
             9 | 10 => {
-                let capacity = machine.disk.used_bytes() + dice.below(200);
+                let capacity = machine.disk.used_bytes() + rng.below(200);
                 machine.plan_disk(|faults| faults.capacity_bytes = Some(capacity));
                 self.delay(until, Delayed::FreeDisk(host));
                 "full disks"
@@ -61,14 +61,14 @@ impl Nemesis {
             // The merging modes rely on the timekeeper, which is not simulated.
             _ if cluster.plan.is_merging() => return,
             _ => {
-                let offset_ms = dice.below(6_000) as i64 - 3_000;
+                let offset_ms = rng.below(6_000) as i64 - 3_000;
                 let before = std::mem::replace(&mut machine.clock.offset_ms, offset_ms);
-                cluster.judge.promises.clock_stepped_at = Some(cluster.world.now);
+                cluster.checker.promises.clock_stepped_at = Some(cluster.world.now);
                 if offset_ms < before { "clock steps back" } else { "clock steps forward" }
             }
         };
         if HIDDEN_FROM_STATUS.contains(&name) {
-            let promises = &mut cluster.judge.promises;
+            let promises = &mut cluster.checker.promises;
             promises.hides_faults_until = promises.hides_faults_until.max(until);
         }
         cluster.note(name, host);

@@ -21,13 +21,13 @@ impl Operator {
         acts: bool,
     ) -> Option<Order> {
         let host = cluster.any_host();
-        let view = cluster.judge.agreed.newest().cloned()?;
+        let view = cluster.checker.agreed.newest().cloned()?;
         reach(cluster, host)?.control_plane.view().filter(|own| own.state.members.len() > 1)?;
         let is_sharded = cluster.plan.shards > 1 && stage != Stage::Forming;
-        if is_sharded && acts && cluster.world.dice.below(4) > 0 {
+        if is_sharded && acts && cluster.world.rng.below(4) > 0 {
             return self.reshard(cluster, host, &view);
         } else if is_sharded
-            && cluster.world.dice.below(4) > 0
+            && cluster.world.rng.below(4) > 0
             && let Some(order) = self.tend_shards(cluster, host, &view)
         {
             return Some(order);
@@ -41,7 +41,7 @@ impl Operator {
             Stage::Faults if acts => act(cluster, host),
             Stage::Faults if cluster.plan.alters_policy => self.alter_policy(cluster, host),
             Stage::Faults => {
-                cluster.world.dice.one_in(8).then(|| remove_lost(cluster, host, &view))?
+                cluster.world.rng.one_in(8).then(|| remove_lost(cluster, host, &view))?
             }
             Stage::Healing(since) => {
                 let is_late = cluster.world.now > since + 3 * SECOND;
@@ -61,7 +61,7 @@ impl Operator {
         let is_old = |host: &Host| {
             cluster.node_id(*host).is_some_and(|node| {
                 cluster
-                    .judge
+                    .checker
                     .agreed
                     .newest()
                     .is_some_and(|view| view.state.members.contains_key(&node))
@@ -86,13 +86,13 @@ impl Operator {
                 false => cluster.replace_disk(host, FaultDisk::new()),
             }
         }
-        cluster.judge.promises.lost.extend(kept.and_then(|host| cluster.node_id(host)));
+        cluster.checker.promises.lost.extend(kept.and_then(|host| cluster.node_id(host)));
         let machine = &mut cluster.world.machines[survivor];
         machine.plan_disk(|faults| *faults = Default::default());
         if let Err(error) =
             recover_cluster(&machine.disk, machine.clock.wall_ms(cluster.world.now), |_| true)
         {
-            cluster.judge.fail("recovery", error.to_string());
+            cluster.checker.fail("recovery", error.to_string());
         }
     }
 }
@@ -116,26 +116,27 @@ fn configure(cluster: &Cluster, host: Host, view: &ControlView) -> Option<Order>
 impl Operator {
     /// Whether a managed cluster has all the policies that the plan asks for.
     pub(in crate::scenario) fn is_configured(cluster: &Cluster) -> bool {
-        cluster.judge.agreed.newest().is_some_and(|view| configure(cluster, 0, view).is_none())
+        cluster.checker.agreed.newest().is_some_and(|view| configure(cluster, 0, view).is_none())
     }
 }
 
 fn act(cluster: &mut Cluster, host: Host) -> Option<Order> {
     let other = cluster.any_host();
     let node = cluster.node_id(other)?;
-    let is_forced = cluster.plan.is_reckless && cluster.world.dice.one_in(2);
-    match cluster.world.dice.below(6) {
+    let is_forced = cluster.plan.is_reckless && cluster.world.rng.one_in(2);
+    match cluster.world.rng.below(6) {
         0 | 1 => Some(request_failover(cluster, host, Some(node), is_forced)),
         2 if cluster.plan.far_from == cluster.plan.nodes => {
             Some(request_failover(cluster, host, None, is_forced))
         }
         // A node that has just lost its disk may still count as alive.
-        3 if cluster.judge.promises.lost.is_empty() => {
-            cluster.judge.agreed.voters_changed_at = cluster.world.now + 3 * SECOND;
+        3 if cluster.checker.promises.lost.is_empty() => {
+            cluster.checker.agreed.voters_changed_at = cluster.world.now + 3 * SECOND;
             Some((host, format!("CLUSTER DEMOTE-VOTER {node}")))
         }
         _ => {
-            let node = cluster.judge.agreed.newest()?.state.barred.first().copied().unwrap_or(node);
+            let node =
+                cluster.checker.agreed.newest()?.state.barred.first().copied().unwrap_or(node);
             Some((host, format!("CLUSTER PROMOTE-VOTER {node}")))
         }
     }
@@ -148,7 +149,7 @@ fn request_failover(
     is_forced: bool,
 ) -> Order {
     cluster.note(if is_forced { "failovers forced" } else { "failovers requested" }, host);
-    let promises = &mut cluster.judge.promises;
+    let promises = &mut cluster.checker.promises;
     promises.named.extend(to);
     promises.is_forced |= is_forced;
     promises.keeps_commits &= !is_forced;
@@ -159,7 +160,7 @@ fn request_failover(
 /// Starts a failover that the cluster may not start by itself.
 fn fail_over(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Order> {
     let shard = view.state.shards.get(&cluster.world.machines[host].node()?.sharding.shard())?;
-    let lost = &cluster.judge.promises.lost;
+    let lost = &cluster.checker.promises.lost;
     let leads = cluster
         .host_of(shard.leader)
         .and_then(|it| reach(cluster, it))
@@ -171,16 +172,16 @@ fn fail_over(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Or
     let plan = &cluster.plan;
     let needs_choice = plan.is_failover_manual || plan.far_from < plan.nodes;
     let lacks_reports = electable.len() < shard.reports_needed();
-    let to = cluster.world.dice.pick(&electable).copied().filter(|_| !lacks_reports);
+    let to = cluster.world.rng.pick(&electable).copied().filter(|_| !lacks_reports);
     (needs_choice || lacks_reports).then(|| request_failover(cluster, host, to, lacks_reports))
 }
 
 /// Removes a member whose disk is lost, and empties a directory that is an old copy.
 fn remove_lost(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Order> {
-    let mut lost = cluster.judge.promises.lost.iter().copied();
+    let mut lost = cluster.checker.promises.lost.iter().copied();
     let node = lost.find(|node| view.state.members.contains_key(node))?;
     if let Some(restored) =
-        cluster.host_of(node).filter(|_| cluster.judge.promises.restored.contains(&node))
+        cluster.host_of(node).filter(|_| cluster.checker.promises.restored.contains(&node))
     {
         cluster.replace_disk(restored, FaultDisk::new());
         return None;

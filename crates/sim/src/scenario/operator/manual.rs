@@ -92,7 +92,7 @@ impl Operator {
         };
         let is_known = self.history.entries().contains(&last)
             || cluster.node_id(cluster.intended) == Some(last.leader);
-        (is_known || !cluster.judge.promises.keeps_commits).then(|| epochs.position(end))
+        (is_known || !cluster.checker.promises.keeps_commits).then(|| epochs.position(end))
     }
 }
 
@@ -103,7 +103,7 @@ fn has_witness(cluster: &Cluster, reports: &[(Position, Host)]) -> bool {
     let missing = members.nodes.iter().filter(|node| !has_reported(**node)).count();
     missing == 0
         || reports.iter().any(|(_, host)| *host == cluster.intended)
-        || !cluster.judge.promises.keeps_commits
+        || !cluster.checker.promises.keeps_commits
         || match members.acks {
             Acks::Async => !cluster.plan.alters_policy,
             Acks::SemiSync(k) => missing < k as usize,
@@ -115,7 +115,7 @@ fn has_witness(cluster: &Cluster, reports: &[(Position, Host)]) -> bool {
 fn act(cluster: &mut Cluster) -> Option<Order> {
     let (host, other) = (cluster.any_host(), cluster.any_host());
     reach(cluster, host).filter(|_| host != cluster.intended)?;
-    match cluster.world.dice.below(3) {
+    match cluster.world.rng.below(3) {
         0 => {
             cluster.note("switchovers", cluster.intended);
             Some((cluster.intended, format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")))
@@ -123,7 +123,7 @@ fn act(cluster: &mut Cluster) -> Option<Order> {
         _ if !cluster.plan.is_reckless => None,
         1 => {
             cluster.note("reckless promotions", host);
-            (cluster.intended, cluster.judge.promises.keeps_commits) = (host, false);
+            (cluster.intended, cluster.checker.promises.keeps_commits) = (host, false);
             Some((host, "REPLICAOF NO ONE".to_owned()))
         }
         _ => (host != other).then(|| (host, format!("REPLICAOF {} {CLIENT_PORT}", ip_of(other)))),
@@ -151,7 +151,7 @@ fn forget_lost(cluster: &mut Cluster, leader: &Node) -> Option<Order> {
         .replication
         .members()
         .into_iter()
-        .find(|node| cluster.judge.promises.lost.contains(node))?;
+        .find(|node| cluster.checker.promises.lost.contains(node))?;
     cluster.world.coverage.note("members forgotten");
     Some((cluster.intended, format!("REPLICATION FORGET {lost}")))
 }

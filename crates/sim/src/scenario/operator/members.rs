@@ -29,7 +29,8 @@ impl Operator {
                 .alter_policy(cluster, host)
                 .filter(|_| is_whole && cluster.plan.topology == Topology::Regions);
         }
-        let mut lost = cluster.judge.promises.lost.iter().filter_map(|node| table.member_of(*node));
+        let mut lost =
+            cluster.checker.promises.lost.iter().filter_map(|node| table.member_of(*node));
         if let Some((_, member)) = lost.find(|(_, member)| member.state != State::Removed) {
             cluster.world.coverage.note("members replaced");
             return Some((host, format!("MEMBER REMOVE {} FORCE", member.name)));
@@ -52,7 +53,7 @@ impl Operator {
                 let node = cluster.node_id(spare)?;
                 cluster.replace_disk(spare, FaultDisk::new());
                 cluster.park(spare);
-                cluster.judge.promises.departed.insert(node);
+                cluster.checker.promises.departed.insert(node);
                 None
             }
             _ => None,

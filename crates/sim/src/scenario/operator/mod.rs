@@ -68,7 +68,7 @@ impl Operator {
     }
 
     pub(super) fn on_due(&mut self, cluster: &mut Cluster, stage: Stage) {
-        self.due = cluster.world.now + cluster.world.dice.within(40..160) * MS;
+        self.due = cluster.world.now + cluster.world.rng.within(40..160) * MS;
         let machines = &cluster.world.machines;
         self.awaited.take_if(|(it, starts)| {
             machines[it.host].node().is_none() || machines[it.host].starts != *starts
@@ -79,9 +79,9 @@ impl Operator {
         let acts = stage == Stage::Faults && cluster.world.now >= self.next_action_at;
         if acts {
             self.next_action_at =
-                cluster.world.now + cluster.world.dice.below(2 * cluster.plan.action_gap);
-            if cluster.plan.alters_policy && cluster.world.dice.one_in(3) {
-                self.policy = draw_policy(cluster.plan.data_nodes(), &mut cluster.world.dice);
+                cluster.world.now + cluster.world.rng.below(2 * cluster.plan.action_gap);
+            if cluster.plan.alters_policy && cluster.world.rng.one_in(3) {
+                self.policy = draw_policy(cluster.plan.data_nodes(), &mut cluster.world.rng);
             }
         }
         let order = match cluster.plan.topology {
@@ -131,6 +131,6 @@ fn reach(cluster: &Cluster, host: Host) -> Option<Arc<Node>> {
 /// Frequent snapshots shorten the logs, so that lagging followers need full syncs.
 fn snapshot(cluster: &mut Cluster, stage: Stage) -> Option<Order> {
     let host = cluster.any_host();
-    let is_due = stage == Stage::Faults && cluster.world.dice.one_in(5);
+    let is_due = stage == Stage::Faults && cluster.world.rng.one_in(5);
     reach(cluster, host).filter(|_| is_due).map(|_| (host, "BGSAVE".to_owned()))
 }

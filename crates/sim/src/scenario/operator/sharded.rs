@@ -20,7 +20,7 @@ impl Operator {
             self.wants_spares ^= true;
             return None;
         }
-        cluster.world.dice.one_in(3).then(|| {
+        cluster.world.rng.one_in(3).then(|| {
             cluster.note("rebalances cancelled", host);
             (host, "CLUSTER REBALANCE CANCEL".to_owned())
         })
@@ -62,7 +62,7 @@ impl Operator {
 
     /// Why the slots are not where the operator wants them, if they are not.
     pub(in crate::scenario) fn unfinished_resharding(&self, cluster: &Cluster) -> Option<String> {
-        let sharding = &cluster.judge.agreed.newest()?.state.sharding;
+        let sharding = &cluster.checker.agreed.newest()?.state.sharding;
         let is_finished = sharding.shards.len().max(1) == self.wanted_shards(cluster)
             && sharding.rebalance.is_none()
             && plan(sharding).is_empty();
@@ -80,7 +80,7 @@ fn retire(cluster: &mut Cluster, view: &ControlView) {
             cluster.node_id(host).is_some_and(|node| view.state.members.contains_key(&node));
         if shard.0 > 0 && !view.state.sharding.shards.contains_key(&shard) && !is_member {
             cluster.note("nodes retired", host);
-            cluster.judge.promises.retired.insert(shard);
+            cluster.checker.promises.retired.insert(shard);
             cluster.replace_disk(host, FaultDisk::new());
             cluster.park(host);
         }

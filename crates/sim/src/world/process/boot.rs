@@ -11,7 +11,7 @@ use trefoil_log::FaultDisk;
 use trefoil_node::startup::{Environment, Opened, join_addresses};
 use trefoil_replica::membership::{Admission, AdmissionOptions, Admitted, MembershipInput, Need};
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::world::address::{CLIENT_PORT, ip_of, peer_address};
 use crate::world::clock::{uptime_ms, wall_ms};
 use crate::world::control_network::{Datagrams, Directory};
@@ -35,9 +35,9 @@ impl Booting {
         machine: &Machine,
         network: &Network,
         directory: &Directory,
-        dice: &mut Dice,
+        rng: &mut Rng,
     ) -> Result<Booting, Box<dyn Error>> {
-        let mut random = Dice::new(dice.roll());
+        let mut random = Rng::new(rng.roll());
         let environment = Environment {
             uptime_ms,
             wall_ms,
@@ -55,7 +55,7 @@ impl Booting {
             addresses: addresses(host),
             has_peer_listener: true,
             seeds: join_addresses(settings)?,
-            new_cluster: ClusterId(dice.roll().into()),
+            new_cluster: ClusterId(rng.roll().into()),
             wall_ms: wall_ms(),
         };
         let admit = || Admission::new(settings, disk.clone(), options, uptime_ms());

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_cluster::control::ControlOptions;
 use trefoil_log::FaultDisk;
 use trefoil_node::control::{ControlDriver, ControlInput};
-use trefoil_node::event_loop::{Mailboxes, ProcessHooks, Waker};
+use trefoil_node::event_loop::{Mailboxes, ProcessHooks};
+use trefoil_node::node::Node;
 use trefoil_node::startup::{Endpoints, LiveRegion, Opened, Started};
 use trefoil_replica::applier::Applier;
 use trefoil_replica::membership::Admitted;
@@ -21,7 +22,7 @@ use trefoil_replica::wal_tasks::LogTasks;
 
 use super::boot::addresses;
 use super::{Booting, Merging, Phase, Process};
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::world::address::{CLIENT_PORT, PEER_PORT, ip_of};
 use crate::world::carrier::Carrier;
 use crate::world::clock::{uptime_ms, wall_ms};
@@ -54,28 +55,22 @@ impl ProcessHooks for Wakeups {
 pub(in crate::world) fn start(
     booting: Booting,
     config: &Config,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) -> Result<Process, Box<dyn Error>> {
     let Booting { opened, admitted, datagrams, .. } = booting;
     let (host, network) = (datagrams.host, datagrams.network.clone());
     let wakeups = Wakeups::default();
-    let waker = |thread: &Thread| -> Waker {
-        let (wakeups, thread) = (wakeups.clone(), *thread);
-        Box::new(move || wakeups.wake(thread))
-    };
-    let wakers = Thread::WORKERS[..config.workers].iter().map(waker).collect();
+    let wakers = Thread::WORKERS[..config.workers].iter().map(|it| wakeups.waker(*it)).collect();
     let mailboxes = Arc::new(Mailboxes::new(wakers, Box::new(wakeups.clone())));
     let Started { node, disk, loaded, options, peers, role, members, control, control_storage } =
         recover(host, opened, admitted.as_ref(), config, &mailboxes)?;
     let merging = admitted.map(|admitted| Merging::new(disk.clone(), admitted, datagrams.clone()));
-    node.regions
-        .iter()
-        .for_each(|regions| regions.redial.on_subscribe.set(waker(&Thread::Receivers)));
+    set_hooks(&node, &wakeups);
 
     let datagrams =
         Datagrams { plane: Plane::Control, generation: control.own.generation, ..datagrams };
     let control =
-        ControlDriver::new(Arc::clone(&node), control, datagrams, dice.roll(), uptime_ms())?;
+        ControlDriver::new(Arc::clone(&node), control, datagrams, rng.roll(), uptime_ms())?;
     let replica = || Arc::clone(&node.replica);
     let tasks = LogTasks { replica: replica(), disk: disk.clone(), options };
     let (on_log, on_applied) = (Arc::clone(&mailboxes), Arc::clone(&mailboxes));
@@ -91,16 +86,13 @@ pub(in crate::world) fn start(
         writes_log: Rc::default(),
     };
     let worker = |index| {
-        WorkerThread::new(Surroundings { index, ..surroundings.clone() }, dice.roll() as u32)
+        WorkerThread::new(Surroundings { index, ..surroundings.clone() }, rng.roll() as u32)
     };
     let snapshotter =
         Snapshotter::new(replica(), disk.clone(), loaded.report.snapshot_lsn, wall_ms);
     let (for_peers, slots) = (replica(), SlotContext::new(replica()));
-    let slot_links = vec![
-        Carrier::new(Exporter::new(Arc::clone(&slots), disk.clone()), Thread::Slots, None),
-        Carrier::new(CatalogSender::new(Arc::clone(&slots)), Thread::Slots, None),
-    ];
-    node.sharding.on_change.set(waker(&Thread::Slots));
+    let slot_links = slot_carriers(&slots, &disk);
+
     Ok(Process {
         host,
         network,
@@ -127,6 +119,20 @@ pub(in crate::world) fn start(
         control_jobs: Vec::new(),
         node,
     })
+}
+
+fn set_hooks(node: &Node, wakeups: &Wakeups) {
+    node.sharding.on_change.set(wakeups.waker(Thread::Slots));
+    if let Some(regions) = &node.regions {
+        regions.redial.on_subscribe.set(wakeups.waker(Thread::Receivers));
+    }
+}
+
+fn slot_carriers(slots: &Arc<SlotContext>, disk: &FaultDisk) -> Vec<Carrier> {
+    vec![
+        Carrier::new(Exporter::new(Arc::clone(slots), disk.clone()), Thread::Slots, None),
+        Carrier::new(CatalogSender::new(Arc::clone(slots)), Thread::Slots, None),
+    ]
 }
 
 fn recover(

@@ -5,13 +5,13 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 /// A portable generator: a seed replays the same run on every platform.
 #[derive(Clone, Debug)]
-pub struct Dice(SplitMix64);
+pub struct Rng(SplitMix64);
 
-impl Dice {
-    /// Dice with this seed.
+impl Rng {
+    /// A generator with this seed.
     #[must_use]
-    pub fn new(seed: u64) -> Dice {
-        Dice(SplitMix64::seed_from_u64(seed))
+    pub fn new(seed: u64) -> Rng {
+        Rng(SplitMix64::seed_from_u64(seed))
     }
 
     /// The next 64 bits.
