@@ -88,11 +88,12 @@ fn carry_out<D: Disk>(
         Task::Cut { to, rebuild } => cut(to, rebuild, driver, (replica, disk), options),
         Task::Install { identity, archive: is_foreign, fork } => {
             let has_diverged = !is_foreign && fork < replica.log.appended();
-            if has_diverged && let Err(error) = archive(fork, driver, (replica, disk)) {
-                return Ok(Outcome::Failed(error.to_string()));
-            }
             // Diverged records that have left the log remain only in the old snapshot.
-            let keeps_files = is_foreign || (has_diverged && fork < replica.log.state().floor);
+            let mut keeps_files = is_foreign || (has_diverged && fork < replica.log.state().floor);
+            if has_diverged && let Err(error) = archive(fork, driver, (replica, disk)) {
+                tracing::warn!("the diverged records are kept only as aside-* files: {error}");
+                keeps_files = true;
+            }
             let old = if keeps_files { OldData::Aside } else { OldData::Remove };
             let part = Some(INCOMING.to_owned());
             let with = Replacement { part, identity, used_epoch: used_epoch(replica), old };

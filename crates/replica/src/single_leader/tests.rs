@@ -40,7 +40,7 @@ fn seen_before_an_exchange(role: SavedRole, remote: Option<Lsn>) -> Position {
     let place = (role, SavedMembers::default());
     let mut peers = Peers::new(Arc::clone(&replica), disk, options(), place, 0);
     replica.replication.set_remote(remote);
-    peers.change = Some(Transition::install(None));
+    peers.change = Some(Transition::install(None, Lsn(1)));
     peers.step(1);
     match replica.sessions.reload_after(0) {
         Some(Reload::SameCluster(shown)) => shown,
