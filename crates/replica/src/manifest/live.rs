@@ -117,8 +117,8 @@ impl Manifest {
             // The founding members store their shards from the start, as in a static list.
             let assigned = map.shards_of(map.own()).among(Shards::DATA);
             map = map.starting_with(assigned);
-        } else if is_first_start {
-            // Shards may have moved already, so even a founding member copies its own.
+        } else if is_first_start || table.version.group.founder != node {
+            // Shards may have moved already, so a founding member has only those that its log names.
             map = map.starting_with(Shards::NONE);
         }
         settings.replication.live_maps.get_or_init(|| MapHistory::new(map));
