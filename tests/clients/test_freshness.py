@@ -290,7 +290,9 @@ def test_a_token_carries_a_session_to_another_node(shared):
     assert leader.execute_command("SESSION", "RESUME", follower.execute_command("SESSION", "TOKEN")) == b"OK"
     with pytest.raises(redis.ResponseError, match="invalid session token"):
         follower.execute_command("SESSION", "RESUME", "nonsense")
-    foreign = shared[2].client().execute_command("SESSION", "TOKEN")
+    stranger = shared[2].client(single_connection_client=True)
+    stranger.set("k", "foreign")
+    foreign = stranger.execute_command("SESSION", "TOKEN")
     with pytest.raises(redis.ResponseError, match="LOSTBRANCH"):
         follower.execute_command("SESSION", "RESUME", foreign)
 

@@ -168,7 +168,7 @@ impl Session {
 
     /// Continues from a token's position that could not be verified. Only this connection waits for it.
     pub fn resume_unverified(&mut self, at: Position) {
-        self.clock().claim = Some(at);
+        self.clock().claim = Some(at).filter(|_| !is_planted(Defect::SessionForgotten));
         self.skip_probe();
     }
 
@@ -180,6 +180,7 @@ impl Session {
     /// Forgets the unverified token.
     pub fn drop_claim(&mut self) {
         self.clock().claim = None;
+        self.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
         self.end_verification();
     }
 

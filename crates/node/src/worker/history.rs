@@ -3,11 +3,14 @@
 //! A follower checks a session before each data command. A leader's history cannot change, so it checks each
 //! connection once per role generation.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_clock::{FeatureLevel, Lsn, Position};
 use trefoil_replica::sessions::ProbeState;
 use trefoil_replication::single_leader::{Consistency, History, Verdict};
 use trefoil_wire::resp::ReplyBuf;
 
+use super::follower_read::ReadRoute;
 use super::role::{Kind, needs_leader};
 use super::{Flow, Ran, Worker};
 use crate::session::{Restrictions, Session};
@@ -64,7 +67,12 @@ impl Worker {
         if !is_guarded {
             return None;
         }
-        if text == UNDECIDED && !is_leading && self.is_probing_for(session) {
+        let patience_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        if text == UNDECIDED
+            && !is_leading
+            && self.is_probing_for(session)
+            && self.wait_or_forward(session, patience_ms) == ReadRoute::Wait
+        {
             self.expect_change();
             return Some(Ran::independent(Flow::Retry));
         }

@@ -52,7 +52,7 @@ fn only_what_is_left_of_a_transaction_is_waited_for() {
         node.run(pusher, "EXEC")
     };
     assert_eq!(queue(&mut node, &mut pusher, &["RPUSH a x", "DEL a"]), "*2 :1 :1");
-    assert_eq!(roused(&node), []);
+    assert!(roused(&node).is_empty());
     assert_eq!(
         queue(&mut node, &mut pusher, &["RPUSH b 1", "RPUSH a 2", "LPUSH a 3"]),
         "*3 :1 :1 :2"
@@ -109,7 +109,7 @@ fn a_swap_brings_what_the_other_database_has() {
     let (mut client, mut other) = (node.client(), node.client());
     wait(&mut node, &mut client, "BLPOP k 0");
     node.check(&mut other, &[("SELECT 1", "+OK"), ("RPUSH k 1 2", ":2")]);
-    assert_eq!(roused(&node), []);
+    assert!(roused(&node).is_empty());
     node.check(&mut other, &[("SWAPDB 0 1", "+OK"), ("SELECT 0", "+OK"), ("LLEN k", ":1")]);
     node.check(&mut client, &[("BLPOP k 0", "*2 $1 k $1 1")]);
 }
@@ -140,7 +140,7 @@ fn waiting_ends_with_the_time_and_takes_nothing_then() {
     node.pass_ms(1);
     node.check(&mut client, &[("BLMOVE q r LEFT LEFT 0.05", "*-1"), ("PING", "+PONG")]);
     node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
-    assert_eq!(roused(&node), []);
+    assert!(roused(&node).is_empty());
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn nothing_is_taken_out_for_one_who_is_gone() {
     node.workers[0].close(&mut client.session);
     node.check(&mut pusher, &[("RPUSH q x", ":1"), ("LLEN q", ":1")]);
     assert!(node.run(&mut pusher, "INFO clients").contains("blocked_clients:0 "));
-    assert_eq!(roused(&node), []);
+    assert!(roused(&node).is_empty());
 }
 
 #[test]
