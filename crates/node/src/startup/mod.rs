@@ -218,7 +218,6 @@ impl<D: Disk + 'static> Recovered<D> {
         node.control_plane.lease.set_clock(environment.uptime_ms);
         node.control_plane.set_managed(control.is_managed());
         policy::apply(&node).map_err(StartupError::SaveManifest)?;
-        assert!(!node.replication.is_leading(), "only the replication driver assigns a role");
         let client_port = control.own.addresses.client_port;
         Ok(Started {
             peers: peers_options(&node.settings, environment, &loaded.report, client_port),

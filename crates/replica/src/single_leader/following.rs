@@ -131,9 +131,6 @@ impl<D: Disk> Peers<D> {
         replica.log.set_urgent(true);
         replica.outbox.set_wanted(false);
         replica.hide();
-        if is_planted(Defect::ServesBeforeReady) {
-            replica.replication.set_ready(true);
-        }
         replica.replication.set_remote(None);
         replica.replication.set_followers(Vec::new());
         self.part = Part::Following(Box::new(Following {

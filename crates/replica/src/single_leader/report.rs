@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{
     CloseReason, FollowerCloseReason, FollowerEvent, FollowerState as CoreState, LeaderEvent,
@@ -122,7 +123,9 @@ impl<D: Disk> Peers<D> {
 
     fn report_leader(&self) {
         let Part::Following(following) = &self.part else { return };
-        if !following.core.is_ready() {
+        if is_planted(Defect::ServesBeforeReady) {
+            self.replica.replication.set_ready(true);
+        } else if !following.core.is_ready() {
             // The core has an action for becoming ready, but none for ceasing to be.
             self.replica.hide();
         }

@@ -20,6 +20,9 @@ impl Checker {
     }
 
     pub(super) fn check_freshness(&mut self, lists: &[Vec<WriteId>]) {
+        if self.promises.has_skipped_epoch {
+            return;
+        }
         let finding = self.history.reads.iter().find_map(|read| {
             let (time, list) = (read.fresh_as_of?, &lists[read.key]);
             let is_owed = |id: &&WriteId| {

@@ -55,6 +55,9 @@ pub(crate) fn alerts(world: &World, asked: Host) -> Vec<Alert> {
 impl Checker {
     /// A write got an error or no reply.
     pub(crate) fn on_write_failed(&mut self, now: Micros, host: Host) {
+        if self.promises.witness == Some(host) {
+            return;
+        }
         let outage =
             self.outages.entry(host).or_insert(Outage { since: now, latest: now, failures: 0 });
         (outage.latest, outage.failures) = (now, outage.failures + 1);

@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 
 use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
-use crate::world::{Micros, World};
+use crate::world::{Host, Micros, World};
 pub(crate) use convergence::diverged_key;
 pub(crate) use history::{
     History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
@@ -52,6 +52,10 @@ pub(crate) struct Promises {
     pub(crate) retired: BTreeSet<ShardId>,
     /// Failovers follow the election rule, so a record that followers acknowledged survives (P3, P4).
     pub(crate) keeps_commits: bool,
+    /// The operator has promoted a node that missed an epoch, which can bring lost writes back.
+    pub(crate) has_skipped_epoch: bool,
+    /// The machine that holds no data, and refuses all writes.
+    pub(crate) witness: Option<Host>,
     /// Every acknowledgement waits for followers.
     pub(crate) is_always_strict: bool,
     /// Leaders sync before they reply (P1).

@@ -1,5 +1,5 @@
-//! P9: in a managed cluster, a node leads only in an epoch that it was granted, and a shard has at most one valid
-//! lease at any moment.
+//! P9: in a managed cluster, a node leads only in an epoch that it was granted, a shard has at most one valid lease at
+//! any moment, and a leader without a lease acknowledges nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +22,8 @@ pub(super) struct Leaders {
     pub(super) stale_at: Option<Micros>,
     /// For each shard, the epoch whose lease has been renewed without a gap, and since when.
     pub(super) steady_since: BTreeMap<ShardId, (Epoch, Micros)>,
+    /// The leaders without a valid lease, and since when.
+    unleased_since: BTreeMap<Host, Micros>,
     /// The epochs that a Raft leader has proposed to revoke.
     pub(super) revoked: BTreeSet<(ShardId, Epoch)>,
 }
@@ -45,10 +47,20 @@ impl Checker {
         }
     }
 
+    /// Checks the acknowledgement of a write that was sent to `host` at `sent_at`.
+    pub(crate) fn check_leased(&mut self, host: Host, sent_at: Micros) {
+        // The leader of one shard forwards to those of others.
+        let is_own = !self.promises.is_sharded && !self.promises.is_merging;
+        if is_own && self.leaders.unleased_since.get(&host).is_some_and(|since| *since < sent_at) {
+            self.fail("P9: lease", format!("n{host} acknowledges a write without a lease"));
+        }
+    }
+
     pub(super) fn check_leases(&mut self, world: &World) {
         let mut holders: BTreeMap<ShardId, Host> = BTreeMap::new();
         self.leaders.stale_at = self.leaders.stale_at.map(|at| at.min(world.now));
         let steady = std::mem::take(&mut self.leaders.steady_since);
+        let unleased = std::mem::take(&mut self.leaders.unleased_since);
         for (host, machine) in world.machines.iter().enumerate() {
             let Some(node) = machine.node().filter(|node| node.replication.is_leading()) else {
                 continue;
@@ -69,6 +81,10 @@ impl Checker {
                 self.leaders
                     .steady_since
                     .insert(shard, since.copied().unwrap_or((epoch, world.now)));
+            }
+            if lease.is_required() && !lease.is_valid_at(now_ms) {
+                let since = unleased.get(&host).copied().unwrap_or(world.now);
+                self.leaders.unleased_since.insert(host, since);
             }
             if lease.is_valid_at(now_ms)
                 && let Some(other) = holders.insert(shard, host)

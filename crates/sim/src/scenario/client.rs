@@ -184,7 +184,7 @@ impl Client {
         code.into_iter().for_each(|code| world.coverage.note(code));
         match request {
             Request::Append { id, .. } if is_refusal(error) => {
-                checker.history.on_refused(*id, error)
+                checker.history.on_refused(*id, error);
             }
             Request::Append { .. } | Request::Read(_) if !is_refusal(error) && code.is_none() => {
                 checker.fail(
@@ -244,6 +244,7 @@ impl Client {
                     checker.on_session_write(&mut self.session, host, *key, *index, *id);
                 }
                 self.last_write = Some((self.host(), self.sent_at));
+                checker.check_leased(self.host(), self.sent_at);
                 checker.on_acknowledged(world.now, self.host(), *id, indexes);
                 world.coverage.note("acknowledged writes");
             }

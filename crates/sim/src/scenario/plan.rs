@@ -47,6 +47,14 @@ pub(super) struct Plan {
     pub(super) action_gap: Micros,
     pub(super) request_gap: Micros,
     pub(super) restart_after: Micros,
+    pub(super) focus: Option<Focus>,
+}
+
+/// A fault that a run injects much more often than the others, because it does harm only in rare states.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Focus {
+    OldCopies,
+    IsolatedLeaders,
 }
 
 impl Plan {
@@ -95,6 +103,8 @@ impl Plan {
             action_gap: rng.within(300 * MS..2_500 * MS),
             request_gap: rng.within(20 * MS..120 * MS),
             restart_after: rng.within(20 * MS..1_500 * MS),
+            focus: (is_plain && rng.one_in(3))
+                .then(|| rng.one_of([Focus::OldCopies, Focus::IsolatedLeaders])),
         }
     }
 
@@ -128,6 +138,7 @@ impl Plan {
             is_merging: self.is_merging(),
             has_quorums: self.topology == Topology::Leaderless,
             keeps_commits: true,
+            witness: self.witness,
             is_always_strict: blocks && !self.alters_policy && !self.is_merging(),
             syncs_always: self.syncs_always,
             ..Promises::default()

@@ -159,29 +159,29 @@ macro_rules! detects {
 }
 
 detects! {
-    detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 1, ["P3/P4"];
-    detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 1, ["P3:"];
-    detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 1, ["P2"];
-    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 1, ["P3/P4"];
-    detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 1, ["state is history"];
-    detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 1, ["P9"];
-    detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 1, ["rule 13"];
-    detects_a_forgotten_session: Manual, SessionForgotten, 1, ["P7"];
+    detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 4, ["P3/P4"];
+    detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 8, ["P2", "P3:"];
+    detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 7, ["P2"];
+    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 75, ["P3/P4"];
+    detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 20, ["state is history"];
+    detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 7, ["P9"];
+    detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
+    detects_a_forgotten_session: Manual, SessionForgotten, 13, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
-    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 1, ["P3", "P7"];
-    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 1, ["P5"];
-    detects_a_skipped_list_removal: Manual, ListRemovalLost, 1, ["state is history"];
-    detects_a_repeated_list_removal: Manual, ListRemovalTwice, 1, ["state is history"];
-    detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 1, ["state is history"];
-    detects_a_skipped_set_removal: Manual, SetRemovalLost, 1, ["state is history"];
+    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 8, ["P3", "P7"];
+    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 8, ["P5"];
+    detects_a_skipped_list_removal: Manual, ListRemovalLost, 2, ["state is history"];
+    detects_a_repeated_list_removal: Manual, ListRemovalTwice, 2, ["state is history"];
+    detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 2, ["state is history"];
+    detects_a_skipped_set_removal: Manual, SetRemovalLost, 2, ["state is history"];
     detects_a_skipped_score: Manual, ScoreLost, 1, ["state is history"];
-    detects_replies_without_a_lease: Managed, LeaseNotChecked, 1, ["P6", "P7", "P8"];
-    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 1, ["P9: epoch"];
-    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 1, ["P3/P4"];
-    detects_a_grant_during_the_old_lease: Managed, GrantWithoutWait, 1, ["P9: one lease"];
+    detects_replies_without_a_lease: Managed, LeaseNotChecked, 6, ["P9: lease"];
+    detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 7, ["P9: epoch"];
+    detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 2, ["P3/P4"];
+    detects_a_grant_during_the_old_lease: Managed, GrantWithoutWait, 2, ["P9: one lease"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 1, ["P9: barrier"];
-    detects_an_unsynced_vote: Managed, VoteNotSynced, 1, ["control log", "agreement"];
-    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 1, ["P9", "P3/P4", "agreement"];
+    detects_an_unsynced_vote: Managed, VoteNotSynced, 3, ["control log", "agreement"];
+    detects_a_trusted_old_copy: Managed, OldCopyTrusted, 14, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 1, ["P5: max-loss"];
-    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 1, ["deleted data", "P3/P4", "state is history", "P9"];
+    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 7, ["state is history", "deleted data", "P3/P4"];
 }

@@ -105,7 +105,7 @@ impl Nemesis {
     }
 
     /// Puts an old copy of a disk back under the same identity, once the others know that the node had more.
-    fn restore_old_copy(&mut self, cluster: &mut Cluster, host: Host) {
+    pub(super) fn restore_old_copy(&mut self, cluster: &mut Cluster, host: Host) {
         let Some(node) = cluster.node_id(host) else { return };
         let Some(Ok(log)) = self.copies[host].as_ref().map(|copy| storage::read(copy, node)) else {
             for (copy, machine) in self.copies.iter_mut().zip(&cluster.world.machines) {

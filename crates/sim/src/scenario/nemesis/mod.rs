@@ -9,6 +9,7 @@ mod partial;
 use trefoil_log::FaultDisk;
 
 use super::cluster::Cluster;
+use super::plan::Focus;
 use crate::world::{Host, MS, Micros, NEVER};
 
 /// A fault that waits for a log message.
@@ -129,6 +130,11 @@ impl Nemesis {
         let host = if cluster.world.rng.one_in(2) { cluster.leader_near(any) } else { any };
         if !cluster.is_running(host) {
             return;
+        }
+        match cluster.plan.focus.filter(|_| cluster.world.rng.one_in(2)) {
+            Some(Focus::OldCopies) => return self.restore_old_copy(cluster, host),
+            Some(Focus::IsolatedLeaders) => return self.isolate(cluster, cluster.leader_near(any)),
+            None => {}
         }
         match cluster.world.rng.below(16) {
             0..=2 => self.crash(cluster, host),

@@ -3,6 +3,8 @@
 //! Afterwards it acts only where the manual says that it must: for lost disks, with `failover manual`, and across
 //! regions. In all other runs the cluster has to heal by itself.
 
+use std::collections::BTreeSet;
+
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, Granted};
@@ -40,9 +42,11 @@ impl Operator {
             Stage::Surviving(..) => None,
             Stage::Faults if acts => act(cluster, host),
             Stage::Faults if cluster.plan.alters_policy => self.alter_policy(cluster, host),
-            Stage::Faults => {
-                cluster.world.rng.one_in(8).then(|| remove_lost(cluster, host, &view))?
-            }
+            Stage::Faults => cluster
+                .world
+                .rng
+                .one_in(8)
+                .then(|| remove_lost(cluster, host, &view, &self.old_copies))?,
             Stage::Healing(since) => {
                 let is_late = cluster.world.now > since + 3 * SECOND;
                 let barred = view
@@ -51,7 +55,7 @@ impl Operator {
                     .first()
                     .map(|node| (host, format!("CLUSTER PROMOTE-VOTER {node}")));
                 let order = is_late.then(|| fail_over(cluster, host, &view)).flatten();
-                order.or_else(|| remove_lost(cluster, host, &view)).or(barred)
+                order.or_else(|| remove_lost(cluster, host, &view, &self.old_copies)).or(barred)
             }
         }
     }
@@ -176,14 +180,21 @@ fn fail_over(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Or
     (needs_choice || lacks_reports).then(|| request_failover(cluster, host, to, lacks_reports))
 }
 
-/// Removes a member whose disk is lost, and empties a directory that is an old copy.
-fn remove_lost(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Order> {
+/// Removes a member whose disk is lost, and empties a directory that the cluster has reported as an old copy.
+fn remove_lost(
+    cluster: &mut Cluster,
+    host: Host,
+    view: &ControlView,
+    reported: &BTreeSet<NodeId>,
+) -> Option<Order> {
     let mut lost = cluster.checker.promises.lost.iter().copied();
     let node = lost.find(|node| view.state.members.contains_key(node))?;
     if let Some(restored) =
         cluster.host_of(node).filter(|_| cluster.checker.promises.restored.contains(&node))
     {
-        cluster.replace_disk(restored, FaultDisk::new());
+        if reported.contains(&node) {
+            cluster.replace_disk(restored, FaultDisk::new());
+        }
         return None;
     }
     cluster.world.coverage.note("members forgotten");

@@ -78,7 +78,9 @@ impl Operator {
             cluster.world.coverage.note("failovers put off");
             return None;
         }
-        let (_, best) = reports.into_iter().max()?;
+        let (end, best) = reports.into_iter().max()?;
+        cluster.checker.promises.has_skipped_epoch |=
+            self.history.last().is_some_and(|last| end.epoch < last.epoch);
         cluster.note("promotions", best);
         (cluster.intended, self.missing_since) = (best, None);
         Some((best, "REPLICAOF NO ONE".to_owned()))

@@ -7,9 +7,10 @@ mod manual;
 mod members;
 mod sharded;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trefoil_clock::EpochTable;
+use trefoil_clock::{EpochTable, NodeId};
 use trefoil_node::node::Node;
 use trefoil_replication::single_leader::{AckPolicy, OnLost};
 
@@ -48,6 +49,8 @@ pub(super) struct Operator {
     /// Under REPLICAOF: the intended leader's last known history, and since when it has not been seen leading.
     history: EpochTable,
     missing_since: Option<Micros>,
+    /// The nodes that a log message has called old copies.
+    old_copies: BTreeSet<NodeId>,
 }
 
 impl Operator {
@@ -60,11 +63,19 @@ impl Operator {
             wants_spares: false,
             history: EpochTable::default(),
             missing_since: None,
+            old_copies: BTreeSet::new(),
         }
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.awaited.is_none()
+    }
+
+    pub(super) fn on_logged(&mut self, cluster: &Cluster, message: &str) {
+        if message.contains("is an old copy") {
+            let restored = cluster.checker.promises.restored.iter();
+            self.old_copies.extend(restored.filter(|node| message.contains(&node.to_string())));
+        }
     }
 
     pub(super) fn on_due(&mut self, cluster: &mut Cluster, stage: Stage) {
