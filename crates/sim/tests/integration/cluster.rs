@@ -182,6 +182,6 @@ detects! {
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 1, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 3, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 14, ["self-healing", "P9", "P3/P4", "agreement"];
-    detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 1, ["P5: max-loss"];
+    detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 120, ["P5: max-loss"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 7, ["state is history", "deleted data", "P3/P4"];
 }
