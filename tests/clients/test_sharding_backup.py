@@ -78,6 +78,7 @@ def test_a_restore_follows_the_slots_through_migrations(pinned, tmp_path):
     states = [(write(first, b"unsharded"), now())]
     cluster.add_shard()
     second = cluster.nodes[1]
+    until(lambda: second.info("persistence")["backup_state"] == "ok", "a base backup of the empty shard")
     archived(first, second)
     states.append((write(first, b"before"), now()))
     cluster.rebalance()
