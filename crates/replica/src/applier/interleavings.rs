@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use shuttle::thread;
+use shuttle::scheduler::{PctScheduler, RandomScheduler};
+use shuttle::{Config, Runner, thread};
 use trefoil_clock::{Epoch, Hlc, Lsn};
 use trefoil_store::record::{Effect, Stamp};
 
@@ -15,6 +16,14 @@ impl Host for Arc<Bell> {
     fn wake_worker(&self, _worker: usize) {
         self.ring();
     }
+}
+
+fn explore(check: fn()) {
+    let mut config = Config::new();
+    // Building a replica overflows the default stack.
+    config.stack_size = 1 << 20;
+    Runner::new(RandomScheduler::new(interleavings() / 2), config.clone()).run(check);
+    Runner::new(PctScheduler::new(3, interleavings() / 2), config).run(check);
 }
 
 fn replica() -> (Arc<Replica>, Arc<Bell>) {
@@ -119,8 +128,7 @@ fn shuttle_what_is_committed_is_applied_and_a_parked_reader_hears_of_it() {
         applier.join().expect("no panic");
         assert_eq!((replica.keyspace.len(0), replica.applier.bytes()), (1, 0));
     };
-    shuttle::check_random(check, interleavings() / 2);
-    shuttle::check_pct(check, interleavings() / 2, 3);
+    explore(check);
 }
 
 /// Fails if `pause`, `disengage` or `resume` does not notify, if `wait` keeps sleeping with a claim while paused, or if
@@ -141,8 +149,7 @@ fn shuttle_a_pause_ends_the_dealings_with_the_gate() {
         applier.join().expect("no panic");
         assert_eq!(replica.keyspace.len(0), 1);
     };
-    shuttle::check_random(check, interleavings() / 2);
-    shuttle::check_pct(check, interleavings() / 2, 3);
+    explore(check);
 }
 
 /// A worker that pauses the applier from inside the gate, so that its record can't be applied.
