@@ -1,6 +1,6 @@
 //! Deterministic simulations: one thread and one seed, checked against the documented guarantees.
 //!
-//! * [`run`]: a cluster of production nodes in the simulated [world](world), with clients, faults and an operator.
+//! * [`run`]: a cluster of production nodes in the simulated world, with clients, faults and an operator.
 //!   PITFALLS.md says which known pitfall is tested where.
 //! * [`durability`]: one store and log on a disk that loses writes, fills up and flips bits, compared with a model
 //!   after every restart.
