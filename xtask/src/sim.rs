@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: runs seeds of a simulation in a release build.
+//! `cargo xtask sim`: runs seeds of a simulation in an optimized build with assertions.
 
 use std::process::Command;
 
@@ -11,8 +11,7 @@ use crate::workspace;
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// System to simulate: `cluster` (single-leader), `replicaof` (manual failover), `sharded`,
-    /// `regions` (multi-leader), `leaderless`, `races` (leaderless locks and queues) or
-    /// `durability` (one node and its disk)
+    /// `regions` (multi-leader), `leaderless`, or the unit models `merges` and `durability`
     #[arg(long, default_value = "cluster")]
     mode: String,
     /// The first seed; alone: only this one, with its trace
@@ -29,11 +28,12 @@ pub(crate) struct Options {
 /// Builds the simulator and runs it.
 pub(crate) fn run(options: &Options) -> Result<()> {
     heading("building the simulator");
-    let arguments = ["build", "--release", "--locked", "-p", "trefoil-sim", "--bin", "trefoil-sim"];
+    let arguments =
+        ["build", "--profile", "sweep", "--locked", "-p", "trefoil-sim", "--bin", "trefoil-sim"];
     workspace::run(&mut workspace::cargo(&arguments))?;
     let target = std::env::var_os("CARGO_TARGET_DIR").map(Into::into);
     let target = target.unwrap_or_else(|| workspace::root().join("target"));
-    let mut command = Command::new(target.join("release").join("trefoil-sim"));
+    let mut command = Command::new(target.join("sweep").join("trefoil-sim"));
     command.args(arguments_of(options)).current_dir(workspace::root());
     workspace::run(&mut command)
 }

@@ -5,9 +5,22 @@
 
 use std::cell::Cell;
 
-/// A deliberate bug.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Defect {
+macro_rules! defects {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// A deliberate bug.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Defect {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Defect {
+            /// Every defect.
+            pub const ALL: &[Defect] = &[$(Defect::$name),*];
+        }
+    };
+}
+
+defects! {
     /// A follower reports received records as synced.
     AckBeforeFlush,
     /// A leader answers a read before the data that it saw is committed.
@@ -58,6 +71,22 @@ pub enum Defect {
     LossUnbounded,
     /// A node has the leader role until its replication driver has started.
     StartsAsLeader,
+    /// The source of a migration keeps serving the slots while it sends the last writes.
+    NoFreeze,
+    /// The source serves the slots again before it knows the outcome.
+    UnfreezeEarly,
+    /// The target serves the slots before the migration is committed.
+    ServeWhenSealed,
+    /// The target answers the source without waiting for its own followers.
+    ImportUnreplicated,
+    /// A follower ignores new slot maps, and so leads with an old one.
+    StaleSlotMap,
+    /// A follower reads the slots of its shard before it has their data.
+    ReadWithoutHoldings,
+    /// Conditional commands run on any replica.
+    NoPrimary,
+    /// A primary counts acknowledgements from replicas that know of its successor.
+    UnfencedPrimary,
 }
 
 thread_local! {

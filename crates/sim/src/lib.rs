@@ -19,5 +19,5 @@ mod scenario;
 mod world;
 
 pub use rng::Rng;
-pub use scenario::{Outcome, Topology, run};
+pub use scenario::{Outcome, Topology, run, scale};
 pub use world::{Coverage, Keep};

@@ -13,7 +13,7 @@ use clap::{Parser, ValueEnum};
 use trefoil_check::linearizable::{Limits, check};
 use trefoil_clock::defect::Defect;
 use trefoil_sim::durability::{self, Failure, Sabotage};
-use trefoil_sim::{Coverage, Keep, Topology, regions};
+use trefoil_sim::{Coverage, Keep, Topology, regions, scale};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -39,6 +39,9 @@ struct Options {
     /// Instead of simulating, check that a history of real clients (JSON) is linearizable.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
+    /// Instead of injecting faults, measure the control plane of an idle cluster with this many shards.
+    #[arg(long, value_name = "SHARDS", value_parser = clap::value_parser!(u8).range(2..=60))]
+    scale: Option<u8>,
     /// Plant this defect in the production code. It needs a build with debug assertions.
     #[arg(long, value_parser = parse_defect)]
     defect: Option<Defect>,
@@ -63,13 +66,11 @@ enum Mode {
     /// Regions of several nodes, with live membership.
     Regions,
     /// A leaderless cluster with live membership.
+    #[value(alias = "races")]
     Leaderless,
-    /// A model of the merging of all data types between regions.
+    /// A model of the merging of all data types between two to nine replicas.
+    #[value(alias = "quorums")]
     Merges,
-    /// A model of five to nine replicas with varied quorums.
-    Quorums,
-    /// A model of leaderless clients that race for a lock and for jobs.
-    Races,
 }
 
 /// The progress of all threads.
@@ -86,6 +87,10 @@ fn main() -> ExitCode {
         return check_history(path)
             .inspect_err(|error| eprintln!("{}: {error}", path.display()))
             .unwrap_or(ExitCode::FAILURE);
+    }
+    if let Some(shards) = options.scale {
+        println!("{:?}", scale::measure(shards.into()));
+        return ExitCode::SUCCESS;
     }
     let (totals, started) = (Mutex::default(), Instant::now());
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -148,8 +153,6 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
         Mode::Regions => Topology::Regions,
         Mode::Leaderless => Topology::Leaderless,
         Mode::Merges => return model(regions::run(seed, regions::Defect::None).err()),
-        Mode::Races => return model(regions::run_races(seed, regions::Defect::None).err()),
-        Mode::Quorums => return model(regions::run_leaderless(seed).err()),
     };
     let outcome = trefoil_sim::run(
         topology,
@@ -162,34 +165,8 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
 }
 
 fn parse_defect(name: &str) -> Result<Defect, String> {
-    let defects = [
-        Defect::AckBeforeFlush,
-        Defect::ReadPassesGate,
-        Defect::ReplyBeforeWrite,
-        Defect::OldEpochAccepted,
-        Defect::PreviousNotChecked,
-        Defect::OldEpochContinued,
-        Defect::SnapshotBeforeFlush,
-        Defect::SessionForgotten,
-        Defect::NonMemberCounts,
-        Defect::ServesBeforeReady,
-        Defect::CutWithoutArchive,
-        Defect::ListRemovalLost,
-        Defect::ListRemovalTwice,
-        Defect::FieldDeadlineLost,
-        Defect::SetRemovalLost,
-        Defect::ScoreLost,
-        Defect::LeaseNotChecked,
-        Defect::EpochMinted,
-        Defect::ElectableEarly,
-        Defect::GrantWithoutWait,
-        Defect::NoBarrier,
-        Defect::VoteNotSynced,
-        Defect::OldCopyTrusted,
-        Defect::LossUnbounded,
-        Defect::StartsAsLeader,
-    ];
-    let defect = defects.into_iter().find(|defect| format!("{defect:?}") == name);
+    let defects = Defect::ALL;
+    let defect = defects.iter().copied().find(|defect| format!("{defect:?}") == name);
     match cfg!(debug_assertions) {
         true => defect.ok_or_else(|| format!("the defects are {defects:?}")),
         false => Err("this build has no debug assertions".to_owned()),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_clock::defect::{Defect, planted};
 use trefoil_clock::{Epoch, NodeId, ShardId};
 
 use crate::state::{Addresses, ControlState, FIRST_SHARD, GROUP_SLOTS, Migration, SlotSet};
@@ -117,7 +118,13 @@ impl SlotTable {
     #[must_use]
     pub fn enter(&self, migration: u64, phase: Phase) -> Option<SlotTable> {
         let slots = self.migration.as_ref().filter(|it| it.id == migration)?.slots();
-        Some(SlotTable { phase: Some(phase), served: self.owned.without(slots), ..self.clone() })
+        let served = match (planted(), phase) {
+            (Some(Defect::NoFreeze), Phase::Frozen)
+            | (Some(Defect::UnfreezeEarly), Phase::Released)
+            | (Some(Defect::ServeWhenSealed), Phase::Sealed) => self.owned.with(slots),
+            _ => self.owned.without(slots),
+        };
+        Some(SlotTable { phase: Some(phase), served, ..self.clone() })
     }
 
     /// Whether [`SlotTable::access`] is [`Access::Serve`].
@@ -125,6 +132,12 @@ impl SlotTable {
     #[must_use]
     pub fn serves(&self, slot: u16) -> bool {
         self.served.has_slot(slot)
+    }
+
+    /// The slots whose commands this shard runs.
+    #[must_use]
+    pub fn served(&self) -> SlotSet {
+        self.served
     }
 
     /// Decides what happens to a command on a slot.
@@ -176,6 +189,9 @@ impl SlotTable {
     /// The slots that a follower with these holdings in its data may read.
     #[must_use]
     pub fn readable(&self, holdings: Holdings) -> SlotSet {
+        if planted() == Some(Defect::ReadWithoutHoldings) {
+            return self.owned;
+        }
         if holdings.last_import < self.last_import {
             return SlotSet::NONE;
         }

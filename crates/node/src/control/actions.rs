@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::Lsn;
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_cluster::control::{Action, ControlView, Event};
 use trefoil_cluster::state::Directive;
 use trefoil_replica::control::network::ControlNetwork;
@@ -29,7 +30,10 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if std::mem::replace(&mut self.slot_map_at, seen) == seen {
             return;
         }
-        if self.node.sharding.set_state(state, shard) {
+        let skips = is_planted(Defect::StaleSlotMap)
+            && self.node.sharding.is_enabled()
+            && !self.node.replication.is_leading();
+        if !skips && self.node.sharding.set_state(state, shard) {
             self.node.note_answer();
         }
         let is_placed =

@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_commands::Flags;
 use trefoil_wire::Args;
 
@@ -45,6 +46,7 @@ fn rule(entry: &Entry) -> Rule {
 pub(super) fn is_conditional(entry: &Entry, args: Args<'_>) -> bool {
     match RULES[usize::from(entry.id)] {
         Rule::Never => false,
+        _ if is_planted(Defect::NoPrimary) => false,
         Rule::Always => true,
         Rule::Options(first, options) => (first..args.len())
             .any(|at| options.iter().any(|it| args.get(at).eq_ignore_ascii_case(it.as_bytes()))),

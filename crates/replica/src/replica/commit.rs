@@ -24,6 +24,9 @@ pub struct WriteQuorum {
 impl Replica {
     /// The bound that fencing puts on a conditional command's reply; `None` once `term` is over.
     fn confirmed(&self, term: Term) -> Option<Lsn> {
+        if is_planted(Defect::UnfencedPrimary) {
+            return Some(Lsn(u64::MAX));
+        }
         let regions = self.regions.as_ref()?;
         let last_writes = self.keyspace.written();
         let written = term.shards.iter().map(|shard| last_writes.of(shard)).max()?;

@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::Lsn;
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_cluster::sharding::{Phase, SlotTable};
 use trefoil_cluster::state::{Migration, SlotSet};
 use trefoil_store::catalog::Namespace;
@@ -153,7 +154,8 @@ impl Import {
             State::AwaitFollowers(call, lsn) => {
                 let obstacle =
                     "too few of the target's followers are responding; see `trefoil status`";
-                let is_safe = survives_failover(replica, lsn, call);
+                let is_safe =
+                    survives_failover(replica, lsn, call) || is_planted(Defect::ImportUnreplicated);
                 self.timer.wait_for(is_safe, now_us, FOLLOWERS_TIMEOUT_US, obstacle)?;
                 channel.send(Message::Done)?;
                 if call == Call::Seal { State::AwaitOutcome } else { State::Receive }

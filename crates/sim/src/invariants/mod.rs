@@ -8,6 +8,7 @@ mod acknowledged_survive;
 mod agreement;
 mod bounded_loss;
 mod commit_is_final;
+mod conditional;
 mod convergence;
 mod fresh_reads;
 mod history;
@@ -17,6 +18,7 @@ mod lost_is_archived;
 mod no_uncommitted_reads;
 mod observe;
 mod one_leader;
+mod one_owner;
 mod own_log_survives;
 mod revocations;
 mod sessions;
@@ -27,6 +29,7 @@ use std::collections::BTreeSet;
 use trefoil_clock::{EpochTable, Lsn, NodeId, ShardId};
 
 use crate::world::{Host, Micros, World};
+pub(crate) use conditional::{LOCK, QUEUE, Races};
 pub(crate) use convergence::diverged_key;
 pub(crate) use history::{
     History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
@@ -82,6 +85,7 @@ pub(crate) struct Promises {
 pub(crate) struct Checker {
     pub(crate) promises: Promises,
     pub(crate) history: History,
+    pub(crate) races: Races,
     nodes: Vec<observe::Observed>,
     epochs: observe::Epochs,
     digests: state_is_history::Digests,
@@ -123,6 +127,7 @@ impl Checker {
         self.check_logged_survive(&lost, &survivors);
         self.check_archived(world, &lost);
         self.check_freshness(&lists);
+        self.check_lock();
         self.check_reported_losses(&survivors);
         lost.iter()
             .for_each(|_| world.coverage.note("acknowledged writes lost where that is allowed"));

@@ -113,6 +113,7 @@ impl Checker {
         self.check_state(host, &node);
         if matches!(thread, Thread::Control | Thread::Peers) {
             self.check_leases(world);
+            self.check_owner(world, host, &node);
         }
     }
 

@@ -9,7 +9,6 @@
 mod checks;
 mod link;
 mod quorums;
-mod races;
 mod region;
 mod sabotage;
 
@@ -25,7 +24,6 @@ use crate::rng::Rng;
 use checks::Ledger;
 use link::Link;
 use quorums::Quorums;
-use races::Races;
 use region::Region;
 pub use sabotage::Defect;
 
@@ -34,7 +32,6 @@ const START_MS: u64 = 1_000_000;
 /// Rounds within which all have to agree once everything is well: many states may have to go around by then.
 const ROUNDS_MAX: u64 = 6_000;
 const ROUND_MS: u64 = 60;
-const RACES: &str = "races";
 /// So much clocks differ that nobody looks after, milliseconds.
 const BAD_CLOCK_MS: u64 = 8_000;
 
@@ -65,8 +62,6 @@ pub struct Met {
     pub lost: u64,
     /// Partitions: two groups that could not hear each other.
     pub parted: u64,
-    /// Raced lock and queue commands that were answered.
-    pub raced: u64,
     /// Deadlines that were extended or removed, and had to last.
     pub renewals: u64,
 }
@@ -86,13 +81,11 @@ impl Met {
         self.came += other.came;
         self.lost += other.lost;
         self.parted += other.parted;
-        self.raced += other.raced;
         self.renewals += other.renewals;
     }
 }
 
 struct World {
-    mode: &'static str,
     seed: u64,
     defect: Defect,
     rng: Rng,
@@ -102,7 +95,6 @@ struct World {
     ledger: Ledger,
     /// Then no handler is set, and who acknowledges does not forget.
     quorums: Option<Quorums>,
-    races: Races,
     met: Met,
     now_ms: u64,
     /// So many regions there are to be, with those that are gone.
@@ -121,9 +113,6 @@ struct World {
 /// # Errors
 /// A promise was broken.
 pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
-    if matches!(defect, Defect::NoPrimary | Defect::UnfencedPrimary) {
-        return run_races(seed, defect);
-    }
     let mut rng = Rng::new(seed);
     let has_quorums = defect.is_of_quorums() || rng.one_in(2);
     let fsync = match has_quorums {
@@ -141,48 +130,6 @@ pub fn run(seed: u64, defect: Defect) -> Result<Met, Failure> {
         _ if has_quorums && rng.one_in(4) => draw_place(5 + rng.below(5), &mut rng),
         _ => draw_place(2 + rng.below(3), &mut rng),
     };
-    run_in(("merges", seed), defect, Plan { place, fsync, has_quorums }, rng)
-}
-
-/// Runs a seed with five to nine replicas, whose clients need quorums.
-///
-/// # Errors
-/// A promise was broken.
-pub fn run_leaderless(seed: u64) -> Result<Met, Failure> {
-    let mut rng = Rng::new(seed);
-    let place = draw_place(5 + rng.below(5), &mut rng);
-    let plan = Plan { place, fsync: Fsync::Always, has_quorums: true };
-    run_in(("quorums", seed), Defect::None, plan, rng)
-}
-
-/// Runs a seed in which clients race for a lock and for jobs on three to five leaderless nodes.
-///
-/// # Errors
-/// The history is not linearizable, or another guarantee was broken.
-pub fn run_races(seed: u64, defect: Defect) -> Result<Met, Failure> {
-    let (count, copies) = [(3, Some(3)), (4, Some(3)), (3, None), (5, None)][seed as usize % 4];
-    let plan = Plan {
-        place: Place { count, copies, ..Place::default() },
-        fsync: Fsync::Always,
-        has_quorums: true,
-    };
-    run_in((RACES, seed), defect, plan, Rng::new(seed))
-}
-
-/// What a run begins with.
-#[derive(Clone, Copy)]
-struct Plan {
-    place: Place,
-    fsync: Fsync,
-    has_quorums: bool,
-}
-
-fn run_in(
-    (mode, seed): (&'static str, u64),
-    defect: Defect,
-    Plan { place, fsync, has_quorums }: Plan,
-    mut rng: Rng,
-) -> Result<Met, Failure> {
     let Place { count, sloppy, .. } = place;
     let regions = (0..count).map(|own| Region::new(Place { own, ..place }, fsync, &mut rng));
     let mut regions: Vec<Region> = regions.collect();
@@ -198,7 +145,6 @@ fn run_in(
     let quorums = has_quorums.then(|| Quorums::new(sloppy, writer, defect));
     let (is_quick, now_ms) = (rng.one_in(2), START_MS);
     let mut world = World {
-        mode,
         seed,
         defect,
         rng,
@@ -206,7 +152,6 @@ fn run_in(
         links,
         ledger,
         quorums,
-        races: Races::default(),
         met,
         now_ms,
         count,
@@ -231,7 +176,7 @@ fn draw_place(count: u64, rng: &mut Rng) -> Place {
 impl World {
     fn fail<T>(&self, what: impl Into<String>) -> Result<T, Failure> {
         let what = format!("{} ({:?})", what.into(), self.met);
-        Err(Failure { seed: self.seed, mode: self.mode, what })
+        Err(Failure { seed: self.seed, mode: "merges", what })
     }
 
     fn go(&mut self) -> Result<(), Failure> {
@@ -243,10 +188,9 @@ impl World {
             // Answers have to come soon to last.
             let ms = self.rng.below(if self.has_writer { 3 } else { 12 });
             self.pass(ms);
-            if self.mode == RACES { self.race()? } else { self.step()? }
+            self.step()?;
         }
         self.heal()?;
-        self.met.raced = self.races.check().or_else(|what| self.fail(what))?;
         self.met.renewals = self.ledger.renewals();
         self.ledger.check(&self.regions).or_else(|what| self.fail(what))?;
         // What was logged says the same.
@@ -365,51 +309,16 @@ impl World {
     fn on_end(&mut self, at: usize, kept: Option<Lsn>) {
         let Some(kept) = kept else { return };
         self.ledger.on_crash(at, kept);
-        self.races.on_crash(at);
         self.quorums.iter_mut().for_each(|quorums| quorums.on_crash(at));
         self.links.iter_mut().filter(|link| link.is_of(at)).for_each(Link::cut);
     }
 
     /// Serves clients that have waited for others.
     fn serve(&mut self) -> Result<(), Failure> {
-        self.races.advance(&mut self.regions, self.defect, &mut self.rng);
         let Some(quorums) = &mut self.quorums else { return Ok(()) };
         let served = quorums.go_on(&mut self.regions, &mut self.rng);
         (self.met.reads, self.met.leased) = (quorums.reads, quorums.leased);
         served.or_else(|what| self.fail(what))
-    }
-
-    /// One step of a race. Faults are rare enough for elections to finish between them.
-    fn race(&mut self) -> Result<(), Failure> {
-        self.pass(15);
-        self.serve()?;
-        let at = self.rng.below(self.regions.len() as u64) as usize;
-        match self.rng.below(200) {
-            _ if self.regions[at].life.is_none() => {
-                if self.rng.one_in(20) {
-                    self.start(at)?;
-                }
-            }
-            0 => {
-                let loses_power = self.rng.one_in(2);
-                self.met.crashes += 1;
-                self.crash(at, loses_power);
-            }
-            1 => self.part(),
-            2 => {
-                let cut = self.rng.below(self.links.len() as u64) as usize;
-                self.links[cut].sever(self.now_ms + self.rng.below(4_000));
-            }
-            3..=6 if self.regions[0].place.copies.is_some() => {
-                self.count = 5;
-                if self.is_changing() {
-                    self.go_on_changing()?;
-                }
-            }
-            7..=99 => self.races.begin(&self.regions[at], &mut self.rng),
-            _ => self.go_round(0)?,
-        }
-        Ok(())
     }
 
     /// One thing happens.
@@ -583,8 +492,7 @@ impl World {
             self.pass(ROUND_MS);
             self.go_round(3_000)?;
             self.serve()?;
-            let is_served =
-                self.quorums.as_ref().is_none_or(Quorums::is_done) && self.races.is_done();
+            let is_served = self.quorums.as_ref().is_none_or(Quorums::is_done);
             if is_served && self.agree() {
                 for at in self.members() {
                     for other in self.members().into_iter().filter(|other| *other != at) {

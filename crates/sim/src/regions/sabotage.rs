@@ -47,17 +47,13 @@ pub enum Defect {
     LeasesUnpromised,
     /// Who was promised that nothing is shown that he lacks is not waited for where others wrote it.
     MergedUnowed,
-    /// Conditional commands run on any replica.
-    NoPrimary,
-    /// A primary counts acknowledgements from replicas that know of its successor.
-    UnfencedPrimary,
     /// An expiry is replicated as a plain delete, which no renewal reverses.
     ExpiryIsFinal,
 }
 
 impl Defect {
     /// All that are defects.
-    pub const ALL: [Defect; 20] = [
+    pub const ALL: [Defect; 18] = [
         Defect::SeesNothing,
         Defect::SeesAll,
         Defect::Overtakes,
@@ -75,8 +71,6 @@ impl Defect {
         Defect::CountsOneSet,
         Defect::LeasesUnpromised,
         Defect::MergedUnowed,
-        Defect::NoPrimary,
-        Defect::UnfencedPrimary,
         Defect::ExpiryIsFinal,
     ];
 

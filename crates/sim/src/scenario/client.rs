@@ -6,7 +6,7 @@ use trefoil_wire::resp::client::Value;
 
 use super::Topology;
 use super::plan::Plan;
-use super::workload::{Request, draw_request};
+use super::workload::{Request, draw_race, draw_request};
 use crate::invariants::{Checker, Read, Session, WriteId, is_refusal, parse_element};
 use crate::world::{Connection, Host, MS, Micros, SECOND, World, words};
 
@@ -86,7 +86,12 @@ impl Client {
             self.connect(world, checker, &mut commands);
         }
         for _ in 0..world.rng.one_of([1, 1, 1, 2, 4]) {
-            self.pending.extend(draw_request(world, &mut checker.history, &mut commands));
+            if self.level == Level::Quorum && world.rng.one_in(3) {
+                let (request, line) = draw_race(world, &mut checker.races, self.host());
+                self.ask(request, &line, &mut commands);
+            } else {
+                self.pending.extend(draw_request(world, &mut checker.history, &mut commands));
+            }
         }
         if self.level == (Level::Session { has_token: true }) {
             self.ask(Request::Token, "SESSION TOKEN", &mut commands);
@@ -186,7 +191,10 @@ impl Client {
             Request::Append { id, .. } if is_refusal(error) => {
                 checker.history.on_refused(*id, error);
             }
-            Request::Append { .. } | Request::Read(_) if !is_refusal(error) && code.is_none() => {
+            Request::Lock(index) if is_refusal(error) => checker.races.on_refused(*index),
+            Request::Append { .. } | Request::Read(_) | Request::Lock(_) | Request::Pop
+                if !is_refusal(error) && code.is_none() =>
+            {
                 checker.fail(
                     "honest errors",
                     format!("n{host} answers with an undocumented error: {error}"),
@@ -222,6 +230,17 @@ impl Client {
     ) -> Option<()> {
         match request {
             Request::Other => {}
+            Request::Lock(index) => {
+                let has_changed = !matches!(reply, Value::Null | Value::Integer(0));
+                world.trace(format_args!("c{} gets for {request:?}: {has_changed}", self.number));
+                checker.races.on_answered(world.now, *index, has_changed);
+                world.coverage.note(if has_changed { "lock changes" } else { "lock races lost" });
+            }
+            Request::Pop if *reply == Value::Null => {}
+            Request::Pop => {
+                checker.on_popped(self.host(), reply.as_bytes()?);
+                world.coverage.note("jobs popped");
+            }
             Request::Resume => {
                 self.session = self.token.as_ref().map(|(_, session)| *session).unwrap_or_default();
             }

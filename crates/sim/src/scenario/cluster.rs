@@ -88,6 +88,12 @@ impl Cluster {
         self.world.machines[host].node().is_some()
     }
 
+    pub(super) fn has_lease(&self, host: Host) -> bool {
+        let machine = &self.world.machines[host];
+        let now_ms = machine.clock.uptime_ms(self.world.now);
+        machine.node().is_some_and(|node| node.control_plane.lease.is_valid_at(now_ms))
+    }
+
     /// The id in a machine's data directory.
     pub(super) fn node_id(&self, host: Host) -> Option<NodeId> {
         Some(identity::read(&self.world.machines[host].disk).ok()??.node)

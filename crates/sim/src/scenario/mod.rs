@@ -6,6 +6,7 @@ mod nemesis;
 mod operator;
 mod plan;
 mod progress;
+pub mod scale;
 mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use trefoil_clock::defect::{Defect, plant};
 
 use crate::rng::Rng;
-use crate::world::{Coverage, Happening, Host, Keep, MS, Machine, Micros, NEVER, World};
+use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, World};
 use client::Client;
 use cluster::Cluster;
 use nemesis::Nemesis;
@@ -269,11 +270,7 @@ impl Run {
     /// Restarts the former leader once another node has a lease. Otherwise returns what is missing.
     fn survive(&mut self, former: Host) -> Option<String> {
         let cluster = &mut self.cluster;
-        let has_lease = |machine: &Machine| {
-            let now_ms = machine.clock.uptime_ms(cluster.world.now);
-            machine.node().is_some_and(|node| node.control_plane.lease.is_valid_at(now_ms))
-        };
-        if !cluster.world.machines.iter().any(has_lease) {
+        if !cluster.world.hosts().any(|host| cluster.has_lease(host)) {
             return Some(format!("the cluster was HEALTHY, but does not replace n{former}"));
         }
         cluster.unpark(former, cluster.shard_of[former]);

@@ -108,6 +108,19 @@ impl Plan {
         }
     }
 
+    /// A sharded cluster of this size and one spare shard, with steady clocks.
+    pub(super) fn idle(shards: usize, rng: &mut Rng) -> Plan {
+        Plan {
+            nodes: 3 * (shards + 1),
+            shards: shards + 1,
+            shard_size: 3,
+            voters: 3,
+            far_from: 3 * (shards + 1),
+            drifts_most: false,
+            ..Plan::draw(Topology::Sharded, rng)
+        }
+    }
+
     pub(super) fn is_managed(&self) -> bool {
         self.topology != Topology::Manual
     }

@@ -1,8 +1,12 @@
 //! The commands that clients send.
 
+use trefoil_check::Action;
+
 use crate::data::{Lengths, draw};
-use crate::invariants::{History, KEYS, TYPED_KEYS, WriteId, element, key_name};
-use crate::world::{MS, START_MS, World, words};
+use crate::invariants::{
+    History, KEYS, LOCK, QUEUE, Races, TYPED_KEYS, WriteId, element, key_name,
+};
+use crate::world::{Host, MS, START_MS, World, words};
 
 const APPEND_TWICE: &str =
     "return {redis.call('RPUSH', KEYS[1], ARGV[1]), redis.call('RPUSH', KEYS[2], ARGV[1])}";
@@ -15,6 +19,9 @@ pub(super) enum Request {
         keys: Vec<usize>,
     },
     Read(usize),
+    /// An operation on the lock, with its index in the lock's history.
+    Lock(usize),
+    Pop,
     Token,
     Resume,
     /// A command whose reply is not checked.
@@ -65,6 +72,21 @@ pub(super) fn draw_request(
     }
     requests.push(Request::Append { id, keys });
     requests
+}
+
+/// Draws a command with which clients race for the lock or for the jobs in the queue.
+pub(super) fn draw_race(world: &mut World, races: &mut Races, host: Host) -> (Request, String) {
+    let (name, owners) = (races.new_name(), races.possible_owners());
+    let owner = if world.rng.one_in(2) { owners.first() } else { world.rng.pick(&owners) };
+    let (action, line) = match (world.rng.below(7), owner) {
+        (0, _) => return (Request::Other, format!("RPUSH {QUEUE} {name}")),
+        (1 | 2, _) => return (Request::Pop, format!("LPOP {QUEUE}")),
+        (3 | 4, Some(owner)) => {
+            (Action::DeleteIfEqual((*owner).to_owned()), format!("DELIFEQ {LOCK} {owner}"))
+        }
+        _ => (Action::SetIfAbsent(name.clone()), format!("SET {LOCK} {name} NX")),
+    };
+    (Request::Lock(races.begin(world.now, host, action)), line)
 }
 
 /// Turns a drawn line into a command. `EVAL key a ; b ;` stands for a script that runs both commands.

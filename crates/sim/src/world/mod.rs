@@ -46,6 +46,8 @@ pub use trace::{Coverage, Keep};
 
 /// The longest that a woken thread normally waits for a core.
 const WAKE_DELAY_MAX: Micros = 150;
+/// A thread that asks this many times in a row to run again at once would use a whole core while it waits.
+const SPINS_MAX: u32 = 2_000;
 
 /// What a step of the world has done.
 #[derive(Debug)]
@@ -132,7 +134,7 @@ impl World {
         let is_log_idle = !machine.schedule.is_stalled(Thread::Log, now);
         process.writes_inline.set(machine.config.writes_inline && is_log_idle);
         machine.clock.enter(now);
-        self.trace.mix(now << 8 | (host as u64) << 4 | thread as u64);
+        self.trace.mix(now << 12 | (host as u64) << 4 | thread as u64);
         let result = process.run(thread);
         self.happened.push_back(Happening::Ran(host, thread));
         self.carry_level_polls(host);
@@ -148,7 +150,10 @@ impl World {
                 let wait =
                     next_ms.map(|ms| clock.true_duration(ms.saturating_sub(clock.uptime_ms(now))));
                 let at = wait.map_or(NEVER, |wait| now + wait + self.delay(host, thread));
-                self.machines[host].schedule.set(thread, at);
+                let schedule = &mut self.machines[host].schedule;
+                schedule.set(thread, at);
+                let spins = schedule.count_spins(thread, wait == Some(0));
+                assert!(spins < SPINS_MAX, "busy loop: {thread:?} of n{host} never sleeps");
                 self.schedule_woken(host);
             }
             Err(exit) => {

@@ -17,7 +17,7 @@ use crate::rng::Rng;
 /// A machine's index, or [`OUTSIDE`].
 pub(crate) type Host = usize;
 /// The host of the clients and the operator.
-pub(crate) const OUTSIDE: Host = 15;
+pub(crate) const OUTSIDE: Host = 200;
 /// The latency of a healthy route.
 pub(crate) const LATENCY: Micros = 200;
 /// How often a host that has lost power is tried again.
@@ -111,11 +111,13 @@ struct End {
 /// The state behind all handles.
 pub(crate) struct State {
     pub(super) now: Micros,
-    pub(crate) routes: [[Route; OUTSIDE + 1]; OUTSIDE + 1],
+    pub(crate) routes: Vec<[Route; OUTSIDE + 1]>,
     /// The most bytes that a stream takes before its reader catches up.
     pub(crate) window_bytes: usize,
     /// Of a thousand datagrams, this many are lost and as many are duplicated.
     pub(crate) datagram_losses: u64,
+    /// The number of datagrams that have been sent, and their bytes.
+    pub(crate) datagrams_sent: (u64, u64),
     pub(super) is_powered: [bool; OUTSIDE + 1],
     rng: Rng,
     ends: Vec<End>,
@@ -132,9 +134,10 @@ impl Network {
             Route { latency: LATENCY, streams_blocked_until: 0, datagrams_blocked_until: 0 };
         Network(Arc::new(Mutex::new(State {
             now: 0,
-            routes: [[route; OUTSIDE + 1]; OUTSIDE + 1],
+            routes: vec![[route; OUTSIDE + 1]; OUTSIDE + 1],
             window_bytes: 1 << 20,
             datagram_losses: 0,
+            datagrams_sent: (0, 0),
             is_powered: [true; OUTSIDE + 1],
             rng: Rng::new(seed),
             ends: Vec::new(),
@@ -234,7 +237,8 @@ impl State {
     }
 
     pub(super) fn send_datagram(&mut self, to: Host, datagram: &Datagram) {
-        let from = datagram.from;
+        let (from, (count, bytes)) = (datagram.from, self.datagrams_sent);
+        self.datagrams_sent = (count + 1, bytes + datagram.message.body.len() as u64);
         let blocked_for = self.routes[from][to].datagrams_blocked_until.saturating_sub(self.now);
         let copies = match self.rng.below(1_000) {
             roll if blocked_for > 0 => u64::from(roll < 20),

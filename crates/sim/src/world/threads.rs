@@ -79,6 +79,7 @@ pub(super) struct Schedule {
     due: [Micros; COUNT],
     stalled_until: [Micros; COUNT],
     is_woken: [bool; COUNT],
+    spins: [u32; COUNT],
     /// The earliest of them.
     next: (Micros, Thread),
 }
@@ -89,6 +90,7 @@ impl Default for Schedule {
             due: [NEVER; COUNT],
             stalled_until: [0; COUNT],
             is_woken: [false; COUNT],
+            spins: [0; COUNT],
             next: (NEVER, Thread::Main),
         }
     }
@@ -113,6 +115,13 @@ impl Schedule {
     pub(super) fn set(&mut self, thread: Thread, at: Micros) {
         (self.due[thread as usize], self.is_woken[thread as usize]) = (at, false);
         self.update();
+    }
+
+    /// Records whether a thread did not want to sleep after a step. Returns how often in a row that has happened.
+    pub(super) fn count_spins(&mut self, thread: Thread, is_due_at_once: bool) -> u32 {
+        let spins = &mut self.spins[thread as usize];
+        *spins = if is_due_at_once { *spins + 1 } else { 0 };
+        *spins
     }
 
     /// Keeps a thread from running before `until`.

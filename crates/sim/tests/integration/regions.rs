@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use trefoil_sim::regions::{Defect, Met, run, run_races};
+use trefoil_sim::regions::{Defect, Met, run};
 
 use crate::sweep;
 
@@ -29,15 +29,6 @@ fn regions_end_with_the_same_and_nothing_is_lost() {
     assert!(rarest > Some(5), "the runs hardly meet what they are for: {met:?}");
 }
 
-#[test]
-fn raced_locks_and_pops_are_linearizable() {
-    let mut met = Met::default();
-    for seed in 0..sweep::seeds(24) {
-        met.add(&run_races(seed, Defect::None).unwrap_or_else(|failure| panic!("{failure}")));
-    }
-    assert!(met.raced > 500 && met.crashes > 10 && met.parted > 10, "too few races: {met:?}");
-}
-
 /// A seed that exposes a rare defect. The test's output names a new one if it no longer does.
 fn known_seed(defect: Defect) -> u64 {
     match defect {
@@ -51,7 +42,6 @@ fn known_seed(defect: Defect) -> u64 {
         Defect::MergedUnowed => 21,
         Defect::OriginReused => 15,
         Defect::ReadsBlindly => 2,
-        Defect::UnfencedPrimary => 22,
         Defect::WritesBlindly => 10,
         _ => 0,
     }

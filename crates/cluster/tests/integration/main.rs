@@ -1,3 +1,0 @@
-//! A simulation of a sharded cluster.
-
-mod sharding;
