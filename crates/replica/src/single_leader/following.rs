@@ -53,8 +53,8 @@ pub(super) struct Following<D: Disk> {
 }
 
 impl<D: Disk> Following<D> {
-    pub(super) fn deadline(&self) -> Option<u64> {
-        let dial = (self.link.is_none() && !self.dialling).then_some(self.dial_at_ms);
+    pub(super) fn deadline(&self, may_dial: bool) -> Option<u64> {
+        let dial = (may_dial && self.link.is_none() && !self.dialling).then_some(self.dial_at_ms);
         [dial, self.core.deadline()].into_iter().flatten().min()
     }
 

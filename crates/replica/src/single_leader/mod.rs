@@ -228,7 +228,7 @@ impl<D: Disk> Peers<D> {
             Part::Idle => None,
             Part::Leading(leading) => leading.deadline(),
             Part::Recovering(gathering) => gathering.deadline(),
-            Part::Following(following) => following.deadline(),
+            Part::Following(following) => following.deadline(self.may_dial()),
         };
         let changing = self.change.is_some() || self.is_handing_over();
         let change = changing.then_some(self.now_ms + CHANGE_POLL_MS);
@@ -245,12 +245,16 @@ impl<D: Disk> Peers<D> {
     /// The connection to open now, if any. Each is returned once, and the caller reports back with
     /// [`Peers::on_dialled`] or [`Peers::on_dial_failed`].
     pub fn dial(&mut self) -> Option<Dial> {
-        if self.change.is_some() || self.is_fenced() {
+        if !self.may_dial() {
             return None;
         }
         let now_ms = self.now_ms;
         let Part::Following(following) = &mut self.part else { return None };
         following.dial(now_ms)
+    }
+
+    fn may_dial(&self) -> bool {
+        self.change.is_none() && !self.is_fenced()
     }
 
     /// Registers an established connection to the leader. Returns `None` if it is no longer wanted.
