@@ -3,8 +3,6 @@
 //! These checks are off the fast path. They run only if the session has [`crate::session::Restrictions`] or the node is
 //! in a special state.
 
-mod pipeline;
-
 use std::sync::Arc;
 
 use trefoil_commands::{Flags, Group};
@@ -86,7 +84,7 @@ impl Worker {
             return Some(ran);
         }
         let refused = self.admit_by_history(session, entry, out);
-        if let Some(ran) = refused.or_else(|| self.route(session, entry, args, out)) {
+        if let Some(ran) = refused.or_else(|| self.admit_by_route(session, entry, args, out)) {
             return Some(ran);
         }
         if session.restrictions.has(Restrictions::IN_MULTI)

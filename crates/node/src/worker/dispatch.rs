@@ -83,7 +83,7 @@ impl Worker {
         session.command = entry.id;
         out.allow(self.reply_len_max(session));
         if !entry.spec.takes(args.len()) {
-            return self.refuse_mistake(session, &wrong_arity(&entry.full_name), out);
+            return self.reject(session, &wrong_arity(&entry.full_name), out);
         }
         if (!session.restrictions.is_none()
             || self.node.is_special()
@@ -134,7 +134,7 @@ impl Worker {
 
     #[cold]
     fn refuse_unknown(&mut self, session: &mut Session, args: Args<'_>, out: &mut ReplyBuf) -> Ran {
-        let ran = self.refuse_mistake(session, &unknown_command(session.names, args), out);
+        let ran = self.reject(session, &unknown_command(session.names, args), out);
         let hidden = TABLE.meaning(session.names, args.name());
         Ran {
             flow: hidden.map_or(ran.flow, |entry| flow_after_refusal(session, entry, ran.flow)),

@@ -8,7 +8,7 @@ use trefoil_wire::resp::ReplyBuf;
 
 use crate::session::Session;
 use crate::table::TABLE;
-use crate::worker::role::Kind;
+use crate::worker::route::Kind;
 use crate::worker::{Flow, Worker};
 
 /// How a read is handled.

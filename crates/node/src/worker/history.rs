@@ -11,7 +11,7 @@ use trefoil_replication::single_leader::{Consistency, History, Verdict};
 use trefoil_wire::resp::ReplyBuf;
 
 use super::follower_read::ReadRoute;
-use super::role::{Kind, needs_leader};
+use super::route::{Kind, needs_leader};
 use super::{Flow, Ran, Worker};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;

@@ -10,7 +10,6 @@
 mod admission;
 mod authorize;
 mod catalog;
-mod conditional;
 mod dispatch;
 mod errors;
 pub mod exec;
@@ -24,16 +23,13 @@ mod memory;
 mod migrate;
 mod notice;
 mod overlong;
-mod place;
 mod policy;
-mod primary;
 mod publish;
 mod quorum;
 mod redis_source;
-mod role;
+mod route;
 pub mod script;
 mod serve;
-mod slots;
 mod tick;
 mod tracked;
 mod waits;
@@ -61,7 +57,7 @@ use errors::MISCONF;
 pub use handler::{Flow, NodeCall, NodeHandler, install_commands};
 pub use history::{BEYOND_LOG, LOST, UNDECIDED};
 use publish::Publication;
-pub use role::{NOT_DONE, UNBLOCKED};
+pub use route::{NOT_DONE, UNBLOCKED};
 pub use script::{Supervision, Supervisor};
 use serve::Served;
 pub use waits::UNBLOCKED_BY_CLIENT;
@@ -136,7 +132,7 @@ pub struct Worker {
     /// Its applied position at the start of the turn. A command may refresh the view later.
     applied_at_start: Lsn,
     /// The routing table of a sharded cluster.
-    slots: slots::SlotCache,
+    slots: route::SlotCache,
 }
 
 /// The result of looking up a command before it runs.
@@ -207,7 +203,7 @@ impl Worker {
             cas_issuer_version: 0,
             follower: FollowerView::default(),
             applied_at_start: Lsn::ZERO,
-            slots: slots::SlotCache::default(),
+            slots: route::SlotCache::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use trefoil_commands::Flags;
 use trefoil_config::settings::Quorums;
 use trefoil_wire::resp::ReplyBuf;
 
-use super::role::Kind;
+use super::route::Kind;
 use super::{Ran, Worker};
 use crate::session::Session;
 use crate::table::Entry;
@@ -141,8 +141,7 @@ impl Worker {
     pub(super) fn awaits_first_links(&mut self) -> bool {
         let waits = self.writer.now_ms.abs_diff(self.node.counters.started_ms()) < FIRST_LINKS_MS;
         if waits {
-            self.expect_change();
-            self.puts_off = true;
+            self.put_off();
         }
         waits
     }

@@ -6,7 +6,7 @@ use trefoil_commands::Flags;
 use trefoil_replica::redis_links::LinkPhase;
 use trefoil_wire::resp::ReplyBuf;
 
-use super::role::{READONLY, STALE};
+use super::route::{READONLY, STALE};
 use super::{Flow, Ran, Worker};
 use crate::session::{Restrictions, Session};
 use crate::table::Entry;

@@ -18,7 +18,7 @@ use trefoil_store::{Arrival, Kind};
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
 use super::Worker;
-use super::primary::withdraw_if_deposed;
+use super::route::withdraw_if_deposed;
 use crate::long_calls::PANICKED;
 use crate::mail::Mail;
 use crate::node::Node;

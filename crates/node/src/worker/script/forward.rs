@@ -13,7 +13,7 @@ use trefoil_wire::resp::ReplyBuf;
 use crate::scripting::{Lookup, Retention, parse_sha};
 use crate::session::Session;
 use crate::table::{Entry, OwnedArgs, TABLE};
-use crate::worker::role::Kind;
+use crate::worker::route::Kind;
 use crate::worker::script::runtime::{Runtime, Target};
 use crate::worker::{Flow, NOT_DONE, Worker};
 

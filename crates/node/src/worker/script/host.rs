@@ -23,8 +23,7 @@ use crate::table::{Entry, Run, TABLE};
 use crate::worker::Worker;
 use crate::worker::errors::{MISCONF, OUT_OF_MEMORY};
 use crate::worker::notice::SLOW;
-use crate::worker::place::shards_of;
-use crate::worker::role::{READONLY, is_about_connection};
+use crate::worker::route::{READONLY, is_about_connection, shards_of};
 
 /// After this time a script can be killed, and one that holds stripes is restarted if possible.
 const SLOW_AFTER: Duration = Duration::from_millis(50);

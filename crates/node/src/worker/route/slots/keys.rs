@@ -28,7 +28,7 @@ pub(super) fn span(mut slots: impl Iterator<Item = u16>) -> Span {
 }
 
 /// The command's Redis Cluster tip on where to send it.
-pub(super) fn request_policy(entry: &Entry) -> Option<&'static str> {
+pub(in crate::worker) fn request_policy(entry: &Entry) -> Option<&'static str> {
     entry.spec.tips.iter().find_map(|tip| tip.strip_prefix("request_policy:"))
 }
 

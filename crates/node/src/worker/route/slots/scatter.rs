@@ -5,58 +5,56 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trefoil_clock::{ShardId, Shards};
-use trefoil_cluster::sharding::Access;
+use trefoil_cluster::sharding::{Access, SlotTable};
 use trefoil_commands::Flags;
 use trefoil_store::slot::slot_of;
-use trefoil_wire::resp::ReplyBuf;
 
 use super::keys::{request_policy, slots};
-use super::{CROSS_SLOT, Routed};
+use super::{CROSS_SLOT, Map};
 use crate::fan_out::{Part, is_incomplete};
-use crate::session::{Restrictions, Session};
+use crate::session::Session;
 use crate::table::Run;
+use crate::worker::Worker;
 use crate::worker::errors::wrong_arity;
-use crate::worker::role::{Kind, SCAN_BEHIND};
-use crate::worker::{Flow, Ran, Worker};
+use crate::worker::route::follower::SCAN_BEHIND;
+use crate::worker::route::{Command, Kind, Route};
 
 impl Worker {
     /// Routes a command that can be split, and whose keys are in different slots.
     pub(super) fn route_several(
         &mut self,
-        session: &mut Session,
-        call: Routed<'_>,
-        out: &mut ReplyBuf,
-    ) -> Option<Ran> {
-        let Routed { table, entry, args, .. } = call;
+        session: &Session,
+        command @ Command { entry, args, .. }: Command<'_>,
+        Map { table, .. }: Map<'_>,
+    ) -> Option<Route> {
         if entry.key_indexes(args).next() != Some(1) {
             // The arguments before the first key apply to all keys.
-            return Some(self.turn_down(session, entry, CROSS_SLOT, out));
+            return Some(CROSS_SLOT);
         }
         if is_incomplete(args, &entry.key_indexes(args).collect::<Vec<_>>()) {
-            return Some(self.turn_down(session, entry, &wrong_arity(&entry.full_name), out));
+            return Some(Route::refuse(wrong_arity(&entry.full_name)));
         }
         if slots(entry, args).any(|slot| table.access(slot) == Access::Hold) {
-            return Some(self.hold(session, entry, out));
+            return Some(self.hold(command));
         }
         let shards: BTreeSet<ShardId> = slots(entry, args).map(|slot| table.owner(slot)).collect();
         if shards.len() == 1 {
             let unreadable = slots(entry, args).find(|slot| !self.slots.readable.has_slot(*slot));
-            return self.route_slot(session, call, unreadable?, out);
+            return self.route_slot(session, command, table, unreadable?);
         }
         if session.is_peer() {
-            return Some(self.send_peer_to_owner(session, out));
+            return Some(Route::DismissToOwner);
         }
-        Some(self.scatter_to_shards(session, call, shards.into_iter().collect()))
+        Some(self.split_by_shard(session, command, table, shards.into_iter().collect()))
     }
 
     /// Routes a command without keys.
     pub(super) fn route_keyless(
         &mut self,
-        session: &mut Session,
-        call: Routed<'_>,
-        out: &mut ReplyBuf,
-    ) -> Option<Ran> {
-        let Routed { table, entry, kind, forwards, .. } = call;
+        session: &Session,
+        command @ Command { entry, kind, .. }: Command<'_>,
+        Map { table, forwards }: Map<'_>,
+    ) -> Option<Route> {
         let is_about_data = matches!(entry.run, Run::Data(..)) || kind == Kind::Asks;
         if forwards
             && is_about_data
@@ -65,33 +63,30 @@ impl Worker {
         {
             let shards = table.data_shards();
             if shards != [table.own] {
-                return Some(self.scatter_to_shards(session, call, shards));
+                return Some(self.split_by_shard(session, command, table, shards));
             }
         }
         if self.slots.readable != table.owned {
             // Some of the shard's keys are hidden on this follower.
             return match kind {
-                Kind::Scan => Some(self.turn_down(session, entry, SCAN_BEHIND, out)),
-                Kind::Read => self.read_on_leader(session, call, out),
+                Kind::Scan => Some(Route::refuse(SCAN_BEHIND)),
+                Kind::Read => self.read_on_leader(command),
                 _ => None,
             };
         }
         // A flush or a script could change the frozen slots, and a listing could miss them.
         let may_write = kind == Kind::Write && !entry.spec.flags.has(Flags::CATALOG);
         let is_listing = kind == Kind::Read && is_about_data;
-        ((may_write || is_listing) && table.is_holding()).then(|| self.hold(session, entry, out))
+        ((may_write || is_listing) && table.is_holding()).then(|| self.hold(command))
     }
 
-    fn scatter_to_shards(
-        &mut self,
-        session: &mut Session,
-        call: Routed<'_>,
+    fn split_by_shard(
+        &self,
+        session: &Session,
+        Command { entry, args, .. }: Command<'_>,
+        table: &SlotTable,
         mut shards: Vec<ShardId>,
-    ) -> Ran {
-        let Routed { table, entry, args, .. } = call;
-        if session.restrictions.has(Restrictions::IN_FLIGHT) {
-            return Ran::independent(Flow::Retry);
-        }
+    ) -> Route {
         self.note_remote_read(session);
         shards.sort_by_key(|shard| *shard != table.own);
         let keys: Vec<usize> = entry.key_indexes(args).collect();
@@ -101,7 +96,6 @@ impl Worker {
             let is_for_leader = shard == table.own && self.writer.following_ms.is_some();
             Part { is_for_leader, ..Part::of(args, &keys, (home, Shards::NONE), is_own) }
         };
-        let parts = shards.into_iter().map(part).collect();
-        self.send_parts(session, entry, parts)
+        Route::Split(shards.into_iter().map(part).collect())
     }
 }

@@ -47,11 +47,7 @@ impl Worker {
     }
 
     /// Refuses all unanswered commands of a forwarding node, which then retries elsewhere.
-    pub(in crate::worker) fn send_peer_away(
-        &mut self,
-        session: &mut Session,
-        out: &mut ReplyBuf,
-    ) -> Ran {
+    pub(super) fn send_peer_away(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
         session.break_transaction();
         self.dismiss_peer(session, out);
         Ran::independent(Flow::Close)
@@ -59,11 +55,7 @@ impl Worker {
 
     /// Like [`Worker::send_peer_away`], for a command on another shard's slot. If this node still
     /// leads, the refusal waits for the earlier replies to commit, and vouches for them.
-    pub(in crate::worker) fn send_peer_to_owner(
-        &mut self,
-        session: &mut Session,
-        out: &mut ReplyBuf,
-    ) -> Ran {
+    pub(super) fn send_peer_to_owner(&mut self, session: &mut Session, out: &mut ReplyBuf) -> Ran {
         if let Some(ran) = self.refuse_peer(session, out) {
             return ran;
         }

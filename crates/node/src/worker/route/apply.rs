@@ -1,0 +1,208 @@
+//! Carries out a [`Route`]: it writes the refusal, or hands the command to the event loop for forwarding.
+
+use std::sync::Arc;
+
+use trefoil_commands::Flags;
+use trefoil_wire::Args;
+use trefoil_wire::resp::{Reply, ReplyBuf};
+
+use super::{Command, Kind, Route, Scope, Target};
+use crate::fan_out::{Merge, Part, ScatterGather};
+use crate::session::{ForwardedRequest, Restrictions, Session};
+use crate::table::Entry;
+use crate::worker::{Flow, Ran, Worker};
+
+/// The most forwarded commands in flight for one connection.
+const IN_FLIGHT_MAX: u32 = 1_024;
+/// The most bytes of such commands kept for resending. Further commands wait.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+
+impl Worker {
+    /// Routes a command. Returns its outcome, or `None` if it runs here and now.
+    pub(in crate::worker) fn admit_by_route(
+        &mut self,
+        session: &mut Session,
+        entry: &'static Entry,
+        args: Args<'_>,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        let command = Command::new(session, entry, args);
+        let has_peers = self.node.regions.is_some() || self.slots.table.is_some();
+        if has_peers && command.is_behind_others {
+            if let Some(shards) = self.independent_shards(session, command) {
+                return Some(self.fan_out(session, command, shards));
+            }
+            if session.routes().is_split() {
+                return Some(Ran::independent(Flow::Retry));
+            }
+        }
+        let route = self.route(session, command);
+        // The commands of a transaction keep the scope of its EXEC.
+        if !self.is_in_exec() {
+            set_scope(session, &route);
+        }
+        let ran = self.apply(session, entry, route, out)?;
+        if has_peers && ran.flow == Flow::Forward {
+            self.pin_in_order(session, command);
+        }
+        Some(ran)
+    }
+
+    /// Forwards an admitted command to this follower's leader.
+    pub(in crate::worker) fn forward(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        kind: Kind,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        let route = self.route_to_leader(kind);
+        self.apply(session, entry, route, out).expect("a command for the leader does not run here")
+    }
+
+    fn apply(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        route: Route,
+        out: &mut ReplyBuf,
+    ) -> Option<Ran> {
+        let is_behind_others = session.restrictions.has(Restrictions::IN_FLIGHT);
+        let last = session.freshness.as_ref().and_then(|freshness| freshness.at);
+        Some(match route {
+            Route::Local(_) => return None,
+            // Commands in flight on another node must be answered or returned first.
+            Route::Forward(target)
+                if self.may_send(session, &target)
+                    && (!is_behind_others || last == Some(target.node)) =>
+            {
+                session.freshness.get_or_insert_default().at = Some(target.node);
+                send(session, entry, target)
+            }
+            Route::Dismiss => self.send_peer_away(session, out),
+            Route::DismissToOwner => self.send_peer_to_owner(session, out),
+            Route::Forward(_) | Route::Wait => Ran::independent(Flow::Retry),
+            // No reply may overtake those of forwarded commands.
+            _ if is_behind_others => Ran::independent(Flow::Retry),
+            Route::Split(parts) => self.send_parts(session, entry, parts),
+            Route::Redirect(text) => self.refuse_command(session, entry, &text, out),
+            Route::Refuse(text) => self.turn_down_or_abort(session, entry, &text, out),
+            Route::AbortWatched => {
+                discard(session);
+                Reply::new(out, session.protocol).null_array();
+                Ran::independent(Flow::Continue)
+            }
+        })
+    }
+
+    /// Whether the session has room for another forwarded command, and is not backing off from the target.
+    pub(super) fn may_send(&mut self, session: &Session, target: &Target) -> bool {
+        if session.is_backing_off(target.node, self.writer.now_ms) {
+            self.put_off();
+            return false;
+        }
+        let freshness = session.freshness.as_ref();
+        freshness.is_none_or(|it| it.in_flight < IN_FLIGHT_MAX && it.kept_bytes < KEPT_BYTES_MAX)
+    }
+
+    /// Has the current command retried after a change or a short time.
+    pub(in crate::worker) fn put_off(&mut self) {
+        self.expect_change();
+        self.puts_off = true;
+    }
+
+    fn send_parts(&mut self, session: &mut Session, entry: &Entry, parts: Vec<Part>) -> Ran {
+        if parts.iter().any(|part| session.is_backing_off(part.home.node, self.writer.now_ms)) {
+            self.put_off();
+            return Ran::independent(Flow::Retry);
+        }
+        let first = &parts[0].home;
+        let request = ForwardedRequest {
+            to: first.node,
+            home: Some(Arc::clone(first)),
+            heard: true,
+            writes: entry.spec.flags.has(Flags::WRITE),
+            patient: entry.spec.flags.has(Flags::BLOCKING),
+            queue: None,
+            watched: false,
+            selects: None,
+            spread: Some(Box::new(ScatterGather::new(parts, Merge::of(entry.spec.tips)))),
+        };
+        session.freshness.get_or_insert_default().forwarded = Some(request);
+        Ran::independent(Flow::Forward)
+    }
+
+    /// Refuses a command, and marks an open transaction as failed. A refused EXEC ends its transaction.
+    pub(in crate::worker) fn turn_down_or_abort(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        text: &str,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        if entry.spec.name != "exec" {
+            return self.refuse_command(session, entry, text, out);
+        }
+        let text = format!("EXECABORT Transaction discarded because of: {text}");
+        self.refuse_command(session, entry, &text, out)
+    }
+
+    fn refuse_command(
+        &mut self,
+        session: &mut Session,
+        entry: &Entry,
+        text: &str,
+        out: &mut ReplyBuf,
+    ) -> Ran {
+        if session.restrictions.has(Restrictions::IN_FLIGHT) {
+            return Ran::independent(Flow::Retry);
+        }
+        if entry.spec.name == "exec" {
+            discard(session);
+        }
+        self.calls[usize::from(entry.id)].rejected.add(1);
+        self.reject(session, text, out)
+    }
+}
+
+/// Records which replicas must confirm the command's reply.
+fn set_scope(session: &mut Session, route: &Route) {
+    match (route, &mut session.freshness) {
+        (Route::Local(scope), freshness) if freshness.is_some() || *scope != Scope::default() => {
+            let freshness = freshness.get_or_insert_default();
+            (freshness.shards, freshness.term) = (scope.shards, scope.term);
+        }
+        (_, Some(freshness)) => freshness.term = None,
+        (_, None) => {}
+    }
+}
+
+/// Ends a transaction, and its watches on any node.
+fn discard(session: &mut Session) {
+    session.abandon_leader();
+    session.reset_transaction();
+}
+
+/// Hands a command to the event loop.
+pub(super) fn send(session: &mut Session, entry: &Entry, target: Target) -> Ran {
+    let Target { node, home, kind } = target;
+    let queue = if kind == Kind::End { session.take_queue() } else { None };
+    let request = ForwardedRequest {
+        to: node,
+        home,
+        heard: true,
+        writes: matches!(kind, Kind::Write | Kind::End),
+        patient: entry.spec.flags.has(Flags::BLOCKING),
+        selects: queue.as_ref().map(|queue| queue.db()).filter(|&db| db != session.db),
+        queue,
+        watched: session.needs_leader() && kind == Kind::End,
+        spread: None,
+    };
+    match kind {
+        Kind::Watch => session.begin_watching(),
+        Kind::End | Kind::Unwatch => session.end_watching(),
+        _ => {}
+    }
+    session.freshness.get_or_insert_default().forwarded = Some(request);
+    Ran::independent(Flow::Forward)
+}

@@ -1,0 +1,129 @@
+//! Routing on a follower: it forwards writes and transactions to the leader, and serves reads once it is fresh enough.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_commands::{Flags, stream_read_blocks};
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replication::single_leader::Consistency;
+use trefoil_store::slot::slot_of;
+
+use super::{Command, Kind, LOCAL, Route, Target};
+use crate::session::{Restrictions, Session};
+use crate::worker::follower_read::ReadRoute;
+use crate::worker::{LOST, Worker};
+
+const NO_LEADER: &str = "MASTERDOWN this follower does not know its leader yet; nothing was done";
+pub(in crate::worker) const STALE: &str =
+    "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
+pub(in crate::worker) const READONLY: &str =
+    "READONLY You can't write against a read only replica.";
+pub(super) const SCAN_BEHIND: &str = "MASTERDOWN this follower lags behind the session, and a SCAN cannot continue on another \
+     node; nothing was done";
+
+impl Worker {
+    pub(super) fn route_following(&mut self, session: &mut Session, command: Command<'_>) -> Route {
+        let Command { entry, args, kind, .. } = command;
+        if command.is_behind_others {
+            return self.route_behind_forwarded(session, kind);
+        }
+        // In a sharded cluster, EXEC checks that it goes where the watches are.
+        if self.follower.leader.is_some_and(|leader| command.preferred != Some(leader))
+            && session.slot_watch().is_none()
+        {
+            session.abandon_leader();
+        }
+        if session.restrictions.has(Restrictions::IN_MULTI) {
+            return self.route_in_transaction(session, command);
+        }
+        let writes = self.node.settings.freshness.follower_writes();
+        let (forwards, watches) = (writes == FollowerWrites::Forward, session.needs_leader());
+        match kind {
+            Kind::Local if self.alters_shared_policy(entry, args) => {
+                self.route_to_leader(Kind::Write)
+            }
+            Kind::Local | Kind::Multi | Kind::End => LOCAL,
+            // As on a Redis replica, the script runs until it tries to write.
+            Kind::Write if writes == FollowerWrites::Readonly && entry.runs_script() => {
+                self.route_follower_read(session, Kind::Read)
+            }
+            Kind::Write if !forwards => self.refuse_write(session, command, writes),
+            // Only the leader wakes blocked clients, so XREAD BLOCK waits there.
+            Kind::Read if entry.spec.flags.has(Flags::BLOCKING) && stream_read_blocks(args) => {
+                self.route_to_leader(kind)
+            }
+            Kind::Read | Kind::Scan if !watches => self.route_follower_read(session, kind),
+            Kind::Unwatch if !watches => LOCAL,
+            Kind::Watch if !forwards && !watches => LOCAL,
+            // Counting the replicas of lost writes would be meaningless.
+            Kind::Asks if entry.full_name != "session|route" => match self.check_session(session) {
+                Ok(()) => self.route_to_leader(kind),
+                Err(error) => Route::refuse(error),
+            },
+            _ => self.route_to_leader(kind),
+        }
+    }
+
+    /// A read is answered here if it can be.
+    fn route_follower_read(&mut self, session: &mut Session, kind: Kind) -> Route {
+        let settings = &self.node.settings;
+        if !self.follower.is_linked && !settings.replication.serve_stale_data.load(Relaxed) {
+            return Route::refuse(STALE);
+        }
+        let is_linearizable = session.consistency(settings) == Consistency::Linearizable;
+        match self.route_read(session) {
+            ReadRoute::Serve => LOCAL,
+            ReadRoute::Wait => {
+                self.expect_change();
+                Route::Wait
+            }
+            ReadRoute::Lost => Route::refuse(LOST),
+            ReadRoute::Forward if kind == Kind::Scan && !is_linearizable => {
+                Route::refuse(SCAN_BEHIND)
+            }
+            ReadRoute::Forward => self.route_to_leader(kind),
+        }
+    }
+
+    /// A command after forwarded ones is forwarded too, or waits for their replies.
+    fn route_behind_forwarded(&mut self, session: &Session, kind: Kind) -> Route {
+        let writes = self.node.settings.freshness.follower_writes();
+        let goes = match kind {
+            Kind::Read | Kind::Asks => true,
+            Kind::Write | Kind::Watch => writes == FollowerWrites::Forward,
+            Kind::Unwatch => session.needs_leader(),
+            Kind::Multi | Kind::Scan | Kind::End | Kind::Local => false,
+        };
+        if goes && self.follower.leader.is_some() {
+            self.route_to_leader(kind)
+        } else {
+            Route::Wait
+        }
+    }
+
+    pub(super) fn route_to_leader(&mut self, kind: Kind) -> Route {
+        match self.follower.leader {
+            Some(node) => Route::Forward(Target { node, home: None, kind }),
+            None => self.wait_for_leader(NO_LEADER),
+        }
+    }
+
+    fn refuse_write(
+        &self,
+        session: &Session,
+        command: Command<'_>,
+        writes: FollowerWrites,
+    ) -> Route {
+        match self.node.replication.leader() {
+            Some(link) if writes == FollowerWrites::Moved => {
+                let port = self.node.leader_port_for_client(&link, session.record.local);
+                Route::moved(first_slot(command), &link.host, port)
+            }
+            _ => Route::refuse(READONLY),
+        }
+    }
+}
+
+/// The slot of a command's first key, or 0.
+pub(super) fn first_slot(Command { entry, args, .. }: Command<'_>) -> u16 {
+    entry.key_indexes(args).next().map_or(0, |at| slot_of(args.get(at)))
+}

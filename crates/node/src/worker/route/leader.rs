@@ -1,0 +1,104 @@
+//! Routing on a node that follows no leader: it leads, waits for an election, or cannot serve data.
+//!
+//! While there is no leader with a lease and enough followers, data commands wait for a limited time.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_commands::Flags;
+use trefoil_replica::replication::Role;
+
+use super::{Command, Kind, LOCAL, Route, needs_leader};
+use crate::session::Session;
+use crate::worker::Worker;
+
+pub(super) const LEASE_EXPIRED: &str =
+    "MASTERDOWN this node has lost contact with the majority of the cluster; nothing was done";
+const NOREPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
+const NO_LEADER: &str = "MASTERDOWN there is currently no leader; nothing was done";
+
+impl Worker {
+    /// What keeps a leader from running one of its own commands now.
+    pub(super) fn leader_obstacle(
+        &mut self,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> Option<Route> {
+        if command.is_behind_others {
+            return Some(Route::Wait);
+        }
+        if session.watched_shards().is_none() && session.slot_watch().is_none() {
+            session.abandon_leader();
+        }
+        let has_expired = self.node.control_plane.lease.expired_for_ms().is_some();
+        if has_expired && needs_leader(session, command.entry) {
+            return Some(self.wait_for_leader(LEASE_EXPIRED));
+        }
+        let queue = session.queue().filter(|_| command.is_exec());
+        let writes = queue.map_or(command.entry.spec.flags, |it| it.flags()).has(Flags::WRITE);
+        // A new leader's followers are about to connect.
+        (writes && self.node.replication.is_blocked()).then(|| self.wait_for_leader(NOREPLICAS))
+    }
+
+    /// Routes a command while a leader is being elected.
+    pub(super) fn route_without_leader(
+        &mut self,
+        session: &mut Session,
+        command: Command<'_>,
+    ) -> Route {
+        if command.is_behind_others {
+            return Route::Wait;
+        }
+        session.abandon_leader();
+        if needs_leader(session, command.entry) { self.wait_for_leader(NO_LEADER) } else { LOCAL }
+    }
+
+    /// Delays a command, or refuses it once the wait has been too long.
+    pub(super) fn wait_for_leader(&mut self, error: &'static str) -> Route {
+        if self.may_wait_for_leader() { Route::Wait } else { Route::refuse(error) }
+    }
+
+    /// Whether a command may keep waiting for a leader, or for the leader's followers.
+    pub(in crate::worker) fn may_wait_for_leader(&mut self) -> bool {
+        if !self.node.control_plane.is_managed() {
+            return false;
+        }
+        let now_ms = self.writer.now_ms;
+        let since_ms = *self.unled_since_ms.get_or_insert(now_ms);
+        self.expect_change();
+        let wait_ms = self.node.settings.freshness.leader_wait_ms.load(Relaxed);
+        now_ms.saturating_sub(since_ms) < wait_ms
+    }
+
+    /// Resets the no-leader timer once there is a leader.
+    #[cold]
+    pub(in crate::worker) fn notice_leader(&mut self) {
+        let led = match self.node.replication.role() {
+            Role::Leading => {
+                let has_expired = self.node.control_plane.lease.expired_for_ms().is_some();
+                !has_expired && !self.node.replication.is_blocked()
+            }
+            Role::Following => self.follower.leader.is_some(),
+            Role::Recovering | Role::Loading | Role::Deposed => false,
+        };
+        if led {
+            self.unled_since_ms = None;
+        }
+    }
+}
+
+/// Runs only connection and server commands, and refuses the others with `error`.
+pub(super) fn route_idle(
+    session: &mut Session,
+    command: Command<'_>,
+    error: &'static str,
+) -> Route {
+    if command.is_behind_others {
+        return Route::Wait;
+    }
+    session.abandon_leader();
+    session.break_transaction();
+    match command.kind {
+        Kind::Local | Kind::Multi | Kind::End | Kind::Unwatch => LOCAL,
+        _ => Route::refuse(error),
+    }
+}

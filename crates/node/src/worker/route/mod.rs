@@ -1,0 +1,184 @@
+//! Routing: decides where a command runs.
+//!
+//! [`Worker::route`] asks, in this order, which shard owns the keys ([`slots`]), what the node's role allows
+//! ([`leader`], [`follower`]), which replica is the primary of a conditional command ([`primary`]), and which replicas
+//! store the keys ([`replicas`]). It writes no reply and sends nothing; [`apply`] does that with its answer. The only
+//! session state that it changes is that of watches, transactions and timeouts.
+//!
+//! Invariants: only a leader changes data. Replies keep the order of the commands, so after a forwarded command,
+//! later ones are forwarded too or wait.
+
+mod apply;
+mod conditional;
+mod follower;
+mod kind;
+mod leader;
+mod peer;
+mod pipeline;
+mod primary;
+mod replicas;
+mod slots;
+mod transaction;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use trefoil_clock::{NodeId, Shards};
+use trefoil_commands::Flags;
+use trefoil_replica::regions::Home;
+use trefoil_replica::replication::Role;
+use trefoil_replication::leaderless::Term;
+use trefoil_wire::Args;
+
+use super::Worker;
+use crate::fan_out::Part;
+use crate::session::{Restrictions, Session};
+use crate::table::Entry;
+pub(super) use follower::{READONLY, STALE};
+pub(super) use kind::{Kind, is_about_connection, needs_leader};
+pub use peer::NOT_DONE;
+pub(super) use primary::withdraw_if_deposed;
+pub(super) use replicas::shards_of;
+pub(super) use slots::SlotCache;
+
+/// The error for blocked clients when the role changes.
+pub const UNBLOCKED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
+                                    (master -> replica?)";
+const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+const RECOVERING: &str = "LOADING this leader did not shut down cleanly and is checking its followers for newer \
+     records";
+const DEPOSED: &str =
+    "MASTERDOWN this node was replaced as leader; point it at the new leader with REPLICAOF";
+const WITNESS: &str =
+    "ERR this node is a witness and holds no data; connect to a data node (see CLUSTER NODES)";
+
+/// Where a command runs, or why it does not.
+enum Route {
+    Local(Scope),
+    Forward(Target),
+    /// Its parts run on several nodes.
+    Split(Vec<Part>),
+    /// It is routed again later.
+    Wait,
+    /// It fails with a MOVED or CROSSSLOT error. As in Redis Cluster, EXEC gets that error unchanged.
+    Redirect(Cow<'static, str>),
+    /// It fails with this error. EXEC also discards its transaction.
+    Refuse(Cow<'static, str>),
+    /// EXEC returns nil, because its watches were lost.
+    AbortWatched,
+    /// The node that has forwarded it must send it, and all later commands, to another node.
+    Dismiss,
+    /// The same, because another shard owns the slot.
+    DismissToOwner,
+}
+
+const LOCAL: Route = Route::Local(Scope { shards: None, term: None });
+
+/// The replicas that must confirm a local command in leaderless mode.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Scope {
+    /// The shards that it uses, or `None` for all that this node stores.
+    shards: Option<Shards>,
+    /// Set if it is conditional, and this node is the primary.
+    term: Option<Term>,
+}
+
+/// The node that a command is forwarded to.
+struct Target {
+    node: NodeId,
+    /// Its address, unless it is this follower's leader.
+    home: Option<Arc<Home>>,
+    /// How to treat the command on the way, which can differ from its own kind.
+    kind: Kind,
+}
+
+/// A command, and its place in the session.
+#[derive(Clone, Copy)]
+struct Command<'a> {
+    entry: &'static Entry,
+    args: Args<'a>,
+    kind: Kind,
+    /// It will only be queued, inside MULTI.
+    is_queued: bool,
+    /// Earlier commands have been forwarded and not answered.
+    is_behind_others: bool,
+    /// The node that the session should keep using, if several could run the command.
+    preferred: Option<NodeId>,
+}
+
+impl<'a> Command<'a> {
+    fn new(session: &Session, entry: &'static Entry, args: Args<'a>) -> Command<'a> {
+        Command {
+            entry,
+            args,
+            kind: Kind::of(entry),
+            is_queued: session.restrictions.has(Restrictions::IN_MULTI)
+                && !entry.spec.flags.has(Flags::NOT_QUEUED),
+            is_behind_others: session.restrictions.has(Restrictions::IN_FLIGHT),
+            preferred: session.freshness.as_ref().and_then(|freshness| freshness.at),
+        }
+    }
+
+    fn is_exec(&self) -> bool {
+        self.entry.spec.name == "exec"
+    }
+}
+
+impl Route {
+    fn refuse(text: impl Into<Cow<'static, str>>) -> Route {
+        Route::Refuse(text.into())
+    }
+
+    fn moved(slot: u16, host: &str, port: u16) -> Route {
+        Route::Redirect(format!("MOVED {slot} {host}:{port}").into())
+    }
+
+    fn to_home(home: Arc<Home>, kind: Kind) -> Route {
+        Route::Forward(Target { node: home.node, home: Some(home), kind })
+    }
+}
+
+impl Worker {
+    /// Decides where a command runs.
+    fn route(&mut self, session: &mut Session, command: Command<'_>) -> Route {
+        if self.node.settings.replication.is_witness() {
+            return leader::route_idle(session, command, WITNESS);
+        }
+        if let Some(route) = self.route_by_slot(session, command) {
+            return route;
+        }
+        let role = self.node.replication.role();
+        if role != Role::Leading && self.ends_wait(session, command) {
+            return Route::refuse(UNBLOCKED);
+        }
+        match role {
+            Role::Leading => {
+                let mut route = self.route_to_primary(session, command);
+                if let Route::Local(Scope { term, .. }) = route {
+                    route = self.route_to_replica(session, command, term);
+                }
+                match route {
+                    Route::Local(_) => self.leader_obstacle(session, command).unwrap_or(route),
+                    route => route,
+                }
+            }
+            Role::Following => self.route_following(session, command),
+            Role::Loading if self.node.replication.leader().is_some() => {
+                self.route_following(session, command)
+            }
+            Role::Loading => leader::route_idle(session, command, LOADING),
+            Role::Recovering => leader::route_idle(session, command, RECOVERING),
+            Role::Deposed if self.node.control_plane.is_managed() => {
+                self.route_without_leader(session, command)
+            }
+            Role::Deposed => leader::route_idle(session, command, DEPOSED),
+        }
+    }
+
+    /// Whether a role change ends a WAIT or WAITAOF. It is forwarded only if the new leader certainly has the awaited
+    /// record.
+    fn ends_wait(&self, session: &mut Session, command: Command<'_>) -> bool {
+        let waiting = session.waiting.take_if(|_| command.kind == Kind::Asks);
+        waiting.is_some_and(|it| it.target > self.node.replication.final_commit(it.role_generation))
+    }
+}

@@ -1,0 +1,154 @@
+//! Routing under partial replication: a command on keys that this node does not store goes to a node that stores them
+//! all.
+//!
+//! Invariants: a command runs here only if all its keys are stored here. Replies keep the order of the commands.
+
+use std::sync::Arc;
+
+use trefoil_clock::{NodeId, Shards};
+use trefoil_commands::{Flags, parse_u64};
+use trefoil_config::settings::FollowerWrites;
+use trefoil_replica::leaderless::NoRoute;
+use trefoil_replica::regions::{Home, Regions};
+use trefoil_replication::leaderless::Term;
+use trefoil_store::key::shard_of_slot;
+use trefoil_store::slot::slot_of;
+use trefoil_store::walk::shard_of_cursor;
+use trefoil_wire::Args;
+
+use super::follower::first_slot;
+use super::slots::{has_foreign_pattern, request_policy};
+use super::{Command, Kind, Route, Scope};
+use crate::fan_out::{Part, is_incomplete};
+use crate::session::Session;
+use crate::session::transaction::Queue;
+use crate::table::Entry;
+use crate::worker::Worker;
+use crate::worker::errors::wrong_arity;
+use crate::worker::quorum::WATCH;
+
+const APART: &str = "CROSSSLOT Keys in request are not stored on the same node: give them a common {tag}, or \
+     use separate commands";
+pub(super) const AWAY: &str = "NOQUORUM no replica of this key is reachable; nothing was done";
+
+impl Worker {
+    /// Finds a node that stores the command's keys. `term` is set if this node is their primary.
+    pub(super) fn route_to_replica(
+        &mut self,
+        session: &mut Session,
+        command: Command<'_>,
+        term: Option<Term>,
+    ) -> Route {
+        let Command { entry, args, kind, .. } = command;
+        let local = |shards| Route::Local(Scope { shards, term });
+        let Some(regions) = self.node.regions.as_ref().filter(|it| it.map().copies().is_some())
+        else {
+            return local(None);
+        };
+        self.writer.within = session.freshness.as_ref().and_then(|freshness| freshness.within);
+        let policy = request_policy(entry);
+        let is_about_all = policy == Some("all_shards")
+            && !entry.spec.flags.has(Flags::CATALOG)
+            && !session.is_peer();
+        let (shards, shows_all) = match kind {
+            _ if command.is_queued || self.is_in_exec() => return local(None),
+            Kind::Read | Kind::Write if is_about_all => (Shards::DATA, false),
+            Kind::Read | Kind::Write | Kind::Scan => (shards_of(entry, args), false),
+            Kind::End if command.is_exec() => shards_of_queue(session),
+            Kind::Watch if term.is_some() => (shards_of(entry, args), false),
+            Kind::Watch => return Route::refuse(WATCH),
+            _ => return local(None),
+        };
+        if regions.quorum.served().includes(shards) {
+            // A script may use undeclared keys in any shard if this node stores them all.
+            let runs_script =
+                entry.runs_script() || session.queue().is_some_and(Queue::runs_script);
+            let shows_all =
+                shows_all || (runs_script && regions.quorum.served().includes(Shards::DATA));
+            return local((!shows_all && !shards.is_empty()).then_some(shards));
+        }
+        if session.is_peer() {
+            return Route::Dismiss;
+        }
+        let may_split = is_about_all || policy == Some("multi_shard");
+        let is_avoided = |node| session.is_backing_off(node, self.writer.now_ms);
+        let preference = self.preference(session, command, regions, shards);
+        let redirects = self.node.settings.freshness.follower_writes() == FollowerWrites::Moved;
+        match regions.home_of((shards, may_split), preference, is_avoided) {
+            Ok(home) if redirects && kind != Kind::End => {
+                Route::moved(first_slot(command), &home.host, home.port)
+            }
+            Ok(home) => Route::to_home(home, kind),
+            Err(NoRoute::Scattered) if may_split => split(regions, command, shards),
+            Err(NoRoute::Scattered) => Route::refuse(APART),
+            Err(NoRoute::Unreachable) if self.awaits_first_links() => Route::Wait,
+            Err(NoRoute::Unreachable) => Route::refuse(AWAY),
+        }
+    }
+
+    /// Returns the node that the session should stay with, if any, and a tie-breaker among equivalent nodes.
+    fn preference(
+        &self,
+        session: &Session,
+        command: Command<'_>,
+        regions: &Regions,
+        shards: Shards,
+    ) -> (Option<NodeId>, u64) {
+        let quorums = session.quorums(&self.node);
+        let sees_all = !quorums.are_local()
+            && usize::from(quorums.reads) + usize::from(quorums.writes) > regions.quorum.replicas();
+        // Switching nodes would have to wait for the commands in flight.
+        let is_free = !session.is_pipelined && !command.is_behind_others;
+        if sees_all && is_free && !session.stays(self.writer.now_ms) {
+            // Sending all of a shard's commands to one replica lets it keep its read lease.
+            return (None, shards.bits().trailing_zeros().into());
+        }
+        // A zone-local quorum must be coordinated within the zone.
+        (command.preferred.filter(|_| !quorums.are_local()), session.address.id)
+    }
+
+    /// Whether this node stores only some of the keys: in leaderless mode with `n`, or with shards.
+    pub(in crate::worker) fn is_partitioned(&self) -> bool {
+        self.slots.table.is_some()
+            || self.node.regions.as_ref().is_some_and(|regions| regions.map().copies().is_some())
+    }
+}
+
+/// Splits a command whose keys are stored on several nodes.
+fn split(regions: &Regions, Command { entry, args, .. }: Command<'_>, shards: Shards) -> Route {
+    let Some(homes) = regions.spread(shards) else { return Route::refuse(AWAY) };
+    let keys: Vec<usize> = entry.key_indexes(args).collect();
+    if keys.first().is_some_and(|first| *first != 1) {
+        // The arguments before the first key apply to all keys, so the command cannot be split.
+        return Route::refuse(APART);
+    }
+    if is_incomplete(args, &keys) {
+        return Route::refuse(wrong_arity(&entry.full_name));
+    }
+    let part = |(home, within): (Arc<Home>, Shards)| {
+        Part::of(args, &keys, (home, within), |key| within.has(shard_of_slot(slot_of(key))))
+    };
+    Route::Split(homes.into_iter().map(part).collect())
+}
+
+/// The shards of a transaction's keys, and whether one of its commands may touch any local key.
+pub(super) fn shards_of_queue(session: &Session) -> (Shards, bool) {
+    let calls = session.queue().into_iter().flat_map(|queue| queue.calls());
+    calls.fold((Shards::NONE, false), |(all, shows_all), call| {
+        let shards = shards_of(call.entry, call.args);
+        let is_data = matches!(Kind::of(call.entry), Kind::Read | Kind::Write);
+        (all.with(shards), shows_all || (is_data && shards.is_empty()))
+    })
+}
+
+/// The shards of the keys that a command may use; empty if it names none.
+pub(in crate::worker) fn shards_of(entry: &Entry, args: Args<'_>) -> Shards {
+    if Kind::of(entry) == Kind::Scan {
+        return parse_u64(args.get(1)).map_or(Shards::NONE, |it| shard_of_cursor(it).into());
+    }
+    if has_foreign_pattern(entry, args) {
+        return Shards::DATA;
+    }
+    let shard_of = |at| shard_of_slot(slot_of(args.get(at)));
+    entry.key_indexes(args).map(shard_of).collect::<Shards>()
+}

@@ -1,0 +1,71 @@
+//! Transactions on a follower. They are queued locally and forwarded whole at EXEC, so a leader change before EXEC does
+//! not affect them.
+//!
+//! Only WATCH is forwarded at once. If the session's forwarding stream is lost after that, EXEC aborts as if a watched
+//! key had changed.
+
+use trefoil_commands::Flags;
+use trefoil_config::settings::FollowerWrites;
+
+use super::{Command, Kind, LOCAL, READONLY, Route, is_about_connection};
+use crate::session::Session;
+use crate::worker::Worker;
+use crate::worker::follower_read::ReadRoute;
+
+const NOT_QUEUED: &str = "ERR on a follower this command is not allowed within MULTI, because it acts on the local \
+     node or connection";
+
+impl Worker {
+    /// Routes a command inside a locally queued transaction.
+    pub(super) fn route_in_transaction(
+        &mut self,
+        session: &mut Session,
+        Command { entry, kind, .. }: Command<'_>,
+    ) -> Route {
+        let forwards = self.node.settings.freshness.follower_writes() == FollowerWrites::Forward;
+        match entry.spec.name {
+            "exec" => self.route_exec(session, forwards),
+            "quit" | "reset" => LOCAL,
+            "discard" => {
+                session.abandon_leader();
+                LOCAL
+            }
+            _ if entry.spec.flags.has(Flags::NO_MULTI) => LOCAL,
+            _ if kind == Kind::Write && !forwards => Route::refuse(READONLY),
+            _ if is_about_connection(entry) && forwards => Route::refuse(NOT_QUEUED),
+            _ => LOCAL,
+        }
+    }
+
+    /// Routes EXEC. A transaction that has failed is local, and EXEC reports that.
+    fn route_exec(&mut self, session: &mut Session, forwards: bool) -> Route {
+        let Some(queue) = session.queue().filter(|queue| !queue.is_broken()) else {
+            session.abandon_leader();
+            return LOCAL;
+        };
+        let writes = queue.flags().has(Flags::WRITE);
+        // Such a command was queued while this node was the leader.
+        let has_local_command = queue.calls().any(|call| is_about_connection(call.entry));
+        let role_generation = self.node.replication.role_generation();
+        if session.has_lost_watch(role_generation) || (forwards && session.watched() > 0) {
+            return Route::AbortWatched;
+        }
+        if forwards || session.needs_leader() {
+            if !has_local_command {
+                return self.route_to_leader(Kind::End);
+            }
+            session.abandon_leader();
+        } else if !writes {
+            match self.route_read(session) {
+                ReadRoute::Serve => return LOCAL,
+                ReadRoute::Wait => {
+                    self.expect_change();
+                    return Route::Wait;
+                }
+                ReadRoute::Lost | ReadRoute::Forward => {}
+            }
+        }
+        session.break_transaction();
+        LOCAL
+    }
+}
