@@ -1,7 +1,8 @@
 //! The commands that a region or leaderless node must refuse.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
 
+use trefoil_clock::Lsn;
 use trefoil_commands::{Flags, Spec};
 use trefoil_config::region_map::Participation;
 
@@ -17,13 +18,29 @@ impl Regions {
     pub fn is_joining(&self, replica: &Replica) -> bool {
         let joins = &replica.settings.replication.region_joins;
         // A sharded node forwards commands until it has imported their shards.
-        if !joins.load(Relaxed) || self.map().copies().is_some() {
+        if !joins.load(SeqCst) || self.map().copies().is_some() {
             return false;
         }
         let clock = replica.keyspace.clock();
         let waits = clock.ends().all(|end| end.origin.region() == self.map().own());
-        joins.store(waits, Relaxed);
+        if !waits {
+            self.initial_sync_end.fetch_max(replica.keyspace.sequencer().last_lsn().0, SeqCst);
+            joins.store(false, SeqCst);
+        }
         waits
+    }
+
+    /// The newest of the records up to `end` that peers may receive.
+    ///
+    /// A new member sends no write before its initial sync is on disk. A power failure could otherwise leave it empty,
+    /// although peers have its writes. They could not tell that from a lost disk, and would refuse it for good.
+    pub(crate) fn limit_to_initial_sync(&self, replica: &Replica, end: Lsn) -> Lsn {
+        let durable = replica.log.durable();
+        if durable.0 >= self.initial_sync_end.load(SeqCst) {
+            return end;
+        }
+        replica.log.want_sync();
+        end.min(durable)
     }
 }
 
@@ -66,7 +83,7 @@ pub fn refusal(replica: &Replica, regions: &Regions, spec: &Spec) -> Option<&'st
         {
             Some(text)
         }
-        _ if writes && regions.has_lost_data() => Some(LOST),
+        _ if writes && regions.has_lost_data() && replica.replication.is_leading() => Some(LOST),
         _ if writes && replica.are_stamps_ahead() => Some(CLOCK),
         _ => None,
     }

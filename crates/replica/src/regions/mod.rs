@@ -61,6 +61,8 @@ pub struct Regions {
     pub(crate) verify: Mutex<Option<Verify>>,
     /// A bit for each peer that has found this node to have lost data.
     rejected_by: AtomicU64,
+    /// A record at or after the end of a new member's initial sync, and before its first write.
+    pub(crate) initial_sync_end: AtomicU64,
 }
 
 /// The client address of a member's node.
@@ -102,6 +104,7 @@ impl Regions {
             clock_skew: Mutex::default(),
             verify: Mutex::default(),
             rejected_by: AtomicU64::new(0),
+            initial_sync_end: AtomicU64::new(0),
         }
     }
 
@@ -199,6 +202,11 @@ impl Regions {
     /// With `n`, a rejection can be temporary while shards move, and quorums guard writes.
     pub(crate) fn has_lost_data(&self) -> bool {
         self.rejected_by.load(Relaxed) != 0 && self.map().copies().is_none()
+    }
+
+    /// Forgets the peers' rejections. They concerned this node's data as a leader, and a follower takes its leader's.
+    pub(crate) fn on_following(&self) {
+        self.rejected_by.store(0, Relaxed);
     }
 
     /// Panics if an invariant of a core does not hold; for tests and simulations.

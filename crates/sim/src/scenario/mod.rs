@@ -161,7 +161,7 @@ impl Run {
     fn on_logged(&mut self, host: Host, message: &str) {
         let rare = RARE_MESSAGES.iter().filter(|(text, _)| message.contains(text));
         rare.for_each(|(_, name)| self.cluster.world.coverage.note(name));
-        self.operator.on_logged(&self.cluster, message);
+        self.operator.on_logged(&self.cluster, host, message);
         self.nemesis.on_logged(&mut self.cluster, host, message);
     }
 

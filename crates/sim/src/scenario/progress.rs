@@ -28,6 +28,7 @@ impl Cluster {
         let Some(node) = machine.node().filter(|_| machine.is_serving()) else {
             return Some("down".to_owned());
         };
+        machine.clock.enter(self.world.now);
         if let Err(reason) = readiness(node) {
             let trouble = node.replication.leader().and_then(|link| link.trouble);
             let import = node.regions.as_ref().and_then(|regions| regions.import());

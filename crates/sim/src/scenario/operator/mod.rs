@@ -71,10 +71,13 @@ impl Operator {
         self.awaited.is_none()
     }
 
-    pub(super) fn on_logged(&mut self, cluster: &Cluster, message: &str) {
+    pub(super) fn on_logged(&mut self, cluster: &Cluster, host: Host, message: &str) {
         if message.contains("is an old copy") {
             let restored = cluster.checker.promises.restored.iter();
-            self.old_copies.extend(restored.filter(|node| message.contains(&node.to_string())));
+            let own = cluster.node_id(host).filter(|_| message.contains("this node's data"));
+            let is_named =
+                |node: &&NodeId| own == Some(**node) || message.contains(&node.to_string());
+            self.old_copies.extend(restored.filter(is_named));
         }
     }
 
