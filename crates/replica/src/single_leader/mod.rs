@@ -224,14 +224,17 @@ impl<D: Disk> Peers<D> {
     /// The latest time at which to call [`Peers::step`] again.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
+        if self.change.is_some() {
+            // Timers that wait for the end of a role change would stay due.
+            return Some(self.now_ms + CHANGE_POLL_MS);
+        }
         let core = match &self.part {
             Part::Idle => None,
             Part::Leading(leading) => leading.deadline(),
             Part::Recovering(gathering) => gathering.deadline(),
             Part::Following(following) => following.deadline(self.may_dial()),
         };
-        let changing = self.change.is_some() || self.is_handing_over();
-        let change = changing.then_some(self.now_ms + CHANGE_POLL_MS);
+        let change = self.is_handing_over().then_some(self.now_ms + CHANGE_POLL_MS);
         let greetings = self.inbound.values().filter(|link| link.greeting.is_some());
         let greeting = greetings.map(|link| link.since_ms + GREETING_MS_MAX).min();
         let paced = self.pacing.deadline(self.now_ms, self.log_ends());

@@ -26,6 +26,8 @@ pub(crate) struct Agreed {
     pub(super) granted: BTreeMap<(ShardId, Epoch), NodeId>,
     /// The view that each machine was last checked with.
     checked: BTreeMap<Host, Arc<ControlView>>,
+    /// When each migration was first seen.
+    pub(super) migrations: BTreeMap<u64, Micros>,
     /// When the voters last changed.
     pub(crate) voters_changed_at: Micros,
 }
@@ -52,6 +54,9 @@ impl Checker {
         }
         if before.is_none_or(|before| before.voters != view.voters) {
             self.agreed.voters_changed_at = world.now;
+        }
+        if let Some(migration) = &view.state.sharding.migration {
+            self.agreed.migrations.entry(migration.id).or_insert(world.now);
         }
         let region = if node.regions.is_some() { group_of(node).0 } else { 0 };
         let (group, index) = ((region, view.state.incarnation.count), view.index);

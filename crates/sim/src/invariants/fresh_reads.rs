@@ -32,7 +32,7 @@ impl Checker {
             let is_shown = |id: &&WriteId| self.promises.is_merging && read.elements.contains(id);
             let missed = list[common..].iter().filter(is_owed).find(|id| !is_shown(id))?;
             let text = format!("a read on n{} misses write {missed}, acknowledged before {time} µs", read.host);
-            Some((if self.promises.has_quorums { "P14" } else if read.is_bounded { "P8" } else { "P6" }, text))
+            Some((read.guarantee, text))
         });
         if let Some((invariant, text)) = finding {
             self.fail(invariant, text);

@@ -51,6 +51,8 @@ pub(crate) struct Read {
     /// It must show the writes that were acknowledged before this time.
     pub(crate) fresh_as_of: Option<Micros>,
     pub(crate) is_bounded: bool,
+    /// The name of the guarantee that a stale reply breaks.
+    pub(crate) guarantee: &'static str,
     pub(crate) elements: Vec<WriteId>,
 }
 

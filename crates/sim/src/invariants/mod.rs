@@ -55,7 +55,7 @@ pub(crate) struct Promises {
     pub(crate) retired: BTreeSet<ShardId>,
     /// Failovers follow the election rule, so a record that followers acknowledged survives (P3, P4).
     pub(crate) keeps_commits: bool,
-    /// The operator has promoted a node that missed an epoch, which can bring lost writes back.
+    /// A node that missed an epoch has become the leader, which can bring lost writes back.
     pub(crate) has_skipped_epoch: bool,
     /// The machine that holds no data, and refuses all writes.
     pub(crate) witness: Option<Host>,

@@ -32,6 +32,13 @@ impl Checker {
     pub(super) fn check_new_leader(&mut self, world: &World, host: Host, (epoch, leader): EpochId) {
         let Some(node) = world.machines[host].node() else { return };
         let (shard, led) = (group_of(node), &mut self.leaders.led);
+        let history = node.replication.epochs();
+        let previous = led.iter().rfind(|it| it.0 == shard && it.1.0 < epoch);
+        let skips = previous.is_some_and(|(_, (previous, _))| {
+            history.entries().iter().all(|entry| entry.epoch != *previous)
+        });
+        self.promises.has_skipped_epoch |=
+            skips && self.promises.is_managed && !self.promises.is_always_strict;
         let is_new = led.insert((shard, (epoch, leader)));
         let is_shared = led.iter().any(|it| it.0 == shard && it.1.0 == epoch && it.1.1 != leader);
         self.leaders.has_shared_epoch |= is_shared && !self.promises.is_managed;

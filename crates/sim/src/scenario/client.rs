@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use trefoil_wire::resp::client::Value;
 
 use super::Topology;
-use super::plan::Plan;
+use super::plan::{Focus, Plan};
 use super::workload::{Request, draw_race, draw_request};
 use crate::invariants::{Checker, Read, Session, WriteId, is_refusal, parse_element};
 use crate::world::{Connection, Host, MS, Micros, SECOND, World, words};
@@ -27,10 +27,14 @@ enum Level {
 pub(super) struct Client {
     number: usize,
     level: Level,
+    /// It uses nothing but the lock and the queue.
+    only_races: bool,
     connection: Option<Connection>,
     /// The requests whose replies are outstanding, in order.
     pending: VecDeque<Request>,
     sent_at: Micros,
+    /// When the last import that the node knew of at `sent_at` had begun.
+    import_at: Option<Micros>,
     session: Session,
     /// The last token, and the session as it was then.
     token: Option<(String, Session)>,
@@ -48,6 +52,7 @@ impl Client {
             number,
             level: match plan.topology {
                 Topology::Leaderless => Level::Quorum,
+                _ if number > 0 && plan.focus == Some(Focus::LaggingFollowers) => Level::Eventual,
                 Topology::Regions => world.rng.one_of([Level::Eventual, named, token, token]),
                 _ => world.rng.one_of([
                     Level::Eventual,
@@ -58,9 +63,11 @@ impl Client {
                     Level::Linearizable,
                 ]),
             },
+            only_races: number > 0 && plan.focus == Some(Focus::Races),
             connection: None,
             pending: VecDeque::new(),
             sent_at: 0,
+            import_at: None,
             session: Session::default(),
             token: None,
             due: world.now,
@@ -86,7 +93,7 @@ impl Client {
             self.connect(world, checker, &mut commands);
         }
         for _ in 0..world.rng.one_of([1, 1, 1, 2, 4]) {
-            if self.level == Level::Quorum && world.rng.one_in(3) {
+            if self.only_races || (self.level == Level::Quorum && world.rng.one_in(3)) {
                 let (request, line) = draw_race(world, &mut checker.races, self.host());
                 self.ask(request, &line, &mut commands);
             } else {
@@ -100,8 +107,11 @@ impl Client {
         connection.send(&commands);
         let (number, host) = (self.number, connection.host);
         world.trace(format_args!("c{number} asks n{host}: {:?}", self.pending));
-        self.sent_at = world.now;
-        self.due = world.now + world.rng.one_of([SECOND / 2, 2 * SECOND, 7 * SECOND]);
+        (self.sent_at, self.import_at) = (world.now, checker.last_import_at(world, host));
+        let timeout = world.rng.one_of([SECOND / 2, 2 * SECOND, 7 * SECOND]);
+        // While some racing clients wait for an isolated primary, the others must reach its successor.
+        let is_patient = self.only_races && self.number % 2 == 1;
+        self.due = world.now + if is_patient { 7 * SECOND } else { timeout };
     }
 
     fn ask(&mut self, request: Request, line: &str, commands: &mut Vec<Vec<String>>) {
@@ -156,7 +166,8 @@ impl Client {
                 );
             };
             if self.is_idle() {
-                self.due = world.now + world.rng.below(2 * plan.request_gap);
+                let gap = plan.request_gap / if self.only_races { 4 } else { 1 };
+                self.due = world.now + world.rng.below(2 * gap);
             }
             match reply {
                 Value::Error(text) => {
@@ -233,6 +244,7 @@ impl Client {
             Request::Lock(index) => {
                 let has_changed = !matches!(reply, Value::Null | Value::Integer(0));
                 world.trace(format_args!("c{} gets for {request:?}: {has_changed}", self.number));
+                self.last_write = Some((self.host(), self.sent_at));
                 checker.races.on_answered(world.now, *index, has_changed);
                 world.coverage.note(if has_changed { "lock changes" } else { "lock races lost" });
             }
@@ -292,7 +304,7 @@ impl Client {
         ));
         world.coverage.note("reads");
         let fresh_as_of = match self.level {
-            Level::Eventual => None,
+            Level::Eventual => self.import_at,
             Level::Session { .. } => {
                 checker.on_session_read(&mut self.session, host, key, &elements);
                 None
@@ -301,6 +313,13 @@ impl Client {
             Level::Linearizable | Level::Quorum => Some(self.sent_at),
         };
         let is_bounded = matches!(self.level, Level::Bounded(_));
-        checker.on_read(Read { host, key, fresh_as_of, is_bounded, elements });
+        let guarantee = match self.level {
+            Level::Eventual => "holdings",
+            Level::Session { .. } => "P7",
+            Level::Bounded(_) => "P8",
+            Level::Linearizable => "P6",
+            Level::Quorum => "P14",
+        };
+        checker.on_read(Read { host, key, fresh_as_of, is_bounded, guarantee, elements });
     }
 }

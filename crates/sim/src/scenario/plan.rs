@@ -55,6 +55,10 @@ pub(super) struct Plan {
 pub(super) enum Focus {
     OldCopies,
     IsolatedLeaders,
+    /// Most clients read eventually consistent data, while followers stop applying records.
+    LaggingFollowers,
+    /// Most clients race for the lock, while its primary is isolated.
+    Races,
 }
 
 impl Plan {
@@ -103,8 +107,14 @@ impl Plan {
             action_gap: rng.within(300 * MS..2_500 * MS),
             request_gap: rng.within(20 * MS..120 * MS),
             restart_after: rng.within(20 * MS..1_500 * MS),
-            focus: (is_plain && rng.one_in(3))
-                .then(|| rng.one_of([Focus::OldCopies, Focus::IsolatedLeaders])),
+            focus: match topology {
+                Topology::Managed if rng.one_in(3) => {
+                    Some(rng.one_of([Focus::OldCopies, Focus::IsolatedLeaders]))
+                }
+                Topology::Sharded if rng.one_in(4) => Some(Focus::LaggingFollowers),
+                Topology::Leaderless if rng.one_in(3) => Some(Focus::Races),
+                _ => None,
+            },
         }
     }
 

@@ -270,7 +270,10 @@ impl World {
     /// Runs a step of a process that has no node yet.
     fn boot(&mut self, host: Host) {
         self.machines[host].clock.enter(self.now);
-        let result = self.try_boot(host).map_err(|error| Exit::Failed(error.to_string()));
+        let result = self.try_boot(host).map_err(|error| {
+            let causes = std::iter::successors(Some(&*error), |error| error.source());
+            Exit::Failed(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+        });
         self.finish_step(host, Thread::Membership, result);
     }
 

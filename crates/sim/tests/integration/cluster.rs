@@ -1,7 +1,7 @@
 //! The guarantees of each topology over many seeds, and that the checkers detect planted defects.
 
 use trefoil_clock::defect::Defect;
-use trefoil_sim::{Coverage, Keep, Topology, run};
+use trefoil_sim::{Coverage, Keep, Topology, run, scale};
 
 use crate::sweep;
 
@@ -119,8 +119,14 @@ fn quorums_hold_through_membership_changes() {
     check_seeds(
         Topology::Leaderless,
         6,
-        &[&["members added", "members removed", "members replaced"]],
+        &[&["members added", "members removed", "members replaced", "lock changes", "jobs popped"]],
     );
+}
+
+#[test]
+fn control_traffic_is_linear_in_the_number_of_shards() {
+    let [few, many] = [2, 6].map(|shards| scale::measure(shards).messages);
+    assert!(few > 0 && many < 4 * few, "{few} and {many} messages per second");
 }
 
 #[test]
@@ -183,5 +189,13 @@ detects! {
     detects_an_unsynced_vote: Managed, VoteNotSynced, 3, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 14, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 120, ["P5: max-loss"];
-    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 7, ["state is history", "deleted data", "P3/P4"];
+    detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 18, ["state is history", "deleted data", "P3/P4"];
+    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 18, ["deleted data", "P3/P4"];
+    detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
+    detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
+    detects_an_import_that_is_not_replicated: Sharded, ImportUnreplicated, 7, ["deleted data", "P3/P4"];
+    detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 2, ["one owner"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 13, ["holdings"];
+    detects_a_lock_without_a_primary: Leaderless, NoPrimary, 2, ["P17"];
+    detects_an_unfenced_primary: Leaderless, UnfencedPrimary, 19, ["P17"];
 }

@@ -1,6 +1,7 @@
 //! Network faults between nodes. Clients reach every node throughout.
 
 use super::{Delayed, Nemesis};
+use crate::invariants::LOCK;
 use crate::scenario::cluster::Cluster;
 use crate::world::{Host, LATENCY, MS, Micros};
 
@@ -60,13 +61,35 @@ impl Nemesis {
             .trace(format_args!("    with n{other}, sides {:05b}, until {until}", sides % 32));
     }
 
+    /// Isolates the lock's primary, long enough for an election and shorter than `ack-timeout`. No other fault starts
+    /// meanwhile.
+    pub(super) fn isolate_primary(&mut self, cluster: &mut Cluster) {
+        let is_primary = |host: &Host| {
+            let node = cluster.world.machines[*host].node();
+            node.and_then(|node| {
+                let stripe = node.keyspace.key(LOCK.as_bytes()).stripe();
+                let active = node.regions.as_ref()?.quorum_core().primaries.active();
+                Some(active.has(node.keyspace.shard_of(stripe)))
+            }) == Some(true)
+        };
+        let Some(host) = cluster.world.hosts().find(is_primary) else { return };
+        let until = cluster.world.now + cluster.world.rng.within(3_200..4_500) * MS;
+        (self.quiet_at, self.next_at) =
+            (self.quiet_at.max(until), self.until.min(until + 500 * MS));
+        isolate_until(cluster, host, until);
+    }
+
     pub(super) fn isolate(&mut self, cluster: &mut Cluster, host: Host) {
         let until = self.draw_end(cluster);
-        let name = block(cluster, Traffic::All, until, "isolated nodes", |from, to| {
-            from == host || to == host
-        });
-        cluster.note(name, host);
+        isolate_until(cluster, host, until);
     }
+}
+
+fn isolate_until(cluster: &mut Cluster, host: Host, until: Micros) {
+    let name = block(cluster, Traffic::All, until, "isolated nodes", |from, to| {
+        from == host || to == host
+    });
+    cluster.note(name, host);
 }
 
 /// Blocks the routes that `is_hit` selects, and returns `name`.

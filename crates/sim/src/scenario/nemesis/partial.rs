@@ -19,6 +19,18 @@ const HIDDEN_FROM_STATUS: [&str; 4] =
     ["stuck workers", "stuck background threads", "hung disks", "hung syncs"];
 
 impl Nemesis {
+    /// Makes the followers' data lag behind their slot map.
+    pub(super) fn stall_applier(&mut self, cluster: &mut Cluster, host: Host) {
+        let until = self.draw_end(cluster);
+        let followers = cluster.world.hosts().filter(|it| cluster.leader_near(*it) != *it);
+        for follower in followers.collect::<Vec<_>>() {
+            cluster.world.machines[follower].stall(&[Thread::Applier], until);
+        }
+        let promises = &mut cluster.checker.promises;
+        promises.hides_faults_until = promises.hides_faults_until.max(until);
+        cluster.note("stuck appliers", host);
+    }
+
     pub(super) fn fail_in_part(&mut self, cluster: &mut Cluster, host: Host) {
         let until = self.draw_end(cluster);
         let (machine, rng) = (&mut cluster.world.machines[host], &mut cluster.world.rng);

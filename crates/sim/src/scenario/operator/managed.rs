@@ -54,7 +54,9 @@ impl Operator {
                     .barred
                     .first()
                     .map(|node| (host, format!("CLUSTER PROMOTE-VOTER {node}")));
-                let order = is_late.then(|| fail_over(cluster, host, &view)).flatten();
+                let order = is_late
+                    .then(|| fail_over(cluster, host, &view, self.needs_all_reports))
+                    .flatten();
                 order.or_else(|| remove_lost(cluster, host, &view, &self.old_copies)).or(barred)
             }
         }
@@ -162,7 +164,12 @@ fn request_failover(
 }
 
 /// Starts a failover that the cluster may not start by itself.
-fn fail_over(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Order> {
+fn fail_over(
+    cluster: &mut Cluster,
+    host: Host,
+    view: &ControlView,
+    needs_all_reports: bool,
+) -> Option<Order> {
     let shard = view.state.shards.get(&cluster.world.machines[host].node()?.sharding.shard())?;
     let lost = &cluster.checker.promises.lost;
     let leads = cluster
@@ -175,7 +182,8 @@ fn fail_over(cluster: &mut Cluster, host: Host, view: &ControlView) -> Option<Or
     let electable: Vec<NodeId> = shard.electable.difference(lost).copied().collect();
     let plan = &cluster.plan;
     let needs_choice = plan.is_failover_manual || plan.far_from < plan.nodes;
-    let lacks_reports = electable.len() < shard.reports_needed();
+    let needed = if needs_all_reports { shard.electable.len() } else { shard.reports_needed() };
+    let lacks_reports = electable.len() < needed;
     let to = cluster.world.rng.pick(&electable).copied().filter(|_| !lacks_reports);
     (needs_choice || lacks_reports).then(|| request_failover(cluster, host, to, lacks_reports))
 }

@@ -93,6 +93,7 @@ impl Operator {
             return Some(Position::default());
         };
         let is_known = self.history.entries().contains(&last)
+            || self.history.last().is_some_and(|known| known.leader == last.leader)
             || cluster.node_id(cluster.intended) == Some(last.leader);
         (is_known || !cluster.checker.promises.keeps_commits).then(|| epochs.position(end))
     }
@@ -101,6 +102,10 @@ impl Operator {
 /// Whether each record that the old leader committed is on a node that has reported.
 fn has_witness(cluster: &Cluster, reports: &[(Position, Host)]) -> bool {
     let members = load_members(&cluster.world.machines[cluster.intended].disk).unwrap_or_default();
+    if members.nodes.is_empty() && cluster.checker.promises.keeps_commits {
+        // The leader is new or has lost its disk, so any node may be the only one with a record.
+        return cluster.world.hosts().all(|host| reach(cluster, host).is_some());
+    }
     let has_reported = |node| reports.iter().any(|(_, host)| cluster.node_id(*host) == Some(node));
     let missing = members.nodes.iter().filter(|node| !has_reported(**node)).count();
     missing == 0

@@ -51,6 +51,8 @@ pub(super) struct Operator {
     missing_since: Option<Micros>,
     /// The nodes that a log message has called old copies.
     old_copies: BTreeSet<NodeId>,
+    /// A log message has said that an election needs the reports of all electable nodes.
+    needs_all_reports: bool,
 }
 
 impl Operator {
@@ -64,6 +66,7 @@ impl Operator {
             history: EpochTable::default(),
             missing_since: None,
             old_copies: BTreeSet::new(),
+            needs_all_reports: false,
         }
     }
 
@@ -72,6 +75,7 @@ impl Operator {
     }
 
     pub(super) fn on_logged(&mut self, cluster: &Cluster, host: Host, message: &str) {
+        self.needs_all_reports |= message.contains("so all must report");
         if message.contains("is an old copy") {
             let restored = cluster.checker.promises.restored.iter();
             let own = cluster.node_id(host).filter(|_| message.contains("this node's data"));
