@@ -11,10 +11,10 @@ use std::time::Duration;
 use socket2::SockRef;
 use trefoil_replica::clock::uptime_us;
 use trefoil_replica::link::{Dial, Disconnect, Link, LinkDriver, Now};
+use trefoil_transport::PeerStream;
+use trefoil_transport::socket::Transport;
 
 use crate::clock::wall_ms;
-use crate::socket::Transport;
-use crate::transport::PeerStream;
 
 /// The longest that one read or write blocks.
 const SOCKET_TIMEOUT: Duration = Duration::from_millis(50);

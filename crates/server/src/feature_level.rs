@@ -10,11 +10,11 @@ use trefoil_cluster::feature_level::Report;
 use trefoil_node::node::Node;
 use trefoil_replica::level_poller::LevelPoller;
 use trefoil_status::Answer;
+use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 
 use crate::clock::uptime_ms;
 use crate::polling::{self, Release};
 use crate::spawn::{join, spawn};
-use crate::transport::{Connector, LinkKind, PeerStream, status as link};
 
 /// Further level links are closed while this many are being answered.
 const ANSWERING_MAX: usize = 64;

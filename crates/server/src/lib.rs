@@ -2,11 +2,10 @@
 
 mod allocator;
 mod background;
-mod baton;
 mod carrier;
-mod certificates;
 mod clock;
 mod clock_sync;
+mod combiner;
 mod control;
 mod feature_level;
 mod front;
@@ -15,16 +14,13 @@ mod logging;
 mod membership;
 mod migration;
 mod node_client;
-mod node_link;
 mod peers;
-pub mod pem;
 mod polling;
 mod redis_links;
 mod runtime_file;
 mod serve;
 mod shard_links;
 mod snapshots;
-mod socket;
 mod spawn;
 mod sql;
 mod startup;
@@ -32,12 +28,12 @@ mod status;
 mod supervision;
 pub mod terminal;
 mod threads;
-mod transport;
 mod wal_receiver;
 mod worker_thread;
 
 pub use logging::report_fatal;
 pub use serve::{serve, serve_gateways};
+pub use trefoil_transport::pem;
 
 /// [`allocator`] tunes and collects this allocator's heaps.
 #[global_allocator]

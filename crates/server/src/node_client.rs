@@ -11,12 +11,11 @@ use trefoil_node::auth;
 use trefoil_node::event_loop::forward::{Purpose, StreamHeader, stream_names};
 use trefoil_node::node::Node;
 use trefoil_node::session::Login;
+use trefoil_transport::forward::dial;
+use trefoil_transport::socket::Transport;
+use trefoil_transport::{Connector, write_some};
 use trefoil_wire::mux::{Mux, StreamId};
 use trefoil_wire::resp::client::{Value, decode, encode_command};
-
-use crate::socket::Transport;
-use crate::transport::forward::dial;
-use crate::transport::{Connector, write_some};
 
 const READ_BYTES: usize = 64 << 10;
 /// Larger than any batch of invalidations.

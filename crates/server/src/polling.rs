@@ -7,9 +7,9 @@ use std::thread::Builder;
 
 use trefoil_clock::{FeatureLevel, NodeId};
 use trefoil_status::{Answer, Contact};
+use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 
 use crate::allocator::spawn_with_empty_heap;
-use crate::transport::{Connector, LinkKind, PeerStream, status as link};
 
 /// The release of the node at a peer address.
 pub(crate) enum Release {

@@ -16,10 +16,10 @@ use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_replica::recovery::Loaded;
 use trefoil_store::Keyspace;
+use trefoil_transport::pem::NamedFile;
+use trefoil_transport::socket::Transport;
 
 use crate::allocator::spawn_with_empty_heap;
-use crate::pem::NamedFile;
-use crate::socket::Transport;
 
 static PRIMARY: OnceLock<Primary> = OnceLock::new();
 

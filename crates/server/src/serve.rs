@@ -23,6 +23,7 @@ use trefoil_node::node::Node;
 use trefoil_node::shutdown::Handover;
 use trefoil_node::startup::{Endpoints, Environment, LiveRegion, Opened, Started};
 use trefoil_replica::regions::Home;
+use trefoil_transport::{Connector, PeerListener, announce, text};
 
 use crate::allocator::spawn_with_empty_heap;
 use crate::clock::{uptime_ms, wall_ms};
@@ -34,7 +35,6 @@ use crate::membership::{Admitted, admit};
 use crate::runtime_file::RuntimeFile;
 use crate::spawn::{join, or_exit, spawn};
 use crate::threads::{Threads, Wiring, sleep_until};
-use crate::transport::{Connector, PeerListener, announce, text};
 use crate::{sql, startup, supervision};
 
 /// Runs a node until it is told to stop.
@@ -76,7 +76,9 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let workers = worker_count(&settings);
     let mut opened = open_data_dir(settings, workers)?;
     let Opened { settings, disk, identity, manifest, .. } = &mut opened;
-    let peers = peers.start(settings, *identity, manifest.levels.required)?;
+    let peers = peers.start(settings, *identity, manifest.levels.required, |accept| {
+        crate::spawn::spawn("peer-acceptor".into(), || crate::spawn::or_exit(accept())).map(drop)
+    })?;
     let clients: Vec<_> =
         listeners.iter().filter(|it| it.kind == ListenerKind::Resp).map(|it| it.address).collect();
     let addresses = announce::addresses(settings, &peers, &clients)?;

@@ -9,11 +9,11 @@ use trefoil_log::FsDisk;
 use trefoil_node::node::Node;
 use trefoil_replica::link::{Dial, LinkDriver};
 use trefoil_replica::slots::{CatalogSender, Exporter, Importer, SlotContext};
+use trefoil_transport::forward::dial_for;
+use trefoil_transport::{Connector, LinkKind};
 
 use crate::carrier::{Connection, Signal, carry};
 use crate::spawn::{or_exit, spawn};
-use crate::transport::forward::dial_for;
-use crate::transport::{Connector, LinkKind};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Above one link from each shard. Every link's thread holds a reference to the context.

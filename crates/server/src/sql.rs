@@ -10,9 +10,9 @@ use rustls::ServerConfig;
 use trefoil_node::node::Node;
 use trefoil_node::sql_login::{AccessError, SqlLogin};
 use trefoil_sql::{Backend, Denied, Login, Server, Status};
+use trefoil_transport::certificates::Reloadable;
 
 use crate::allocator::spawn_with_empty_heap;
-use crate::certificates::Reloadable;
 use crate::clock::wall_ms;
 use crate::front::{self, Listener};
 

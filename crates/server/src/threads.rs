@@ -20,15 +20,15 @@ use trefoil_replica::recovery::{Loaded, Report};
 use trefoil_replica::snapshot::Snapshotter;
 use trefoil_replica::wal::Syncer;
 use trefoil_replica::wal_tasks::LogTasks;
+use trefoil_transport::Connector;
 
 use crate::allocator::{BurstWatch, MetadataWatch};
 use crate::background::make_room_for_others;
-use crate::baton::{Baton, SharedDriver};
 use crate::clock::{uptime_ms, wall_ms};
+use crate::combiner::{Combiner, SharedDriver};
 use crate::control::{ControlMailbox, ControlThread};
 use crate::peers::{PeersMailbox, PeersParts, PeersThread};
 use crate::spawn::{give_up, join, or_exit, spawn};
-use crate::transport::Connector;
 use crate::wal_receiver::WalReceivers;
 use crate::worker_thread::{Poller, WorkerThread, accept_links};
 
@@ -125,7 +125,7 @@ impl Threads {
         let tasks = LogTasks { replica: Arc::clone(&node.replica), disk: disk.clone(), options };
         let (driver, sync) = log_driver(&tasks, writer, &report, &mailboxes)?;
         let thread = PeersThread::new(peers_poll, Arc::clone(&peers_mailbox));
-        let baton = Baton { queue: Arc::clone(&node.log), driver, links: thread.shared() };
+        let combiner = Combiner { queue: Arc::clone(&node.log), driver, links: thread.shared() };
         let snapshots = {
             let replica = Arc::clone(&node.replica);
             let driver =
@@ -137,8 +137,8 @@ impl Threads {
             spawn("long-calls".into(), move || run_long_calls(&node))?
         };
         let log = {
-            let baton = baton.clone();
-            spawn("log".into(), move || run_log(tasks, &baton))?
+            let combiner = combiner.clone();
+            spawn("log".into(), move || run_log(tasks, &combiner))?
         };
         let applier = {
             let mut applier = new_applier(node, &mailboxes);
@@ -156,9 +156,9 @@ impl Threads {
             let links = thread.open(peers, connector.clone())?;
             spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
-        let wal_receivers = WalReceivers::start(node, &baton, tls, client_port)?;
+        let wal_receivers = WalReceivers::start(node, &combiner, tls, client_port)?;
         accept_links(node, connector, &mailboxes, client_port);
-        let workers = start_workers(node, polls, &mailboxes, connector, Some(&baton))?;
+        let workers = start_workers(node, polls, &mailboxes, connector, Some(&combiner))?;
         Ok(Threads {
             mailboxes,
             peers_mailbox,
@@ -207,7 +207,7 @@ pub(crate) fn start_workers(
     polls: Vec<Poller>,
     mailboxes: &Arc<Mailboxes>,
     connector: &Connector,
-    baton: Option<&Baton>,
+    combiner: Option<&Combiner>,
 ) -> Result<Vec<JoinHandle<()>>> {
     crate::node_client::install(connector);
     let mut workers = Vec::new();
@@ -217,7 +217,7 @@ pub(crate) fn start_workers(
             index,
             mailboxes: Arc::clone(mailboxes),
             connector: connector.clone(),
-            baton: baton.cloned(),
+            combiner: combiner.cloned(),
         };
         workers.push(spawn(format!("worker-{index}"), move || or_exit(thread.run(poller)))?);
     }
@@ -270,17 +270,17 @@ fn log_driver(
 }
 
 /// The log thread.
-fn run_log(mut tasks: LogTasks<FsDisk>, baton: &Baton) {
+fn run_log(mut tasks: LogTasks<FsDisk>, combiner: &Combiner) {
     let mut heap = BurstWatch::default();
     loop {
-        let mut driver = baton.driver.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut driver = combiner.driver.lock().unwrap_or_else(PoisonError::into_inner);
         if !tasks.turn(&mut driver).unwrap_or_else(|error| give_up(&error)) {
             return;
         }
         let patience = driver.patience();
         drop(driver);
-        baton.queue.wait(heap.before_sleep(patience));
+        combiner.queue.wait(heap.before_sleep(patience));
         // Before the next turn, which may wait for the disk.
-        baton.carry(|| ());
+        combiner.run(|| ());
     }
 }

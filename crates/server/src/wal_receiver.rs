@@ -12,13 +12,13 @@ use trefoil_node::node::Node;
 use trefoil_node::startup::cluster_secret;
 use trefoil_replica::link::Dial;
 use trefoil_replica::multi_leader::{ReceiverHost, ReceiverOptions, ReceiverSet, WalReceiver};
+use trefoil_transport::socket::Transport;
+use trefoil_transport::tcp;
 
 use crate::allocator::MetadataWatch;
-use crate::baton::Baton;
 use crate::carrier::{Connection, Signal, carry, now};
-use crate::node_link;
+use crate::combiner::Combiner;
 use crate::peers::{PeerTls, connect};
-use crate::socket::Transport;
 use crate::spawn::{join, or_exit, spawn};
 
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ pub(crate) struct WalReceivers {
 #[derive(Clone)]
 struct Carrier {
     node: Arc<Node>,
-    baton: Baton,
+    combiner: Combiner,
     tls: Option<PeerTls>,
     options: ReceiverOptions,
     signal: Arc<Signal>,
@@ -48,7 +48,7 @@ struct ThreadHost<'c> {
 impl WalReceivers {
     pub(crate) fn start(
         node: &Arc<Node>,
-        baton: &Baton,
+        combiner: &Combiner,
         tls: Option<PeerTls>,
         client_port: u16,
     ) -> Result<WalReceivers> {
@@ -61,7 +61,7 @@ impl WalReceivers {
         regions.on_gate_busy.set(|| thread::sleep(GATE_RETRY));
         let carrier = Carrier {
             node: Arc::clone(node),
-            baton: baton.clone(),
+            combiner: combiner.clone(),
             tls,
             options: ReceiverOptions { secret: cluster_secret(&node.settings), client_port },
             signal: Arc::clone(&signal),
@@ -103,7 +103,7 @@ impl Carrier {
             return Err(ErrorKind::Unsupported.into());
         };
         let stream = connect(&host, port).map_err(io::Error::other)?;
-        node_link::tune(&stream);
+        tcp::tune(&stream);
         let Some(tls) = &self.tls else {
             return Connection::new(Transport::Plain(TcpStream::from_std(stream)));
         };
@@ -120,7 +120,7 @@ impl ReceiverHost for ThreadHost<'_> {
     }
 
     fn write_after(&mut self, work: impl FnOnce()) {
-        self.carrier.baton.carry(work);
+        self.carrier.combiner.run(work);
     }
 
     fn before_tick(&mut self) {

@@ -4,7 +4,8 @@
 //!   PITFALLS.md says which known pitfall is tested where.
 //! * [`durability`]: one store and log on a disk that loses writes, fills up and flips bits, compared with a model
 //!   after every restart.
-//! * [`regions`]: the merging modes, on hand-driven nodes.
+//! * [`regions`]: a unit model of merging, on hand-driven nodes.
+//! * [`scale`]: the load of the control plane in a large, idle cluster.
 
 #![forbid(unsafe_code)]
 

@@ -18,8 +18,15 @@ use crate::{lab, peers, tidy};
 const CLIENT_WORKERS: &str = "6";
 
 /// Packages whose tests use real timers, sockets or processes.
-const REALTIME_PACKAGES: [&str; 6] =
-    ["trefoil", "trefoil-backup", "trefoil-bench", "trefoil-lab", "trefoil-server", "trefoil-sql"];
+const REALTIME_PACKAGES: [&str; 7] = [
+    "trefoil",
+    "trefoil-backup",
+    "trefoil-bench",
+    "trefoil-lab",
+    "trefoil-server",
+    "trefoil-sql",
+    "trefoil-transport",
+];
 
 /// Packages with interleaving tests.
 const SHUTTLE_PACKAGES: [&str; 2] = ["trefoil-replica", "trefoil-node"];

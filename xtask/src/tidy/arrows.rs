@@ -45,6 +45,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/cli", "*"),
     ("crates/sql", "clock config replica replication status"),
     ("crates/bench", ""),
+    ("crates/transport", "clock cluster config memcache node replica wire"),
     ("crates/server", "*"),
     ("crates/sim", "*"),
     ("crates/lab", "check gossip"),

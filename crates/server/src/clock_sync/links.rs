@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use trefoil_clock::{ClockReport, FeatureLevel};
 use trefoil_replica::clock::{NodeClock, uptime_us};
+use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 use trefoil_wire::resp::client::Value;
 
 use crate::polling::{self, Release};
-use crate::transport::{Connector, LinkKind, PeerStream, status as link};
 
 /// The pause between exchanges, and between attempts to connect.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -11,10 +11,10 @@ use trefoil_clock::{ClockInputs, ClockState};
 use trefoil_log::FsDisk;
 use trefoil_replica::Replica;
 use trefoil_replica::clock::{NodeClock, problem};
+use trefoil_transport::{Connector, status as link};
 
 use super::links::{self, Poller};
 use crate::spawn::{join, spawn};
-use crate::transport::{Connector, status as link};
 
 const TICK: Duration = Duration::from_millis(100);
 /// In a larger cluster, each node polls a random choice of this many peers.

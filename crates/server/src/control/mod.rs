@@ -17,10 +17,10 @@ use trefoil_log::FsDisk;
 use trefoil_node::control::{ControlDriver, ControlInput, ControlSetup};
 use trefoil_node::node::Node;
 use trefoil_replica::control::storage::{ControlStorage, Outcome, RETRY_MS, StorageJob};
+use trefoil_transport::{Connector, LinkKind, Network};
 
 use crate::clock::uptime_ms;
 use crate::spawn::{or_exit, spawn};
-use crate::transport::{Connector, LinkKind, Network};
 pub(crate) use mailbox::ControlMailbox;
 use old_release::OldReleaseWatch;
 

@@ -19,10 +19,11 @@ use trefoil_config::settings::Settings;
 use trefoil_memcache::{Gateway, Login, Service};
 use trefoil_node::event_loop::{Endpoints, Mailboxes, Message};
 use trefoil_node::node::Node;
+use trefoil_transport::certificates::Reloadable;
+use trefoil_transport::socket::Transport;
+use trefoil_transport::tcp::is_scarcity;
 
 use super::{Listener, ListenerKind};
-use crate::certificates::Reloadable;
-use crate::socket::Transport;
 
 const STOP: Token = Token(usize::MAX);
 /// How long to wait for descriptors or memory to be freed.
@@ -216,14 +217,6 @@ pub(crate) fn is_denied(
     settings.protected_mode.load(Relaxed)
         && !peer.ip().to_canonical().is_loopback()
         && !needs_login()
-}
-
-/// Whether accepting fails because descriptors or memory have run out.
-pub(crate) fn is_scarcity(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM]
-        .iter()
-        .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
 #[cfg(test)]

@@ -7,9 +7,8 @@ use anyhow::{Context, Result};
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 use trefoil_config::settings::Settings;
-
-use crate::certificates::Reloadable;
-use crate::pem::NamedFile;
+use trefoil_transport::certificates::Reloadable;
+use trefoil_transport::pem::NamedFile;
 
 /// `tls-auth-clients`, as its words are numbered.
 const AUTH_NO: u8 = 0;

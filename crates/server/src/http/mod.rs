@@ -20,9 +20,9 @@ use std::sync::Arc;
 use anyhow::Result;
 use trefoil_config::settings::Settings;
 use trefoil_node::node::Node;
+use trefoil_transport::Connector;
 
 use crate::status::Collector;
-use crate::transport::Connector;
 use answers::{Answers, Stage};
 use serving::Serving;
 

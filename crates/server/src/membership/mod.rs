@@ -19,10 +19,10 @@ use trefoil_replica::manifest::Manifest;
 use trefoil_replica::membership::{
     self, Admission, AdmissionOptions, MembershipDriver, MembershipInput, Need,
 };
+use trefoil_transport::{Connector, Introduction, LinkKind, Network, announce};
 
 use crate::clock::{uptime_ms, wall_ms};
 use crate::spawn::{join, or_exit, spawn};
-use crate::transport::{Connector, Introduction, LinkKind, Network, announce};
 
 /// The longest time between two turns of the network, which has timers of its own.
 const TURN_MS: u64 = 50;

@@ -7,8 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use trefoil_cluster::state::PeerAddress;
-
-use crate::transport::{Connector, LinkKind, PeerStream};
+use trefoil_transport::{Connector, LinkKind, PeerStream};
 
 const REDIAL_AFTER: Duration = Duration::from_millis(150);
 /// How long a node without `--mode` tries to learn its seeds' mode before it assumes single-leader.

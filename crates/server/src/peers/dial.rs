@@ -14,11 +14,11 @@ use trefoil_node::auth;
 use trefoil_node::node::Node;
 use trefoil_node::table::{Names, TABLE};
 use trefoil_replica::data_dir::{LeaderAddress, PortKind};
+use trefoil_transport::TLS_ALERT;
 use trefoil_wire::resp::client::encode_command;
 
 use super::PeersMailbox;
 use super::mailbox::Dialled;
-use crate::transport::TLS_ALERT;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// For all that is asked and answered at the door for clients.

@@ -7,8 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use mio::Waker;
 use trefoil_replica::data_dir::LeaderAddress;
-
-use crate::transport::Arrival;
+use trefoil_transport::Arrival;
 
 /// Accepted connections beyond this many are closed until the thread has taken the others.
 const ARRIVALS_MAX: usize = 128;

@@ -25,18 +25,18 @@ use trefoil_node::node::Node;
 use trefoil_replica::data_dir::{SavedMembers, SavedRole};
 use trefoil_replica::single_leader::{Peers, PeersOptions};
 use trefoil_replication::single_leader::LinkId;
+use trefoil_transport::socket::Transport;
+use trefoil_transport::tcp;
+use trefoil_transport::{Arrival, Connector};
 
 use crate::clock::wall_ms;
-use crate::node_link;
-use crate::socket::Transport;
-pub(crate) use crate::transport::PeerTls;
-use crate::transport::{Arrival, Connector};
 use dial::Dialler;
 pub(crate) use dial::connect;
 use farewell::Farewells;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
 pub(crate) use thread::{PeersThread, SharedLinks};
+pub(crate) use trefoil_transport::PeerTls;
 
 const MAILBOX: Token = Token(1);
 /// Links have their number, and this.
@@ -223,7 +223,7 @@ impl Links {
         let token = Token(link.0 as usize + LINKS_FROM);
         let interest = Interest::READABLE | Interest::WRITABLE;
         let stream = transport.stream_mut();
-        node_link::tune(stream);
+        tcp::tune(stream);
         let registered = self.registry.register(stream, token, interest);
         registered.map_err(|error| error.to_string())?;
         self.sockets.insert(link, Socket::new(transport, from));

@@ -8,9 +8,8 @@ use mio::net::TcpStream;
 use trefoil_log::FsDisk;
 use trefoil_replica::single_leader::{Outbound, Peers};
 use trefoil_replication::single_leader::LinkId;
-
-use crate::socket::Transport;
-use crate::transport::TLS_ALERT;
+use trefoil_transport::TLS_ALERT;
+use trefoil_transport::socket::Transport;
 
 /// Bytes read from one link before the others have their turn.
 const READ_BYTES_MAX: usize = 4 << 20;

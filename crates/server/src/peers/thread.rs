@@ -1,4 +1,4 @@
-//! The peers thread's loop, and the turns that other threads take for it while it sleeps ([`crate::baton`]).
+//! The peers thread's loop, and the turns that other threads take for it while it sleeps ([`crate::combiner`]).
 //!
 //! Invariant: the thread sleeps no longer than the links can wait, whoever took the last turn.
 
@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mio::{Events, Poll};
+use trefoil_transport::Connector;
 
 use super::mailbox::without_ringing;
 use super::{Links, MAILBOX, PeersMailbox, PeersParts};
 use crate::allocator::BurstWatch;
-use crate::transport::Connector;
 
 const EVENTS_MAX: usize = 64;
 

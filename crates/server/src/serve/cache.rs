@@ -12,6 +12,7 @@ use trefoil_node::cache_mode::conflicting_parameter;
 use trefoil_node::node::{Node, load_users};
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
+use trefoil_transport::Connector;
 
 use super::{open, wait_for_stop, worker_count};
 use crate::clock::uptime_ms;
@@ -20,7 +21,6 @@ use crate::front::Listener;
 use crate::http::Http;
 use crate::spawn::{join, spawn};
 use crate::threads::{Wiring, run_long_calls, start_workers};
-use crate::transport::Connector;
 
 /// Runs the node until it is told to stop.
 pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {

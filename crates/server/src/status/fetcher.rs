@@ -9,8 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use trefoil_status::{Answer, Contact};
-
-use crate::transport::{Connector, status as link};
+use trefoil_transport::{Connector, status as link};
 
 /// How long to wait for a fetch if a recent result can stand in for it.
 const WAIT: Duration = Duration::from_millis(250);

@@ -16,11 +16,11 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_node::node::Node;
 use trefoil_status::cluster::Status;
 use trefoil_status::{Answer, Contact, contacts};
+use trefoil_transport::{Connector, LinkKind, PeerStream, status as link};
 use trefoil_wire::resp::client::{Value, decode};
 
 use crate::allocator::spawn_with_empty_heap;
 use crate::clock::wall_ms;
-use crate::transport::{Connector, LinkKind, PeerStream, status as link};
 use fetcher::Fetcher;
 
 /// All requests within this time share one collection.

@@ -10,8 +10,7 @@ use socket2::{SockRef, TcpKeepalive};
 use trefoil_clock::NodeId;
 use trefoil_node::event_loop::{Mailboxes, Message, Origin, PeerSocket};
 use trefoil_node::node::Node;
-
-use crate::transport::{Connector, LinkKind, PeerStream, forward};
+use trefoil_transport::{Connector, LinkKind, PeerStream, forward};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);

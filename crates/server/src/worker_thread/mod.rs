@@ -24,11 +24,11 @@ use trefoil_node::event_loop::{
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_node::worker::Worker;
+use trefoil_transport::Connector;
+use trefoil_transport::socket::Transport;
 
-use crate::baton::Baton;
+use crate::combiner::Combiner;
 use crate::redis_links;
-use crate::socket::Transport;
-use crate::transport::Connector;
 use feeds::Feeds;
 use heap::Heap;
 
@@ -46,7 +46,7 @@ pub(crate) struct WorkerThread {
     pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) connector: Connector,
     /// `None` with `persistence no`.
-    pub(crate) baton: Option<Baton>,
+    pub(crate) combiner: Option<Combiner>,
 }
 
 impl WorkerThread {
@@ -120,12 +120,12 @@ impl Environment for SystemEnvironment {
     }
 
     fn can_write_log(&self) -> bool {
-        self.thread.baton.is_some()
+        self.thread.combiner.is_some()
     }
 
     fn write_log(&mut self) {
-        if let Some(baton) = &self.thread.baton {
-            baton.write();
+        if let Some(combiner) = &self.thread.combiner {
+            combiner.write();
         }
     }
 

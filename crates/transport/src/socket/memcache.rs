@@ -15,7 +15,7 @@ const READS_MAX: usize = 8;
 const WRITE_BYTES_MAX: usize = 256 << 10;
 
 /// A gateway on top of a plain or TLS transport.
-pub(crate) struct Memcache {
+pub struct Memcache {
     pub(super) inner: Transport,
     pub(super) gateway: Gateway,
 }

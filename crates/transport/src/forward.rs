@@ -9,7 +9,7 @@ use trefoil_node::node::Node;
 use super::{Connector, LinkKind, PeerStream};
 
 /// Connects to the peer port at which replication reaches node `to`. Blocks.
-pub(crate) fn dial(
+pub fn dial(
     connector: &Connector,
     node: &Node,
     to: NodeId,
@@ -19,7 +19,7 @@ pub(crate) fn dial(
 }
 
 /// Like [`dial`], for any kind of link.
-pub(crate) fn dial_for(
+pub fn dial_for(
     kind: LinkKind,
     connector: &Connector,
     node: &Node,

@@ -19,21 +19,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The peer address at which replication last reached a leader.
-pub(crate) fn leader_address(connector: &Connector) -> Option<String> {
+pub fn leader_address(connector: &Connector) -> Option<String> {
     connector.leader_address().map(|(host, address)| format!("{host}:{}", address.port()))
 }
 
 /// Fetches the report of the node at a peer address. Blocks.
-pub(crate) fn fetch(connector: &Connector, address: &str) -> Result<Value, String> {
+pub fn fetch(connector: &Connector, address: &str) -> Result<Value, String> {
     receive(&mut dial(connector, address, LinkKind::Status)?).map_err(|error| error.to_string())
 }
 
 /// Connects to the node at a peer address. Blocks.
-pub(crate) fn dial(
-    connector: &Connector,
-    address: &str,
-    kind: LinkKind,
-) -> Result<PeerStream, String> {
+pub fn dial(connector: &Connector, address: &str, kind: LinkKind) -> Result<PeerStream, String> {
     let address = address.parse::<PeerAddress>().map_err(|error| error.to_string())?;
     let mut failure = "the host name does not resolve".to_owned();
     for endpoint in resolve(&address).map_err(|error| error.to_string())? {
@@ -46,7 +42,7 @@ pub(crate) fn dial(
 }
 
 /// Reads one value. Blocks.
-pub(crate) fn receive(PeerStream { transport, unread, .. }: &mut PeerStream) -> io::Result<Value> {
+pub fn receive(PeerStream { transport, unread, .. }: &mut PeerStream) -> io::Result<Value> {
     let mut buffer = vec![0; 64 << 10];
     retry(transport, Interest::READABLE, READ_TIMEOUT, |transport| {
         loop {
@@ -66,12 +62,12 @@ pub(crate) fn receive(PeerStream { transport, unread, .. }: &mut PeerStream) -> 
 }
 
 /// Sends an encoded report. Blocks.
-pub(crate) fn send(mut stream: PeerStream, report: &[u8]) -> io::Result<()> {
+pub fn send(mut stream: PeerStream, report: &[u8]) -> io::Result<()> {
     write(&mut stream, report)
 }
 
 /// Like [`send`], but keeps the connection.
-pub(crate) fn write(stream: &mut PeerStream, mut report: &[u8]) -> io::Result<()> {
+pub fn write(stream: &mut PeerStream, mut report: &[u8]) -> io::Result<()> {
     retry(&mut stream.transport, Interest::WRITABLE, WRITE_TIMEOUT, |transport| {
         report = &report[write_some(transport, report)?..];
         match report.is_empty() && !transport.holds_back() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use trefoil_cluster::state::{Addresses, PeerAddress};
 use trefoil_config::settings::Settings;
-pub(crate) use trefoil_node::startup::join_addresses as seeds;
+pub use trefoil_node::startup::join_addresses as seeds;
 
 use super::dialer::resolve;
 use super::{Connector, PeerTls, text};
@@ -31,7 +31,7 @@ pub(super) fn check(settings: &Settings) -> Result<()> {
 }
 
 /// All addresses of this node. `clients` are the addresses of its client listeners.
-pub(crate) fn addresses(
+pub fn addresses(
     settings: &Settings,
     connector: &Connector,
     clients: &[SocketAddr],

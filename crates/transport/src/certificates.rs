@@ -7,7 +7,7 @@ use anyhow::Result;
 static RELOADERS: Mutex<Vec<Box<dyn Fn() + Send>>> = Mutex::new(Vec::new());
 
 /// The most recently loaded valid configuration. Clones share it.
-pub(crate) struct Reloadable<T>(Arc<RwLock<Arc<T>>>);
+pub struct Reloadable<T>(Arc<RwLock<Arc<T>>>);
 
 impl<T> Clone for Reloadable<T> {
     fn clone(&self) -> Self {
@@ -17,7 +17,7 @@ impl<T> Clone for Reloadable<T> {
 
 impl<T: Send + Sync + 'static> Reloadable<T> {
     /// Calls `load` now and at every [`reload_all`]. `purpose` names the certificates in the log.
-    pub(crate) fn new(
+    pub fn new(
         purpose: &'static str,
         load: impl Fn() -> Result<T> + Send + 'static,
     ) -> Result<Self> {
@@ -35,13 +35,13 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     }
 
     /// The configuration for a new connection.
-    pub(crate) fn current(&self) -> Arc<T> {
+    pub fn current(&self) -> Arc<T> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// Reloads every TLS configuration of this process, and returns whether there is one.
-pub(crate) fn reload_all() -> bool {
+pub fn reload_all() -> bool {
     let reloaders = RELOADERS.lock().unwrap_or_else(PoisonError::into_inner);
     reloaders.iter().for_each(|reload| reload());
     !reloaders.is_empty()

@@ -21,8 +21,8 @@ use trefoil_wire::peer::{
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
 use super::seal::Sealer;
 use super::{Arrival, PeerStream, PeerTls};
-use crate::node_link;
 use crate::socket::Transport;
+use crate::tcp;
 
 /// Long enough for one retransmitted SYN. A new attempt is faster than the kernel's backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -32,7 +32,7 @@ type Handler<T> = Arc<dyn Fn(T) + Send + Sync>;
 
 /// Dials and accepts authenticated peer connections. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct Connector(Arc<Shared>);
+pub struct Connector(Arc<Shared>);
 
 struct Shared {
     identity: Identity,
@@ -49,7 +49,8 @@ struct Shared {
 }
 
 impl Connector {
-    pub(crate) fn new(
+    /// Creates the connector of a node whose peers must support `level`.
+    pub fn new(
         settings: &Settings,
         identity: Identity,
         stored_level: FeatureLevel,
@@ -73,17 +74,17 @@ impl Connector {
     }
 
     /// This node's id.
-    pub(crate) fn node(&self) -> NodeId {
+    pub fn node(&self) -> NodeId {
         self.0.identity.node
     }
 
     /// Makes the replica's feature level decide which peers are accepted.
-    pub(crate) fn set_replica(&self, replica: &Arc<Replica>) {
+    pub fn set_replica(&self, replica: &Arc<Replica>) {
         self.0.replica.get_or_init(|| Arc::clone(replica));
     }
 
     /// The level below which peers are refused.
-    pub(crate) fn required_level(&self) -> FeatureLevel {
+    pub fn required_level(&self) -> FeatureLevel {
         self.0.replica.get().map_or(self.0.stored_level, |replica| replica.feature_level.required())
     }
 
@@ -107,12 +108,12 @@ impl Connector {
     }
 
     /// The address that the peer listener is bound to, if there is one.
-    pub(crate) fn address(&self) -> Option<SocketAddr> {
+    pub fn address(&self) -> Option<SocketAddr> {
         self.0.address
     }
 
     /// The peer TLS configuration, if links are encrypted.
-    pub(crate) fn tls(&self) -> Option<PeerTls> {
+    pub fn tls(&self) -> Option<PeerTls> {
         self.0.tls.clone()
     }
 
@@ -122,7 +123,7 @@ impl Connector {
     }
 
     /// How far a link's handshake proves that the other end belongs to the cluster.
-    pub(crate) fn trust(&self) -> Trust {
+    pub fn trust(&self) -> Trust {
         if self.authenticates() { Trust::Member } else { Trust::Unverified }
     }
 
@@ -131,7 +132,8 @@ impl Connector {
         self.0.leader_address.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_leader_address(&self, host: &str, address: SocketAddr) {
+    /// Records where the replication link has reached the leader, for other links to it.
+    pub fn set_leader_address(&self, host: &str, address: SocketAddr) {
         *self.0.leader_address.lock().unwrap_or_else(PoisonError::into_inner) =
             Some((host.to_owned(), address));
     }
@@ -141,17 +143,13 @@ impl Connector {
     }
 
     /// Sets the handler for authenticated connections of one kind. It must not block.
-    pub(crate) fn on_accept(
-        &self,
-        kind: LinkKind,
-        handler: impl Fn(PeerStream) + Send + Sync + 'static,
-    ) {
+    pub fn on_accept(&self, kind: LinkKind, handler: impl Fn(PeerStream) + Send + Sync + 'static) {
         let mut handlers = self.0.handlers.lock().unwrap_or_else(PoisonError::into_inner);
         handlers.insert(kind, Arc::new(handler));
     }
 
     /// Sets the handler for replication connections, once. It must not block.
-    pub(crate) fn on_replication(&self, handler: impl Fn(Arrival) + Send + Sync + 'static) {
+    pub fn on_replication(&self, handler: impl Fn(Arrival) + Send + Sync + 'static) {
         self.0.replication.get_or_init(|| Arc::new(handler));
     }
 
@@ -165,7 +163,7 @@ impl Connector {
 
     /// Connects to `address`, one of the addresses of `host`, and authenticates both sides. Under
     /// TLS the peer's certificate must be valid for `host`. Blocks for up to 6.5 seconds.
-    pub(crate) fn dial(
+    pub fn dial(
         &self,
         host: &str,
         address: SocketAddr,
@@ -188,7 +186,7 @@ impl Connector {
         }
         let stream = std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT.min(timeout))?;
         stream.set_nonblocking(true)?;
-        node_link::tune(&stream);
+        tcp::tune(&stream);
         let mut stream = TcpStream::from_std(stream);
         let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
         poll.registry().register(&mut stream, Token(0), Interest::READABLE | Interest::WRITABLE)?;
@@ -214,7 +212,7 @@ impl Connector {
     }
 
     /// Adds TLS, if it is configured, to a socket that is connected to `host`.
-    pub(crate) fn wrap_dialed(&self, stream: TcpStream, host: &str) -> Result<Transport, String> {
+    pub fn wrap_dialed(&self, stream: TcpStream, host: &str) -> Result<Transport, String> {
         match &self.0.tls {
             None => Ok(Transport::Plain(stream)),
             Some(tls) => tls.dial(stream, host),
@@ -223,7 +221,7 @@ impl Connector {
 
     /// Begins the listener's side of the handshake.
     pub(super) fn accept(&self, stream: TcpStream) -> Result<Handshake, String> {
-        node_link::tune(&stream);
+        tcp::tune(&stream);
         let transport = match &self.0.tls {
             None => Transport::Plain(stream),
             Some(tls) => tls.accept(stream)?,

@@ -36,7 +36,7 @@ const SEAL_BYTES: usize = 1 + NONCE_LEN + TAG_BYTES;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TooLong {
     /// The message's bytes; at most [`PLAIN_BYTES_MAX`] fit.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
 }
 
 /// Why a datagram is not taken for a message of this cluster.

@@ -24,15 +24,15 @@ pub(crate) type SharedDriver = Arc<Mutex<LogDriver<FsDisk>>>;
 
 /// A handle through which any thread can write the log and ship it to peers.
 #[derive(Clone)]
-pub(crate) struct Baton {
+pub(crate) struct Combiner {
     pub(crate) queue: Arc<LogQueue>,
     pub(crate) driver: SharedDriver,
     pub(crate) links: SharedLinks,
 }
 
-impl Baton {
+impl Combiner {
     /// Runs `work`, which must be short, writes the queued batches, and sends the results of both to other nodes.
-    pub(crate) fn carry(&self, work: impl FnOnce()) {
+    pub(crate) fn run(&self, work: impl FnOnce()) {
         self.links.tell_after(|| {
             work();
             self.write();

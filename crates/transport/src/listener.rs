@@ -1,6 +1,6 @@
 //! The peer port. It is bound first, so that a bad address or certificate fails the start early.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::TcpListener;
 
 use anyhow::{Context as _, Result};
@@ -12,10 +12,9 @@ use super::acceptor::Acceptor;
 use super::announce::{self, is_local, wait_for};
 use super::dialer::resolve;
 use super::{Connector, PeerTls, text};
-use crate::spawn::{or_exit, spawn};
 
 /// A bound peer port that does not accept connections yet.
-pub(crate) struct PeerListener {
+pub struct PeerListener {
     /// None if `peer` is off, or is left at its default and that port is taken.
     socket: Option<TcpListener>,
     tls: Option<PeerTls>,
@@ -23,17 +22,18 @@ pub(crate) struct PeerListener {
 
 impl PeerListener {
     /// Loads the peer certificates and binds the address in `peer`.
-    pub(crate) fn bind(settings: &Settings) -> Result<PeerListener> {
+    pub fn bind(settings: &Settings) -> Result<PeerListener> {
         announce::check(settings)?;
         Ok(PeerListener { tls: PeerTls::configured(settings)?, socket: bind(settings)? })
     }
 
-    /// Starts the acceptor thread, which runs until the process ends. Peers must support `level`.
-    pub(crate) fn start(
+    /// Gives `spawn` the acceptor, which needs a thread until the process ends. Peers must support `level`.
+    pub fn start(
         self,
         settings: &Settings,
         identity: Identity,
         level: FeatureLevel,
+        spawn: impl FnOnce(Box<dyn FnOnce() -> io::Result<()> + Send>) -> Result<()>,
     ) -> Result<Connector> {
         let address = self.socket.as_ref().map(TcpListener::local_addr).transpose()?;
         let connector = Connector::new(settings, identity, level, address, self.tls);
@@ -46,7 +46,7 @@ impl PeerListener {
         }
         if let Some(socket) = self.socket {
             let acceptor = Acceptor::new(socket, connector.clone())?;
-            spawn("peer-acceptor".into(), move || or_exit(acceptor.run()))?;
+            spawn(Box::new(move || acceptor.run()))?;
         }
         Ok(connector)
     }

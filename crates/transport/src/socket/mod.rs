@@ -22,7 +22,7 @@ use memcache::Memcache;
 const TLS_BUFFER_BYTES: usize = 64 << 10;
 
 /// A nonblocking connection to a client or another node.
-pub(crate) enum Transport {
+pub enum Transport {
     /// The socket as it is.
     Plain(TcpStream),
     /// TLS.
@@ -32,24 +32,26 @@ pub(crate) enum Transport {
 }
 
 /// TLS over a socket.
-pub(crate) struct Tls {
+pub struct Tls {
     stream: TcpStream,
     session: Connection,
 }
 
 impl Transport {
-    pub(crate) fn tls(stream: TcpStream, session: impl Into<Connection>) -> Transport {
+    /// Starts a TLS session on a socket.
+    pub fn tls(stream: TcpStream, session: impl Into<Connection>) -> Transport {
         let mut session = session.into();
         session.set_buffer_limit(Some(TLS_BUFFER_BYTES));
         Transport::Tls(Box::new(Tls { stream, session }))
     }
 
     /// Wraps the transport of a memcached client.
-    pub(crate) fn with_gateway(self, gateway: Gateway) -> Transport {
+    pub fn with_gateway(self, gateway: Gateway) -> Transport {
         Transport::Memcache(Box::new(Memcache { inner: self, gateway }))
     }
 
-    pub(crate) fn stream_mut(&mut self) -> &mut TcpStream {
+    /// The TCP socket, for registering it with a poll.
+    pub fn stream_mut(&mut self) -> &mut TcpStream {
         match self {
             Transport::Plain(stream) => stream,
             Transport::Tls(tls) => &mut tls.stream,
@@ -58,7 +60,7 @@ impl Transport {
     }
 
     /// The socket alone, for what is left to do without TLS.
-    pub(crate) fn into_stream(self) -> TcpStream {
+    pub fn into_stream(self) -> TcpStream {
         match self {
             Transport::Plain(stream) => stream,
             Transport::Tls(tls) => tls.stream,
@@ -67,7 +69,7 @@ impl Transport {
     }
 
     /// Whether the peer has still to prove that it speaks TLS.
-    pub(crate) fn is_handshaking(&self) -> bool {
+    pub fn is_handshaking(&self) -> bool {
         match self {
             Transport::Plain(_) => false,
             Transport::Tls(tls) => tls.session.is_handshaking(),
@@ -76,7 +78,7 @@ impl Transport {
     }
 
     /// Whether something was written that the socket has not taken.
-    pub(crate) fn holds_back(&self) -> bool {
+    pub fn holds_back(&self) -> bool {
         match self {
             Transport::Plain(_) => false,
             Transport::Tls(tls) => tls.session.wants_write(),
@@ -85,7 +87,7 @@ impl Transport {
     }
 
     /// Hands the socket what is held back, as far as it takes it.
-    pub(crate) fn push(&mut self) -> io::Result<()> {
+    pub fn push(&mut self) -> io::Result<()> {
         match self {
             Transport::Plain(_) => Ok(()),
             Transport::Tls(tls) => tls.push(),
@@ -94,7 +96,7 @@ impl Transport {
     }
 
     /// Says goodbye, if the protocol has a word for it.
-    pub(crate) fn say_goodbye(&mut self) {
+    pub fn say_goodbye(&mut self) {
         if let Transport::Tls(tls) = self {
             tls.session.send_close_notify();
             // The peer may be gone: then nobody misses it.
@@ -104,8 +106,9 @@ impl Transport {
         }
     }
 
+    /// Reads plain bytes.
     #[inline]
-    pub(crate) fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    pub fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         match self {
             Transport::Plain(stream) => stream.read(room),
             Transport::Tls(tls) => tls.read(room),
@@ -113,8 +116,9 @@ impl Transport {
         }
     }
 
+    /// Writes plain bytes.
     #[inline]
-    pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Transport::Plain(stream) => stream.write(bytes),
             Transport::Tls(tls) => tls.write(bytes),

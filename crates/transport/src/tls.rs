@@ -23,7 +23,7 @@ type TlsStream = rustls::StreamOwned<ClientConnection, std::net::TcpStream>;
 
 /// What all links of a node share.
 #[derive(Clone)]
-pub(crate) struct PeerTls(Reloadable<Configs>);
+pub struct PeerTls(Reloadable<Configs>);
 
 struct Configs {
     certificate: CertificateDer<'static>,
@@ -33,7 +33,7 @@ struct Configs {
 
 impl PeerTls {
     /// As `peer-tls-*` say. None: none of them is given.
-    pub(crate) fn configured(settings: &Settings) -> Result<Option<PeerTls>> {
+    pub fn configured(settings: &Settings) -> Result<Option<PeerTls>> {
         let settings = &settings.replication;
         let cert = NamedFile::given("peer-tls-cert-file", &settings.peer_tls_cert_file);
         let key = NamedFile::given("peer-tls-key-file", &settings.peer_tls_key_file);
@@ -100,7 +100,7 @@ impl PeerTls {
     }
 
     /// The same for one that is waited for.
-    pub(crate) fn connect(
+    pub fn connect(
         &self,
         stream: std::net::TcpStream,
         host: &str,

@@ -22,7 +22,7 @@ const QUEUED_BYTES_MAX: usize = 16 << 10;
 const QUEUED_MS: u64 = 200;
 
 /// One thread's connections of one kind. It uses the poll's tokens from 16 up.
-pub(crate) struct Network {
+pub struct Network {
     links: Links,
     dialer: Dialer,
     seeds: Vec<PeerAddress>,
@@ -40,7 +40,7 @@ struct Queued {
 
 impl Network {
     /// Starts accepting connections of `kind`. `wake` must interrupt the poll of `registry`.
-    pub(crate) fn new(
+    pub fn new(
         connector: Connector,
         kind: LinkKind,
         own: Introduction,
@@ -57,24 +57,24 @@ impl Network {
     }
 
     /// Sets the addresses at which nodes without a link are looked for.
-    pub(crate) fn set_seeds(&mut self, seeds: Vec<PeerAddress>) {
+    pub fn set_seeds(&mut self, seeds: Vec<PeerAddress>) {
         self.seeds = seeds;
     }
 
     /// Returns the reason if another node has refused this process since the last call.
-    pub(crate) fn take_rejection(&mut self) -> Option<Rejection> {
+    pub fn take_rejection(&mut self) -> Option<Rejection> {
         self.links.rejection.take()
     }
 
     /// Notes which sockets are ready. Tokens of other sources are ignored.
-    pub(crate) fn on_events(&mut self, events: &Events) {
+    pub fn on_events(&mut self, events: &Events) {
         for event in events {
             self.links.on_event(event.token());
         }
     }
 
     /// Does all pending I/O without blocking. Call it after each poll, and on a short timer.
-    pub(crate) fn turn(&mut self) -> Vec<Received> {
+    pub fn turn(&mut self) -> Vec<Received> {
         let now_ms = uptime_ms();
         self.dialer.turn(now_ms, &mut self.links);
         let received = self.links.exchange(now_ms);

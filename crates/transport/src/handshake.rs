@@ -15,30 +15,32 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first bytes from a TLS client.
 const TLS_HELLO: &[u8] = &[0x16, 3];
 /// The first bytes from a TLS server that received plain text.
-pub(crate) const TLS_ALERT: &[u8] = &[0x15, 3];
+pub const TLS_ALERT: &[u8] = &[0x15, 3];
 
 /// An authenticated, nonblocking connection that is not registered with any poll.
-pub(crate) struct PeerStream {
+pub struct PeerStream {
     /// Read it once before waiting for events: TLS may have buffered data.
-    pub(crate) transport: Transport,
+    pub transport: Transport,
     /// Bytes that arrived after the handshake.
-    pub(crate) unread: Vec<u8>,
+    pub unread: Vec<u8>,
     /// The other node and the negotiated protocol version.
-    pub(crate) peer: Peer,
+    pub peer: Peer,
 }
 
 /// An accepted replication connection. TLS is established, but the peer handshake is left to the
 /// replication driver, which knows the node's current cluster id.
-pub(crate) struct Arrival {
-    pub(crate) transport: Transport,
+pub struct Arrival {
+    /// The connection.
+    pub transport: Transport,
     /// All bytes received so far, starting with the hello.
-    pub(crate) unread: Vec<u8>,
-    pub(crate) from: SocketAddr,
+    pub unread: Vec<u8>,
+    /// The peer's address.
+    pub from: SocketAddr,
 }
 
 /// The reason why no connection was established.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum LinkError {
+pub enum LinkError {
     /// A network failure, which a retry may get past.
     Unreachable(String),
     /// The nodes' versions or credentials do not match.

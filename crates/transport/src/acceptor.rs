@@ -13,7 +13,7 @@ use trefoil_wire::peer::{LinkKind, Peer};
 
 use super::Connector;
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
-use crate::front::is_scarcity;
+use crate::tcp::is_scarcity;
 
 const PENDING_MAX: usize = 128;
 /// How often deadlines, missing handlers and exhausted descriptors are checked.

@@ -19,7 +19,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(924);
 /// Else the sender doubles its timer with each loss (RFC 6298, 5.5), and a link that was cut for some
 /// seconds stays silent for as long again once it is mended: writes that need its acknowledgements wait.
 /// Linux before 6.15 can't do that. Failures only cost time.
-pub(crate) fn tune(stream: &impl AsFd) {
+pub fn tune(stream: &impl AsFd) {
     let socket = SockRef::from(stream);
     let _ = socket.set_tcp_nodelay(true);
     let _ = socket.set_tcp_user_timeout(Some(GIVE_UP_AFTER));
@@ -29,4 +29,12 @@ pub(crate) fn tune(stream: &impl AsFd) {
     // SAFETY: the socket is open while it is borrowed, and `value` points to `size` bytes that are only read.
     let _ =
         unsafe { libc::setsockopt(socket, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, value.cast(), size) };
+}
+
+/// Whether accepting fails because descriptors or memory have run out.
+pub fn is_scarcity(error: &std::io::Error) -> bool {
+    use rustix::io::Errno;
+    [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM]
+        .iter()
+        .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
