@@ -10,6 +10,7 @@ use trefoil_config::settings::Settings;
 pub use trefoil_node::startup::join_addresses as seeds;
 
 use super::dialer::resolve;
+use super::tcp::is_local;
 use super::{Connector, PeerTls, text};
 
 const RESOLVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -121,13 +122,6 @@ fn route_to(to: SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;
     Some(socket.local_addr().ok()?.ip())
-}
-
-/// Whether an address belongs to this host.
-pub(super) fn is_local(ip: IpAddr) -> bool {
-    let ip = ip.to_canonical();
-    let has_it = |all: Vec<if_addrs::Interface>| all.iter().any(|it| it.ip() == ip);
-    ip.is_loopback() || ip.is_unspecified() || if_addrs::get_if_addrs().is_ok_and(has_it)
 }
 
 /// A name for this node that its certificate is valid for.

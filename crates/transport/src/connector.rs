@@ -180,7 +180,7 @@ impl Connector {
         kind: LinkKind,
         timeout: Duration,
     ) -> Result<PeerStream, LinkError> {
-        if !self.authenticates() && !super::announce::is_local(address.ip()) {
+        if !self.authenticates() && !tcp::is_local(address.ip()) {
             let text = "connections between hosts need peer-secret or peer-tls-cert-file";
             return Err(LinkError::Refused(text.into()));
         }

@@ -9,8 +9,9 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_config::settings::Settings;
 
 use super::acceptor::Acceptor;
-use super::announce::{self, is_local, wait_for};
+use super::announce::{self, wait_for};
 use super::dialer::resolve;
+use super::tcp::is_local;
 use super::{Connector, PeerTls, text};
 
 /// A bound peer port that does not accept connections yet.

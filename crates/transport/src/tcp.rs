@@ -1,6 +1,7 @@
-//! The settings of TCP connections between nodes.
+//! TCP helpers: the options of connections between nodes, accept errors and local addresses.
 
 use std::ffi::c_int;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::time::Duration;
 
@@ -37,4 +38,11 @@ pub fn is_scarcity(error: &std::io::Error) -> bool {
     [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM]
         .iter()
         .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+}
+
+/// Whether an address belongs to this host.
+pub(crate) fn is_local(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    let has_it = |all: Vec<if_addrs::Interface>| all.iter().any(|it| it.ip() == ip);
+    ip.is_loopback() || ip.is_unspecified() || if_addrs::get_if_addrs().is_ok_and(has_it)
 }

@@ -55,7 +55,7 @@ pub(super) struct Plan {
 pub(super) enum Focus {
     OldCopies,
     IsolatedLeaders,
-    /// Most clients read eventually consistent data, while followers stop applying records.
+    /// Most clients read eventually consistent data, while followers stop receiving or applying records.
     LaggingFollowers,
     /// Most clients race for the lock, while its primary is isolated.
     Races,

@@ -1,5 +1,4 @@
 //! Measures the control plane of an idle sharded cluster with the default timers.
-#![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "it measures CPU time")]
 
 use std::time::{Duration, Instant};
 

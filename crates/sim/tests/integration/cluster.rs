@@ -168,7 +168,7 @@ detects! {
     detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 4, ["P3/P4"];
     detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 8, ["P2", "P3:"];
     detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 7, ["P2"];
-    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 75, ["P3/P4"];
+    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 433, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 30, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 7, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
@@ -190,12 +190,12 @@ detects! {
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 24, ["self-healing", "P9", "P3/P4", "agreement"];
     detects_a_loss_beyond_max_loss: Managed, LossUnbounded, 62, ["P5: max-loss"];
     detects_a_shard_that_purges_its_own_keys_at_start: Sharded, StartsAsLeader, 2, ["state is history", "deleted data", "P3/P4"];
-    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 15, ["deleted data", "P3/P4"];
+    detects_a_source_that_does_not_freeze: Sharded, NoFreeze, 27, ["deleted data", "P3/P4"];
     detects_a_source_that_unfreezes_early: Sharded, UnfreezeEarly, 2, ["one owner"];
     detects_a_target_that_serves_before_the_commit: Sharded, ServeWhenSealed, 1, ["one owner"];
-    detects_an_import_that_is_not_replicated: Sharded, ImportUnreplicated, 7, ["deleted data", "P3/P4"];
+    detects_an_import_that_is_not_replicated: Sharded, ImportUnreplicated, 65, ["deleted data", "P3/P4"];
     detects_a_leader_with_a_stale_slot_map: Sharded, StaleSlotMap, 2, ["one owner"];
-    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 13, ["holdings"];
+    detects_a_follower_that_ignores_its_holdings: Sharded, ReadWithoutHoldings, 10, ["holdings"];
     detects_a_lock_without_a_primary: Leaderless, NoPrimary, 2, ["P17"];
     detects_an_unfenced_primary: Leaderless, UnfencedPrimary, 19, ["P17"];
 }

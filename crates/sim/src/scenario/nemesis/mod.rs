@@ -134,6 +134,9 @@ impl Nemesis {
         match cluster.plan.focus.filter(|_| cluster.world.rng.one_in(2)) {
             Some(Focus::OldCopies) => return self.restore_old_copy(cluster, host),
             Some(Focus::IsolatedLeaders) => return self.isolate(cluster, cluster.leader_near(any)),
+            Some(Focus::LaggingFollowers) if cluster.world.rng.one_in(2) => {
+                return self.strand_leader(cluster, cluster.leader_near(any));
+            }
             Some(Focus::LaggingFollowers) => return self.stall_applier(cluster, any),
             Some(Focus::Races) => return self.isolate_primary(cluster),
             None => {}

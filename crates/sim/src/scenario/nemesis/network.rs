@@ -79,6 +79,18 @@ impl Nemesis {
         isolate_until(cluster, host, until);
     }
 
+    /// Cuts a leader's replication links, and later kills it. Slots can still move to it meanwhile.
+    pub(super) fn strand_leader(&mut self, cluster: &mut Cluster, leader: Host) {
+        let killed_at = cluster.world.now + cluster.world.rng.within(500..2_500) * MS;
+        let (until, shard_of) = (killed_at + 1_500 * MS, cluster.shard_of.clone());
+        let name = block(cluster, Traffic::Data, until, "stranded leaders", |from, to| {
+            from == leader && shard_of[to] == shard_of[leader]
+        });
+        self.quiet_at = self.quiet_at.max(until);
+        self.delay(killed_at, Delayed::Kill(leader));
+        cluster.note(name, leader);
+    }
+
     pub(super) fn isolate(&mut self, cluster: &mut Cluster, host: Host) {
         let until = self.draw_end(cluster);
         isolate_until(cluster, host, until);
