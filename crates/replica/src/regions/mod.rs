@@ -179,8 +179,11 @@ impl Regions {
             Some(it) if it.reports_lost_data() => {
                 _ = self.rejected_by.fetch_or(mask_bit(peer), Relaxed);
             }
+            // A rejection concerns a leader's data. A follower takes that of its own leader.
+            None | Some(LinkError::NotLeader) => {
+                _ = self.rejected_by.fetch_and(!mask_bit(peer), Relaxed);
+            }
             Some(_) => {}
-            None => _ = self.rejected_by.fetch_and(!mask_bit(peer), Relaxed),
         }
         let mut links = lock(&self.links);
         self.quorum_core().set_up(peer, error.is_none());
@@ -202,11 +205,6 @@ impl Regions {
     /// With `n`, a rejection can be temporary while shards move, and quorums guard writes.
     pub(crate) fn has_lost_data(&self) -> bool {
         self.rejected_by.load(Relaxed) != 0 && self.map().copies().is_none()
-    }
-
-    /// Forgets the peers' rejections. They concerned this node's data as a leader, and a follower takes its leader's.
-    pub(crate) fn on_following(&self) {
-        self.rejected_by.store(0, Relaxed);
     }
 
     /// Panics if an invariant of a core does not hold; for tests and simulations.

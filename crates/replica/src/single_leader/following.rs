@@ -100,7 +100,6 @@ impl<D: Disk> Peers<D> {
     /// Starts following from the current log and store.
     pub(super) fn begin_following(&mut self, leader: LeaderAddress, adopts: bool) {
         let replica = &self.replica;
-        replica.regions.iter().for_each(|regions| regions.on_following());
         let Identity { node: me, cluster } = replica.replication.identity();
         let epochs = replica.replication.epochs();
         let (end, flushed) = (replica.log.appended(), replica.log.durable());
