@@ -187,8 +187,12 @@ mod tests {
             *settings.replication.peer.write().expect("unpoisoned") = b"127.0.0.1:0".to_vec();
             let identity = Identity { node: NodeId(node), cluster: ClusterId(1) };
             let listener = PeerListener::bind(&settings).expect("a free port");
-            let connector =
-                listener.start(&settings, identity, FeatureLevel::BASE).expect("a thread");
+            let connector = listener
+                .start(&settings, identity, FeatureLevel::BASE, |accept| {
+                    _ = std::thread::spawn(accept);
+                    Ok(())
+                })
+                .expect("a thread");
             let address = PeerAddress::from(connector.address().expect("it listens"));
             let poll = Poll::new().expect("a poll");
             let registry = poll.registry().try_clone().expect("a descriptor");
