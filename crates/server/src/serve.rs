@@ -77,7 +77,7 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let mut opened = open_data_dir(settings, workers)?;
     let Opened { settings, disk, identity, manifest, .. } = &mut opened;
     let peers = peers.start(settings, *identity, manifest.levels.required, |accept| {
-        crate::spawn::spawn("peer-acceptor".into(), || crate::spawn::or_exit(accept())).map(drop)
+        spawn("peer-acceptor".into(), || or_exit(accept())).map(drop)
     })?;
     let clients: Vec<_> =
         listeners.iter().filter(|it| it.kind == ListenerKind::Resp).map(|it| it.address).collect();

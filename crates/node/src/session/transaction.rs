@@ -85,6 +85,11 @@ impl Session {
         self.record.watched.store(0, Relaxed);
     }
 
+    /// Whether a command would only be queued, inside MULTI.
+    pub(crate) fn queues(&self, entry: &Entry) -> bool {
+        self.restrictions.has(Restrictions::IN_MULTI) && !entry.spec.flags.has(Flags::NOT_QUEUED)
+    }
+
     /// The commands queued since MULTI, if it was given.
     #[must_use]
     pub fn queue(&self) -> Option<&Queue> {

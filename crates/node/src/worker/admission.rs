@@ -87,9 +87,7 @@ impl Worker {
         if let Some(ran) = refused.or_else(|| self.admit_by_route(session, entry, args, out)) {
             return Some(ran);
         }
-        if session.restrictions.has(Restrictions::IN_MULTI)
-            && !entry.spec.flags.has(Flags::NOT_QUEUED)
-        {
+        if session.queues(entry) {
             return Some(self.queue(session, entry, args, out));
         }
         self.admit_by_quorum(session, entry, out)

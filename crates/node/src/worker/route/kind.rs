@@ -2,7 +2,7 @@
 
 use trefoil_commands::{Flags, Group};
 
-use crate::session::{Restrictions, Session};
+use crate::session::Session;
 use crate::table::{Entry, Run};
 
 /// The class of a command that decides how each role handles it.
@@ -66,10 +66,8 @@ pub(in crate::worker) fn is_about_connection(entry: &Entry) -> bool {
 
 /// Whether a command accesses data and so needs a leader. Queueing it inside MULTI does not.
 pub(in crate::worker) fn needs_leader(session: &Session, entry: &Entry) -> bool {
-    let is_queued = session.restrictions.has(Restrictions::IN_MULTI)
-        && !entry.spec.flags.has(Flags::NOT_QUEUED);
     match Kind::of(entry) {
-        Kind::Write | Kind::Read | Kind::Scan | Kind::Watch | Kind::Asks => !is_queued,
+        Kind::Write | Kind::Read | Kind::Scan | Kind::Watch | Kind::Asks => !session.queues(entry),
         Kind::End if entry.spec.name == "exec" => {
             session.queue().is_some_and(|queue| !queue.is_broken())
         }

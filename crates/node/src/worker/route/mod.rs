@@ -24,7 +24,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use trefoil_clock::{NodeId, Shards};
-use trefoil_commands::Flags;
 use trefoil_replica::regions::Home;
 use trefoil_replica::replication::Role;
 use trefoil_replication::leaderless::Term;
@@ -112,8 +111,7 @@ impl<'a> Command<'a> {
             entry,
             args,
             kind: Kind::of(entry),
-            is_queued: session.restrictions.has(Restrictions::IN_MULTI)
-                && !entry.spec.flags.has(Flags::NOT_QUEUED),
+            is_queued: session.queues(entry),
             is_behind_others: session.restrictions.has(Restrictions::IN_FLIGHT),
             preferred: session.freshness.as_ref().and_then(|freshness| freshness.at),
         }
