@@ -6,7 +6,7 @@
 //! the next.
 //!
 //! This module also has Lifeguard's buddy system: a node that raises a suspicion notifies the
-//! suspect directly.
+//! suspect directly. So does a node that has held a suspicion for longer than its timeout.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -76,6 +76,25 @@ impl Gossip {
         let (range, held) = self.digest(IdRange { first: self.syncing.cursor, ..IdRange::ALL });
         self.syncing.cursor = NodeId(range.last.0.wrapping_add(1));
         self.send(to, Body::Digest { range, held }, out);
+        self.warn_overdue_suspects(now_ms, out);
+    }
+
+    /// Asks suspects to refute suspicions that should have ended. Only the node that raised a
+    /// suspicion has a timer for it, so it would last forever if that node failed first.
+    fn warn_overdue_suspects(&self, now_ms: u64, out: &mut Vec<Action>) {
+        let timeout_ms = self.options.suspicion_ms(self.foca.num_members() + 1);
+        let is_overdue = |member: &&Member<Identity>| {
+            member.state() == State::Suspect
+                && self
+                    .roster
+                    .row(member.id().id)
+                    .is_some_and(|it| it.since_ms + timeout_ms < now_ms)
+        };
+        let by = self.own.record().identity;
+        for member in self.foca.iter_membership_state().filter(is_overdue).take(BATCH_DATAGRAMS) {
+            let (suspect, incarnation) = (*member.id(), member.incarnation());
+            self.send(suspect.address, Body::Suspected { by, suspect, incarnation }, out);
+        }
     }
 
     pub(super) fn send(&self, to: SocketAddr, body: Body, out: &mut Vec<Action>) {

@@ -182,6 +182,21 @@ fn a_suspect_that_hears_of_it_refutes() {
 }
 
 #[test]
+fn a_suspicion_ends_even_if_the_node_that_raised_it_has_failed() {
+    let (mut one, mut two) = (node(1, 1), node(2, 1));
+    join(0, &mut two, &mut one);
+    one.apply(Member::new(identity(2, 1), 0, State::Suspect));
+    one.settle(0, &mut Vec::new());
+    assert_eq!(state(&one, 2), Some((MemberState::Suspect, Generation(1))));
+    while let Some(at_ms) = one.deadline().filter(|at_ms| *at_ms < 5_000) {
+        let mut out = Vec::new();
+        one.on_timeout(at_ms, &mut out);
+        exchange(at_ms, &mut [&mut one, &mut two], 0, out);
+    }
+    assert_eq!(state(&one, 2), Some((MemberState::Alive, Generation(1))));
+}
+
+#[test]
 fn a_node_declared_down_rejoins_in_a_new_generation() {
     let (mut one, mut two, _) = up_to_suspicion();
     alone_until(&mut one, 5_000);
