@@ -86,7 +86,7 @@ fn carry_out<D: Disk>(
             driver.begin_epoch(entry, cause).map(|()| Outcome::Done)
         }
         Task::Cut { to, rebuild } => cut(to, rebuild, driver, (replica, disk), options),
-        Task::Install { identity, archive: is_foreign, fork } => {
+        Task::Install { identity, is_foreign, fork } => {
             let has_diverged = !is_foreign && fork < replica.log.appended();
             // Diverged records that have left the log remain only in the old snapshot.
             let mut keeps_files = is_foreign || (has_diverged && fork < replica.log.state().floor);

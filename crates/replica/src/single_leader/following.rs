@@ -443,10 +443,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn begin_cut(&mut self, to: trefoil_clock::Position, then: AfterCut) {
-        if to.lsn == Lsn::ZERO || then == AfterCut::Rebuild {
-            // The log may end up without acknowledged records, until the leader resends them.
-            self.mark_log_incomplete();
-        }
+        self.before_truncation(to.lsn == Lsn::ZERO || then == AfterCut::Rebuild);
         let Part::Following(following) = &mut self.part else { return };
         self.change = Some(match following.adopting.take() {
             Some(cluster) => Transition::adopt(cluster),

@@ -4,6 +4,7 @@
 //! boot id while its log is intact. After an unclean reboot, elections can't rely on its log until
 //! it has caught up with a leader.
 
+use trefoil_clock::Lsn;
 use trefoil_config::settings::Fsync;
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::AckLevel;
@@ -15,6 +16,8 @@ use crate::data_dir::{Boot, load_boot, save_boot};
 pub(super) struct LogIntegrity {
     boot: Option<String>,
     is_intact: bool,
+    /// The log was intact before the truncation in progress.
+    was_intact: bool,
     /// The `synced` flag in the marker file, if this process has written it.
     kept: Option<bool>,
 }
@@ -34,7 +37,7 @@ impl LogIntegrity {
         if !is_intact {
             keep(disk, &Boot::Doubtful);
         }
-        LogIntegrity { boot, is_intact, kept: None }
+        LogIntegrity { boot, is_intact, was_intact: false, kept: None }
     }
 }
 
@@ -60,11 +63,21 @@ impl<D: Disk> Peers<D> {
         self.intact.is_intact
     }
 
-    /// Marks the log as incomplete before it is replaced from a leader.
-    pub(super) fn mark_log_incomplete(&mut self) {
+    /// Starts a truncation. One that reloads the data may have to empty the log.
+    pub(super) fn before_truncation(&mut self, reloads: bool) {
+        self.intact.was_intact = self.intact.is_intact;
+        if !reloads {
+            return;
+        }
         self.intact.is_intact = false;
         self.intact.kept = None;
         keep(&self.disk, &Boot::Doubtful);
+    }
+
+    /// Ends a truncation. If it removed only diverged records, the log is as intact as before.
+    pub(super) fn after_truncation(&mut self, to: Lsn) {
+        let has_prefix = to > Lsn::ZERO && self.replica.log.appended() >= to;
+        self.intact.is_intact |= self.intact.was_intact && has_prefix;
     }
 
     /// Checks whether the log has caught up, and persists that.

@@ -386,7 +386,7 @@ impl<D: Disk> Peers<D> {
                 None => again(Stage::Asked(ticket, None)),
                 Some(Outcome::Failed(error)) => self.stop_node(&error),
                 Some(Outcome::NeedsRebuild) => {
-                    self.mark_log_incomplete();
+                    self.before_truncation(true);
                     Err(Transition::Cut { to, rebuild: true, stage: Stage::Begun })
                 }
                 Some(outcome) => {
@@ -399,6 +399,7 @@ impl<D: Disk> Peers<D> {
                     self.replica.log.set_epochs(epochs.clone());
                     self.replica.replication.set_epochs(epochs.clone());
                     self.replica.applier.resume();
+                    self.after_truncation(to);
                     let end = epochs.position(to.min(self.replica.log.appended()));
                     let applied = self.replica.applier.applied();
                     self.follow(None, |core, now_ms, out| {
@@ -427,8 +428,7 @@ impl<D: Disk> Peers<D> {
                 let cluster = adopting.unwrap_or(own.cluster);
                 self.adopt_level(cluster);
                 let identity = Identity { cluster, ..own };
-                let archive = adopting.is_some();
-                let task = Task::Install { identity, archive, fork };
+                let task = Task::Install { identity, is_foreign: adopting.is_some(), fork };
                 again(Stage::Asked(self.replica.log.submit_task(task), None))
             }
             Stage::Asked(ticket, _) => match ticket.take() {

@@ -31,7 +31,7 @@ pub enum Task {
         /// The node's new identity.
         identity: Identity,
         /// The old files belong to another history, and are set aside instead of deleted.
-        archive: bool,
+        is_foreign: bool,
         /// The last record that the log has in common with the snapshot's history.
         fork: Lsn,
     },
