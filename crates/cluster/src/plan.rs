@@ -83,7 +83,8 @@ impl fmt::Display for Fitness {
             Fitness::OtherRegion => "manual failover only: it is in another region",
             Fitness::NotWhole => "not now: its data is incomplete",
             Fitness::Doubtful => {
-                "needs confirmation from other nodes: it lost power and has not caught up since"
+                "needs confirmation from other nodes: it lost power or began a full sync, and has \
+                 not caught up since"
             }
             Fitness::Sick => "last resort: its disk is failing or its event loop is stalled",
             Fitness::Silent => "not now: it is unreachable",

@@ -52,8 +52,9 @@ pub enum ElectionBlocker {
         /// The reports needed.
         need: usize,
     },
-    /// Enough nodes have reported, but too few are intact, because the others lost power. Once all
-    /// electable nodes report, the most advanced one is elected. Otherwise an operator must decide.
+    /// Enough nodes have reported, but too few are intact: the others lost power or began a full
+    /// sync. Once all electable nodes report, the most advanced one is elected. Otherwise an
+    /// operator must decide.
     Doubtful {
         /// The reports from intact nodes.
         have: usize,
@@ -91,8 +92,8 @@ impl fmt::Display for ElectionBlocker {
             ElectionBlocker::Doubtful { have, need } => write!(
                 f,
                 "{have} of the electable nodes are known to have intact logs, {need} are \
-                 needed; others lost power, so all must report or an operator must force the \
-                 failover"
+                 needed; others lost power or began a full sync, so all must report or an \
+                 operator must force the failover"
             ),
             ElectionBlocker::NoCandidate => f.write_str("no electable node is reachable"),
             ElectionBlocker::Asked(node) => {

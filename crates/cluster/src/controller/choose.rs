@@ -26,6 +26,10 @@
 //! `max-loss` requires all followers: the leader bounds the lag of its *best* follower (rule 8),
 //! which is known only then. The candidate may lag further, for example if the best follower is in
 //! another region. The leader's last reported end is a second check.
+//!
+//! These rules assume that a follower only lags. One that is not intact and has no record of the
+//! revoked epoch may have lost much older records: it empties its log before a full sync if its
+//! history has diverged. It is elected only once all of `E` have reported.
 
 use std::collections::BTreeMap;
 
@@ -243,6 +247,11 @@ impl Election<'_> {
         if !enough || (reported == 0 && all > 0) {
             let need = if self.rules.max_loss.is_some() { all } else { all.div_ceil(2) };
             return Choice::Nobody(ElectionBlocker::Reports { have: reported, need });
+        }
+        let FencedReport { intact, end, .. } = self.reports[&best];
+        if !intact && end.epoch < self.shard.epoch && !self.is_most_advanced_of_all(best) {
+            let have = self.intact_reporters().count();
+            return Choice::Nobody(ElectionBlocker::Doubtful { have, need });
         }
         let Some(allowed) = self.rules.max_loss else { return Choice::ElectLacking(best) };
         match self.may_lack(best, allowed) {

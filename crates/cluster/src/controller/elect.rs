@@ -60,6 +60,9 @@ impl ShardController {
         let (node, lacking) = match choice {
             Choice::Nobody(blocker) => {
                 self.stage = Stage::Electing(blocker);
+                if let ElectionBlocker::Asked(to) = blocker {
+                    self.await_successor(input.now_ms, to);
+                }
                 if input.now_ms < async_ms {
                     self.wake(async_ms);
                 }

@@ -35,6 +35,8 @@ enum Phase {
     Failed { to: NodeId },
     /// The epoch is revoked without the leader's cooperation.
     Revoke,
+    /// The epoch is revoked, and the election waits for the requested successor.
+    Awaited { until_ms: u64 },
 }
 
 impl ShardController {
@@ -168,6 +170,22 @@ impl ShardController {
         }
     }
 
+    /// Limits how long a forced failover waits for a successor that cannot be elected. The order
+    /// then fails and an ordinary election follows, so that the shard is not left without a leader.
+    pub(super) fn await_successor(&mut self, now_ms: u64, to: NodeId) {
+        let Some(order) = self.order.as_mut().filter(|order| order.to == Some(to)) else { return };
+        let until_ms = match order.phase {
+            Phase::Awaited { until_ms } => until_ms,
+            _ => now_ms.saturating_add(self.options.handover_ms),
+        };
+        order.phase = Phase::Awaited { until_ms };
+        if now_ms >= until_ms {
+            self.answers.push((order.id, Err(RequestError::NotFit(ElectionBlocker::Asked(to)))));
+            self.order = None;
+        }
+        self.wake(until_ms.max(now_ms + 1));
+    }
+
     /// Advances the order while the old epoch is in force. Returns whether to revoke that epoch.
     pub(super) fn follow_order(
         &mut self,
@@ -178,7 +196,7 @@ impl ShardController {
     ) -> bool {
         let Some(mut order) = self.order else { return false };
         let (to, until_ms, next_ms) = match order.phase {
-            Phase::Revoke => return true,
+            Phase::Revoke | Phase::Awaited { .. } => return true,
             Phase::Failed { to } => return self.end_handover(order, to, out),
             // The leader has become unreachable during the handover.
             Phase::Requested { .. } if silent && order.aborter.is_none() => return true,

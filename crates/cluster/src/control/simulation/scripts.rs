@@ -109,6 +109,19 @@ fn play(world: &mut World, for_ms: u64) {
     world.play_until(world.now_ms + for_ms).expect("nothing is broken");
 }
 
+#[test]
+fn a_forced_failover_to_a_dead_node_fails_and_another_node_is_elected() {
+    let mut world = three();
+    world.machines.get_mut(&NodeId(3)).expect("it exists").crash(0);
+    play(&mut world, 2_000);
+    let (to, within_ms) = (Some(NodeId(3)), Some(100));
+    ask(&mut world, Request::Failover { to, force: Force::Yes, within_ms });
+    let lines = transcript(world, 7_000);
+    let has = |text: &str| lines.iter().any(|line| line.contains(text));
+    assert!(has("is answered: ") && has("node 3 is not eligible to lead"), "{lines:#?}");
+    assert!(has("is to lead in 2"), "{lines:#?}");
+}
+
 /// Starts a handover to a node that is paused and lags.
 fn handover_that_waits(within_ms: Option<u64>) -> World {
     let mut world = three();

@@ -284,6 +284,18 @@ fn after_a_total_power_failure_all_must_report_or_an_operator_decides() {
 }
 
 #[test]
+fn an_async_election_does_not_choose_a_node_that_emptied_its_log() {
+    let mut emptied = case(Acks::Async).received(B, Position::default());
+    emptied.report(B).intact = false;
+    emptied.rules.waited = true;
+    assert_eq!(emptied.choose(), Choice::Nobody(ElectionBlocker::Doubtful { have: 0, need: 3 }));
+    emptied.report(B).end = at(4, 80);
+    assert_eq!(emptied.choose(), Choice::ElectLacking(B), "it only lags behind this leader");
+    emptied.report(B).end = Position::default();
+    assert_eq!(emptied.received(C, at(3, 50)).choose(), Choice::ElectLacking(C));
+}
+
+#[test]
 fn an_old_leader_that_lost_nothing_proves_by_itself_what_was_acknowledged() {
     let back = case(Acks::Async).received(A, at(4, 90));
     assert_eq!(back.choose(), Choice::Elect(A), "nobody else has to be heard");
