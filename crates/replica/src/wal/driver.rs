@@ -109,7 +109,7 @@ impl<D: Disk> LogDriver<D> {
     ) -> LogDriver<D> {
         let end = writer.appended(stream());
         let began = Instant::now();
-        LogDriver {
+        let driver = LogDriver {
             merge: ReorderBuffer::starting_after(end.max(queue.appended())),
             queue,
             writer,
@@ -127,7 +127,10 @@ impl<D: Disk> LogDriver<D> {
             grouping: GroupCommit::default(),
             failing: false,
             syncer: None,
-        }
+        };
+        // Peers can read the recovered log even if the first turn waits for the disk.
+        driver.tell_extent();
+        driver
     }
 
     /// Moves background syncs and segment maintenance to another thread.
@@ -446,7 +449,7 @@ impl<D: Disk> LogDriver<D> {
     fn tell(&mut self) {
         let (appended, durable) = (self.writer.written(stream()), self.writer.durable(stream()));
         let before = (self.queue.appended(), self.queue.durable());
-        if appended != before.0 || self.queue.extent().is_none() {
+        if appended != before.0 {
             self.tell_extent();
         }
         self.queue.set_progress(appended, durable);

@@ -26,7 +26,8 @@ impl Checker {
         let finding = self.history.reads.iter().find_map(|read| {
             let (time, list) = (read.fresh_as_of?, &lists[read.key]);
             let is_owed = |id: &&WriteId| {
-                matches!(self.history.writes[**id].outcome, Outcome::Acknowledged { at, .. } if at < time)
+                let Outcome::Acknowledged { at, .. } = self.history.writes[**id].outcome else { return false };
+                at < time && self.promises.quorum_forgot_at.is_none_or(|forgot| at > forgot + SECOND)
             };
             let common = list.iter().zip(&read.elements).take_while(|(kept, shown)| kept == shown).count();
             let is_shown = |id: &&WriteId| self.promises.is_merging && read.elements.contains(id);
