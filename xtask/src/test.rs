@@ -71,10 +71,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// The environment variables that size the seed sweeps, with their values in a soak run.
-const SOAK_SIZES: [(&str, &str); 7] = [
+const SOAK_SIZES: [(&str, &str); 6] = [
     ("MEMBERSHIP_SEEDS", "2000"),
     ("TREFOIL_SIM_SEEDS", "2000"),
-    ("TREFOIL_CONTROL_SEEDS", "1000"),
     ("TREFOIL_RAFT_SEEDS", "2000"),
     ("TREFOIL_HISTORIES", "10000"),
     ("TREFOIL_CASES", "50000"),

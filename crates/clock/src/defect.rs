@@ -61,6 +61,12 @@ defects! {
     ElectableEarly,
     /// The next epoch is granted before the old lease has expired.
     GrantWithoutWait,
+    /// A leader counts its lease from a voter's response instead of its own request.
+    LeaseFromAnswer,
+    /// One voter's report of a silent leader is enough for a revocation.
+    OneVotersView,
+    /// Reports from nodes that have not fenced the epoch count in an election.
+    ReportUnfenced,
     /// A new leader commits inherited records before its barrier.
     NoBarrier,
     /// Writes to the control log are not synced.

@@ -70,6 +70,9 @@ impl Control {
                 controller.on_applied(entry.index, &result, &mut self.decisions);
             }
         }
+        if cfg!(debug_assertions) {
+            self.state.validate();
+        }
         self.revocations.on_applied(self.applied);
         self.has_applied = true;
         self.compact();

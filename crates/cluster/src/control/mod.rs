@@ -37,8 +37,6 @@ mod rejoin;
 mod report;
 mod requests;
 mod settle;
-#[cfg(test)]
-mod simulation;
 mod snapshot;
 mod start;
 mod synced;
@@ -252,17 +250,5 @@ impl Control {
     /// The epoch of this node's shard; 0 if it is not known.
     fn epoch(&self) -> Epoch {
         self.own_shard().map_or(Epoch::default(), |shard| shard.epoch)
-    }
-
-    /// Panics if an invariant does not hold.
-    #[cfg(test)]
-    fn validate(&self) {
-        self.state.validate();
-        assert_eq!(self.applied, self.raft.committed(), "committed entries are applied at once");
-        if let Some(shard) = self.own_shard()
-            && self.holder.until_ms() > 0
-        {
-            assert_eq!(shard.leader, self.own.node, "a lease is held by a leader");
-        }
     }
 }

@@ -191,7 +191,9 @@ mod tests {
 
     use super::*;
     use crate::control::{ControlOptions, ControlStart};
-    use crate::state::{Addresses, FIRST_SHARD, KeyspacePolicy, Location, Member, MemberKind};
+    use crate::state::{
+        Addresses, FIRST_SHARD, Incarnation, KeyspacePolicy, Location, Member, MemberKind,
+    };
 
     /// A cluster of one.
     fn founder(node: u128, cluster: u128) -> Control {
@@ -221,6 +223,15 @@ mod tests {
             other => panic!("an outdated node caused {other:?}"),
         };
         out.iter().map(reply).collect()
+    }
+
+    #[test]
+    fn independent_recoveries_do_not_fence_each_other() {
+        let (mut first, mut second) = (founder(1, 7), founder(2, 7));
+        first.state.incarnation = Incarnation { count: 1, at_ms: 1 };
+        second.state.incarnation = Incarnation { count: 1, at_ms: 2 };
+        assert_eq!(replies(&mut first, &second, Message::Fenced), []);
+        assert!(!first.halted);
     }
 
     #[test]

@@ -62,6 +62,11 @@ impl Control {
         }
         self.announce_directive(out);
         self.announce_lease(out);
+        debug_assert!(
+            self.holder.until_ms() == 0
+                || self.own_shard().is_none_or(|shard| shard.leader == self.own.node),
+            "a lease is held by a leader"
+        );
         self.announce_voters(out);
         self.report_replaced(out);
         self.publish(now_ms, out);

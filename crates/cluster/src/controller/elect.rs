@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, NodeId, Position};
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
@@ -119,7 +120,8 @@ impl ShardController {
             if received.value.generation != generation {
                 return None;
             }
-            let is_fenced = received.value.fenced.is_some_and(|fenced| fenced >= shard.epoch);
+            let is_fenced = received.value.fenced.is_some_and(|fenced| fenced >= shard.epoch)
+                || is_planted(Defect::ReportUnfenced);
             is_fenced.then(|| FencedReport {
                 generation: received.value.generation,
                 end: received.value.end,

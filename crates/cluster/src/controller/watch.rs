@@ -4,6 +4,8 @@
 //! controller. A wrong verdict costs only a needless failover, because the lease provides the
 //! safety.
 
+use trefoil_clock::defect::{Defect, is_planted};
+
 use super::{ControllerInput, Decision, ShardController, Stage};
 use crate::state::{
     Command, DEFAULT_KEYSPACE, Failover, KeyspacePolicy, ResignReason, RevokeReason, Shard,
@@ -86,6 +88,7 @@ impl ShardController {
             })
         };
         input.quorum.is_met(misses)
+            || (is_planted(Defect::OneVotersView) && self.silences.keys().copied().any(misses))
     }
 }
 

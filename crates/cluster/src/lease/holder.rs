@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, NodeId, Position, ShardId};
 
 use crate::message::{Renew, Renewed};
@@ -133,7 +134,8 @@ impl LeaseHolder {
             return;
         }
         let newest = lease.renewed_at.entry(from).or_default();
-        *newest = renewed.sent_ms.max(*newest);
+        let sent_ms = if is_planted(Defect::LeaseFromAnswer) { now_ms } else { renewed.sent_ms };
+        *newest = sent_ms.max(*newest);
         if let Some(sent_ms) = lease.voters.reached(|node| lease.renewed_at.get(&node).copied()) {
             lease.until_ms = lease.until_ms.max(sent_ms.saturating_add(self.lease_ms));
         }

@@ -26,13 +26,20 @@ impl Checker {
         let finding = self.history.reads.iter().find_map(|read| {
             let (time, list) = (read.fresh_as_of?, &lists[read.key]);
             let is_owed = |id: &&WriteId| {
-                let Outcome::Acknowledged { at, .. } = self.history.writes[**id].outcome else { return false };
-                at < time && self.promises.quorum_forgot_at.is_none_or(|forgot| at > forgot + SECOND)
+                let Outcome::Acknowledged { at, .. } = self.history.writes[**id].outcome else {
+                    return false;
+                };
+                at < time
+                    && self.promises.quorum_forgot_at.is_none_or(|forgot| at > forgot + SECOND)
             };
-            let common = list.iter().zip(&read.elements).take_while(|(kept, shown)| kept == shown).count();
+            let common =
+                list.iter().zip(&read.elements).take_while(|(kept, shown)| kept == shown).count();
             let is_shown = |id: &&WriteId| self.promises.is_merging && read.elements.contains(id);
             let missed = list[common..].iter().filter(is_owed).find(|id| !is_shown(id))?;
-            let text = format!("a read on n{} misses write {missed}, acknowledged before {time} µs", read.host);
+            let text = format!(
+                "a read on n{} misses write {missed}, acknowledged before {time} µs",
+                read.host
+            );
             Some((read.guarantee, text))
         });
         if let Some((invariant, text)) = finding {

@@ -27,7 +27,8 @@ impl Checker {
                 self.epochs.entry(epoch).or_default().lost_after = Some(durable);
             }
         }
-        if self.promises.has_quorums && !self.promises.syncs_always && node.log.appended() > durable {
+        if self.promises.has_quorums && !self.promises.syncs_always && node.log.appended() > durable
+        {
             self.promises.quorum_forgot_at = Some(world.now);
         }
         // A write that failed may or may not have reached the disk.

@@ -7,6 +7,8 @@ mod operator;
 mod plan;
 mod progress;
 pub mod scale;
+#[cfg(test)]
+mod script;
 mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -11,6 +11,8 @@ use trefoil_log::FaultDisk;
 use super::cluster::Cluster;
 use super::plan::Focus;
 use crate::world::{Host, MS, Micros, NEVER};
+#[cfg(test)]
+pub(super) use network::isolate_until;
 
 /// A fault that waits for a log message.
 #[derive(Clone, Copy, Debug)]

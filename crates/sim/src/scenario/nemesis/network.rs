@@ -97,7 +97,7 @@ impl Nemesis {
     }
 }
 
-fn isolate_until(cluster: &mut Cluster, host: Host, until: Micros) {
+pub(in crate::scenario) fn isolate_until(cluster: &mut Cluster, host: Host, until: Micros) {
     let name = block(cluster, Traffic::All, until, "isolated nodes", |from, to| {
         from == host || to == host
     });

@@ -1,0 +1,138 @@
+//! Automatic and planned failovers. All durations are simulated.
+
+use super::Script;
+use crate::world::{CLIENT_PORT, Host, ip_of};
+
+#[test]
+fn a_killed_leader_is_replaced_within_a_second() {
+    let mut script = Script::new(1);
+    assert_eq!(script.call(0, "SET k v"), "OK");
+    script.kill(0);
+    let leader = script.wait_for_successor(1_000, 0);
+    assert_eq!(script.call(leader, "GET k"), "v");
+}
+
+#[test]
+fn a_leader_that_restarts_after_a_crash_is_replaced_without_a_timeout() {
+    let mut script = Script::new(1);
+    script.kill(0);
+    script.start(0);
+    script.wait_for_log(300, 1, "it did not shut down cleanly");
+    script.wait(300, |it| it.leader().is_some());
+}
+
+#[test]
+fn a_handover_does_not_wait_for_the_lease() {
+    let mut script = Script::new(1);
+    script.send(1, &format!("FAILOVER NOW NODE {}", script.id(2)));
+    assert_eq!(script.wait_for_successor(200, 0), 2);
+}
+
+#[test]
+fn a_new_raft_leader_waits_for_reports_before_it_refuses_a_failover() {
+    for seed in 1..=10 {
+        let mut script = Script::new(seed);
+        let (raft_leader, other) = script.followers();
+        script.kill(raft_leader);
+        let _connection = script.send(0, "FAILOVER NOW");
+        assert_eq!(script.wait_for_successor(3_000, 0), other, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_forced_failover_to_a_dead_node_fails_and_another_node_is_elected() {
+    let mut script = Script::new(1);
+    let (raft_leader, dead) = script.followers();
+    script.kill(dead);
+    let reply = script.call(raft_leader, &format!("FAILOVER NOW NODE {} FORCE", script.id(dead)));
+    assert!(reply.contains("is not eligible to lead"), "{reply}");
+    assert_eq!(script.call(0, "SET k v"), "OK");
+}
+
+/// Starts a handover to a node that is paused and lags. Returns the Raft leader too.
+fn stalled_handover(timeout_ms: u64) -> (Script, Host) {
+    let mut script = Script::new(1);
+    let (raft_leader, successor) = script.followers();
+    script.pause(successor, 60_000);
+    assert_eq!(script.call(0, "SET k 1"), "OK");
+    let command = format!("FAILOVER TO {} {CLIENT_PORT} TIMEOUT {timeout_ms}", ip_of(successor));
+    let _connection = script.send(0, &command);
+    script.run(50);
+    (script, raft_leader)
+}
+
+#[test]
+fn an_aborted_handover_resumes_writes_at_once() {
+    let (mut script, _) = stalled_handover(20_000);
+    let mut write = script.send(0, "SET k 2");
+    assert_eq!(script.call(0, "FAILOVER ABORT"), "OK");
+    assert_eq!(script.reply(50, &mut write), "OK");
+    assert_eq!(script.call(0, "FAILOVER ABORT"), "ERR No failover in progress.");
+}
+
+#[test]
+fn a_handover_holds_writes_until_its_timeout() {
+    for timeout_ms in [300, 1_500] {
+        let (mut script, _) = stalled_handover(timeout_ms);
+        let mut write = script.send(0, "SET k 2");
+        script.run(timeout_ms - 100);
+        assert_eq!(write.receive().ok(), Some(None), "{:#?}", script.logged);
+        assert_eq!(script.reply(200, &mut write), "OK");
+    }
+}
+
+#[test]
+fn writes_do_not_wait_for_a_handover_that_the_control_plane_has_forgotten() {
+    let (mut script, raft_leader) = stalled_handover(3_600_000);
+    script.kill(raft_leader);
+    script.start(raft_leader);
+    let mut write = script.send(0, "SET k 2");
+    assert_eq!(script.reply(3_000, &mut write), "OK");
+}
+
+#[test]
+fn under_manual_failover_a_leader_with_a_full_disk_resumes_once_it_has_room() {
+    let mut script = Script::new(1);
+    assert_eq!(script.call(0, "KEYSPACE ALTER default failover manual"), "OK");
+    let machine = &mut script.cluster.world.machines[0];
+    let used = machine.disk.used_bytes();
+    machine.plan_disk(|faults| faults.capacity_bytes = Some(used));
+    let _write = script.send(0, &format!("SET k {}", "v".repeat(200_000)));
+    assert!(!script.run_until(10_000, |it| it.leader().is_some_and(|host| host != 0)));
+    script.cluster.world.machines[0].plan_disk(|faults| faults.capacity_bytes = None);
+    script.run(2_000);
+    assert_eq!((script.call(0, "SET k v").as_str(), script.leader()), ("OK", Some(0)));
+}
+
+#[test]
+fn a_former_leader_counts_in_an_election_after_it_has_truncated_its_log() {
+    let mut script = Script::new(1);
+    assert_eq!(script.call(0, "SET k kept"), "OK");
+    script.isolate(0, 2_000);
+    let _write = script.send(0, "SET k unacknowledged");
+    let second = script.wait_for_successor(2_000, 0);
+    script.wait_for_log(15_000, 0, "archiving and truncating");
+    script.kill(second);
+    let third = script.wait_for_successor(3_000, second);
+    assert_eq!(script.call(third, "GET k"), "kept");
+}
+
+#[test]
+fn a_node_that_has_emptied_its_log_for_a_full_sync_is_not_elected() {
+    let mut script = Script::with_witness(1, Some(2));
+    assert_eq!(script.call(0, "SET k kept"), "OK");
+    script.run(100);
+    script.isolate(0, 3_000);
+    // Snapshots of diverged writes replace the start of the log, so the common prefix can't be loaded.
+    for _ in 0..3 {
+        assert_eq!(script.call(0, &format!("SET diverged {}", "v".repeat(40_000))), "OK");
+        assert_eq!(script.call(0, "SAVE"), "OK");
+    }
+    assert_eq!(script.wait_for_successor(3_000, 0), 1);
+    script.wait_for_log(15_000, 0, "archiving and truncating");
+    script.kill(1);
+    assert!(!script.run_until(5_000, |it| it.leader().is_some()), "{:#?}", script.logged);
+    script.start(1);
+    assert_eq!(script.wait_for_successor(3_000, 0), 1);
+    assert_eq!(script.call(1, "GET k"), "kept");
+}
