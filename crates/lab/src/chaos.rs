@@ -28,6 +28,7 @@ use trefoil_check::Findings;
 use xtask::terminal::{heading, table, warn};
 use xtask::workspace;
 
+use crate::wait::wait_until;
 pub(crate) use failover::Acks;
 use judge::Case;
 use nemesis::Nemesis;
@@ -185,12 +186,12 @@ fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outc
 fn start(nodes: &Nodes) -> Result<()> {
     nodes.start(0, None)?;
     let answers = |node| move || nodes.ask(node, &["PING"]).map(|_| Some(()));
-    nodes.wait_until("the first node answers", Duration::from_secs(20), answers(0))?;
+    wait_until("the first node answers", Duration::from_secs(20), answers(0))?;
     for node in 1..nodes.count() {
         nodes.start(node, Some(0))?;
     }
     for node in 1..nodes.count() {
-        nodes.wait_until("a follower answers", Duration::from_secs(20), answers(node))?;
+        wait_until("a follower answers", Duration::from_secs(20), answers(node))?;
     }
     contents::converge(nodes)?;
     if nodes.by_hand() { Ok(()) } else { agreed::wait_for_voters(nodes) }

@@ -11,7 +11,9 @@ mod failover;
 mod gossip;
 mod hosts;
 mod ports;
+mod process;
 mod quorums;
+mod wait;
 
 use std::process::ExitCode;
 

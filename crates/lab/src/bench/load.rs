@@ -6,10 +6,11 @@
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use xtask::{peers, workspace};
 
-use super::process::{self, Signal};
+use super::process;
 use super::servers::{CLIENT_CORE, Running};
 
 /// Connections of every load.
@@ -267,7 +268,7 @@ impl Under {
 
     /// Ends it early; it reports what it measured until then.
     pub(super) fn interrupt(&self) -> Result<()> {
-        process::tell(self.child.id(), Signal::Interrupt)
+        Ok(kill_process(Pid::from_child(&self.child), Signal::INT)?)
     }
 
     /// Whether it has ended.

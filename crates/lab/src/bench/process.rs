@@ -1,9 +1,6 @@
-//! What the kernel says about a process, and how one is stopped.
-
-use std::process::Command;
+//! What the kernel says about a process.
 
 use anyhow::{Context, Result};
-use xtask::workspace;
 
 /// Resident memory in bytes.
 pub(super) fn resident_bytes(pid: u32) -> Result<f64> {
@@ -24,30 +21,6 @@ pub(super) fn threads_cpu_seconds(pid: u32) -> Result<f64> {
         nanoseconds += text.split(' ').next().and_then(|word| word.parse().ok()).unwrap_or(0.0);
     }
     Ok(nanoseconds / 1e9)
-}
-
-/// What a process can be told.
-#[derive(Clone, Copy)]
-pub(super) enum Signal {
-    /// End.
-    Terminate,
-    /// End early, with a report: the load generator's Ctrl-C.
-    Interrupt,
-    /// Stand still.
-    Stop,
-    /// Go on.
-    Continue,
-}
-
-/// Tells a process something.
-pub(super) fn tell(pid: u32, signal: Signal) -> Result<()> {
-    let name = match signal {
-        Signal::Terminate => "-TERM",
-        Signal::Interrupt => "-INT",
-        Signal::Stop => "-STOP",
-        Signal::Continue => "-CONT",
-    };
-    workspace::run(Command::new("kill").args([name, &pid.to_string()]))
 }
 
 /// How many files this process may open; those that we start inherit it.

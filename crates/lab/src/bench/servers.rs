@@ -4,16 +4,17 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use clap::ValueEnum;
 use xtask::peers;
 
 use super::connection::Connection;
-use super::process::{self, Signal};
+use super::process;
 use crate::ports::free_port;
+use crate::process::Process;
 
 /// The core of the server; the load generator has [`CLIENT_CORE`].
 pub(super) const SERVER_CORE: &str = "0";
@@ -146,21 +147,12 @@ impl Server {
         std::fs::create_dir_all(folder)?;
         self.write_config(folder, durability)?;
         let port = free_port()?;
-        let log = std::fs::File::create(folder.join("server.log"))?;
         let began = Instant::now();
-        let child = Command::new("taskset")
-            .args(["-c", core])
-            .arg(self.binary(trefoil)?)
-            .args(self.command_line(port, folder, durability))
-            .args(more)
-            .current_dir(folder)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .context("cannot start taskset")?;
-        let mut running =
-            Running { child, port, generator: trefoil.to_owned(), folder: folder.to_owned() };
+        let mut command = Command::new("taskset");
+        command.args(["-c", core]).arg(self.binary(trefoil)?);
+        command.args(self.command_line(port, folder, durability)).args(more).current_dir(folder);
+        let process = Process::start(&mut command, folder)?;
+        let mut running = Running { process, port, generator: trefoil.to_owned() };
         running.await_ready(began)?;
         Ok(running)
     }
@@ -168,18 +160,17 @@ impl Server {
 
 /// A server that runs; it is killed when this is dropped.
 pub(super) struct Running {
-    child: Child,
+    pub(super) process: Process,
     pub(super) port: u16,
     /// The binary whose `bench` subcommand generates load for this server.
     pub(super) generator: PathBuf,
-    folder: PathBuf,
 }
 
 impl Running {
     /// The server's process.
     pub(super) fn pid(&self) -> u32 {
         // taskset replaces itself by the server.
-        self.child.id()
+        self.process.id()
     }
 
     /// A new connection.
@@ -193,37 +184,19 @@ impl Running {
     }
 
     /// A clean stop.
-    pub(super) fn stop(mut self) -> Result<()> {
-        process::tell(self.pid(), Signal::Terminate)?;
-        self.child.wait()?;
-        Ok(())
+    pub(super) fn stop(self) -> Result<()> {
+        self.process.stop()
     }
 
     fn await_ready(&mut self, began: Instant) -> Result<()> {
         // A server that still loads refuses the connection or answers with an error.
         while !self.connect().and_then(|mut c| c.call(&["PING"])).is_ok_and(|pong| pong == "PONG") {
-            if let Some(status) = self.child.try_wait()? {
-                bail!("it ended at once ({status}):\n{}", self.log_tail());
-            }
+            self.process.check_alive()?;
             if began.elapsed() > START_LIMIT {
-                bail!("not ready after {START_LIMIT:?}:\n{}", self.log_tail());
+                bail!("the server is not ready after {START_LIMIT:?}");
             }
             std::thread::sleep(Duration::from_millis(1));
         }
         Ok(())
-    }
-
-    fn log_tail(&self) -> String {
-        let log = std::fs::read_to_string(self.folder.join("server.log")).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(20)..].join("\n")
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended already, which is what we want.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::nemesis::{Fault, Nemesis};
 use super::nodes::Nodes;
+use crate::wait::wait_until;
 
 /// How long the cluster may take until somebody leads and takes writes.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -32,7 +33,7 @@ impl Nemesis {
             Fault::PauseLeader => self.pause(leader)?,
             Fault::Failover => {
                 // Refused while nobody else has caught up.
-                self.nodes.wait_until("the leader hands over", PATIENCE, || {
+                wait_until("the leader hands over", PATIENCE, || {
                     self.nodes.ask(leader, &["FAILOVER"]).map(Some)
                 })?;
             }
@@ -54,7 +55,7 @@ impl Nemesis {
     /// Another promise for a while, as [`Nemesis::alter`] makes one.
     fn alter_agreed(&mut self) -> Result<()> {
         let alter = |nodes: &Nodes, acks: String| {
-            nodes.wait_until("another rule is agreed upon", PATIENCE, || {
+            wait_until("another rule is agreed upon", PATIENCE, || {
                 let words = ["KEYSPACE", "ALTER", "default", "acks", &acks];
                 nodes.ask(nodes.leader(), &words).map(Some)
             })
@@ -68,7 +69,7 @@ impl Nemesis {
 
 /// Waits until the newest leader takes writes, and remembers it.
 fn find_leader(nodes: &Nodes) -> Result<()> {
-    nodes.wait_until("a leader takes writes", PATIENCE, || {
+    wait_until("a leader takes writes", PATIENCE, || {
         let newest = (0..nodes.count()).filter_map(|node| Some((led_epoch(nodes, node)?, node)));
         let Some((_, leader)) = newest.max() else { bail!("nobody says that it leads") };
         nodes.ask(leader, &["SET", "probe", "1"])?;
@@ -88,7 +89,7 @@ fn led_epoch(nodes: &Nodes, node: usize) -> Option<u64> {
 /// With one voter less nobody could agree on another leader.
 pub(super) fn wait_for_voters(nodes: &Nodes) -> Result<()> {
     let wanted = if nodes.count() < 3 { 1 } else { 3 };
-    nodes.wait_until("nodes vote", PATIENCE, || {
+    wait_until("nodes vote", PATIENCE, || {
         let info = nodes.ask(nodes.leader(), &["INFO", "cluster"])?;
         let line = info.text().and_then(|text| text.split("cluster_voters:").nth(1));
         let voters = line.and_then(|line| line.lines().next()).context("INFO has no voters")?;

@@ -9,6 +9,7 @@ use trefoil_check::PRESENT;
 use super::nodes::Nodes;
 use super::resp::{Connection, Reply};
 use super::workload::{element, values_of};
+use crate::wait::wait_until;
 
 /// How long the nodes may take to agree once nothing disturbs them.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -23,7 +24,7 @@ pub(super) fn converge(nodes: &Nodes) -> Result<()> {
     let leader = nodes.leader();
     for follower in nodes.followers() {
         let what = format!("node {follower} holds what its leader, node {leader}, holds");
-        nodes.wait_until(&what, PATIENCE, || {
+        wait_until(&what, PATIENCE, || {
             let ours = nodes.ask(leader, &["ROLE"])?;
             let theirs = nodes.ask(follower, &["ROLE"])?;
             let (end, applied) = (offset(&ours, 1)?, offset(&theirs, 4)?);

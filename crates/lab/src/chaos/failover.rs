@@ -10,6 +10,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 
 use super::nodes::Nodes;
+use crate::wait::wait_until;
 
 /// How long a promotion may take.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -105,7 +106,7 @@ pub(super) fn members(nodes: &Nodes) -> Result<Vec<usize>> {
 pub(super) fn promote_best(nodes: &Nodes, candidates: &[usize]) -> Result<usize> {
     let mut best = None;
     for &candidate in candidates {
-        let position = nodes.wait_until("a follower tells its position", PATIENCE, || {
+        let position = wait_until("a follower tells its position", PATIENCE, || {
             position(nodes, candidate).map(Some)
         })?;
         best = best.max(Some((position, candidate)));
@@ -148,7 +149,7 @@ pub(super) fn follow(
 
 /// Waits until a node leads and has a record of its epoch committed: it takes writes.
 pub(super) fn wait_until_leads(nodes: &Nodes, node: usize) -> Result<()> {
-    nodes.wait_until(&format!("node {node} takes writes"), PATIENCE, || {
+    wait_until(&format!("node {node} takes writes"), PATIENCE, || {
         nodes.ask(node, &["SET", "probe", "1"]).map(|_| Some(()))
     })
 }

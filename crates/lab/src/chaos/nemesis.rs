@@ -18,6 +18,7 @@ use super::failover::{self, Acks, Plan};
 use super::nodes::Nodes;
 use super::proxy::Weather;
 use super::terms::Terms;
+use crate::wait::wait_until;
 
 /// How long a node may take to answer after a start.
 const START_PATIENCE: Duration = Duration::from_secs(30);
@@ -191,7 +192,7 @@ impl Nemesis {
 
     pub(super) fn wait_for_answers(&self, node: usize) -> Result<()> {
         let nodes = &self.nodes;
-        nodes.wait_until(&format!("node {node} answers"), START_PATIENCE, || {
+        wait_until(&format!("node {node} answers"), START_PATIENCE, || {
             nodes.ask(node, &["PING"]).map(|_| Some(()))
         })
     }

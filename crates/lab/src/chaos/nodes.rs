@@ -1,32 +1,30 @@
 //! The cluster under test: real processes, each with its ports, its folder and its links.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::failover::Acks;
 use super::proxy::{Link, Weather};
 use super::resp::{Connection, Reply};
 use crate::ports::free_ports;
+use crate::process::Process;
 
 /// How long an administrative question may take.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two questions to a node that is not ready.
-const PACE: Duration = Duration::from_millis(20);
 
 /// A node.
 struct Node {
     client_port: u16,
     peer_port: u16,
     dir: PathBuf,
-    process: Mutex<Option<Child>>,
+    process: Mutex<Option<Process>>,
     /// To each node, by number, also to itself: simpler, and never used.
     links: Vec<Link>,
 }
@@ -115,7 +113,7 @@ impl Nodes {
         self.nodes.iter().flat_map(|node| &node.links).for_each(|link| link.set(Weather::Clear));
     }
 
-    fn process(&self, node: usize) -> MutexGuard<'_, Option<Child>> {
+    fn process(&self, node: usize) -> MutexGuard<'_, Option<Process>> {
         self.nodes[node].process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -123,7 +121,6 @@ impl Nodes {
     /// where nodes agree, to join its cluster.
     pub(super) fn start(&self, node: usize, follow: Option<usize>) -> Result<()> {
         let Node { client_port, peer_port, dir, links, .. } = &self.nodes[node];
-        let output = File::options().create(true).append(true).open(dir.join("output.log"))?;
         let mut command = Command::new(&self.binary);
         command.arg("server").arg("--data-dir").arg(dir);
         command.args(["--port", &client_port.to_string()]);
@@ -139,62 +136,33 @@ impl Nodes {
             fs::write(&role, format!("follower 127.0.0.1 {port} peers adopts\n"))
                 .with_context(|| format!("cannot write {}", role.display()))?;
         }
-        let errors = output.try_clone()?;
-        let command = command.stdin(Stdio::null()).stdout(output).stderr(errors);
-        let child = command.spawn().with_context(|| format!("cannot start node {node}"))?;
-        *self.process(node) = Some(child);
+        *self.process(node) = Some(Process::start(&mut command, dir)?);
         Ok(())
     }
 
     /// Kills a node with no warning.
     pub(super) fn kill(&self, node: usize) {
-        if let Some(mut child) = self.process(node).take() {
-            // It may be dead already, which is found out elsewhere.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        *self.process(node) = None;
     }
 
     /// Asks a node to stop and waits for it.
     pub(super) fn stop(&self, node: usize) -> Result<()> {
-        let Some(mut child) = self.process(node).take() else { return Ok(()) };
-        kill_process(Pid::from_child(&child), Signal::TERM)?;
-        let deadline = Instant::now() + 6 * PATIENCE;
-        while child.try_wait()?.is_none() {
-            if Instant::now() > deadline {
-                let _ = child.kill();
-                let _ = child.wait();
-                bail!("node {node} did not stop within {} s of SIGTERM", 6 * PATIENCE.as_secs());
-            }
-            thread::sleep(PACE);
-        }
-        Ok(())
+        let process = self.process(node).take();
+        process.map_or(Ok(()), Process::stop).with_context(|| format!("node {node}"))
     }
 
     /// SIGSTOP or SIGCONT.
     pub(super) fn signal(&self, node: usize, signal: Signal) {
-        if let Some(child) = &*self.process(node) {
-            // It may be dead already, which is found out elsewhere.
-            let _ = kill_process(Pid::from_child(child), signal);
+        if let Some(process) = &*self.process(node) {
+            // If the process has ended, `deaths` reports it.
+            let _ = process.signal(signal);
         }
     }
 
-    /// Nodes that ended although nobody asked them to, with their last lines.
+    /// The nodes that have ended by themselves, with their last lines of output.
     pub(super) fn deaths(&self) -> Vec<String> {
-        let mut deaths = Vec::new();
-        for node in 0..self.count() {
-            let mut process = self.process(node);
-            let Some(status) = process.as_mut().and_then(|child| child.try_wait().ok().flatten())
-            else {
-                continue;
-            };
-            *process = None;
-            let output = fs::read_to_string(self.dir(node).join("output.log")).unwrap_or_default();
-            let lines: Vec<&str> = output.lines().collect();
-            let last = lines[lines.len().saturating_sub(8)..].join("\n    ");
-            deaths.push(format!("node {node} ended by itself ({status}):\n    {last}"));
-        }
-        deaths
+        let death = |node| self.process(node).as_mut()?.check_alive().err();
+        (0..self.count()).filter_map(death).map(|error| error.to_string()).collect()
     }
 
     /// One question over a connection of its own.
@@ -213,32 +181,5 @@ impl Nodes {
         let reply = self.ask(node, &["INFO", "replication"])?;
         let fields = reply.text().unwrap_or("").lines().filter_map(|line| line.split_once(':'));
         Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
-    }
-
-    /// Waits until a question to a node has the answer that is wanted.
-    pub(super) fn wait_until<T>(
-        &self,
-        what: &str,
-        patience: Duration,
-        mut look: impl FnMut() -> Result<Option<T>>,
-    ) -> Result<T> {
-        let deadline = Instant::now() + patience;
-        loop {
-            let seen = look();
-            match seen {
-                Ok(Some(found)) => return Ok(found),
-                _ if Instant::now() > deadline => {
-                    let last = seen.err().map_or(String::new(), |error| format!(": {error:#}"));
-                    bail!("{what}: not within {} s{last}", patience.as_secs());
-                }
-                _ => thread::sleep(PACE),
-            }
-        }
-    }
-}
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        (0..self.count()).for_each(|node| self.kill(node));
     }
 }

@@ -11,9 +11,9 @@ use anyhow::{Result, bail};
 
 use super::archive::{self, Archive};
 use super::ledger::{Outcome, Verdict, Write, judge};
-use super::patience::rest;
 use crate::chaos::Acks;
 use crate::chaos::resp::{Connection, Reply};
+use crate::wait::rest;
 
 /// How long one page may take, and two nodes to hold the same.
 const PATIENCE: Duration = Duration::from_secs(20);

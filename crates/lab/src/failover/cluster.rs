@@ -3,21 +3,18 @@
 //! The first node founds the cluster, the others join it when they start for the first time; later
 //! starts go on with what a node remembers.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
-use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Context, Result};
+use rustix::process::Signal;
 
-use super::patience::wait_until;
 use crate::hosts::Hosts;
 use crate::ports::free_ports;
+use crate::process::Process;
 
-/// A clean stop may take so long.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
 /// Ports on hosts of their own.
 const CLIENT_PORT: u16 = 6379;
 const PEER_PORT: u16 = 7379;
@@ -46,8 +43,8 @@ pub(crate) struct Cluster {
     recipe: Recipe,
     places: Vec<Place>,
     dir: PathBuf,
-    processes: Vec<Option<Child>>,
-    /// If each node has one of its own.
+    processes: Vec<Option<Process>>,
+    /// If each node has one of its own. It is dropped after the processes.
     hosts: Option<Hosts>,
 }
 
@@ -87,10 +84,6 @@ impl Cluster {
         if dir.exists() {
             fs::remove_dir_all(dir).with_context(|| format!("cannot clear {}", dir.display()))?;
         }
-        for node in 0..places.len() {
-            let dir = node_dir(dir, node);
-            fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        }
         let processes = places.iter().map(|_| None).collect();
         Ok(Cluster { recipe, places, dir: dir.to_path_buf(), processes, hosts })
     }
@@ -117,18 +110,13 @@ impl Cluster {
 
     /// Starts a node. `join`: it is new to the cluster and is told this member's address.
     pub(crate) fn start(&mut self, node: usize, join: Option<usize>) -> Result<()> {
-        let output = node_dir(&self.dir, node).join("output.log");
-        let output = File::options().create(true).append(true).open(output)?;
         let binary = &self.recipe.binary;
         let mut command = match &self.hosts {
             Some(hosts) => hosts.command(node, binary),
             None => Command::new(binary),
         };
         command.args(self.words(node, join));
-        let errors = output.try_clone()?;
-        command.stdin(Stdio::null()).stdout(output).stderr(errors);
-        let child = command.spawn().with_context(|| format!("cannot start node {node}"))?;
-        self.processes[node] = Some(child);
+        self.processes[node] = Some(Process::start(&mut command, &node_dir(&self.dir, node))?);
         Ok(())
     }
 
@@ -171,54 +159,27 @@ impl Cluster {
 
     /// SIGSTOP, SIGCONT or SIGTERM.
     pub(crate) fn signal(&self, node: usize, signal: Signal) -> Result<()> {
-        let child = self.processes[node].as_ref();
-        let child = child.with_context(|| format!("node {node} does not run"))?;
-        Ok(kill_process(Pid::from_child(child), signal)?)
+        self.processes[node].as_ref().with_context(|| not_running(node))?.signal(signal)
     }
 
     /// Kills a node with no warning.
     pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.processes[node].take() {
-            // It may be dead already, which is found out elsewhere.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.processes[node] = None;
     }
 
     /// Asks a node to stop and waits until it has.
     pub(crate) fn stop(&mut self, node: usize) -> Result<()> {
-        self.signal(node, Signal::TERM)?;
-        let child = self.processes[node].as_mut().expect("it got a signal");
-        wait_until(&format!("node {node} stops at SIGTERM"), STOP_PATIENCE, || {
-            Ok(child.try_wait()?)
-        })?;
-        self.processes[node] = None;
-        Ok(())
+        self.processes[node].take().with_context(|| not_running(node))?.stop()
     }
 
-    /// An error with its last lines if a node ended although nobody asked it to.
+    /// Fails if a node has ended by itself.
     pub(crate) fn check_alive(&mut self) -> Result<()> {
-        for (node, process) in self.processes.iter_mut().enumerate() {
-            let Some(status) = process.as_mut().and_then(|child| child.try_wait().ok().flatten())
-            else {
-                continue;
-            };
-            let output = node_dir(&self.dir, node).join("output.log");
-            let output = fs::read_to_string(output).unwrap_or_default();
-            let lines: Vec<&str> = output.lines().collect();
-            let last = lines[lines.len().saturating_sub(8)..].join("\n    ");
-            bail!("node {node} ended by itself ({status}):\n    {last}");
-        }
-        Ok(())
+        self.processes.iter_mut().flatten().try_for_each(Process::check_alive)
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in 0..self.count() {
-            self.kill(node);
-        }
-    }
+fn not_running(node: usize) -> String {
+    format!("node {node} is not running")
 }
 
 fn node_dir(dir: &Path, node: usize) -> PathBuf {
@@ -242,7 +203,5 @@ mod tests {
         let words = cluster.words(1, Some(0)).join(" ");
         assert!(words.ends_with(&format!("--acks sync {join} --fsync always")), "{words}");
         assert!(words.contains(&format!("--port {}", cluster.address(1).port())), "{words}");
-        drop(cluster);
-        fs::remove_dir_all(&dir).expect("it was made");
     }
 }

@@ -13,8 +13,8 @@ use super::faults::{self, Demand, Fault, OUTAGE_MAX};
 use super::figures::{Strike, longest};
 use super::ledger::{Counts, Outcome, Sample};
 use super::load::Load;
-use super::patience::{rest, wait_until};
 use super::views;
+use crate::wait::{rest, wait_until};
 
 /// How long the cluster may take to be whole again.
 pub(crate) const WHOLE_PATIENCE: Duration = Duration::from_secs(90);

@@ -1,10 +1,9 @@
 //! Three nodes of each system, and the load for those that speak RESP.
 
 use std::fmt;
-use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
@@ -13,6 +12,8 @@ use xtask::workspace;
 use super::{Figures, KEYS, Load, Programs, VALUE_LEN, etcd};
 use crate::chaos::resp::Connection;
 use crate::ports::free_ports;
+use crate::process::Process;
+use crate::wait::wait_until;
 
 /// How long three nodes may take until they serve together.
 const START_LIMIT: Duration = Duration::from_secs(30);
@@ -87,7 +88,7 @@ impl Shape {
 
 /// Processes that are killed when this is dropped.
 pub(super) struct Nodes {
-    children: Vec<Child>,
+    processes: Vec<Process>,
     pub(super) ports: Vec<u16>,
 }
 
@@ -98,37 +99,23 @@ impl Nodes {
     }
 }
 
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            // It may have ended already, which is what we want.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
 /// Starts them on empty folders, and waits until they take writes together.
 pub(super) fn start(shape: &Shape, programs: &Programs, folder: &Path) -> Result<Nodes> {
     let ports = free_ports(6)?;
     let (ports, peers) = ports.split_at(3);
-    let mut nodes = Nodes { children: Vec::new(), ports: ports.to_vec() };
+    let mut nodes = Nodes { processes: Vec::new(), ports: ports.to_vec() };
     let count = if shape.system == System::Alone { 1 } else { 3 };
     for at in 0..count {
         let dir = folder.join(at.to_string());
-        std::fs::create_dir_all(&dir)?;
         let words = words(shape, at, (ports, peers), &dir);
         let program = match shape.system {
             System::Trefoil | System::Alone => &programs.server,
             System::Etcd => &programs.etcd,
             System::Valkey(_) => &programs.valkey,
         };
-        let log = File::create(dir.join("output.log"))?;
-        let mut command = Command::new(program);
-        command.args(&words).current_dir(&dir).stdin(Stdio::null());
-        command.stdout(log.try_clone()?).stderr(log);
-        let shown = workspace::show(&command);
-        nodes.children.push(command.spawn().with_context(|| format!("cannot start `{shown}`"))?);
+        nodes
+            .processes
+            .push(Process::start(Command::new(program).args(&words).current_dir(&dir), &dir)?);
     }
     await_all(shape, &nodes)?;
     Ok(nodes)
@@ -172,7 +159,6 @@ fn words(shape: &Shape, at: usize, (ports, peers): (&[u16], &[u16]), dir: &Path)
 }
 
 fn await_all(shape: &Shape, nodes: &Nodes) -> Result<()> {
-    let begun = Instant::now();
     let is_ready = || -> Result<bool> {
         if shape.system == System::Etcd {
             return etcd::leader(&nodes.ports).map(|_| true);
@@ -186,13 +172,7 @@ fn await_all(shape: &Shape, nodes: &Nodes) -> Result<()> {
         Ok(shape.system == System::Alone
             || connection.call(&["WAIT", "2", "100"])?.number() == Some(2))
     };
-    while !is_ready().unwrap_or(false) {
-        if begun.elapsed() > START_LIMIT {
-            bail!("they do not serve together within {} s", START_LIMIT.as_secs());
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    Ok(())
+    wait_until("the nodes serve together", START_LIMIT, || Ok(is_ready()?.then_some(())))
 }
 
 /// Writes or reads with the load generator of `trefoil bench`.

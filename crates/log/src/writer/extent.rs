@@ -6,7 +6,6 @@ use trefoil_clock::Lsn;
 use super::{Waypoints, Writer};
 use crate::disk::Disk;
 use crate::position::{FrameSeq, SegmentNo, Stream};
-use crate::segment::{SEGMENT_HEADER_BYTES, SegmentInfo};
 
 /// From where on the records of a stream can be read from the log as one history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -67,21 +66,5 @@ impl<D: Disk> Writer<D> {
     /// Bytes of all segments, as far as they are used.
     pub fn log_bytes(&self) -> u64 {
         self.segments().map(|segment| segment.bytes).sum()
-    }
-
-    /// About how many bytes of log lie behind a record of `stream`: all segments after the one that holds
-    /// it, and of that one a share.
-    pub fn bytes_after(&self, stream: Stream, lsn: Lsn) -> u64 {
-        let ends_behind =
-            |segment: &&SegmentInfo| segment.range(stream).is_none_or(|range| range.last <= lsn);
-        let mut behind = self.segments().skip_while(ends_behind);
-        let Some(first) = behind.next() else { return 0 };
-        let later: u64 = behind.map(|segment| segment.bytes).sum();
-        first.range(stream).map_or(0, |range| {
-            let bytes = first.bytes - SEGMENT_HEADER_BYTES as u64;
-            let held = u128::from(range.last.0 - range.first.0) + 1;
-            let left = u128::from(range.last.0 - lsn.0.max(range.first.0 - 1));
-            (u128::from(bytes) * left / held) as u64
-        }) + later
     }
 }

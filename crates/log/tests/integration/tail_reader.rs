@@ -214,13 +214,6 @@ fn the_log_is_measured_by_its_segments() {
     }
     writer.write().expect("written");
     assert!(writer.log_bytes() > 50 * 4 * 100);
-    let behind: Vec<_> = (0..=200).map(|lsn| writer.bytes_after(stream(), Lsn(lsn))).collect();
-    assert!(behind.is_sorted_by(|near, far| near >= far));
-    assert_eq!(behind[200], 0);
-    for (lsn, bytes) in behind.iter().enumerate() {
-        let exact = (200 - lsn as u64) * 102;
-        assert!(bytes.abs_diff(exact) < fixture::SEGMENT_BYTES, "{bytes} at {lsn}");
-    }
 }
 
 #[test]

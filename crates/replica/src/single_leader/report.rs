@@ -202,7 +202,6 @@ pub(super) fn say(event: &LeaderEvent) {
         LeaderEvent::Restored => {
             "no longer degraded: writes wait for follower acknowledgements again".to_string()
         }
-        LeaderEvent::LagAlert { .. } | LeaderEvent::LagOver { .. } => return,
     };
     match event {
         LeaderEvent::TwoLeaders { .. } => tracing::error!("{text}"),

@@ -30,7 +30,7 @@ pub use follower::{
 };
 pub use leader::{
     CloseReason, FollowerRow, ForgetError, Leader, LeaderAction, LeaderEvent, LeaderOptions,
-    LeaderStart, LogState, MaxLag, RowState, SnapshotReady,
+    LeaderStart, LogState, RowState, SnapshotReady,
 };
 pub use policy::{AckLevel, AckPolicy, Acks, OnLost};
 pub use proposals::Proposals;

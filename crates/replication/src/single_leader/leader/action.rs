@@ -180,14 +180,4 @@ pub enum LeaderEvent {
     Degraded,
     /// The configured commit rule applies again.
     Restored,
-    /// A follower's lag exceeds a threshold.
-    LagAlert {
-        /// The follower.
-        node: NodeId,
-    },
-    /// A follower's lag alert has cleared.
-    LagOver {
-        /// The follower.
-        node: NodeId,
-    },
 }

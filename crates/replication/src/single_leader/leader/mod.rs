@@ -28,7 +28,7 @@ mod transfer;
 mod watermarks;
 
 pub use action::{CloseReason, LeaderAction, LeaderEvent};
-pub use options::{LeaderOptions, LeaderStart, LogState, MaxLag, SnapshotReady};
+pub use options::{LeaderOptions, LeaderStart, LogState, SnapshotReady};
 pub use row::{FollowerRow, RowState};
 
 use std::collections::BTreeMap;
@@ -235,11 +235,6 @@ impl Leader {
     pub fn set_local(&mut self, now_ms: u64, local: LocalRule, out: &mut Vec<LeaderAction>) {
         self.local = local;
         self.advance(now_ms, out);
-    }
-
-    /// Sets the thresholds of the lag alert.
-    pub fn set_max_lag(&mut self, max_lag: MaxLag) {
-        self.options.max_lag = max_lag;
     }
 
     /// Sets how many committed records may be lost if this node fails.

@@ -44,8 +44,6 @@ pub struct LeaderOptions {
     pub absent_after_ms: Option<u64>,
     /// A detached node that is not a member is forgotten after this time.
     pub forget_after_ms: u64,
-    /// The thresholds of the lag alert.
-    pub max_lag: MaxLag,
     /// With asynchronous commits, the maximum number of committed records that no member has (safety rule 8). `None`
     /// means no limit.
     pub max_loss: Option<u64>,
@@ -74,21 +72,9 @@ impl LeaderOptions {
             flap_hold_max_ms: 5_000,
             absent_after_ms: None,
             forget_after_ms: 3_600_000,
-            max_lag: MaxLag::default(),
             max_loss: None,
         }
     }
-}
-
-/// Thresholds of the lag alert, which clears when the lag falls to half of each. 0 means no limit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct MaxLag {
-    /// Records.
-    pub records: u64,
-    /// Bytes.
-    pub bytes: u64,
-    /// Milliseconds.
-    pub ms: u64,
 }
 
 /// The state of the leader's log. Byte offsets share one scale with an arbitrary zero.

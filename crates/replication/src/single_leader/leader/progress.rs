@@ -31,8 +31,6 @@ pub(super) struct Progress {
     pub(super) snapshots_in_vain: u32,
     pub(super) flaps: Flaps,
     pub(super) presence: Presence,
-    /// Whether its lag alert is raised.
-    pub(super) alert: bool,
     /// The id of the last heartbeat that it answered, or 0.
     pub(super) answered_beat: u64,
 }
@@ -116,7 +114,6 @@ impl Progress {
             snapshots_in_vain: 0,
             flaps: Flaps::default(),
             presence: Presence::since(since_ms),
-            alert: false,
             answered_beat: 0,
         }
     }

@@ -36,7 +36,6 @@ impl Leader {
                 end,
                 patience_ms,
             ),
-            alert: progress.alert,
             client_port: progress.client_port,
         }
     }

@@ -29,8 +29,6 @@ pub struct FollowerRow {
     pub lag_bytes: Option<u64>,
     /// The age of its visible data, or `None` before it has answered a heartbeat.
     pub lag_ms: Option<u64>,
-    /// Whether its lag alert is raised.
-    pub alert: bool,
     /// The client port that it reported.
     pub client_port: u16,
 }

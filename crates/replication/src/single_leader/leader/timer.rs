@@ -32,7 +32,6 @@ impl Leader {
             self.next_beat_ms = now_ms + self.options.heartbeat_ms;
             self.beat(now_ms, out);
         }
-        self.judge_lag(now_ms, out);
         self.judge_presence(now_ms);
         self.advance(now_ms, out);
     }
@@ -101,27 +100,5 @@ impl Leader {
         }
         self.find_lost(out);
         self.release_unused_snapshot(out);
-    }
-
-    /// Raises and clears lag alerts. An alert clears at half its threshold.
-    fn judge_lag(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
-        let max = self.options.max_lag;
-        for row in self.rows(now_ms) {
-            let lags = [
-                (row.lag_records, max.records),
-                (row.lag_bytes.unwrap_or(u64::MAX), max.bytes),
-                (row.lag_ms.unwrap_or(0), max.ms),
-            ];
-            let beyond = |part: u64| lags.iter().any(|&(lag, max)| max > 0 && lag > max / part);
-            let node = row.node;
-            let alert = if row.alert { beyond(2) } else { beyond(1) };
-            if alert == row.alert {
-                continue;
-            }
-            let event =
-                if alert { LeaderEvent::LagAlert { node } } else { LeaderEvent::LagOver { node } };
-            out.push(LeaderAction::Event(event));
-            self.followers.get_mut(&node).expect("a row is of a follower").alert = alert;
-        }
     }
 }

@@ -49,8 +49,6 @@ fn leader_event(event: &LeaderEvent) -> String {
         }
         LeaderEvent::MemberAdded { node } => format!("{} is a member", letter(*node)),
         LeaderEvent::MemberForgotten { node } => format!("{} is no member", letter(*node)),
-        LeaderEvent::LagAlert { node } => format!("{} lags", letter(*node)),
-        LeaderEvent::LagOver { node } => format!("{} does not lag any more", letter(*node)),
         LeaderEvent::Blocked
         | LeaderEvent::Unblocked
         | LeaderEvent::Degraded
@@ -62,7 +60,7 @@ pub(crate) fn row(row: &FollowerRow) -> String {
     let known = |value: Option<u64>| value.map_or("?".to_owned(), |value| value.to_string());
     let role = if row.member { "member" } else { "guest" };
     format!(
-        "{} {role} {:?} sent={} received={} flushed={} applied={} lag={} records, {} bytes, {} ms{}",
+        "{} {role} {:?} sent={} received={} flushed={} applied={} lag={} records, {} bytes, {} ms",
         letter(row.node),
         row.state,
         row.sent,
@@ -72,7 +70,6 @@ pub(crate) fn row(row: &FollowerRow) -> String {
         row.lag_records,
         known(row.lag_bytes),
         known(row.lag_ms),
-        if row.alert { ", alert" } else { "" },
     )
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use trefoil_clock::{ClusterId, Epoch, EpochTable, Lsn, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::{
     AckLevel, AckPolicy, Acks, Leader, LeaderAction, LeaderOptions, LeaderStart, LinkId, LocalRule,
-    LogState, MaxLag, OnLost, SnapshotReady,
+    LogState, OnLost, SnapshotReady,
 };
 use trefoil_wire::peer::{Ack, Fence, Follow, Message};
 
@@ -177,11 +177,6 @@ fn options(line: &Line) -> LeaderOptions {
         retained_bytes_max: line.number("retained", 1 << 20),
         snapshot_retries_max: line.number("retries", 2),
         max_loss: line.get("max-loss").map(|_| line.number("max-loss", 0)),
-        max_lag: MaxLag {
-            records: line.number("lag-records", 0),
-            bytes: line.number("lag-bytes", 0),
-            ms: line.number("lag-ms", 0),
-        },
         ..usual
     }
 }

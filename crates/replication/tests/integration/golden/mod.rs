@@ -118,7 +118,7 @@ golden! {
     a_new_async_leader_may_lose_what_it_writes_not_what_it_began_with
     an_async_leader_is_never_further_ahead_than_may_be_lost
     degraded_commits_are_not_safe_and_end
-    lag_is_honest_and_raises_alerts
+    lag_is_honest
     level_applied_holds_replies_back_not_commits
     stale_and_impossible_acknowledgements_count_for_nothing
     sync_goes_on_without_a_member_that_is_gone

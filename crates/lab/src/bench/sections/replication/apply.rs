@@ -7,12 +7,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use rustix::process::Signal;
 
 use super::lag_probe::{lags_of_clients, percentile};
 use super::pair::Pair;
 use crate::bench::figures::Figures;
 use crate::bench::load::{self, ClientCore, Load, Under};
-use crate::bench::process::Signal;
 use crate::bench::sections::{EVERY_SECOND, Plan, Section};
 use crate::bench::servers::Server;
 
@@ -48,10 +48,10 @@ fn each_alone(plan: &Plan, server: Server, pair: &Pair, into: &mut Figures) -> R
     let seconds = plan.scale.seconds.min(STILL_SECONDS_MAX);
     let load =
         Load { warmup_seconds: 0.0, ..Load::sets(PIPELINE, plan.scale.working_keys, seconds) };
-    pair.tell_follower(Signal::Stop)?;
+    pair.tell_follower(Signal::STOP)?;
     let written = load::run(&pair.leader, &load);
     let began = Instant::now();
-    pair.tell_follower(Signal::Continue)?;
+    pair.tell_follower(Signal::CONT)?;
     pair.await_caught_up()?;
     let took = began.elapsed().as_secs_f64();
     let written = written?;

@@ -6,10 +6,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use rustix::process::Signal;
 
 use crate::bench::connection::Connection;
 use crate::bench::load::{self, Load, Measured};
-use crate::bench::process::{self, Signal};
+use crate::bench::process;
 use crate::bench::sections::{EVERY_SECOND, Plan};
 use crate::bench::servers::{CLIENT_CORE, Durability, Running, SERVER_CORE, Server};
 use crate::ports::free_port;
@@ -153,7 +154,7 @@ impl Pair {
 
     /// The follower stands still, or goes on.
     pub(super) fn tell_follower(&self, signal: Signal) -> Result<()> {
-        process::tell(self.follower.pid(), signal)
+        self.follower.process.signal(signal)
     }
 
     /// A clean stop of both.

@@ -1,5 +1,4 @@
-//! Waiting: for a while, or for something to come true. Ctrl-C and SIGTERM end either, so that what a
-//! run has made is unmade; a second one ends the run at once.
+//! Waits that Ctrl-C and SIGTERM interrupt, so that a run can clean up. A second signal ends the process at once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
