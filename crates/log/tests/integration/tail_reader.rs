@@ -13,7 +13,7 @@ use trefoil_log::{
 };
 
 use crate::fixture::{
-    self, append, append_to, effects, identity, open, recover_all, reopen, segments, stream,
+    append, append_to, effects, identity, open, recover_all, reopen, segments, stream,
 };
 
 fn other() -> Stream {

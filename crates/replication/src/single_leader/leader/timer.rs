@@ -3,7 +3,7 @@
 use trefoil_clock::NodeId;
 
 use super::progress::{Place, Progress, Stage};
-use super::{CloseReason, Leader, LeaderAction, LeaderEvent};
+use super::{CloseReason, Leader, LeaderAction};
 use crate::single_leader::{LinkId, OnLost};
 
 impl Leader {
