@@ -99,9 +99,7 @@ impl Control {
         let event = event_of(command, &self.state);
         self.state.apply(command)?;
         self.adopt_shard();
-        if matches!(command, Command::Leave(_) | Command::Synced { .. }) {
-            self.synced_indexes.retain_members(&self.state);
-        }
+        self.synced_indexes.on_applied(command, &self.state);
         // Entries replayed after a start are history: they cause no events and no damping.
         if self.has_applied {
             if let Command::Revoke { shard, reason, .. } = command {

@@ -55,10 +55,18 @@ impl SyncedIndexes {
         state.synced.iter().for_each(|(&node, &upto)| self.raise(node, upto));
     }
 
-    /// Forgets the nodes that are no longer members.
-    pub(super) fn retain_members(&mut self, state: &ControlState) {
-        self.known.retain(|node, _| state.members.contains_key(node));
-        self.ignored.retain(|node, _| state.members.contains_key(node));
+    /// Forgets the former members that an applied command names. Other nodes that `state` lacks
+    /// may join in entries that are still to be replayed.
+    pub(super) fn on_applied(&mut self, command: &Command, state: &ControlState) {
+        let named = match command {
+            Command::Leave(node) => vec![*node],
+            Command::Synced { nodes, .. } => nodes.iter().copied().collect(),
+            _ => return,
+        };
+        for node in named.iter().filter(|node| !state.members.contains_key(node)) {
+            self.known.remove(node);
+            self.ignored.remove(node);
+        }
     }
 
     fn raise(&mut self, node: NodeId, upto: Index) {
@@ -111,7 +119,10 @@ mod tests {
         assert_eq!(synced_indexes.regressed_from(node, Index(6)), Some(Index(7)));
         assert_eq!(synced_indexes.regressed_from(node, Index(7)), None);
         assert_eq!(synced_indexes.regressed_from(NodeId(3), Index(0)), None);
-        synced_indexes.retain_members(&state);
+        let earlier = Command::Synced { upto: Index(1), nodes: BTreeSet::from([NodeId(1)]) };
+        synced_indexes.on_applied(&earlier, &state);
+        assert_eq!(synced_indexes.known(node), Index(7), "its join has not been replayed yet");
+        synced_indexes.on_applied(&Command::Leave(node), &state);
         assert_eq!(synced_indexes.regressed_from(node, Index(0)), None, "it was removed");
     }
 

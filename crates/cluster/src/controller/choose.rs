@@ -268,6 +268,10 @@ impl Election<'_> {
     fn may_lack(&self, best: NodeId, allowed: u64) -> u64 {
         let (old, end) = (self.shard.leader, self.reports[&best].end);
         let is_leader_intact = self.intact_reporters().any(|node| node == old);
+        if is_leader_intact && self.reports[&old].end <= end {
+            // What earlier leaders had beyond that was given up when `old` was elected.
+            return 0;
+        }
         let others = self.reporters().filter(|&node| node != old && !is_leader_intact);
         let lag = others.map(|node| may_lack(self.reports[&node].end, end)).max().unwrap_or(0);
         let known = may_lack(self.rules.leader_end, end);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Lsn, Position};
+use trefoil_clock::{Lsn, Position, ShardId};
 use trefoil_config::settings::Settings;
 use trefoil_replica::follower_view::FollowerView;
 use trefoil_replica::sessions::{Clock, Key, ProbeState, ProbeTicket, Probes, Reload};
@@ -26,6 +26,8 @@ pub(super) struct ConnectionClock {
     own: Observed,
     /// The position of a resumed token that has not been verified.
     claim: Option<Position>,
+    /// The shard of that token. A node that is starting takes itself for a member of the first shard.
+    claim_shard: Option<ShardId>,
     /// The probe that verifies this position.
     verification: Option<(Position, ProbeTicket)>,
 }
@@ -48,8 +50,12 @@ impl Session {
         &mut self.freshness.get_or_insert_default().clock
     }
 
-    /// Accounts for the reloads of the data since the connection's last command.
+    /// Accounts for the reloads of the data, or a change of shard, since the connection's last command.
     pub(crate) fn notice_reloads(&mut self, node: &Node) {
+        if self.claim().is_some() && self.clock().claim_shard != Some(node.sharding.shard()) {
+            self.drop_claim();
+            self.probe_again();
+        }
         let reloads = node.sessions.reloads();
         let known = std::mem::replace(&mut self.history.reloads, reloads);
         if known == reloads {
@@ -167,7 +173,8 @@ impl Session {
     }
 
     /// Continues from a token's position that could not be verified. Only this connection waits for it.
-    pub fn resume_unverified(&mut self, at: Position) {
+    pub fn resume_unverified(&mut self, shard: ShardId, at: Position) {
+        self.clock().claim_shard = Some(shard);
         self.clock().claim = Some(at).filter(|_| !is_planted(Defect::SessionForgotten));
         self.skip_probe();
     }

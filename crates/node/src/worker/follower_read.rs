@@ -29,6 +29,7 @@ impl Worker {
     pub(crate) fn route_read(&mut self, session: &mut Session) -> ReadRoute {
         let consistency = session.consistency(&self.node.settings);
         let verdict = match consistency {
+            _ if self.lacks_slot_map() => ReadRoute::Forward,
             Consistency::Session => self.judge_session_read(session),
             Consistency::Bounded(bound_ms) => self.judge_bounded_read(bound_ms),
             other => self.verdict(self.decide(other, SessionClock::Unknown)),

@@ -66,7 +66,9 @@ impl Regions {
         });
         match action {
             None => {}
-            Some(RebalanceAction::Announce(holdings)) => merger.announce(keyspace, holdings),
+            Some(RebalanceAction::Announce(holdings)) => {
+                self.with_sync_barrier(replica, || merger.announce(keyspace, holdings));
+            }
             Some(RebalanceAction::Drop(shard)) => self.drop_shard(replica, merger, shard),
             Some(RebalanceAction::RequestBarrier(shards)) => {
                 let size = majority(self.quorum.replicas()) as u8;
@@ -89,8 +91,10 @@ impl Regions {
             && merger.rebalancer.may_drop(shard, &held, &clock, self.map().own());
         if may_drop && let Some(mut report) = keyspace.standing() {
             report.holdings.serves = report.holdings.serves.without(shards);
-            tell_holdings(keyspace, &mut merger.writer, report.holdings);
-            merger.log_progress(keyspace, report);
+            self.with_sync_barrier(replica, || {
+                tell_holdings(keyspace, &mut merger.writer, report.holdings);
+                merger.log_progress(keyspace, report);
+            });
             merger.rebalancer.on_dropped(shard);
             merger.unowned_keys = UnownedKeys::ANYWHERE;
             self.quorum.on_dropped(shard);

@@ -24,7 +24,7 @@ impl Regions {
         let clock = replica.keyspace.clock();
         let waits = clock.ends().all(|end| end.origin.region() == self.map().own());
         if !waits {
-            self.initial_sync_end.fetch_max(replica.keyspace.sequencer().last_lsn().0, SeqCst);
+            self.sync_barrier.fetch_max(replica.keyspace.sequencer().last_lsn().0, SeqCst);
             joins.store(false, SeqCst);
         }
         waits
@@ -32,15 +32,25 @@ impl Regions {
 
     /// The newest of the records up to `end` that peers may receive.
     ///
-    /// A new member sends no write before its initial sync is on disk. A power failure could otherwise leave it empty,
-    /// although peers have its writes. They could not tell that from a lost disk, and would refuse it for good.
-    pub(crate) fn limit_to_initial_sync(&self, replica: &Replica, end: Lsn) -> Lsn {
+    /// A member sends only synced records until its initial sync, and each change of its shards, is on disk. A power
+    /// failure could otherwise take it back to a state that its peers have seen it leave. They could not tell that from
+    /// a lost disk, and would refuse it for good.
+    pub(crate) fn limit_to_sync_barrier(&self, replica: &Replica, end: Lsn) -> Lsn {
         let durable = replica.log.durable();
-        if durable.0 >= self.initial_sync_end.load(SeqCst) {
+        if !self.is_joining(replica) && durable.0 >= self.sync_barrier.load(SeqCst) {
             return end;
         }
-        replica.log.want_sync();
+        if end > durable {
+            replica.log.want_sync();
+        }
         end.min(durable)
+    }
+
+    /// Runs `write`, whose records must be on disk before peers receive them. The caller holds the merge lock.
+    pub(crate) fn with_sync_barrier(&self, replica: &Replica, write: impl FnOnce()) {
+        self.sync_barrier.store(u64::MAX, SeqCst);
+        write();
+        self.sync_barrier.store(replica.keyspace.sequencer().last_lsn().0, SeqCst);
     }
 }
 

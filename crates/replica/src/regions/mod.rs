@@ -61,8 +61,8 @@ pub struct Regions {
     pub(crate) verify: Mutex<Option<Verify>>,
     /// A bit for each peer that has found this node to have lost data.
     rejected_by: AtomicU64,
-    /// A record at or after the end of a new member's initial sync, and before its first write.
-    pub(crate) initial_sync_end: AtomicU64,
+    /// Until this record is on disk, peers receive only synced records.
+    pub(crate) sync_barrier: AtomicU64,
 }
 
 /// The client address of a member's node.
@@ -104,7 +104,7 @@ impl Regions {
             clock_skew: Mutex::default(),
             verify: Mutex::default(),
             rejected_by: AtomicU64::new(0),
-            initial_sync_end: AtomicU64::new(0),
+            sync_barrier: AtomicU64::new(0),
         }
     }
 

@@ -23,8 +23,8 @@ pub(super) struct LogIntegrity {
 }
 
 impl LogIntegrity {
-    /// Determines the log's integrity at startup. `proven` means that the last stop was clean or the log is empty.
-    pub(super) fn find<D: Disk>(disk: &D, boot: Option<String>, proven: bool) -> LogIntegrity {
+    /// Determines the log's integrity at startup.
+    pub(super) fn find<D: Disk>(disk: &D, boot: Option<String>, found: Found) -> LogIntegrity {
         let is_intact = load_boot(disk).map_or_else(
             |error| {
                 tracing::warn!(
@@ -32,7 +32,7 @@ impl LogIntegrity {
                 );
                 false
             },
-            |kept| was_intact(kept, boot.as_deref(), proven),
+            |kept| was_intact(kept, boot.as_deref(), found),
         );
         if !is_intact {
             keep(disk, &Boot::Doubtful);
@@ -41,12 +41,22 @@ impl LogIntegrity {
     }
 }
 
-fn was_intact(kept: Option<Boot>, boot: Option<&str>, proven: bool) -> bool {
+/// How the previous process left the log.
+#[derive(Clone, Copy)]
+pub(super) struct Found {
+    pub(super) stopped_cleanly: bool,
+    pub(super) is_empty: bool,
+}
+
+/// An empty log proves something only on a node that has never run: a power failure can empty a young log.
+fn was_intact(kept: Option<Boot>, boot: Option<&str>, found: Found) -> bool {
     match kept {
-        None => proven,
+        None => found.stopped_cleanly || found.is_empty,
         Some(Boot::Doubtful) => false,
         Some(Boot::Intact { name, synced }) => {
-            proven || synced || boot.is_some_and(|boot| name.as_deref() == Some(boot))
+            found.stopped_cleanly
+                || synced
+                || boot.is_some_and(|boot| name.as_deref() == Some(boot))
         }
     }
 }
@@ -105,8 +115,12 @@ mod tests {
 
     use super::*;
 
+    const KILLED: Found = Found { stopped_cleanly: false, is_empty: false };
+    const STOPPED: Found = Found { stopped_cleanly: true, ..KILLED };
+    const EMPTY: Found = Found { is_empty: true, ..KILLED };
+
     fn finds(disk: &FaultDisk, boot: Option<&str>) -> bool {
-        LogIntegrity::find(disk, boot.map(str::to_owned), false).is_intact
+        LogIntegrity::find(disk, boot.map(str::to_owned), KILLED).is_intact
     }
 
     fn intact_in(boot: Option<&str>, synced: bool) -> FaultDisk {
@@ -131,7 +145,13 @@ mod tests {
         let disk = intact_in(Some("one"), false);
         assert!(!finds(&disk, Some("two")));
         assert!(!finds(&disk, Some("two")), "in the same boot again");
-        assert!(!LogIntegrity::find(&disk, None, true).is_intact, "after a clean stop");
-        assert!(LogIntegrity::find(&FaultDisk::new(), None, true).is_intact, "a new node");
+        assert!(!LogIntegrity::find(&disk, None, STOPPED).is_intact, "after a clean stop");
+        assert!(LogIntegrity::find(&FaultDisk::new(), None, EMPTY).is_intact, "a new node");
+    }
+
+    #[test]
+    fn a_log_that_a_power_failure_has_emptied_is_not_intact() {
+        let disk = intact_in(Some("one"), false);
+        assert!(!LogIntegrity::find(&disk, Some("two".into()), EMPTY).is_intact);
     }
 }

@@ -41,7 +41,7 @@ use crate::replica::Replica;
 use crate::replication::{LagMonitor, PeerCommand, Role};
 use directives::ControlState;
 use following::Following;
-use intact::LogIntegrity;
+use intact::{Found, LogIntegrity};
 use leading::Leading;
 use link::Inbound;
 pub use link::Outbound;
@@ -139,8 +139,9 @@ impl<D: Disk> Peers<D> {
         now_ms: u64,
     ) -> Peers<D> {
         let seat = replica.workers + 1;
-        let proven = options.stopped_cleanly || replica.log.appended() == Lsn::ZERO;
-        let intact = LogIntegrity::find(&disk, options.boot.clone(), proven);
+        let is_empty = replica.log.appended() == Lsn::ZERO;
+        let found = Found { stopped_cleanly: options.stopped_cleanly, is_empty };
+        let intact = LogIntegrity::find(&disk, options.boot.clone(), found);
         let mut peers = Peers {
             replica,
             disk,

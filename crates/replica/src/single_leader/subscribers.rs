@@ -112,7 +112,7 @@ impl<D: Disk> Peers<D> {
         let fence = leading.core.fence();
         let commit = leading.core.commit();
         let up_to = sendable(&leading.core, self.replica.log.appended());
-        let up_to = regions.limit_to_initial_sync(&self.replica, up_to);
+        let up_to = regions.limit_to_sync_barrier(&self.replica, up_to);
         let durable = durable(&leading.core, self.now_ms).min(self.replica.log.durable());
         if regions.quorum.is_awaited() {
             self.replica.log.set_urgent(true);

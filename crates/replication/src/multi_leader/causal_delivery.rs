@@ -181,16 +181,24 @@ impl ReceiverView<'_> {
         if fit.is_ready { Verdict::Merge } else { Verdict::AwaitDependencies }
     }
 
-    /// Whether a record changes no keys, or is the first one of a new member.
+    /// Whether a record changes no keys, or begins an epoch of a member that has received nothing yet.
     fn needs_no_history(&self, record: &Foreign<'_>, first: &Effect<'_>) -> bool {
         let origin = record.dot.origin;
         match first {
             Effect::Note(Note::Lies { .. } | Note::Handler { .. } | Note::Catalog { .. }) => true,
-            Effect::Note(Note::Begins { .. }) => {
+            Effect::Note(Note::Begins { after }) => {
                 let local = (self.clock)(causal_scope(origin.shard()));
                 let serves_none =
                     (self.peer_shards)(origin.region()).is_some_and(|it| it.serves.is_empty());
-                is_newcomer(origin.region(), record.clock, &local)
+                let mut before = VersionVector::default();
+                for end in record.clock.ends() {
+                    before.advance(if end == record.dot {
+                        Dot { stamp: *after, origin }
+                    } else {
+                        end
+                    });
+                }
+                is_newcomer(origin.region(), &before, &local)
                     || (serves_none && (self.own_shards)().is_some())
             }
             _ => false,

@@ -118,7 +118,8 @@ impl Checker {
             .iter()
             .filter(|(_, it)| it.shard.is_none_or(|it| !self.promises.retired.contains(&it)));
         let lost = epochs.find(|(epoch, it)| it.protected > Survivor::last_of(survivors, **epoch));
-        if let Some(((epoch, leader), progress)) = lost.filter(|_| self.promises.keeps_commits) {
+        let is_promised = self.promises.keeps_commits && !self.promises.may_lose_commits;
+        if let Some(((epoch, leader), progress)) = lost.filter(|_| is_promised) {
             let text =
                 format!("record {} of epoch {epoch} (node {leader}) is lost", progress.protected);
             self.fail("P3/P4", text);

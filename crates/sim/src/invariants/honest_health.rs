@@ -75,7 +75,7 @@ impl Checker {
                 && machine.node().is_some_and(|it| readiness(it).is_ok());
             !is_excused
                 && is_ready
-                && (outage.latest < outage.since + GRACE / 2 || alerts(world, host).is_empty())
+                && (world.now < outage.since + GRACE / 2 || alerts(world, host).is_empty())
         });
         let is_long = |(_, it): &(&Host, &Outage)| {
             it.failures >= FAILURES_MIN && it.latest > it.since + GRACE

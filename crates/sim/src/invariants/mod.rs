@@ -55,6 +55,10 @@ pub(crate) struct Promises {
     pub(crate) retired: BTreeSet<ShardId>,
     /// Failovers follow the election rule, so a record that followers acknowledged survives (P3, P4).
     pub(crate) keeps_commits: bool,
+    /// A machine has lost power, and so perhaps its copy of a committed record.
+    pub(crate) has_lost_power: bool,
+    /// After that, an election under `async` did not wait for the other copies.
+    pub(crate) may_lose_commits: bool,
     /// A node that missed an epoch has become the leader, which can bring lost writes back.
     pub(crate) has_skipped_epoch: bool,
     /// The machine that holds no data, and refuses all writes.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Epoch, ShardId};
+use trefoil_replication::single_leader::Acks;
 
 use super::Checker;
 use super::observe::{EpochId, group_of};
@@ -39,6 +40,8 @@ impl Checker {
         });
         self.promises.has_skipped_epoch |=
             skips && self.promises.is_managed && !self.promises.is_always_strict;
+        let is_async = self.agreed.shard(shard).is_some_and(|it| it.acks == Acks::Async);
+        self.promises.may_lose_commits |= is_async && self.promises.has_lost_power;
         let is_new = led.insert((shard, (epoch, leader)));
         let is_shared = led.iter().any(|it| it.0 == shard && it.1.0 == epoch && it.1.1 != leader);
         self.leaders.has_shared_epoch |= is_shared && !self.promises.is_managed;

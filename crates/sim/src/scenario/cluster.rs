@@ -1,6 +1,7 @@
 //! The cluster of a run: the world, the checker that watches it, and the supervisor that restarts its processes.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use trefoil_clock::{NodeId, ShardId};
 use trefoil_log::FaultDisk;
@@ -9,6 +10,9 @@ use trefoil_replica::identity;
 use super::plan::Plan;
 use crate::invariants::Checker;
 use crate::world::{CLIENT_PORT, Exit, Host, Micros, NEVER, World, ip_of};
+
+/// A follower is detached by giving it a leader that does not exist.
+pub(super) const NOWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 /// What faults, clients and the operator act on.
 pub(super) struct Cluster {
@@ -140,6 +144,7 @@ impl Cluster {
     }
 
     pub(super) fn power_off(&mut self, host: Host) {
+        self.checker.promises.has_lost_power = true;
         self.checker.power_off(&mut self.world, host);
         self.restart_later(host);
     }
@@ -150,8 +155,8 @@ impl Cluster {
         self.world.power_off(host);
         self.checker.on_disk_lost(host);
         self.restart_later(host);
-        let leader =
-            if host == self.intended { (host + 1) % self.plan.nodes } else { self.intended };
+        // Any other node may be a former leader that does not know of its replacement.
+        let leader = if host == self.intended { NOWHERE } else { ip_of(self.intended) };
         let machine = &mut self.world.machines[host];
         machine.disk = disk;
         machine.plan_disk(|faults| *faults = Default::default());
@@ -166,7 +171,7 @@ impl Cluster {
         }
         machine.config.flags.push(match self.plan.is_managed() {
             true => self.plan.join_flag(),
-            false => format!("replicaof {} {CLIENT_PORT}", ip_of(leader)),
+            false => format!("replicaof {leader} {CLIENT_PORT}"),
         });
     }
 

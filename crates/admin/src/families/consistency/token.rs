@@ -104,7 +104,14 @@ fn resume(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     session.freshness.iter_mut().for_each(|freshness| freshness.waits_since_ms = None);
     result?;
     session.on_token_command();
-    if worker.node.sharding.is_enabled() {
+    if worker.node.regions.is_some()
+        && worker.node.replication.is_leading()
+        && !session.names.is_stream()
+    {
+        // The writes of other regions may be here only in records that a failover could still lose.
+        call.depends_on = worker.node.keyspace.sequencer().last_lsn();
+    }
+    if worker.node.sharding.is_enabled() || token.shard != worker.node.sharding.shard() {
         // The session may have written to this shard through any other. A probe covers those writes.
         session.probe_again();
     }
@@ -193,7 +200,7 @@ fn resume_from(
         }
         Verdict::Unconfirmed if !replication.is_leading() => {
             session.restart(&node, &worker.follower);
-            session.resume_unverified(token.position);
+            session.resume_unverified(token.shard, token.position);
         }
         // Another region had received the writes before the failover, and has sent them back.
         Verdict::Lost if has_vector && resume_from_vector(worker, session, token) => {}
@@ -244,7 +251,7 @@ fn resume_from_vector(worker: &mut Worker, session: &mut Session, token: &Token)
         session.resume(node, view, position);
     } else {
         // Hidden records may still be discarded.
-        session.resume_unverified(position);
+        session.resume_unverified(node.sharding.shard(), position);
     }
     true
 }

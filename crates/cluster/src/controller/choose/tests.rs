@@ -244,6 +244,14 @@ fn with_max_loss_a_leader_that_was_not_followed_may_have_gone_on_from_where_it_b
 }
 
 #[test]
+fn with_max_loss_a_loss_that_was_already_accepted_does_not_block_the_next_election() {
+    // A was forced on the cluster, and crashed before it had begun its epoch.
+    let mut case = case(Acks::Async).received(A, at(3, 80)).received(B, at(3, 80));
+    (case.rules.max_loss, case.rules.leader_end) = (Some(10), at(3, 100));
+    assert_eq!(case.received(C, at(3, 70)).choose(), Choice::ElectLacking(B));
+}
+
+#[test]
 fn with_max_loss_an_old_leader_that_lost_its_power_is_not_believed_about_its_end() {
     let mut case =
         case(Acks::Async).received(A, at(4, 80)).received(B, at(4, 99)).received(C, at(4, 95));

@@ -178,7 +178,8 @@ impl Upstream {
         match (self.expected.front().map(|expected| &expected.kind), &value) {
             // EXEC reports any error in a queued command.
             (Some(ReplyKind::Queued), _) => {}
-            (Some(ReplyKind::Own), Value::Error(text)) => {
+            // A reply that was replaced with UNKNOWN does not stop the commands after it.
+            (Some(ReplyKind::Own), Value::Error(text)) if !text.starts_with(b"UNKNOWN ") => {
                 return Err(LaneFailure::Rejected(String::from_utf8_lossy(text).into_owned()));
             }
             (_, Value::Error(text)) => return Err(fatal(&String::from_utf8_lossy(text))),

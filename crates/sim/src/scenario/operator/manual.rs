@@ -10,11 +10,8 @@ use trefoil_replica::replication::{LinkState, Role};
 use trefoil_replication::single_leader::Acks;
 
 use super::{Operator, Order, Stage, reach};
-use crate::scenario::cluster::Cluster;
+use crate::scenario::cluster::{Cluster, NOWHERE};
 use crate::world::{CLIENT_PORT, Host, MS, SECOND, Thread, ip_of};
-
-/// A follower is detached by giving it a leader that does not exist.
-const NOWHERE: &str = "192.0.2.1";
 
 impl Operator {
     pub(super) fn tend_manual(
@@ -66,7 +63,7 @@ impl Operator {
             {
                 return None;
             }
-            if node.replication.leader().is_none_or(|link| link.host != NOWHERE) {
+            if node.replication.leader().is_none_or(|link| link.host != NOWHERE.to_string()) {
                 return Some((host, format!("REPLICAOF {NOWHERE} {CLIENT_PORT}")));
             }
             if node.log.bytes() > 0 {

@@ -26,6 +26,7 @@ pub(in crate::worker) struct SlotCache {
     version: u64,
     /// On a follower: the version of its holdings.
     holdings_version: Option<u64>,
+    lacks_map: bool,
 }
 
 impl Worker {
@@ -46,10 +47,13 @@ impl Worker {
     /// Whether the table or a follower's holdings have changed since they were loaded.
     #[inline]
     pub(in crate::worker) fn are_slots_stale(&self) -> bool {
-        let version = self.node.sharding.version();
-        version != 0
-            && (version, self.holdings_version())
-                != (self.slots.version, self.slots.holdings_version)
+        (self.node.sharding.version(), self.holdings_version())
+            != (self.slots.version, self.slots.holdings_version)
+    }
+
+    /// Whether a follower's log has released slots, although its control plane does not know of any shards yet.
+    pub(in crate::worker) fn lacks_slot_map(&self) -> bool {
+        self.slots.lacks_map
     }
 
     fn holdings_version(&self) -> Option<u64> {
@@ -68,18 +72,19 @@ impl Worker {
     fn load_slots(&mut self) {
         let (version, holdings_version) = (self.node.sharding.version(), self.holdings_version());
         let table = self.node.sharding.table();
+        let holdings = holdings_version.and_then(|_| stored_holdings(&self.node.keyspace));
         let readable = table.as_ref().map(|table| match holdings_version {
             None => table.owned,
-            Some(_) => {
-                let holdings = stored_holdings(&self.node.keyspace);
-                table.readable(holdings.unwrap_or(Holdings::initial(table.own)))
-            }
+            Some(_) => table.readable(holdings.unwrap_or(Holdings::initial(table.own))),
         });
+        let lacks_map = table.is_none()
+            && holdings.is_some_and(|holdings| holdings.slots != SlotSet::ALL)
+            && self.node.control_plane.is_managed();
         let homes = table.iter().flat_map(|table| &table.leaders);
         let homes = homes.map(|(shard, leader)| (*shard, Arc::new(Home::from(leader)))).collect();
         self.writer.hidden = readable.map(|slots| SlotSet::ALL.without(slots).bits());
         let readable = readable.unwrap_or(SlotSet::ALL);
-        self.slots = SlotCache { table, readable, homes, version, holdings_version };
+        self.slots = SlotCache { table, readable, homes, version, holdings_version, lacks_map };
         // These clients run their commands again, and are then held or sent to the new owner.
         for waiter in self.node.waiters.all() {
             if !self.serves_keys(waiter.request.entry, waiter.request.args())
