@@ -6,8 +6,8 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
-use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn};
+use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_log::{
     ArchiveError, Disk, OldData, Replacement, Reseed, WriteError, Writer, is_reseeding,
 };
@@ -15,7 +15,7 @@ use trefoil_store::record::codec::TABLES;
 
 use crate::data_dir::{INCOMING, SHARD, save_identity, stream};
 use crate::diverged::{Cut, file_receipt};
-use crate::recovery::{StartOptions, load_into};
+use crate::recovery::{Report, StartOptions, load_into};
 use crate::replica::Replica;
 use crate::wal::{LogDriver, LogFailure, Outcome, Progress, Task, Turn};
 
@@ -38,7 +38,7 @@ impl<D: Disk> LogTasks<D> {
     pub fn driver(
         &self,
         writer: Writer<D>,
-        epoch: Epoch,
+        report: &Report,
         on_progress: impl Fn(Progress, bool) + Send + 'static,
     ) -> LogDriver<D> {
         let (replica, acknowledged) = (Arc::clone(&self.replica), Cell::new(Lsn::ZERO));
@@ -46,7 +46,8 @@ impl<D: Disk> LogTasks<D> {
             let before = acknowledged.replace(replica.acknowledged());
             on_progress(progress, replica.waits_for_others() && !replica.lets_go(before));
         };
-        LogDriver::new(Arc::clone(&self.replica.log), writer, epoch, Box::new(on_progress))
+        LogDriver::new(Arc::clone(&self.replica.log), writer, report.epoch, Box::new(on_progress))
+            .after_stop(report.log.clean_stop)
     }
 
     /// Runs one turn of the log thread, including any task that is due. Returns false once the log has stopped.

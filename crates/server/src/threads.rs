@@ -263,7 +263,7 @@ fn log_driver(
 ) -> Result<(SharedDriver, JoinHandle<()>)> {
     let mailboxes = Arc::clone(mailboxes);
     let wake = move |progress, waits| mailboxes.on_log(progress, waits);
-    let driver = tasks.driver(writer, report.epoch, wake);
+    let driver = tasks.driver(writer, report, wake);
     let (syncer, sync) = Syncer::pair(&tasks.replica.log);
     let sync = spawn("sync".into(), move || sync.run())?;
     Ok((Arc::new(Mutex::new(driver.with_syncer(syncer))), sync))

@@ -87,7 +87,7 @@ impl Control {
     fn propose(&mut self, now_ms: u64, command: &Command, purpose: Purpose) {
         let proposed = self.raft.propose(now_ms, command.encode(), &mut self.raft_actions);
         if let Some(controller) = &mut self.controller {
-            controller.on_proposed(purpose, proposed.ok());
+            controller.on_proposed(command, purpose, proposed.ok());
         }
     }
 

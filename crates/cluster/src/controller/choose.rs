@@ -29,7 +29,8 @@
 //!
 //! These rules assume that a follower only lags. One that is not intact and has no record of the
 //! revoked epoch may have lost much older records: it empties its log before a full sync if its
-//! history has diverged. It is elected only once all of `E` have reported.
+//! history has diverged. It is elected only if it has all records of an intact node, or once all of
+//! `E` have reported.
 
 use std::collections::BTreeMap;
 
@@ -248,8 +249,10 @@ impl Election<'_> {
             let need = if self.rules.max_loss.is_some() { all } else { all.div_ceil(2) };
             return Choice::Nobody(ElectionBlocker::Reports { have: reported, need });
         }
-        let FencedReport { intact, end, .. } = self.reports[&best];
-        if !intact && end.epoch < self.shard.epoch && !self.is_most_advanced_of_all(best) {
+        let end = self.reports[&best].end;
+        let is_vouched_for = self.is_most_advanced_of_all(best)
+            || self.intact_reporters().any(|other| self.reports[&other].end <= end);
+        if end.epoch < self.shard.epoch && !is_vouched_for {
             let have = self.intact_reporters().count();
             return Choice::Nobody(ElectionBlocker::Doubtful { have, need });
         }

@@ -21,12 +21,11 @@ impl Controller {
         out: &mut Vec<Decision>,
     ) {
         let Join { member, admission, shard: wanted } = join;
-        let known = input.state.members.get(&from);
-        // A join that follows the proposed removal in the log would add the member again.
-        let is_being_removed = known.is_some() && self.maintenance.left.contains_key(&from);
-        if member.node != from || self.joining.contains_key(&from) || is_being_removed {
+        let is_pending = self.joining.contains_key(&from) || self.removing.contains_key(&from);
+        if member.node != from || is_pending {
             return;
         }
+        let known = input.state.members.get(&from);
         let sharding = &input.state.sharding;
         // A draining shard may need a follower in order to finish.
         let is_open = |shard: &ShardId| match sharding.is_enabled() {

@@ -32,7 +32,7 @@ use trefoil_clock::{NodeId, ShardId};
 use crate::message::{HandoverFailed, Message, Report, Resign, Silence};
 use crate::raft::Index;
 use crate::request::{RequestError, RequestId};
-use crate::state::Refusal;
+use crate::state::{Command, Refusal};
 
 pub use crate::plan::{Fitness, Outcome, Plan, PlanRow};
 pub use crate::stage::{ElectionBlocker, Stage};
@@ -61,6 +61,8 @@ pub(crate) struct Controller {
     reported: BTreeMap<NodeId, Received<(u64, u64)>>,
     /// Members whose join has been proposed, and the index of that entry.
     joining: BTreeMap<NodeId, Index>,
+    /// The same for removals. A join that followed one in the log would add the member again.
+    removing: BTreeMap<NodeId, Index>,
     /// The shard and zone of those that are new.
     placing: BTreeMap<NodeId, (ShardId, String)>,
     /// Members whose join is committed, and that have not been notified yet.
@@ -99,6 +101,7 @@ impl Controller {
             stepped: None,
             reported: BTreeMap::new(),
             joining: BTreeMap::new(),
+            removing: BTreeMap::new(),
             placing: BTreeMap::new(),
             joined: BTreeSet::new(),
             requests: PendingRequests::default(),
@@ -185,6 +188,7 @@ impl Controller {
         }
         let joined = self.joining.extract_if(.., |_, joining| *joining <= index);
         self.joined.extend(joined.map(|(node, _)| node));
+        self.removing.retain(|_, removing| *removing > index);
         self.placing.retain(|node, _| self.joining.contains_key(node));
         let result = result.clone().map_err(RequestError::from);
         self.requests.on_applied(index, result, out);
@@ -192,7 +196,15 @@ impl Controller {
 
     /// Records the log index of a proposal. `None` means that Raft rejected it, and that it has to
     /// be decided again.
-    pub(crate) fn on_proposed(&mut self, purpose: Purpose, index: Option<Index>) {
+    pub(crate) fn on_proposed(
+        &mut self,
+        command: &Command,
+        purpose: Purpose,
+        index: Option<Index>,
+    ) {
+        if let (Command::Leave(node), Some(index)) = (command, index) {
+            self.removing.insert(*node, index);
+        }
         match (purpose, index) {
             (Purpose::Failover(shard), index) => {
                 if let Some(shard) = self.shards.get_mut(&shard) {

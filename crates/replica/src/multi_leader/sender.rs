@@ -170,6 +170,10 @@ impl<D: Disk> WalSender<D> {
                 self.has_more = true;
                 return Ok(());
             }
+            if is_gone && let Some(regions) = &replica.regions {
+                // The stream continues from a report, and the log may have none left.
+                regions.merger().stability.repeat_report();
+            }
             let needs_state = if is_gone { self.shards } else { self.filter.needs_state() };
             if !needs_state.is_empty() {
                 // If those shards were dropped, only a full transfer gets the stream past them.

@@ -93,6 +93,8 @@ pub struct LogDriver<D: Disk> {
     grouping: GroupCommit,
     /// The last attempt to write failed.
     failing: bool,
+    /// The synced log still ends with the previous process's clean-stop marker.
+    ends_clean: bool,
     syncer: Option<Syncer<D>>,
 }
 
@@ -126,6 +128,7 @@ impl<D: Disk> LogDriver<D> {
             retired_bytes: 0,
             grouping: GroupCommit::default(),
             failing: false,
+            ends_clean: false,
             syncer: None,
         };
         // Peers can read the recovered log even if the first turn waits for the disk.
@@ -137,6 +140,14 @@ impl<D: Disk> LogDriver<D> {
     #[must_use]
     pub fn with_syncer(mut self, syncer: Syncer<D>) -> LogDriver<D> {
         self.syncer = Some(syncer);
+        self
+    }
+
+    /// After a clean stop, the first records are synced before they count as appended. A power failure could otherwise
+    /// leave the marker at the end of the log, which the next start would take as proof that nothing is missing.
+    #[must_use]
+    pub fn after_stop(mut self, was_clean: bool) -> LogDriver<D> {
+        self.ends_clean = was_clean;
         self
     }
 
@@ -153,7 +164,8 @@ impl<D: Disk> LogDriver<D> {
     /// [pass them on](LogQueue::pass_on).
     pub fn write_inline(&mut self) -> Result<bool, LogFailure> {
         let is_busy = self.failing || !self.tasks.is_empty() || !self.received.is_empty();
-        if is_busy || self.queue.fsync() == Fsync::Always || self.queue.bytes() > INLINE_BYTES_MAX {
+        let must_sync = self.ends_clean || self.queue.fsync() == Fsync::Always;
+        if is_busy || must_sync || self.queue.bytes() > INLINE_BYTES_MAX {
             return Ok(false);
         }
         let was_dirty = self.is_dirty();
@@ -182,6 +194,12 @@ impl<D: Disk> LogDriver<D> {
             Err(error) => return self.failed(error, stop.is_some()),
         }
         if self.writer.written(stream()) > self.queue.appended() {
+            if self.ends_clean
+                && let Err(error) = self.sync_here()
+            {
+                return self.failed(error, stop.is_some());
+            }
+            self.ends_clean = false;
             // Publish before the sync, so that followers can receive the records meanwhile.
             self.tell();
         }

@@ -73,6 +73,11 @@ impl Stability {
         (self.last_report.as_ref() != Some(&local)).then(|| self.last_report.insert(local).clone())
     }
 
+    /// Has the next report logged even if nothing has changed.
+    pub fn repeat_report(&mut self) {
+        self.last_report = None;
+    }
+
     /// Whether a replica with this version vector has seen the current epoch.
     #[must_use]
     pub fn covers_epoch_start(&self, clock: &VersionVector) -> bool {

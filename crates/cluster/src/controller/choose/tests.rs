@@ -300,7 +300,10 @@ fn an_async_election_does_not_choose_a_node_that_emptied_its_log() {
     emptied.report(B).end = at(4, 80);
     assert_eq!(emptied.choose(), Choice::ElectLacking(B), "it only lags behind this leader");
     emptied.report(B).end = Position::default();
-    assert_eq!(emptied.received(C, at(3, 50)).choose(), Choice::ElectLacking(C));
+    let mut both = emptied.received(C, at(3, 50));
+    assert_eq!(both.choose(), Choice::ElectLacking(C));
+    both.report(B).end = at(3, 60);
+    assert_eq!(both.choose(), Choice::ElectLacking(B), "it has all that C has");
 }
 
 #[test]

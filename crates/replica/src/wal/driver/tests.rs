@@ -47,6 +47,16 @@ fn a_sync_is_owed_to_records_that_wait_for_their_predecessors() {
     assert_eq!((queue.appended(), queue.durable()), (Lsn(3), Lsn(2)), "nobody asked");
 }
 
+#[test]
+fn the_first_record_after_a_clean_stop_is_synced() {
+    let queue = Arc::new(LogQueue::new(Fsync::No, Lsn::ZERO));
+    let mut driver = driver(&queue).after_stop(true);
+    assert!(!write_as_worker(&mut driver, 1));
+    driver.turn().expect("a healthy disk");
+    assert!(write_as_worker(&mut driver, 2));
+    assert_eq!(queue.durable(), Lsn(1));
+}
+
 /// Queues a record, and writes it as a worker does. Returns whether the log thread was not needed.
 fn write_as_worker(driver: &mut LogDriver<FaultDisk>, lsn: u64) -> bool {
     driver.queue.put(batch(lsn));

@@ -75,7 +75,7 @@ pub(in crate::world) fn start(
     let tasks = LogTasks { replica: replica(), disk: disk.clone(), options };
     let (on_log, on_applied) = (Arc::clone(&mailboxes), Arc::clone(&mailboxes));
     let wake = move |progress, waits| on_log.on_log(progress, waits);
-    let driver = tasks.driver(loaded.writer, loaded.report.epoch, wake);
+    let driver = tasks.driver(loaded.writer, &loaded.report, wake);
     let surroundings = Surroundings {
         node: Arc::clone(&node),
         mailboxes: Arc::clone(&mailboxes),
