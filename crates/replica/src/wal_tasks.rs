@@ -6,8 +6,8 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
-use trefoil_clock::{Epoch, Lsn};
 use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{Epoch, Lsn};
 use trefoil_log::{
     ArchiveError, Disk, OldData, Replacement, Reseed, WriteError, Writer, is_reseeding,
 };

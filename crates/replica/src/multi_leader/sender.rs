@@ -47,6 +47,8 @@ pub struct WalSender<D: Disk> {
     skipped_min: u64,
     /// The log after this record must be retained until the receiver has caught up.
     needed: Option<Lsn>,
+    /// The newest progress report when the log last failed to reach back far enough.
+    report_when_gone: Option<Lsn>,
     /// Stripes whose digests the receiver has requested.
     compared: VecDeque<(u8, u16)>,
 }
@@ -98,6 +100,7 @@ impl<D: Disk> WalSender<D> {
             batch_len: BATCH_LEN,
             skipped_min: SKIPPED_MIN,
             needed: None,
+            report_when_gone: None,
             compared: VecDeque::new(),
         };
         if let Some(plan) = transfer {
@@ -171,8 +174,14 @@ impl<D: Disk> WalSender<D> {
                 return Ok(());
             }
             if is_gone && let Some(regions) = &replica.regions {
-                // The stream continues from a report, and the log may have none left.
+                // The stream continues from a report, and the log may have none left. Until there is a
+                // new one, a second transfer would end like the first.
                 regions.merger().stability.repeat_report();
+                let newest = replica.keyspace.stood_before(0).unwrap_or_default();
+                if self.report_when_gone.replace(newest) == Some(newest) {
+                    self.has_more = false;
+                    return Ok(());
+                }
             }
             let needs_state = if is_gone { self.shards } else { self.filter.needs_state() };
             if !needs_state.is_empty() {
