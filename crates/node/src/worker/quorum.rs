@@ -22,6 +22,9 @@ pub(super) const WATCH: &str =
 const FIRST_LINKS_MS: u64 = 1_000;
 /// A pipeline that stalls for this long needs a new read barrier, because keys expire only up to a barrier's time.
 const BARRIER_REUSE_MS: u64 = 1_000;
+/// A primary uses no older barrier. A silent primary is replaced soon after this time, and its unconfirmed write would
+/// then have a later timestamp than its successor's writes.
+const PRIMARY_BARRIER_MS_MAX: u64 = 2_000;
 
 impl Worker {
     /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.
@@ -102,10 +105,12 @@ impl Worker {
         out: &mut ReplyBuf,
     ) -> Option<Ran> {
         let regions = self.node.regions.as_ref()?;
-        let is_pipelined = session.is_pipelined;
+        let (is_pipelined, is_primary) = (session.is_pipelined, session.term().is_some());
         let freshness = session.freshness.get_or_insert_default();
         let is_recent = self.writer.now_ms.abs_diff(freshness.used_ms) < BARRIER_REUSE_MS;
+        let age_ms = self.writer.now_ms.abs_diff(freshness.asked_ms);
         let is_asked = regions.quorum.is_current(freshness.question)
+            && !(is_primary && age_ms >= PRIMARY_BARRIER_MS_MAX)
             && (is_recent || freshness.waits_since_ms.is_some());
         if !is_asked || !freshness.asked_about.includes(shards) {
             // Later commands of the pipeline may use any shard, so the barrier covers them too.

@@ -168,14 +168,14 @@ detects! {
     detects_an_acknowledgement_before_the_sync: Manual, AckBeforeFlush, 4, ["P3/P4"];
     detects_a_read_of_uncommitted_data: Manual, ReadPassesGate, 8, ["P2", "P3:"];
     detects_a_reply_before_the_write: Manual, ReplyBeforeWrite, 7, ["P2"];
-    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 433, ["P3/P4"];
+    detects_a_follower_that_stays_with_the_old_leader: Manual, OldEpochAccepted, 504, ["P3/P4"];
     detects_logs_that_are_matched_by_lsn_alone: Manual, PreviousNotChecked, 30, ["state is history"];
     detects_an_epoch_that_continues_after_a_crash: Manual, OldEpochContinued, 7, ["P9"];
     detects_a_snapshot_ahead_of_the_log: Manual, SnapshotBeforeFlush, 2, ["rule 13"];
     detects_a_forgotten_session: Manual, SessionForgotten, 13, ["P7"];
     detects_acknowledgements_of_unsaved_members: Manual, NonMemberCounts, 1, ["P3/P4"];
-    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 8, ["P3", "P7"];
-    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 8, ["P5"];
+    detects_a_follower_that_serves_too_early: Manual, ServesBeforeReady, 10, ["P3", "P7"];
+    detects_a_truncation_without_an_archive: Manual, CutWithoutArchive, 30, ["P5"];
     detects_a_skipped_list_removal: Manual, ListRemovalLost, 2, ["state is history"];
     detects_a_repeated_list_removal: Manual, ListRemovalTwice, 2, ["state is history"];
     detects_a_skipped_field_deadline: Manual, FieldDeadlineLost, 2, ["state is history"];
@@ -185,8 +185,8 @@ detects! {
     detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 2, ["P9: epoch"];
     detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 15, ["P3/P4"];
     detects_a_grant_during_the_old_lease: Managed, GrantWithoutWait, 85, ["P9: one lease"];
-    detects_a_lease_that_counts_from_the_response: Managed, LeaseFromAnswer, 1, ["P9: one lease"];
-    detects_a_revocation_by_one_voter: Managed, OneVotersView, 1, ["rash revocation"];
+    detects_a_lease_that_counts_from_the_response: Managed, LeaseFromAnswer, 103, ["P9: one lease"];
+    detects_a_revocation_by_one_voter: Managed, OneVotersView, 37, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 1, ["P3/P4", "P9"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 4, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 3, ["control log", "agreement"];
