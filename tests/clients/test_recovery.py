@@ -120,6 +120,7 @@ def test_a_lagging_follower_is_recovered_after_the_only_electable_node_is_lost(t
         follower.start()
         page = until(lambda: "all electable nodes are unreachable" in (it := status(follower)) and it, "the alert")
         assert "trefoil cluster recover" in page
+        until(lambda: len(electable(follower)) == 1, "a follower that knows that it is not electable")
         follower.kill()
 
         assert "Any number of acknowledged writes" in recover(follower, "--force").stdout

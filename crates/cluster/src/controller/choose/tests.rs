@@ -248,7 +248,9 @@ fn with_max_loss_a_loss_that_was_already_accepted_does_not_block_the_next_electi
     // A was forced on the cluster, and crashed before it had begun its epoch.
     let mut case = case(Acks::Async).received(A, at(3, 80)).received(B, at(3, 80));
     (case.rules.max_loss, case.rules.leader_end) = (Some(10), at(3, 100));
-    assert_eq!(case.received(C, at(3, 70)).choose(), Choice::ElectLacking(B));
+    let mut case = case.received(C, at(3, 70));
+    case.report(C).intact = false;
+    assert_eq!(case.choose(), Choice::ElectLacking(B));
 }
 
 #[test]
