@@ -225,3 +225,115 @@ tests:
               summary: The backup of a is late or failing.
               action: Run `INFO persistence` on the node, and read `backup_last_error`.
       - { eval_time: 7m, alertname: TrefoilBackupLate, exp_alerts: [] }
+
+  - name: TrefoilDiskFull
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="log-failed", severity="unready"}
+        values: 0 1 0
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilDiskFull, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilDiskFull
+        exp_alerts:
+          - exp_labels: { instance: a, cause: log-failed, severity: critical }
+            exp_annotations:
+              summary: Node a cannot write its log.
+              action: Free space on its disk, or repair the disk.
+      - { eval_time: 2m, alertname: TrefoilDiskFull, exp_alerts: [] }
+
+  - name: TrefoilOutOfMemory
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="out-of-memory", severity="writes-refused"}
+        values: 0 1x1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilOutOfMemory, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilOutOfMemory
+        exp_alerts:
+          - exp_labels: { instance: a, cause: out-of-memory, severity: critical }
+            exp_annotations:
+              summary: Node a refuses writes because it has reached maxmemory.
+              action: Delete keys, raise `maxmemory`, or set a `maxmemory-policy` that can evict.
+      - { eval_time: 3m, alertname: TrefoilOutOfMemory, exp_alerts: [] }
+
+  - name: TrefoilCannotServe
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="thread-stalled", severity="unready"}
+        values: 0 1x1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilCannotServe, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilCannotServe
+        exp_alerts:
+          - exp_labels: { instance: a, cause: thread-stalled, severity: critical }
+            exp_annotations:
+              summary: Node a cannot serve clients (thread-stalled).
+              action: Read `/readyz` on the node, or run `trefoil status`, which shows the next step.
+      - { eval_time: 3m, alertname: TrefoilCannotServe, exp_alerts: [] }
+
+  - name: TrefoilNotReady
+    interval: 1m
+    input_series:
+      - series: trefoil_ready{instance="a"}
+        values: 1 0x15 1
+    alert_rule_test:
+      - { eval_time: 15m, alertname: TrefoilNotReady, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: TrefoilNotReady
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: Node a has not been ready for 15 minutes.
+              action: Read `/readyz` on the node for the reason.
+      - { eval_time: 17m, alertname: TrefoilNotReady, exp_alerts: [] }
+
+  - name: TrefoilNeedsAttention
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="snapshot-failed", severity="degraded"}
+        values: 0 1x1 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilNeedsAttention
+        exp_alerts:
+          - exp_labels: { instance: a, cause: snapshot-failed, severity: warning }
+            exp_annotations:
+              summary: Node a needs attention (snapshot-failed).
+              action: Run `trefoil status`, which shows the next step.
+      - { eval_time: 3m, alertname: TrefoilNeedsAttention, exp_alerts: [] }
+
+  - name: TrefoilTimersTooShort
+    interval: 1m
+    input_series:
+      - series: trefoil_problem{instance="a", cause="timers", severity="notice"}
+        values: 0 1x15 0
+    alert_rule_test:
+      - { eval_time: 15m, alertname: TrefoilTimersTooShort, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: TrefoilTimersTooShort
+        exp_alerts:
+          - exp_labels: { instance: a, cause: timers, severity: warning }
+            exp_annotations:
+              summary: Round trips or disk syncs of a are too slow for failover-timeout.
+              action: Run `trefoil status`, which shows the value to set.
+      - { eval_time: 17m, alertname: TrefoilTimersTooShort, exp_alerts: [] }
+
+  - name: TrefoilSlowSyncs
+    interval: 1m
+    input_series:
+      - series: trefoil_log_sync_holds_total{instance="a"}
+        values: 0 1x7
+    alert_rule_test:
+      - { eval_time: 0m, alertname: TrefoilSlowSyncs, exp_alerts: [] }
+      - eval_time: 1m
+        alertname: TrefoilSlowSyncs
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: Node a has held writes because its disk syncs slowly.
+              action: Check the disk; `trefoil_log_last_sync_seconds` should stay below 0.5.
+      - { eval_time: 7m, alertname: TrefoilSlowSyncs, exp_alerts: [] }

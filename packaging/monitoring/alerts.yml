@@ -107,3 +107,65 @@ groups:
         annotations:
           summary: The backup of {{ $labels.instance }} is late or failing.
           action: Run `INFO persistence` on the node, and read `backup_last_error`.
+
+      - alert: TrefoilDiskFull
+        expr: trefoil_problem{cause="log-failed"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.instance }} cannot write its log.
+          action: Free space on its disk, or repair the disk.
+
+      - alert: TrefoilOutOfMemory
+        expr: trefoil_problem{cause="out-of-memory"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.instance }} refuses writes because it has reached maxmemory.
+          action: Delete keys, raise `maxmemory`, or set a `maxmemory-policy` that can evict.
+
+      - alert: TrefoilCannotServe
+        expr: trefoil_problem{severity="unready", cause!~"log-failed|loading|joining|syncing"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.instance }} cannot serve clients ({{ $labels.cause }}).
+          action: Read `/readyz` on the node, or run `trefoil status`, which shows the next step.
+
+      # Loading, joining and syncing take time. A node that waits for admission has no other metric.
+      - alert: TrefoilNotReady
+        expr: trefoil_ready == 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} has not been ready for 15 minutes.
+          action: Read `/readyz` on the node for the reason.
+
+      - alert: TrefoilNeedsAttention
+        expr: trefoil_problem{severity="degraded"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} needs attention ({{ $labels.cause }}).
+          action: Run `trefoil status`, which shows the next step.
+
+      - alert: TrefoilTimersTooShort
+        expr: trefoil_problem{cause="timers"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Round trips or disk syncs of {{ $labels.instance }} are too slow for failover-timeout.
+          action: Run `trefoil status`, which shows the value to set.
+
+      - alert: TrefoilSlowSyncs
+        expr: increase(trefoil_log_sync_holds_total[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} has held writes because its disk syncs slowly.
+          action: Check the disk; `trefoil_log_last_sync_seconds` should stay below 0.5.

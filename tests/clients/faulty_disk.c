@@ -1,6 +1,8 @@
 // A library for LD_PRELOAD that injects disk faults while a flag file exists in the working directory:
 //   slow-writes     each positional write takes 20 ms longer
 //   failing-writes  each positional write fails with ENOSPC
+//   slow-syncs      fsync and fdatasync take 500 ms longer
+//   stuck-writes    positional writes wait
 //   stuck-syncs     fsync and fdatasync wait
 #define _GNU_SOURCE
 #include <errno.h>
@@ -12,6 +14,9 @@ static int is_set(const char *flag) {
 }
 
 ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t offset) {
+    while (is_set("stuck-writes")) {
+        usleep(10000);
+    }
     if (is_set("slow-writes")) {
         usleep(20000);
     }
@@ -23,6 +28,9 @@ ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t offset) {
 }
 
 static int sync_when_allowed(long call, int fd) {
+    if (is_set("slow-syncs")) {
+        usleep(500000);
+    }
     while (is_set("stuck-syncs")) {
         usleep(10000);
     }

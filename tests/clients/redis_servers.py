@@ -70,7 +70,7 @@ def deployed(folder: Path, topology: str) -> Iterator[list[Node]]:
     try:
         nodes = deployment.start()
         if topology == "cluster":
-            nodes = pin_leader(nodes)
+            nodes = leader_first(nodes)
         for node in nodes:
             until(lambda node=node: node.ask("DEL", "ready") == 0, "an empty deployment")
         yield nodes
@@ -78,17 +78,10 @@ def deployed(folder: Path, topology: str) -> Iterator[list[Node]]:
         deployment.kill()
 
 
-def pin_leader(nodes: list[Node]) -> list[Node]:
-    """Switches a cluster to manual failover, so that a stall elects no other node. Returns the nodes, leader first."""
-    until(lambda: nodes[0].ask("KEYSPACE", "ALTER", "default", "failover", "manual"), "manual failover")
+def leader_first(nodes: list[Node]) -> list[Node]:
+    """Waits for a leader. Returns the nodes, leader first."""
     leader = until(lambda: [node for node in nodes if node.info("cluster")["cluster_lease"] == "held"], "a leader")[0]
     return [leader, *(node for node in nodes if node is not leader)]
-
-
-def kill_pinned_leader(leader: Node) -> None:
-    """Kills the leader under automatic failover."""
-    leader.alter(failover="automatic")
-    leader.kill()
 
 
 def trefoil(*words: object) -> subprocess.CompletedProcess[str]:

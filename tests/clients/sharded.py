@@ -135,21 +135,3 @@ def start_sharded(start, shards, size, **options):
 def sharded(node):
     """`sharded(shards, size, **options)` starts a cluster."""
     return lambda shards, size, **options: start_sharded(node, shards, size, **options)
-
-
-def start_pinned(start, shards, size, **options):
-    """Starts a cluster with manual failover, which keeps the leaders and their epochs on a loaded machine."""
-
-    def start_node(**options):
-        started = start(**options)
-        if "join" not in options:
-            started.alter(failover="manual")
-        return started
-
-    return start_sharded(start_node, shards, size, **options)
-
-
-@pytest.fixture
-def pinned(node):
-    """Like `sharded`, with manual failover."""
-    return lambda shards, size, **options: start_pinned(node, shards, size, **options)

@@ -84,3 +84,8 @@ def assert_cli_agrees(node, status):
 def metric(node, name):
     lines = get(node, "/metrics")[2].splitlines()
     return next((float(line.split()[-1]) for line in lines if line.startswith(f"{name} ")), None)
+
+
+def alert_for(node, cause):
+    status = eventually(node, lambda it: any(alert["cause"] == cause for alert in it["alerts"]))
+    return next(alert for alert in status["alerts"] if alert["cause"] == cause)

@@ -27,7 +27,7 @@ from backups import (
 from clusters import fill, until
 from conftest import binary, command_line, free_port
 from manual_examples import Terminal, parse
-from redis_servers import pin_leader
+from redis_servers import leader_first
 from topologies import FIXTURES, Deployment, cli, status
 
 pytestmark = pytest.mark.trefoil
@@ -64,7 +64,7 @@ def test_a_flushall_is_undone_and_the_backup_seeds_a_new_cluster(tmp_path, store
     old = deploy("old", topology)
     old.start(**archiving(store), threads=1)
     if topology == "cluster":
-        old.nodes = pin_leader(old.nodes)
+        old.nodes = leader_first(old.nodes)
     archived(*old.nodes)
     first, last = old.nodes[0], old.nodes[-1]
     fill_everything(old)
@@ -100,7 +100,7 @@ def test_a_flushall_is_undone_and_the_backup_seeds_a_new_cluster(tmp_path, store
         flags = [f"--{name}={value}" for name, value in new.flags(at).items() if name in ("region", "regions", "n")]
         backup("restore", *point, "--data-dir", folder / "data", *flags)
     nodes = new.start(threads=1)
-    first, *_, last = pin_leader(nodes) if topology == "cluster" else nodes
+    first, *_, last = leader_first(nodes) if topology == "cluster" else nodes
     assert_everything(last)
     if topology != "cluster":
         assert HANDLER in str(last.ask("CONFLICT", "HANDLER", "GET", "default"))

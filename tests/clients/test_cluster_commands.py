@@ -51,7 +51,6 @@ def test_a_plan_tells_who_would_lead_and_a_failover_makes_it_so(healing):
 
 
 def test_a_follower_is_made_leader_by_redis_words(healing):
-    healing.leader().alter(failover="manual")
     until(lambda: candidates_heard(healing.leader()), "a plan with two candidates")
     old, new = healing.leader(), healing.followers()[0]
     assert old.ask("FAILOVER", "TO", HOST, new.port) == b"OK"

@@ -91,8 +91,6 @@ def pause_and_resume(page, writer, paused):
 def test_single_leader_shows_lag_and_failover(page, world, tmp_path):
     world.options |= {"max_lag_ms": 1000, "backup_to": tmp_path / "backups"}
     world.start("follower")
-    # A stall must not move the leader before the test kills it.
-    world.origin.alter(failover="manual")
     leader = formed(world.nodes)
     paused, watched = (node for node in world.nodes if node is not leader)
     visit(page, watched)
@@ -105,7 +103,6 @@ def test_single_leader_shows_lag_and_failover(page, world, tmp_path):
     watched = next(node for node in world.nodes if node is not leader)
     visit(page, watched)
     old = name_of(page, leader)
-    leader.alter(failover="automatic")
     leader.kill()
     expect(page.locator("#failovers li").first).to_contain_text(f"{old} → ")
     new = page.locator("#failovers li .literal").nth(1).inner_text()

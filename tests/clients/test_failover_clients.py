@@ -31,7 +31,6 @@ class Healing:
 
     def __init__(self, nodes):
         self.nodes = nodes
-        self.is_manual = False
 
     def running(self):
         return [node for node in self.nodes if node.process.poll() is None]
@@ -58,8 +57,6 @@ class Healing:
 
     def lose_leader(self):
         """Kills the leader and returns it and the one that leads next."""
-        if self.is_manual:
-            self.leader().alter(failover="automatic")
         old = self.leader()
         old.kill()
         return old, self.leader()
@@ -80,10 +77,7 @@ def healing(node):
 
 
 @pytest.fixture(autouse=True)
-def steady(healing):
-    """Keeps a stall of the leader from starting an election before `lose_leader`."""
-    healing.leader().alter(failover="manual")
-    healing.is_manual = True
+def announced(healing):
     every_node_says(healing, lambda node: master_address(node) == at(healing.leader()), "the leader's address")
 
 

@@ -39,12 +39,6 @@ def leader_of(nodes):
     return until(only, "one leader")
 
 
-@pytest.fixture
-def steady(nodes):
-    """Keeps a stall of the leader from starting an election."""
-    leader_of(nodes).alter(failover="manual")
-
-
 def client_of(node):
     return node.one(retry=Retry(NoBackoff(), 0), socket_timeout=20)
 
@@ -118,7 +112,7 @@ def errors(loads):
     return [error for one in loads for error in one.errors]
 
 
-def test_nobody_sees_more_of_a_failover_than_a_wait(nodes, steady):
+def test_nobody_sees_more_of_a_failover_than_a_wait(nodes):
     with load(nodes) as loads:
         for _ in range(3):
             former = leader_of(nodes)
@@ -129,20 +123,18 @@ def test_nobody_sees_more_of_a_failover_than_a_wait(nodes, steady):
     assert sum(one.unknown for one in loads) == 0
 
 
-def test_clients_of_other_nodes_do_not_notice_that_the_leader_stops(nodes, steady):
+def test_clients_of_other_nodes_do_not_notice_that_the_leader_stops(nodes):
     with load(nodes) as loads:
         former = leader_of(nodes)
-        former.alter(failover="automatic")
         assert former.terminate() == 0
         until(lambda: leader_of(nodes) is not former)
     assert errors(loads) == []
     assert all(one.unknown == 0 for one in loads if one.node is not former)
 
 
-def test_a_killed_leader_leaves_unknown_what_was_in_flight_and_nothing_else(nodes, steady):
+def test_a_killed_leader_leaves_unknown_what_was_in_flight_and_nothing_else(nodes):
     with load(nodes) as loads:
         former = leader_of(nodes)
-        former.alter(failover="automatic")
         former.kill()
         until(lambda: leader_of(nodes) is not former)
     assert [error for error in errors(loads) if "UNKNOWN" not in error] == []
@@ -150,7 +142,7 @@ def test_a_killed_leader_leaves_unknown_what_was_in_flight_and_nothing_else(node
     assert all(one.unknown <= 1 for one in loads)
 
 
-def test_a_transaction_outlives_the_leader_and_what_it_watches_does_not(nodes, steady):
+def test_a_transaction_outlives_the_leader_and_what_it_watches_does_not(nodes):
     for number, at in enumerate(nodes):
         value = str(number).encode()
         with RawConnection(at.port) as queueing, contextlib.closing(client_of(at)) as client, client.pipeline() as pipe:
@@ -167,7 +159,7 @@ def test_a_transaction_outlives_the_leader_and_what_it_watches_does_not(nodes, s
             assert client.get("k") == value
 
 
-def test_a_session_goes_on_in_the_next_epoch(nodes, steady):
+def test_a_session_goes_on_in_the_next_epoch(nodes):
     former = leader_of(nodes)
     with contextlib.closing(former.one()) as client:
         client.set("k", "seen")
@@ -180,7 +172,7 @@ def test_a_session_goes_on_in_the_next_epoch(nodes, steady):
             assert client.get("k") == b"seen"
 
 
-def test_subscribers_stay_subscribed(nodes, steady):
+def test_subscribers_stay_subscribed(nodes):
     listeners = [at.one().pubsub(ignore_subscribe_messages=True) for at in nodes]
     for listener in listeners:
         listener.subscribe("c")
@@ -200,7 +192,7 @@ def test_subscribers_stay_subscribed(nodes, steady):
         listener.close()
 
 
-def test_who_waits_for_a_value_gets_it_from_the_next_leader(nodes, steady):
+def test_who_waits_for_a_value_gets_it_from_the_next_leader(nodes):
     connections = [redis.Connection(port=at.port, socket_timeout=20) for at in nodes]
     for connection in connections:
         connection.send_command("BLPOP", "jobs", 0)

@@ -14,9 +14,6 @@ pytestmark = pytest.mark.trefoil
 @pytest.fixture(scope="module", params=["follower", "region-follower", "sharded"])
 def world(request, tmp_path_factory):
     with deploy(request.param, tmp_path_factory.mktemp("world")) as deployment:
-        if request.param == "follower":
-            # A stall must not make `entry` the leader.
-            deployment.origin.alter(failover="manual")
         yield deployment
 
 
@@ -114,7 +111,6 @@ def test_a_client_that_disconnects_while_writes_are_paused_pops_nothing(world, q
 
 def test_wait_can_be_unblocked_and_abandoned_through_a_follower(tmp_path):
     with deploy("follower", tmp_path) as world, RawConnection(world.entry.port) as client:
-        world.origin.alter(failover="manual")
         client_id = int(call(client, "CLIENT ID")[1:])
         block(world, client, "WAIT 9 0")
         assert world.entry.ask("CLIENT", "UNBLOCK", client_id) == 1

@@ -100,8 +100,6 @@ def test_a_third_region_joins_live_and_another_leaves(fleet):
     third = fleet.start(via=eu, region="ap")
     settle([eu, *ap, third])
     until(lambda: trefoil("cluster", "members", "-p", third.port, code=None).count("voter") == 3, "three voters")
-    # With three voters, a stall could otherwise move the leader.
-    third.alter(failover="manual")
     leader = formed([*ap, third])
     follower, other = (node for node in [*ap, third] if node is not leader)
     follower.kill()

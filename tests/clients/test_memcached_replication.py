@@ -7,7 +7,7 @@ import itertools
 import pytest
 from clusters import cluster, node, until  # noqa: F401
 from memcached_client import ANY_PORT, Text, port_of
-from redis_servers import kill_pinned_leader, pin_leader
+from redis_servers import leader_first
 from test_regions import regions  # noqa: F401
 from topologies import Deployment
 
@@ -36,7 +36,7 @@ def agreed(clients, requests):
 
 
 def test_every_acknowledged_item_survives_the_leader(deploy):
-    nodes = pin_leader(deploy("cluster", acks="semi-sync:1"))
+    nodes = leader_first(deploy("cluster", acks="semi-sync:1"))
     leader, follower, other = connect(nodes)
     assert follower("ms k 3 F1|old|mg k f v") == "HD|VA 3 f1|old"
     stale, acknowledged = follower.cas("k"), {}
@@ -54,9 +54,9 @@ def test_every_acknowledged_item_survives_the_leader(deploy):
         try:
             until(lambda: len(acknowledged) > 200, "some writes")
         finally:
-            kill_pinned_leader(nodes[0])
+            nodes[0].kill()
     until(lambda: other("ms probe 1|x") == "HD", "a new leader")
-    pin_leader(nodes[1:])
+    leader_first(nodes[1:])
     assert [other(f"mg item:{at} c f") for at in acknowledged] == [f"{it} f{at}" for at, it in acknowledged.items()]
     assert other(f"cas k 0 0 1 {stale}|x|cas k 0 0 1 {current}|x") == "EXISTS|STORED"
 

@@ -154,7 +154,6 @@ def test_leadership_goes_to_whom_a_person_names(joined):
 
     until(lambda: plan().startswith("If the leader failed now: node "), "a plan")
     assert f"{HOST}:{second.port}" in plan()
-    first.alter(failover="manual")
     told = good("failover", "--to", second.port, at=third)
     assert "leads in epoch" in told and "after node" in told
     until(lambda: second.ask("ROLE")[0] == b"master")

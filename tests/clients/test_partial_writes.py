@@ -6,11 +6,11 @@ import pytest
 import redis
 from clusters import node, until
 from memcached_client import ANY_PORT, Text, port_of
-from sharded import error_of, forwarding, pinned
+from sharded import error_of, forwarding, sharded
 from test_quorums import Replicas
 from test_regions import regions
 
-__all__ = ["node", "pinned", "regions"]
+__all__ = ["node", "sharded", "regions"]
 pytestmark = pytest.mark.trefoil
 
 WRONG_ARITY = "wrong number of arguments for 'mset' command"
@@ -72,8 +72,8 @@ def test_a_leaderless_write_that_lacks_a_quorum_in_one_shard(node):
     assert client.get(stored) is None
 
 
-def test_a_sharded_write_that_one_shard_refuses(pinned):
-    cluster = pinned(2, 2, memcache=ANY_PORT, leader_wait=0)
+def test_a_sharded_write_that_one_shard_refuses(sharded):
+    cluster = sharded(2, 2, memcache=ANY_PORT, leader_wait=0)
     leaders, entry = [cluster.leader(0), cluster.leader(1)], cluster.follower(0)
     leaders[0].alter(acks="semi-sync:1")
     stored, refused = cluster.key_in(0), cluster.key_in(1)

@@ -43,8 +43,6 @@ def test_a_witness_needs_a_certificate_of_the_clusters_authority(node, tls, tmp_
 def test_tls_clients_are_sent_to_tls_ports(node, tls):
     peers = free_addresses(3, "localhost")
     nodes = [node(peer=peer, join=" ".join(peers), tls_port=free_port(), **tls) for peer in peers]
-    # A stall must not move the leader before the test kills it.
-    formed(nodes).alter(failover="manual")
     leader = formed(nodes)
     follower = next(one for one in nodes if one is not leader)
     follower.ask("CONFIG", "SET", "follower-writes", "moved")
@@ -66,7 +64,6 @@ def test_tls_clients_are_sent_to_tls_ports(node, tls):
         subscriber.subscribe("+switch-master")
         until(subscriber.get_message, "a subscription")
         subscribers.append((subscriber, port))
-    leader.alter(failover="automatic")
     leader.kill()
     for subscriber, port in subscribers:
         _, _, old, _, new = until(subscriber.get_message, "a failover")["data"].split()

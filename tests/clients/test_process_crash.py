@@ -242,9 +242,8 @@ def fill_megabytes(client, count):
     return count, OK
 
 
-@pytest.mark.parametrize("policy", ["everysec", "no"])
-def test_a_stuck_fsync_does_not_stall_writes(node, policy):
-    server = node(fsync=policy)
+def test_a_stuck_fsync_does_not_stall_writes_that_were_promised_no_sync(node):
+    server = node(fsync="no")
     until(lambda: server.files("spare-"), "a spare segment")
     with fault("stuck-syncs", server), RawConnection(server.port) as client:
         # More than one segment, so that the log moves to the spare and starts to prepare another.

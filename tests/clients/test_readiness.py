@@ -23,9 +23,8 @@ def write(node, key="k"):
         return call(client, f"SET {key} v")
 
 
-def pin_leader(world):
-    """Makes `origin` the leader and `entry` a follower, and keeps a stall from causing a failover."""
-    world.origin.alter(failover="manual")
+def leader_first(world):
+    """Makes `origin` the leader and `entry` a follower."""
     leader = formed(world.nodes)
     world.nodes.sort(key=lambda node: node is not leader)
 
@@ -44,7 +43,7 @@ def test_a_node_without_a_majority_is_not_ready(survivor, tmp_path):
 
 def test_no_node_is_ready_while_the_leader_refuses_writes(tmp_path):
     with deploy("follower", tmp_path, leader_wait=200) as world:
-        pin_leader(world)
+        leader_first(world)
         world.origin.ask("CONFIG", "SET", "min-replicas-to-write", 3)
         for node in world.nodes:
             wait_not_ready(node, "too few followers")
@@ -62,7 +61,7 @@ def test_no_node_is_ready_while_the_leader_refuses_writes(tmp_path):
 def test_a_node_that_replicates_but_cannot_forward_is_not_ready(mode, tmp_path):
     with deploy(mode, tmp_path, leader_wait=200) as world:
         if mode == "follower":
-            pin_leader(world)
+            leader_first(world)
         key = world.remote("k")
         admins = [node.one() for node in world.nodes[:-1]]
         for admin in admins:
@@ -87,7 +86,7 @@ def test_a_sharded_cluster_is_not_ready_while_some_keys_lack_a_quorum(tmp_path):
 
 def test_a_follower_with_the_wrong_masterauth_is_not_ready(tmp_path):
     with deploy("follower", tmp_path, requirepass="secret", masterauth="secret") as world:
-        pin_leader(world)
+        leader_first(world)
         world.entry.ask("CONFIG", "SET", "masterauth", "wrong")
         wait_not_ready(world.entry, "WRONGPASS")
 

@@ -16,8 +16,7 @@ from redis_servers import (
     DATABASES,
     assert_same_data,
     deployed,
-    kill_pinned_leader,
-    pin_leader,
+    leader_first,
     populate,
     program,
     trefoil,
@@ -177,9 +176,9 @@ def test_a_cluster_follows_across_a_failover(start_redis, tmp_path):
         assert_same_data(source, *others)
         with writing(source, counting) as wait:
             wait()
-            kill_pinned_leader(leader)
+            leader.kill()
             until(lambda: any(it.info().get("source_state") == "streaming" for it in others), "a successor")
-            successor, _ = pin_leader(others)
+            successor, _ = leader_first(others)
             reaches(successor)
         assert_same_data(source, *others)
         assert syncs(source)[0] == 1

@@ -10,7 +10,7 @@ from conftest import free_port
 from memcached_client import ANY_PORT, Text, port_of
 from peer_network import formed
 from raw_client import Client
-from sharded import start_pinned
+from sharded import start_sharded
 from status_api import get
 from topologies import flags_of
 
@@ -165,7 +165,7 @@ def assert_commands_span_nodes(client: Client, prefix: str) -> None:
 def test_commands_span_shards_whose_nodes_use_other_names(start):
     prefixes = iter("ab")
     names = ["session", "set", "mset", "mget", "scan", "dbsize"]
-    cluster = start_pinned(lambda **options: start(renames(next(prefixes), names), **options), 2, 1)
+    cluster = start_sharded(lambda **options: start(renames(next(prefixes), names), **options), 2, 1)
     until(lambda: all(node.info("server")["feature_level"] > 2 for node in cluster.nodes), "the feature level")
     with Client(cluster.nodes[0], "asession routing forward") as client:
         assert_commands_span_nodes(client, "a")

@@ -102,7 +102,7 @@ def slow_cluster(node, bytes_per_second):
     follower = node(join=f"127.0.0.1:{slow.port}", max_retained_log="1mb")
     caught_up(leader, follower)
     # Lease renewals pass through the slow link too.
-    leader.alter(failover="manual")
+    leader.alter(failover_timeout=60_000)
     return leader, follower, slow
 
 

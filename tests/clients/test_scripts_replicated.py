@@ -16,13 +16,6 @@ COUNT = "redis.call('rpush', KEYS[1] .. ':log', math.random(1e9)) return redis.c
 READ = "return redis.call('get', KEYS[1])"
 
 
-@pytest.fixture
-def pinned(nodes):
-    """A leader and two followers that keep their roles when a process stalls."""
-    nodes[0].alter(failover="manual")
-    return nodes
-
-
 def test_scripts_and_functions_work_through_a_follower_and_across_failover(nodes):
     leader, *followers = nodes
     clients = [follower.one() for follower in followers]
@@ -42,19 +35,19 @@ def test_scripts_and_functions_work_through_a_follower_and_across_failover(nodes
     assert [each.fcall("add", 1, "n", 1) for each in clients] == [13, 14]
 
 
-def test_a_scripts_own_error_does_not_disturb_forwarding(pinned):
+def test_a_scripts_own_error_does_not_disturb_forwarding(nodes):
     script = "redis.call('incr', KEYS[1]) return redis.error_reply(ARGV[1])"
     long_error = "INVALID " + "x" * 200_000
-    with RawConnection(pinned[1].port) as connection:
+    with RawConnection(nodes[1].port) as connection:
         reply = ask(connection, "EVAL", script, 1, "n", "NOTDONE job is pending")
-        assert pinned[0].one().get("n") == b"1"
+        assert nodes[0].one().get("n") == b"1"
         assert reply == b"-ERR NOTDONE job is pending\r\n"
         assert ask(connection, "EVAL", script, 1, "n", long_error) == f"-{long_error}\r\n".encode()
         assert ask(connection, "INCR", "n") == b":3\r\n"
 
 
-def test_flush_kill_and_publish_through_a_follower(pinned):
-    leader, follower, _ = pinned
+def test_flush_kill_and_publish_through_a_follower(nodes):
+    leader, follower, _ = nodes
     client = follower.one()
     sha = client.script_load("return redis.call('publish', 'c', 'hello')")
     with RawConnection(follower.port) as subscriber:
@@ -80,8 +73,8 @@ def test_flush_kill_and_publish_through_a_follower(pinned):
         client.eval(COUNT, 1, "n")
 
 
-def test_a_forwarded_script_runs_with_the_permissions_of_its_client(pinned):
-    follower = pinned[1]
+def test_a_forwarded_script_runs_with_the_permissions_of_its_client(nodes):
+    follower = nodes[1]
     follower.ask("ACL", "SETUSER", "app", "on", ">secret", "~app:*", "+evalsha", "+incr")
     sha = follower.one().script_load("return {redis.acl_check_cmd('incr', 'x'), redis.call(ARGV[1], ARGV[2])}")
     client = follower.one(username="app", password="secret")

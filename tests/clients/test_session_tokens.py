@@ -9,7 +9,7 @@ import redis
 from clusters import Node, caught_up, node, until  # noqa: F401
 from conftest import free_port
 from raw_client import Client
-from sharded import start_pinned
+from sharded import start_sharded
 
 pytestmark = pytest.mark.trefoil
 
@@ -52,14 +52,14 @@ def region(start: Callable[..., Node]) -> Group:
 
 
 def managed(start: Callable[..., Node]) -> Group:
-    cluster = start_pinned(start, 1, 2)
+    cluster = start_sharded(start, 1, 2)
     cluster.join(member_kind="witness")
     until(lambda: str(cluster.nodes[0].ask("CLUSTER", "MEMBERS")).count("'voter'") == 3, "three voters")
     return Group(*cluster.nodes[:2], is_managed=True)
 
 
 def second_shard(start: Callable[..., Node]) -> Group:
-    cluster = start_pinned(start, 2, 2)
+    cluster = start_sharded(start, 2, 2)
     until(lambda: str(cluster.nodes[0].ask("CLUSTER", "MEMBERS")).count("'voter'") >= 3, "three voters")
     return Group(cluster.leader(1), cluster.follower(1), cluster.key_in(1), is_managed=True)
 

@@ -13,7 +13,7 @@ from conftest import binary
 from memcached_client import ANY_PORT, Text, port_of
 from redis.crc import key_slot
 from redis_servers import LIBRARY, REDIS_8
-from sharded import error_of, forwarding, node, sharded, start_pinned
+from sharded import error_of, forwarding, node, sharded, start_sharded
 from test_applications import NODE_MODULES
 
 __all__ = ["node", "sharded"]
@@ -31,7 +31,7 @@ def running(tmp_path_factory):
         return nodes[-1]
 
     try:
-        yield start_pinned(start, 3, 2, memcache=ANY_PORT, acks="semi-sync:1")
+        yield start_sharded(start, 3, 2, memcache=ANY_PORT, acks="semi-sync:1")
     finally:
         for one in nodes:
             one.kill()

@@ -9,9 +9,9 @@ from backups import LIBRARY, archived, archiving, backup, listing, refusal, rest
 from clusters import until
 from conftest import binary
 from redis.crc import key_slot
-from sharded import forwarding, node, pinned
+from sharded import forwarding, node, sharded
 
-__all__ = ["node", "pinned"]
+__all__ = ["node", "sharded"]
 
 
 def write(one, value):
@@ -43,8 +43,8 @@ def trefoil(*words):
     return subprocess.run([binary(), *map(str, words)], capture_output=True, text=True, timeout=120, check=False)
 
 
-def test_one_command_backs_up_all_shards_from_their_followers(pinned, tmp_path):
-    cluster, location = pinned(2, 2), tmp_path / "backups"
+def test_one_command_backs_up_all_shards_from_their_followers(sharded, tmp_path):
+    cluster, location = sharded(2, 2), tmp_path / "backups"
     entry = cluster.follower(1)
     keys, client, long = write(entry, b"1"), forwarding(entry), cluster.key_in(1, "long")
     client.rpush(long, *range(20_000))
@@ -70,9 +70,9 @@ def test_one_command_backs_up_all_shards_from_their_followers(pinned, tmp_path):
     assert strings(entry) == keys
 
 
-def test_a_restore_follows_the_slots_through_migrations(pinned, tmp_path):
+def test_a_restore_follows_the_slots_through_migrations(sharded, tmp_path):
     location = tmp_path / "backups"
-    cluster = pinned(1, 1, **archiving(location))
+    cluster = sharded(1, 1, **archiving(location))
     first = cluster.nodes[0]
     archived(first)
     states = [(write(first, b"unsharded"), now())]
@@ -118,8 +118,8 @@ def test_a_restore_follows_the_slots_through_migrations(pinned, tmp_path):
         assert strings(one) == latest
 
 
-def test_a_backup_during_a_rebalance_is_whole_or_fails(pinned, node, tmp_path):
-    cluster, location = pinned(1, 1), tmp_path / "backups"
+def test_a_backup_during_a_rebalance_is_whole_or_fails(sharded, node, tmp_path):
+    cluster, location = sharded(1, 1), tmp_path / "backups"
     first = cluster.nodes[0]
     keys = write(first, b"swapped")
     assert first.ask("SWAPDB", 0, 3)
@@ -146,8 +146,8 @@ def test_a_backup_during_a_rebalance_is_whole_or_fails(pinned, node, tmp_path):
     assert [row["state"] for row in listing(location)["backups"]].count("complete") == 1
 
 
-def test_export_and_import_cover_all_shards(pinned, tmp_path):
-    first, second = pinned(2, 1).nodes
+def test_export_and_import_cover_all_shards(sharded, tmp_path):
+    first, second = sharded(2, 1).nodes
     keys, file = write(first, b"1"), tmp_path / "copy.rdb"
     assert "exported 200 keys" in trefoil("export", file, "-p", second.port).stdout
     assert forwarding(first).flushall()

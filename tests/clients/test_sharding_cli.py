@@ -11,10 +11,10 @@ from conftest import REPLY_SECONDS, binary, free_port
 from manual_examples import CLUSTER_PORT_OFFSETS
 from ports import free_base_port
 from server_threads import suspended
-from sharded import node, pinned
+from sharded import node, sharded
 from status_api import api, assert_cli_agrees, eventually, get, healthy, kinds, metric, row
 
-__all__ = ["node", "pinned"]
+__all__ = ["node", "sharded"]
 pytestmark = pytest.mark.trefoil
 
 SLOTS = 16_384
@@ -84,8 +84,8 @@ def test_a_local_cluster_is_sharded_and_restarts_without_a_removed_shard(tmp_pat
         until(has_keys, "all keys")
 
 
-def test_a_cluster_grows_by_a_shard(pinned, tmp_path):
-    cluster = pinned(1, 1, threads=1, acks="async")
+def test_a_cluster_grows_by_a_shard(sharded, tmp_path):
+    cluster = sharded(1, 1, threads=1, acks="async")
     (first,) = cluster.nodes
 
     def alerts():
@@ -143,8 +143,6 @@ def test_each_shard_is_a_group_with_its_own_leader(node):
         return node(threads=1, acks="async", http=f"127.0.0.1:{free_port()}", max_lag_records=100, **options)
 
     founder = start(shards=2, shard_size=1)
-    # A stall must not move a leader or add to the list of failovers.
-    founder.alter(failover="manual")
     seed = f"127.0.0.1:{founder.peer_port}"
     nodes = [founder, *(start(join=seed, shard=shard) for shard in (0, 0))]
     # The three nodes of shard 0 are the voters, so shard 1 can fail alone.

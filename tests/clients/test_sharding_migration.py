@@ -13,9 +13,9 @@ from big_values import Connection, fill
 from clusters import fill as fill_strings
 from clusters import pairs, until
 from redis_servers import data_of, populate, random_writes
-from sharded import error_of, forwarding, node, pinned, sharded
+from sharded import error_of, forwarding, node, sharded
 
-__all__ = ["node", "pinned", "sharded"]
+__all__ = ["node", "sharded"]
 pytestmark = pytest.mark.trefoil
 SETS = [f"set:{at}" for at in range(64)]
 
@@ -77,8 +77,8 @@ def test_every_type_moves_and_survives_a_restart(sharded):
     until(lambda: data_of(second) == before, "the same data after a restart")
 
 
-def test_writes_in_mid_copy_arrive_and_the_copy_stays_hidden(pinned):
-    cluster = pinned(1, 1)
+def test_writes_in_mid_copy_arrive_and_the_copy_stays_hidden(sharded):
+    cluster = sharded(1, 1)
     first = cluster.nodes[0]
     fill_strings(first, 3_000)
     cluster.add_shard()
@@ -108,8 +108,8 @@ def test_writes_in_mid_copy_arrive_and_the_copy_stays_hidden(pinned):
     assert 0 < second.ask("DBSIZE") < client.dbsize() == 2_000
 
 
-def test_blocked_clients_watches_and_subscribers_follow_their_slots(pinned):
-    cluster = pinned(1, 1)
+def test_blocked_clients_watches_and_subscribers_follow_their_slots(sharded):
+    cluster = sharded(1, 1)
     first, key = cluster.nodes[0], "foo"
     cluster.add_shard()
     watcher, subscriber = forwarding(first), first.one(protocol=2)
@@ -139,8 +139,8 @@ def test_a_full_target_stops_the_rebalance_and_loses_nothing(sharded):
     assert forwarding(cluster.nodes[0]).dbsize() == 3_000
 
 
-def test_a_paused_source_keeps_serving_reads(pinned):
-    cluster = pinned(1, 1)
+def test_a_paused_source_keeps_serving_reads(sharded):
+    cluster = sharded(1, 1)
     client = forwarding(cluster.nodes[0])
     client.set("foo", "bar")
     cluster.add_shard()
@@ -153,8 +153,8 @@ def test_a_paused_source_keeps_serving_reads(pinned):
     assert client.get("foo") == b"bar"
 
 
-def test_forwarded_pipelines_and_split_writes_see_no_error(pinned):
-    cluster = pinned(1, 2)
+def test_forwarded_pipelines_and_split_writes_see_no_error(sharded):
+    cluster = sharded(1, 2)
     cluster.add_shard()
     cluster.add_shard()
     stop = threading.Event()

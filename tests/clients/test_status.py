@@ -46,8 +46,6 @@ def shows_pause(status, node):
 def test_single_leader_shows_lag_and_a_failover(world):  # noqa: F811
     world.options |= {"max_lag_ms": 1000, "acks": "semi-sync:1"}
     world.start("follower")
-    # A stall must not move the leader before the test kills it.
-    world.origin.alter(failover="manual")
     leader = formed(world.nodes)
     paused, other = (node for node in world.nodes if node is not leader)
     status = healthy(other, 3)
@@ -74,7 +72,6 @@ def test_single_leader_shows_lag_and_a_failover(world):  # noqa: F811
     leader = formed(world.nodes)
     survivor, last = (node for node in world.nodes if node is not leader)
     before = row(healthy(survivor, 3), leader)["name"]
-    leader.alter(failover="automatic")
     leader.kill()
 
     def shows_failover(status):

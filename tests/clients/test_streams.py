@@ -146,8 +146,6 @@ def test_snapshots_the_log_and_followers_hold_the_same_streams(node):  # noqa: F
 
 @pytest.mark.trefoil
 def test_a_group_and_a_blocked_reader_survive_a_failover(nodes):  # noqa: F811
-    # A stall must not start an election before the leader is killed.
-    leader_of(nodes).alter(failover="manual")
     leader = leader_of(nodes)
     follower, other = (member for member in nodes if member is not leader)
     client = client_of(leader)
@@ -158,7 +156,6 @@ def test_a_group_and_a_blocked_reader_survive_a_failover(nodes):  # noqa: F811
     client.xack("s", "g", "1-0")
     caught_up(leader, follower, other)
     with blocked(follower, "XREAD BLOCK 0 STREAMS s 3", leader) as reader:
-        leader.alter(failover="automatic")
         leader.kill()
         client = client_of(leader_of([follower, other]))
         client.xadd("s", {"f": "v"}, "4-0")

@@ -72,9 +72,6 @@ class Cache(RawConnection):
 @pytest.fixture(scope="module", params=MODES)
 def world(request, tmp_path_factory):
     with deploy(request.param, tmp_path_factory.mktemp("world")) as deployment:
-        if request.param == "follower":
-            # A stall must not make `entry` the leader.
-            deployment.origin.alter(failover="manual")
         yield deployment
 
 
@@ -133,7 +130,6 @@ def test_the_client_side_cache_of_node_redis(world, key):
 
 def test_an_invalidation_that_overtakes_a_forwarded_reply_is_repeated(tmp_path):
     with deploy("follower", tmp_path) as world, Cache(world.entry) as cache:
-        world.origin.alter(failover="manual")
         cache.run("CONSISTENCY linearizable")
         # The write's invalidation is sent when it is forwarded, before the read is answered.
         send(cache, "GET k", "SET k v")
@@ -144,7 +140,6 @@ def test_an_invalidation_that_overtakes_a_forwarded_reply_is_repeated(tmp_path):
 
 def test_an_invalidation_never_splits_a_large_forwarded_reply(tmp_path):
     with deploy("follower", tmp_path) as world, Cache(world.entry, "BCAST") as cache, ThreadPoolExecutor() as pool:
-        world.origin.alter(failover="manual")
         writer, value = world.origin.one(), b"x" * (3 << 20)
         writer.set("big", value)
         cache.run("CONSISTENCY linearizable")

@@ -58,6 +58,8 @@ pub(crate) struct Topology {
     pub(crate) seats: Vec<Seat>,
     /// The number of voters.
     pub(crate) voters: usize,
+    /// The silence after which the leader is replaced.
+    pub(crate) failover_timeout_ms: u64,
 }
 
 impl Topology {
@@ -140,6 +142,7 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
         }
     };
     Topology {
+        failover_timeout_ms: view.state.timers.timeout_ms,
         own: view.own,
         slots: if sharding.is_enabled() { sharding.slots_of(id) } else { SlotSet::ALL },
         leader: shard.map(|shard| shard.leader),
@@ -187,7 +190,8 @@ fn by_hand(node: &Node, local: SocketAddr) -> Topology {
     }
     seats.sort_unstable_by_key(|seat| seat.node);
     let (epoch, is_granted) = (replication.epoch(), leader.is_some());
-    Topology { own, slots: SlotSet::ALL, leader, epoch, is_granted, seats, voters: 1 }
+    let (slots, failover_timeout_ms) = (SlotSet::ALL, node.control_plane.timers().timeout_ms);
+    Topology { own, slots, leader, epoch, is_granted, seats, voters: 1, failover_timeout_ms }
 }
 
 fn applied(node: &Node) -> Lsn {

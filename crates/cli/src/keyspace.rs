@@ -45,6 +45,9 @@ Policies:
   on-lost-acks   with too few followers: block (refuse writes) or degrade (fall back to async)
   degrade-after  milliseconds to wait before degrading
   failover       automatic, or manual (an operator starts each failover)
+  failover-timeout
+                 milliseconds of silence after which a leader is replaced, 500 to 60000; alter it
+                 on its own
   max-loss       records that an automatic failover may lose with acks=async, or any for no limit
   r, w           read and write quorums: 1 to 8, quorum, local_quorum or all
   sloppy         yes lets other nodes stand in for unreachable replicas

@@ -136,6 +136,7 @@ pub(crate) struct Renewed {
 pub(crate) struct Silence {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
+    /// At least `failover-timeout` if the leader has closed its connection.
     pub(crate) silent_ms: u64,
     /// The highest log end that the leader has reported to this voter.
     pub(crate) leader_end: Position,
@@ -172,8 +173,8 @@ pub(crate) struct Resign {
     pub(crate) shard: ShardId,
     pub(crate) epoch: Epoch,
     pub(crate) generation: u64,
-    /// No record after this was acknowledged in the epoch. With [`ResignReason::Unclean`] that does
-    /// not hold, because the log may have lost its tail.
+    /// No record after this was acknowledged in the epoch. That holds only for a handover or a
+    /// shutdown: a restarted leader may have lost its log's tail, and a stuck one cannot tell.
     pub(crate) end: Position,
     /// The requested successor, if any.
     pub(crate) to: Option<NodeId>,

@@ -68,6 +68,8 @@ pub enum Request {
     AbortFailover,
     /// A change of the shards or the slot map.
     Shards(ShardCommand),
+    /// Set `failover-timeout`, in milliseconds. It needs feature level 0.3.
+    SetFailoverTimeout(u64),
 }
 
 impl Request {

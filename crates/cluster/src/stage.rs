@@ -78,6 +78,8 @@ pub enum ElectionBlocker {
     },
     /// Failover is manual.
     Manual,
+    /// In a plan: too few voters would be left. It needs feature level 0.3.
+    NoMajority,
 }
 
 impl fmt::Display for ElectionBlocker {
@@ -110,6 +112,9 @@ impl fmt::Display for ElectionBlocker {
                 write!(f, "the best node may lack {lacks} records, max-loss allows {allowed}")
             }
             ElectionBlocker::Manual => f.write_str("failover is manual: an operator must start it"),
+            ElectionBlocker::NoMajority => {
+                f.write_str("without the leader, the reachable voters are not a majority")
+            }
         }
     }
 }

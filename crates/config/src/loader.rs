@@ -193,6 +193,12 @@ fn is_ineffective(parameter: &Parameter, settings: &Settings) -> bool {
 }
 
 fn unknown(name: &str) -> String {
+    if ["failover", "failover-timeout", "max-loss"].contains(&name) {
+        return format!(
+            "`{name}` is a policy of the cluster; set it on a running node with `trefoil keyspace \
+             alter default {name}=VALUE`"
+        );
+    }
     let known = all().flat_map(Parameter::names).chain(["include", "user", "rename-command"]);
     match known.map(|known| (strsim::damerau_levenshtein(name, known), known)).min() {
         Some((distance, known)) if distance <= name.len().div_ceil(4) => {

@@ -421,7 +421,7 @@ const DURABILITY: &[Parameter] = &[
         Place::Word(|s| &s.fsync),
         "everysec",
         "When the write-ahead log is synced to disk: before each write is acknowledged \
-         (`always`), once a second (`everysec`), or when the operating system decides (`no`). \
+         (`always`), within a second (`everysec`), or when the operating system decides (`no`). \
          Under every policy, an acknowledged write survives a crash of the process.",
     )
     .also(&["appendfsync"]),

@@ -61,6 +61,8 @@ pub struct Settings {
     pub output_soft_seconds: [AtomicU64; 3],
     /// Connections at most.
     pub maxclients: AtomicU64,
+    /// The highest `maxclients` that the open file limit allows; 0 if it is not known.
+    pub maxclients_ceiling: AtomicU64,
     /// Seconds without a command after which a connection is closed; 0: never.
     pub timeout_seconds: AtomicU64,
     /// Seconds between probes of a silent peer; 0: none.
@@ -275,6 +277,7 @@ impl Default for Settings {
             output_soft_bytes: three([0, 64 * MIB, 8 * MIB]),
             output_soft_seconds: three([0, 60, 60]),
             maxclients: AtomicU64::new(10_000),
+            maxclients_ceiling: AtomicU64::new(0),
             timeout_seconds: AtomicU64::new(0),
             tcp_keepalive_seconds: AtomicU64::new(300),
             protected_mode: AtomicBool::new(true),

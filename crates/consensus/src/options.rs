@@ -11,8 +11,8 @@ pub struct Options {
     pub seed: u64,
     /// The interval between heartbeats, and between retransmissions of a request.
     pub heartbeat_ms: u64,
-    /// The shortest election timeout. It must exceed twice `heartbeat_ms`, and the time for a round
-    /// trip to a majority plus one sync.
+    /// The shortest election timeout. It must exceed twice `heartbeat_ms`. Elections back off if it
+    /// is shorter than a round trip to a majority plus one sync.
     pub election_min_ms: u64,
     /// The longest election timeout. A leader steps down after this long without a quorum.
     pub election_max_ms: u64,

@@ -8,14 +8,17 @@ mod agreed;
 mod archive;
 mod contents;
 mod failover;
+mod groups;
 mod judge;
 mod nemesis;
 pub(crate) mod nodes;
 mod observer;
+mod partial;
 mod proxy;
 mod record;
 pub(crate) mod resp;
 mod terms;
+mod topology;
 mod workload;
 
 use std::path::{Path, PathBuf};
@@ -36,6 +39,7 @@ use nodes::Nodes;
 use observer::Observer;
 use record::Entry;
 use terms::Terms;
+use topology::Topology;
 use workload::Arena;
 pub(crate) use workload::REFUSALS;
 
@@ -48,7 +52,10 @@ pub(crate) struct Options {
     /// Minutes of fault injection
     #[arg(long, value_name = "M", default_value_t = 1.0)]
     minutes: f64,
-    /// Size of the cluster
+    /// The kind of cluster
+    #[arg(long, value_enum, default_value_t = Topology::SingleLeader, conflicts_with_all = ["nodes", "acks", "by_hand"])]
+    topology: Topology,
+    /// Size of a single-leader cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
     /// When a write is acknowledged: async, semi-sync:K or sync
@@ -60,6 +67,23 @@ pub(crate) struct Options {
     /// The executable to test, instead of one that is built now
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
+}
+
+impl Options {
+    fn count(&self) -> usize {
+        self.topology.nodes().unwrap_or(self.nodes.into())
+    }
+
+    /// The flags that choose this cluster.
+    fn cluster_flags(&self) -> String {
+        let by_hand = if self.by_hand { " --by-hand" } else { "" };
+        match self.topology {
+            Topology::SingleLeader => {
+                format!("--nodes {} --acks {}{by_hand}", self.nodes, self.acks)
+            }
+            topology => format!("--topology {topology}"),
+        }
+    }
 }
 
 /// Longer than anything lives that is to expire, and than followers take to learn the time.
@@ -79,8 +103,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Some(binary) => binary.clone(),
         None => build()?,
     };
-    let who = if options.by_hand { "a person promotes" } else { "they agree on their leader" };
-    heading(&format!("chaos: {} nodes, {who}, acks {}, seed {seed}", options.nodes, options.acks));
+    heading(&format!("chaos: {}, seed {seed}", options.cluster_flags()));
     let dir = workspace::root().join("target/chaos").join(seed.to_string());
     if dir.exists() {
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot clear {}", dir.display()))?;
@@ -106,13 +129,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     bail!(
         "{broken} checks failed; history: {}, nodes: {}\n\
-         the same faults again: cargo xtask chaos --seed {seed} --minutes {} --nodes {} --acks {}{}",
+         the same faults again: cargo xtask chaos --seed {seed} --minutes {} {}",
         history.display(),
         dir.display(),
         options.minutes,
-        options.nodes,
-        options.acks,
-        if options.by_hand { " --by-hand" } else { "" }
+        options.cluster_flags()
     );
 }
 
@@ -124,9 +145,9 @@ fn build() -> Result<PathBuf> {
 /// Starts the cluster, plagues it, mends it, keeps the history beside the nodes' folders, and judges.
 fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outcome> {
     let lossy = options.acks == Acks::Async;
-    let count = usize::from(options.nodes);
-    let nodes = Arc::new(Nodes::new(binary, dir, count, options.acks, options.by_hand)?);
-    start(&nodes)?;
+    let nodes = Arc::new(Nodes::new(binary, dir, options)?);
+    let has_groups = options.topology != Topology::SingleLeader;
+    if has_groups { groups::start(&nodes) } else { start(&nodes) }?;
     let arena = Arc::new(Arena::new(Arc::clone(&nodes), lossy));
     let observer = Observer::start(Arc::clone(&nodes))?;
     let clients = workload::start(&arena, seed)?;
@@ -153,7 +174,12 @@ fn cause(options: &Options, seed: u64, binary: &Path, dir: &Path) -> Result<Outc
     // Before it is judged, which may take minutes.
     record::save(&dir.with_extension("jsonl"), &entries)?;
     let mut findings = vec![("epochs (P9)", epochs)];
-    if broken.is_empty() {
+    if broken.is_empty() && has_groups {
+        match groups::converge(&nodes, &entries) {
+            Ok(last) => findings.extend(groups::judge(options.topology, &entries, &last)),
+            Err(error) => broken.push(format!("{error:#}")),
+        }
+    } else if broken.is_empty() {
         // What was to expire has, on all nodes.
         std::thread::sleep(EXPIRY);
         let last = agree(&nodes, &mut broken);

@@ -12,6 +12,7 @@ use trefoil_wire::resp::client::encode_command;
 
 use crate::acl::log::{Cause, Event};
 use crate::acl::{Account, Source, hex, is_same};
+use crate::clients::Mark;
 use crate::clients::{ClientRecord, DEFAULT_USER};
 use crate::mail::Address;
 use crate::node::Node;
@@ -118,6 +119,7 @@ pub fn log_out(node: &Node, session: &mut Session) {
     log_in(session, node.users().default_account());
     if node.requires_auth() {
         session.restrictions.set(Restrictions::UNAUTHENTICATED);
+        session.record.mark(Mark::UNAUTHENTICATED);
     }
 }
 
@@ -128,6 +130,7 @@ fn log_in(session: &mut Session, account: &Arc<Account>) {
     }
     session.login = Login::of(account);
     session.restrictions.clear(Restrictions::UNAUTHENTICATED);
+    session.record.unmark(Mark::UNAUTHENTICATED);
     session.record.relabel(|labels| labels.user = Some(Arc::clone(&account.name)));
 }
 

@@ -15,7 +15,10 @@ use trefoil_wire::resp::Protocol;
 
 use crate::mail::Address;
 
+mod eviction;
 mod line;
+
+pub use eviction::Evictor;
 
 /// Stands for "no command yet".
 pub const NO_COMMAND: u16 = u16::MAX;
@@ -179,6 +182,10 @@ impl Mark {
     pub const BROADCAST: Mark = Mark(1 << 10);
     /// It has been sent an invalidation. Not shown.
     pub const INVALIDATED: Mark = Mark(1 << 11);
+    /// It came through a client listener, and counts against `maxclients`. Not shown.
+    pub const ACCEPTED: Mark = Mark(1 << 12);
+    /// It has yet to log in. Not shown.
+    pub const UNAUTHENTICATED: Mark = Mark(1 << 13);
     /// Connected through the Unix socket.
     pub const UNIX: Mark = Mark(1 << 15);
 

@@ -17,6 +17,7 @@ pub mod diverged;
 pub mod exclusive;
 pub mod export;
 pub mod follower_view;
+pub mod health;
 pub mod host;
 pub mod identity;
 #[cfg(all(test, shuttle))]

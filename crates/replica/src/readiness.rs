@@ -7,98 +7,91 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::Shards;
 use trefoil_config::region_map::Participation;
 use trefoil_config::settings::FollowerWrites;
-use trefoil_replication::leaderless::Unavailable;
 use trefoil_replication::single_leader::Consistency;
 
+use crate::health::{Cause, Problem};
 use crate::replica::Replica;
 use crate::replication::{LinkState, Role};
 use crate::wal::LogHealth;
-
-/// Why a node should get no clients now.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum NotReady {
-    /// Data is being loaded from disk or from the leader.
-    #[error("loading")]
-    Loading,
-    /// A leader restarted after a crash.
-    #[error("recovering: waiting for the followers to report their log positions")]
-    Recovering,
-    /// The node neither leads nor knows which node to follow.
-    #[error("deposed: this node is not the leader and doesn't know the current one")]
-    Deposed,
-    /// A follower that may hold uncommitted records.
-    #[error("following: the leader has not yet confirmed that the local data is committed")]
-    NotCaughtUp,
-    /// A follower that can neither forward commands nor check that its data is fresh.
-    #[error("following: the link to the leader is down")]
-    NoLeader,
-    /// A leader whose lease has expired.
-    #[error("the leader has lost contact with the majority of the cluster")]
-    NoMajority,
-    /// Writes get NOREPLICAS.
-    #[error("too few followers are attached to acknowledge writes")]
-    TooFewFollowers,
-    /// Writes get MISCONF.
-    #[error("the log can't be written")]
-    LogFailed,
-    /// Writes get MISCONF.
-    #[error("the other members reject this node because it has lost data")]
-    LostData,
-    /// Writes get MISCONF.
-    #[error("the log has timestamps in the future; see REPLICATION CLOCK")]
-    StampsAhead,
-    /// The node's member is still copying data.
-    #[error("this node is joining the cluster")]
-    Joining,
-    /// The node's member is leaving or has left.
-    #[error("this node is being removed from the cluster, or has been")]
-    Leaving,
-    /// Commands on some or all keys get NOQUORUM.
-    #[error("{0}")]
-    NoQuorum(Unavailable),
-}
 
 /// Returns the role in which the node serves clients.
 ///
 /// # Errors
 /// Reads or writes with the default settings would fail.
-pub fn readiness(replica: &Replica) -> Result<Role, NotReady> {
+pub fn readiness(replica: &Replica) -> Result<Role, Problem> {
+    obstacles(replica).into_iter().next().map_or(Ok(replica.replication.role()), Err)
+}
+
+/// The problems that make the node unready, with causes before their consequences.
+pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
+    let watched = replica.vitals.problems().into_iter().filter(|it| it.cause.is_unready());
+    let (overdue, mut found): (Vec<_>, Vec<_>) =
+        watched.partition(|it| it.cause == Cause::AcksOverdue);
     match replica.regions.as_ref().map(|regions| regions.map().participation()) {
-        Some(Participation::Joining) => return Err(NotReady::Joining),
-        Some(Participation::Leaving | Participation::Removed) => return Err(NotReady::Leaving),
+        Some(Participation::Joining) => {
+            found.push(Cause::Joining.because("this node is joining the cluster"));
+        }
+        Some(Participation::Leaving | Participation::Removed) => {
+            let text = "this node is being removed from the cluster, or has been";
+            found.push(Cause::Removed.because(text));
+        }
         Some(Participation::Active) | None => {}
     }
-    let role = match replication_readiness(replica) {
-        Err(NotReady::NoLeader) if works_without_leader(replica) => Role::Following,
-        other => other?,
-    };
     if replica.log.health() != LogHealth::Writing {
-        return Err(NotReady::LogFailed);
+        found.push(Cause::LogFailed.because("the log can't be written"));
     }
+    let is_tolerated = |it: &Problem| it.cause == Cause::NoLeader && works_without_leader(replica);
+    found.extend(replication_readiness(replica).err().filter(|it| !is_tolerated(it)));
     if replica.are_stamps_ahead() {
-        return Err(NotReady::StampsAhead);
+        let text = "the log has timestamps in the future; see REPLICATION CLOCK";
+        found.push(Cause::StampsAhead.because(text));
     }
-    if role == Role::Leading && replica.replication.is_blocked() {
-        return Err(NotReady::TooFewFollowers);
+    if replica.replication.is_leading() && replica.replication.is_blocked() {
+        let text = "too few followers are attached to acknowledge writes";
+        found.push(Cause::TooFewFollowers.because(text));
     }
-    Ok(role)
+    if found.is_empty() { overdue } else { found }
 }
 
 /// The part of readiness that says whether this node keeps up with writes made elsewhere.
-pub fn replication_readiness(replica: &Replica) -> Result<Role, NotReady> {
-    let replication = &replica.replication;
-    let is_linked = || replication.leader().is_some_and(|it| it.state == LinkState::Streaming);
-    match replication.role() {
-        Role::Loading => Err(NotReady::Loading),
-        Role::Recovering => Err(NotReady::Recovering),
-        Role::Deposed => Err(NotReady::Deposed),
+pub fn replication_readiness(replica: &Replica) -> Result<Role, Problem> {
+    match replica.replication.role() {
+        Role::Loading => Err(Cause::Loading.because("loading")),
+        Role::Recovering => Err(Cause::Recovering
+            .because("recovering: waiting for the followers to report their log positions")),
+        Role::Deposed => Err(Cause::Deposed
+            .because("deposed: this node is not the leader and doesn't know the current one")),
         role @ Role::Following if replica.settings.replication.is_witness() => Ok(role),
-        Role::Following if !replication.is_ready() => Err(NotReady::NotCaughtUp),
-        Role::Following if !is_linked() => Err(NotReady::NoLeader),
-        Role::Following => Ok(Role::Following),
-        Role::Leading if !replica.control_plane.lease.holds() => Err(NotReady::NoMajority),
+        Role::Following => follows(replica).map(|()| Role::Following),
+        Role::Leading if !replica.control_plane.lease.holds() => Err(Cause::NoMajority
+            .because("the leader has lost contact with the majority of the cluster")),
         Role::Leading => has_quorum(replica).map(|()| Role::Leading),
     }
+}
+
+/// The problem of a follower without a link.
+#[must_use]
+pub fn no_leader() -> Problem {
+    Cause::NoLeader.because("following: the link to the leader is down")
+}
+
+fn follows(replica: &Replica) -> Result<(), Problem> {
+    let link = replica.replication.leader();
+    let is_streaming = link.as_ref().is_some_and(|it| it.state == LinkState::Streaming);
+    let problem = if !replica.replication.is_ready() {
+        let text = "following: the leader has not yet confirmed that the local data is committed";
+        Cause::Syncing.because(text)
+    } else if !is_streaming {
+        no_leader()
+    } else if replica.vitals.is_leader_silent() {
+        Cause::NoLeader.because("following: the leader does not respond")
+    } else {
+        return Ok(());
+    };
+    Err(match link.filter(|it| it.state == LinkState::Down).and_then(|it| it.trouble) {
+        Some(error) => problem.cause.because(format!("{problem} (last error: {error})")),
+        None => problem,
+    })
 }
 
 /// Whether this follower is configured as a read-only replica that may serve stale data.
@@ -110,16 +103,18 @@ pub fn works_without_leader(replica: &Replica) -> bool {
         && settings.replication.serve_stale_data.load(Relaxed)
 }
 
-fn has_quorum(replica: &Replica) -> Result<(), NotReady> {
+fn has_quorum(replica: &Replica) -> Result<(), Problem> {
     let Some(regions) = &replica.regions else { return Ok(()) };
     if regions.has_lost_data() {
-        return Err(NotReady::LostData);
+        return Err(
+            Cause::LostData.because("the other members reject this node because it has lost data")
+        );
     }
     let (quorum, quorums) = (&regions.quorum, replica.quorums());
     let lack = quorum
         .unavailable(quorums, quorum.served().with(Shards::COMMON))
         .or_else(|| quorum.unavailable_elsewhere(quorums));
-    lack.map_or(Ok(()), |lack| Err(NotReady::NoQuorum(lack)))
+    lack.map_or(Ok(()), |lack| Err(Cause::NoQuorum.because(lack.to_string())))
 }
 
 #[cfg(test)]
@@ -127,15 +122,19 @@ mod tests {
     use super::*;
     use crate::host::NoHost;
 
+    fn readiness(replica: &Replica) -> Result<Role, Cause> {
+        super::readiness(replica).map_err(|problem| problem.cause)
+    }
+
     #[test]
     fn a_node_is_ready_if_its_data_may_be_read_and_its_log_written() {
         let replica = Replica::for_tests(NoHost);
         assert_eq!(readiness(&replica), Ok(Role::Leading));
         replica.replication.set_role(Role::Following);
         replica.replication.set_ready(false);
-        assert_eq!(readiness(&replica), Err(NotReady::NotCaughtUp));
+        assert_eq!(readiness(&replica), Err(Cause::Syncing));
         replica.replication.set_ready(true);
-        assert_eq!(readiness(&replica), Err(NotReady::NoLeader));
+        assert_eq!(readiness(&replica), Err(Cause::NoLeader));
         replica.replication.set_leader(Some(crate::replication::LeaderLink {
             host: "leader".into(),
             port: 6379,
@@ -146,16 +145,18 @@ mod tests {
             trouble: None,
         }));
         assert_eq!(readiness(&replica), Ok(Role::Following));
+        replica.vitals.set_leader_silent(true);
+        assert_eq!(readiness(&replica), Err(Cause::NoLeader));
         for (role, reason) in [
-            (Role::Loading, NotReady::Loading),
-            (Role::Recovering, NotReady::Recovering),
-            (Role::Deposed, NotReady::Deposed),
+            (Role::Loading, Cause::Loading),
+            (Role::Recovering, Cause::Recovering),
+            (Role::Deposed, Cause::Deposed),
         ] {
             replica.replication.set_role(role);
             assert_eq!(readiness(&replica), Err(reason));
         }
         replica.replication.set_role(Role::Leading);
         replica.log.set_health(LogHealth::Refusing);
-        assert_eq!(readiness(&replica), Err(NotReady::LogFailed));
+        assert_eq!(readiness(&replica), Err(Cause::LogFailed));
     }
 }

@@ -88,7 +88,7 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
         RuntimeFile::write_pid(disk.dir().join("trefoil.pid"), 0o600)?,
         supervision::pidfile(&settings.process),
     );
-    let admitted = admit(settings, disk, manifest, &peers, &addresses)?;
+    let admitted = admit(settings, disk, manifest, &peers, &addresses, |it| http.on_waiting(it))?;
     let region = admitted.as_ref().map(|admitted| LiveRegion {
         cluster: admitted.cluster(),
         seeds: admitted.region_seeds(identity.node),

@@ -15,6 +15,7 @@ use trefoil_node::table::TABLE;
 use trefoil_replica::data_dir::stream;
 use trefoil_replica::recovery::Report;
 use trefoil_store::record::codec::TABLES;
+use trefoil_transport::descriptors;
 
 /// Logs the directives that are ignored, and applies those that restrict access.
 pub(crate) fn apply_directives(settings: &Settings) -> Result<()> {
@@ -92,30 +93,15 @@ fn found(report: &Report, keys: i64, took: Duration) -> String {
     text
 }
 
-/// Raises the limit of open files so that `maxclients` fit; if it can't be, fewer clients may come.
+/// Raises the open file limit, and lowers `maxclients` if it still does not fit.
 pub(crate) fn make_room_for_clients(settings: &Settings, workers: usize) {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-    let setting = &settings.maxclients;
-    let own_files = OWN_FILES + FILES_PER_WORKER * workers as u64;
-    let wanted = setting.load(Relaxed).saturating_add(own_files);
-    let limit = getrlimit(Resource::Nofile);
-    let Some(current) = limit.current else { return };
-    // As far as we are allowed to, so that CONFIG SET maxclients finds room, too.
-    let raised = limit.maximum.unwrap_or(wanted).max(current);
-    let limits = Rlimit { current: Some(raised), maximum: limit.maximum };
-    let now = if setrlimit(Resource::Nofile, limits).is_ok() { raised } else { current };
-    if now < wanted {
-        let fits = now.saturating_sub(own_files).max(1);
-        setting.store(fits, Relaxed);
+    let fits = descriptors::clients_max(workers);
+    settings.maxclients_ceiling.store(fits, Relaxed);
+    let wanted = settings.maxclients.fetch_min(fits, Relaxed);
+    if fits < wanted {
         tracing::warn!(
-            "the open file limit is {now} (`ulimit -n`), so maxclients is {fits} instead of {}",
-            wanted - own_files
+            "the open file limit is {} (`ulimit -n`), so maxclients is {fits} instead of {wanted}",
+            descriptors::limit()
         );
     }
 }
-
-/// Descriptors that are no clients'.
-const OWN_FILES: u64 = 64;
-/// A worker's poll, waker and timer, and its forwarding links.
-const FILES_PER_WORKER: u64 = 8;

@@ -147,7 +147,7 @@ impl Life {
         node.lead_alone();
         let clock = Arc::clone(now_ms);
         let driver = LogDriver::new(queue, writer, epoch, Box::new(|_| {}))
-            .with_clock(Box::new(move || Duration::from_millis(clock.load(Relaxed))));
+            .with_clock(Arc::new(move || Duration::from_millis(clock.load(Relaxed))));
         let life = Life {
             node: Arc::new(node),
             disk: disk.clone(),

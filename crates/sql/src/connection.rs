@@ -16,8 +16,8 @@ use pgwire::tokio::TlsAcceptor;
 use pgwire::tokio::server::{MaybeTls, negotiate_tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
+use trefoil_transport::pool::{Place, Pool};
 
 use crate::backend::Backend;
 use crate::error::{Error, code};
@@ -39,6 +39,8 @@ pub(crate) enum End {
     Timeout(#[from] tokio::time::error::Elapsed),
     #[error("the client disconnected")]
     Closed,
+    #[error("it was idle, and a new connection needed its place")]
+    Evicted,
 }
 
 struct Connection {
@@ -50,29 +52,31 @@ struct Connection {
     output: Output,
 }
 
-/// Serves a client until the connection ends. `sessions` limits the logged-in connections.
+/// Serves a client until the connection ends. It trades `login` for a place in `sessions`.
 pub(crate) async fn serve(
     stream: TcpStream,
     backend: &dyn Backend,
-    sessions: &Semaphore,
+    login: Place,
+    sessions: &Pool,
 ) -> Result<(), End> {
     let deadline = Instant::now() + LOGIN_TIMEOUT;
-    let (mut connection, startup) = timeout_at(deadline, negotiate(stream, backend)).await??;
-    let served = async {
-        let session = timeout_at(deadline, connection.log_in(&startup, backend)).await??;
-        let _permit = sessions.try_acquire().map_err(|_| {
+    let admitted = login.unless_evicted(async {
+        let (mut connection, startup) = timeout_at(deadline, negotiate(stream, backend)).await??;
+        let result = timeout_at(deadline, connection.log_in(&startup, backend)).await?;
+        let result = result.and_then(|session| {
             let message = format!("too many connections: the SQL endpoint allows {SESSIONS_MAX}");
-            Error::new(code::TOO_MANY_CONNECTIONS, message)
-        })?;
-        connection.run(session).await
-    };
-    let result = served.await;
-    if let Err(End::Refused(error)) = &result {
-        connection.output.error("FATAL", error.clone());
-        connection.flush().await?;
-        timeout(LOGIN_TIMEOUT, connection.close()).await??;
-    }
-    result
+            Ok((session, sessions.admit().ok_or(Error::new(code::TOO_MANY_CONNECTIONS, message))?))
+        });
+        let (session, place) = connection.report(result).await?;
+        Ok::<_, End>((connection, session, place))
+    });
+    let (mut connection, session, place) = admitted.await.ok_or(End::Evicted)??;
+    drop(login);
+    let served = place.unless_evicted(async {
+        let result = connection.run(session, &place).await;
+        connection.report(result).await
+    });
+    served.await.ok_or(End::Evicted)?
 }
 
 /// Agrees on TLS and the protocol version, and reads the startup message.
@@ -117,7 +121,17 @@ impl Connection {
         Ok(Session::new(login))
     }
 
-    async fn run(&mut self, mut session: Session) -> Result<(), End> {
+    /// Sends the client the error that ends its connection, if there is one.
+    async fn report<T>(&mut self, result: Result<T, End>) -> Result<T, End> {
+        if let Err(End::Refused(error)) = &result {
+            self.output.error("FATAL", error.clone());
+            self.flush().await?;
+            timeout(LOGIN_TIMEOUT, self.close()).await??;
+        }
+        result
+    }
+
+    async fn run(&mut self, mut session: Session, place: &Place) -> Result<(), End> {
         let settings = session.sample()?.settings;
         self.output.put(Response::Authentication(Authentication::Ok));
         for (name, value) in settings {
@@ -127,7 +141,10 @@ impl Connection {
         self.output.put(Response::BackendKeyData(BackendKeyData::new(pid, SecretKey::I32(0))));
         session.ready(&mut self.output);
         loop {
-            match self.next_request().await? {
+            place.set_busy(false);
+            let request = self.next_request().await?;
+            place.set_busy(true);
+            match request {
                 Request::Terminate(_) => return Ok(()),
                 request @ (Request::Query(_) | Request::Execute(_)) => {
                     let query = tokio::task::spawn_blocking(move || {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// Logged-in connections.
 pub(crate) const SESSIONS_MAX: usize = 32;
-/// All connections, including those that are logging in. Further ones are closed at once.
-pub(crate) const CONNECTIONS_MAX: usize = 128;
+/// When all of them are taken, a login closes a session that has been idle for this long.
+pub(crate) const SESSION_IDLE: Duration = Duration::from_secs(10);
 /// For the TLS handshake and the login together.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a client to read one response.

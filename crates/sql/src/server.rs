@@ -7,11 +7,13 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
+use trefoil_transport::descriptors::{HANDSHAKES_MAX, is_reserved, share};
+use trefoil_transport::pool::Pool;
 
 use crate::backend::Backend;
 use crate::connection::serve;
-use crate::limits::{CONNECTIONS_MAX, SESSIONS_MAX};
+use crate::limits::{SESSION_IDLE, SESSIONS_MAX};
 
 /// Enough for the translator's and SQLite's recursion on the most deeply nested query.
 const STACK_BYTES: usize = 16 << 20;
@@ -52,23 +54,24 @@ impl Server {
 }
 
 async fn accept(listener: TcpListener, backend: Arc<dyn Backend>) {
-    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
+    let logins = Pool::new(share(HANDSHAKES_MAX - SESSIONS_MAX));
+    let sessions = Pool::new(SESSIONS_MAX).evicting_after(SESSION_IDLE);
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else {
-            tracing::debug!(client = %peer, "rejected a SQL connection: too many are open");
+        let Some(place) = logins.admit().filter(|_| !is_reserved(&stream)) else {
+            tracing::debug!(client = %peer, "rejected a SQL connection: too few file descriptors");
             continue;
         };
-        let (backend, sessions) = (Arc::clone(&backend), Arc::clone(&sessions));
+        let (backend, sessions) = (Arc::clone(&backend), sessions.clone());
         tokio::spawn(async move {
-            if let Err(reason) = serve(stream, &*backend, &sessions).await {
+            if let Err(reason) = serve(stream, &*backend, place, &sessions).await {
                 tracing::debug!(client = %peer, "closed a SQL connection: {reason}");
             }
-            drop(permit);
         });
+        // An evicted connection closes, and the new one is read, before the next is accepted.
+        tokio::task::yield_now().await;
     }
 }

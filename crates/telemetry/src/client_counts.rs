@@ -1,7 +1,6 @@
 //! Lock-free connection counts. The acceptor increments them, and each worker decrements its own.
 //!
-//! Invariant: a connection is counted before its worker receives it and until it is closed, so `maxclients` is never
-//! exceeded.
+//! Invariant: a connection is counted before its worker receives it and until it is closed.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -43,15 +42,18 @@ impl ClientCounts {
         self.refused.load(Relaxed)
     }
 
-    /// Assigns a new connection to the worker with the fewest. Returns `None` if `max` are open. Only one thread may
-    /// call this.
-    pub fn admit(&self, max: u64) -> Option<usize> {
+    /// Assigns a new connection to the worker with the fewest, avoiding those that are stuck. Returns `None` if `max`
+    /// are open. Only one thread may call this.
+    pub fn admit(&self, max: u64, is_stuck: impl Fn(usize) -> bool) -> Option<usize> {
         if self.open() >= max {
             self.refused.fetch_add(1, Relaxed);
             return None;
         }
-        let (worker, count) =
-            self.open.iter().enumerate().min_by_key(|(_, count)| count.load(Relaxed))?;
+        let (worker, count) = self
+            .open
+            .iter()
+            .enumerate()
+            .min_by_key(|(worker, count)| (is_stuck(*worker), count.load(Relaxed)))?;
         count.fetch_add(1, Relaxed);
         self.accepted.fetch_add(1, Relaxed);
         Some(worker)
@@ -70,12 +72,12 @@ mod tests {
     #[test]
     fn the_worker_with_the_fewest_clients_gets_the_next() {
         let counts = ClientCounts::new(2);
-        assert_eq!(counts.admit(3), Some(0));
-        assert_eq!(counts.admit(3), Some(1));
-        assert_eq!(counts.admit(3), Some(0));
-        assert_eq!(counts.admit(3), None, "there are three");
+        assert_eq!(counts.admit(3, |_| false), Some(0));
+        assert_eq!(counts.admit(3, |_| false), Some(1));
+        assert_eq!(counts.admit(3, |_| false), Some(0));
+        assert_eq!(counts.admit(3, |_| false), None, "there are three");
         counts.on_close(1);
-        assert_eq!(counts.admit(3), Some(1));
+        assert_eq!(counts.admit(3, |_| false), Some(1));
         assert_eq!((counts.open(), counts.accepted(), counts.refused()), (3, 4, 1));
     }
 }

@@ -1,6 +1,7 @@
 //! The thread that accepts peer connections and passes each to the handler for its kind.
 //!
-//! Unauthenticated connections are bounded in number, time and memory.
+//! Unauthenticated connections are bounded in number, time and memory. The oldest makes room for a
+//! new one.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};
@@ -13,9 +14,9 @@ use trefoil_wire::peer::{LinkKind, Peer};
 
 use super::Connector;
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
+use crate::descriptors::{HANDSHAKES_MAX, is_reserved, share};
 use crate::tcp::is_scarcity;
 
-const PENDING_MAX: usize = 128;
 /// How often deadlines, missing handlers and exhausted descriptors are checked.
 const TICK: Duration = Duration::from_millis(20);
 /// The same rejection of the same host is logged at most this often.
@@ -66,7 +67,7 @@ impl Acceptor {
     }
 
     pub(super) fn run(mut self) -> io::Result<()> {
-        let mut events = Events::with_capacity(PENDING_MAX);
+        let mut events = Events::with_capacity(HANDSHAKES_MAX);
         loop {
             let timeout = (self.is_exhausted || !self.pending.is_empty()).then_some(TICK);
             match self.poll.poll(&mut events, timeout) {
@@ -114,8 +115,12 @@ impl Acceptor {
                 "without peer-secret or peer-tls-* only nodes on this host may connect".into()
             );
         }
-        if self.pending.len() >= PENDING_MAX {
-            return Err("too many links".into());
+        let is_scarce = is_reserved(&stream);
+        if (is_scarce && !self.pending.is_empty()) || self.pending.len() >= share(HANDSHAKES_MAX) {
+            self.evict_oldest();
+        }
+        if is_scarce {
+            return Err("too few file descriptors are left".into());
         }
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut stream, ANY, interest).map_err(|it| it.to_string())?;
@@ -123,6 +128,14 @@ impl Acceptor {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
         self.pending.push(Pending { handshake, from, deadline, stage: Stage::AwaitingHello });
         Ok(())
+    }
+
+    /// Closes the oldest connection, unless its handshake completes with what it has sent by now.
+    fn evict_oldest(&mut self) {
+        let oldest = self.pending.remove(0);
+        if let Some(evicted) = self.serve(oldest) {
+            self.log_rejection(evicted.from, "too many links are waiting for a handshake".into());
+        }
     }
 
     /// Returns the connection unless it has been handed over or closed.

@@ -110,6 +110,19 @@ impl Dialer {
         endpoints.keys().any(is_complete).then(|| endpoints.values().filter_map(node).collect())
     }
 
+    /// The reason why a handshake fails with one of the addresses that are being dialed.
+    pub(super) fn refusal(&self, now_ms: u64) -> Option<String> {
+        let mut wanted = self.targets.iter().filter(|(_, it)| now_ms < it.wanted_at_ms + WANTED_MS);
+        wanted.find_map(|(address, target)| {
+            target.endpoints.values().find_map(|endpoint| match &endpoint.last_error {
+                Some(LinkError::Refused(why)) => {
+                    Some(format!("cannot link to peer {address}: {why}"))
+                }
+                _ => None,
+            })
+        })
+    }
+
     /// Adds new connections to `links`, and starts the lookups and attempts that are due.
     pub(super) fn turn(&mut self, now_ms: u64, links: &mut Links) {
         while let Ok(outcome) = self.outcomes.try_recv() {

@@ -5,7 +5,7 @@
 //! The first is rejected once the cluster has committed a later start of that node.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof};
 
 use mio::{Registry, Token};
 use serde::{Deserialize, Serialize};
@@ -71,6 +71,8 @@ pub(super) struct Links {
     pub(super) members: Members,
     /// The latest rejection of this process.
     pub(super) rejection: Option<Rejection>,
+    /// The nodes that have closed an active link.
+    pub(super) closed_by: Vec<NodeId>,
 }
 
 impl Links {
@@ -84,6 +86,7 @@ impl Links {
             next_token: FIRST_TOKEN,
             members: BTreeMap::new(),
             rejection: None,
+            closed_by: Vec::new(),
         }
     }
 
@@ -168,6 +171,7 @@ impl Links {
     /// Moves bytes on all links, and returns the messages from active ones.
     pub(super) fn exchange(&mut self, now_ms: u64) -> Vec<Received> {
         let mut received = Vec::new();
+        self.closed_by.clear();
         for token in self.links.keys().copied().collect::<Vec<_>>() {
             self.judge(now_ms, token);
             let Some(link) = self.links.get_mut(&token) else { continue };
@@ -177,9 +181,12 @@ impl Links {
                 received.extend(self.on_message(now_ms, token, channel, body));
             }
             if let Err(error) = result {
-                if error.kind() == ErrorKind::InvalidData {
+                if error.kind() == InvalidData {
                     tracing::warn!("dropped the control link to node {node}: {error}");
                 }
+                let is_closed =
+                    [UnexpectedEof, ConnectionReset, BrokenPipe].contains(&error.kind());
+                self.closed_by.extend(self.node_of(token).filter(|_| is_closed));
                 self.links.remove(&token);
             }
         }

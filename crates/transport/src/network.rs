@@ -66,6 +66,12 @@ impl Network {
         self.links.rejection.take()
     }
 
+    /// The nodes that closed their last link during the latest turn, as a process that dies does.
+    #[must_use]
+    pub fn disconnected(&self) -> Vec<NodeId> {
+        self.links.closed_by.iter().copied().filter(|node| !self.is_linked(*node)).collect()
+    }
+
     /// Notes which sockets are ready. Tokens of other sources are ignored.
     pub fn on_events(&mut self, events: &Events) {
         for event in events {
@@ -156,6 +162,10 @@ impl ControlNetwork for Network {
 
     fn nodes_at(&self, address: &PeerAddress) -> Option<BTreeSet<NodeId>> {
         self.dialer.nodes_at(address, &self.links)
+    }
+
+    fn refusal(&self) -> Option<String> {
+        self.dialer.refusal(uptime_ms())
     }
 
     fn set_members(&mut self, members: Members) {

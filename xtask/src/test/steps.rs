@@ -182,10 +182,13 @@ fn build(options: &Options) -> Result<()> {
 }
 
 fn chaos() -> Result<()> {
-    for failover in [None, Some("--by-hand")] {
+    let topologies = ["sharded", "leaderless", "multi-leader"].map(|it| format!("--topology={it}"));
+    for cluster in
+        ["--nodes=3", "--by-hand"].into_iter().chain(topologies.iter().map(String::as_str))
+    {
         let mut chaos = lab::command();
-        chaos.args(["chaos", "--seed=1", "--minutes=0.4", "--binary"]).arg(server()?);
-        workspace::run(chaos.args(failover))?;
+        chaos.args(["chaos", "--seed=1", "--minutes=0.3", "--binary"]).arg(server()?);
+        workspace::run(chaos.arg(cluster))?;
     }
     Ok(())
 }

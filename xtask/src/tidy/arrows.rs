@@ -43,7 +43,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("crates/backup", "clock cluster commands config log membership replica store"),
     ("crates/migrate", "clock commands config log replica script store wire"),
     ("crates/cli", "*"),
-    ("crates/sql", "clock config replica replication status"),
+    ("crates/sql", "clock config replica replication status transport"),
     ("crates/bench", ""),
     ("crates/transport", "clock cluster config memcache node replica wire"),
     ("crates/server", "*"),

@@ -6,8 +6,9 @@ use trefoil_clock::Lsn;
 use trefoil_cluster::control::{ControlView, Done, Request, RequestError};
 use trefoil_cluster::controller::ElectionBlocker;
 use trefoil_commands::CommandError;
+use trefoil_node::node::Node;
 use trefoil_node::session::{Asked, Waiting};
-use trefoil_node::worker::NodeCall;
+use trefoil_node::worker::{Flow, NodeCall};
 use trefoil_replica::control_plane::Answer;
 
 /// The request timeout. The control thread's own timeout is shorter.
@@ -108,6 +109,23 @@ pub(super) fn keep_waiting(call: &mut NodeCall<'_>, until_ms: Option<u64>) {
     let until_ms = until_ms.unwrap_or(call.worker.writer.now_ms);
     let waiters = &call.worker.node.counters.waiting;
     call.session.waiting = Some(Box::new(Waiting::new(until_ms, Lsn::ZERO, waiters)));
+}
+
+/// Replies OK once a committed change has taken effect on this node, or the wait for that is over.
+pub(super) fn finish_when(
+    call: &mut NodeCall<'_>,
+    is_in_force: impl FnOnce(&Node) -> bool,
+) -> Flow {
+    // Register before checking, so that a later change wakes this worker.
+    call.worker.expect_change_since(call.worker.node.replication.changes());
+    let is_over =
+        call.session.waiting.as_ref().is_none_or(|it| it.until_ms <= call.worker.writer.now_ms);
+    if !is_over && !is_in_force(&call.worker.node) {
+        return Flow::Retry;
+    }
+    call.session.waiting = None;
+    call.reply().ok();
+    Flow::Continue
 }
 
 /// Hands a request to the control thread, and returns its number.

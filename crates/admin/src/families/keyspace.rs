@@ -2,6 +2,7 @@
 
 mod policy;
 mod replicated;
+mod timers;
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 use trefoil_config::settings::Quorums;
@@ -111,6 +112,7 @@ pub(super) fn describe(node: &Node) -> Fields {
         }
     }
     policy::show(&policy::agreed(node), &mut fields);
+    fields.number(timers::NAME, node.control_plane.timers().timeout_ms);
     if node.regions.is_some() {
         fields
             .text("n", node.settings.replication.copies().map_or("all".into(), |n| n.to_string()));
@@ -200,7 +202,15 @@ fn alter(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             _ => Err(CommandError::Other("ERR changing n moves data, so alter it on its own")),
         };
     }
-    let options = || OPTIONS.iter().chain(policy::OWN).copied();
+    if let Some([_, ms]) =
+        pairs.iter().find(|[it, _]| it.eq_ignore_ascii_case(timers::NAME.as_bytes()))
+    {
+        return match pairs.len() {
+            1 => timers::alter(call, ms),
+            _ => Err(CommandError::Other("ERR failover-timeout must be altered on its own")),
+        };
+    }
+    let options = || OPTIONS.iter().chain(policy::OWN).chain(&[timers::NAME]).copied();
     let is_option = |name: &[u8]| options().any(|o| name.eq_ignore_ascii_case(o.as_bytes()));
     if let Some([name, _]) = pairs.iter().find(|[name, _]| !is_option(name)) {
         let (name, options) = (shown(name), options().collect::<Vec<_>>().join(", "));
@@ -243,6 +253,7 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    acks async|semi-sync:k|sync, ack-level received|flushed|applied,",
             "    on-lost-acks block|degrade, degrade-after <milliseconds>,",
             "    failover automatic|manual, max-loss <records>|any,",
+            "    failover-timeout <milliseconds> (on its own),",
             "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no.",
             "HELP",
             "    Show this help.",
@@ -273,7 +284,7 @@ mod tests {
                 (
                     "KEYSPACE ALTER default mode x",
                     "-ERR 'mode' can't be altered; the policies are: fsync, acks, ack-level, on-lost-acks, \
-                     degrade-after, r, w, sloppy, failover, max-loss",
+                     degrade-after, r, w, sloppy, failover, max-loss, failover-timeout",
                 ),
                 (
                     "KEYSPACE ALTER default fsync no acks",

@@ -66,6 +66,28 @@ pub(super) const METRICS: &[Metric] = &[
         out.put(seen.node.log.bytes())
     })
     .bytes(),
+    counter("trefoil_log_syncs", "Syncs of the write-ahead log.", |seen, out| {
+        out.put(seen.node.log.syncs.count())
+    }),
+    counter("trefoil_log_sync", "Time spent in completed syncs of the log.", |seen, out| {
+        out.put(seen.node.log.syncs.total().as_secs_f64())
+    })
+    .seconds(),
+    gauge("trefoil_log_last_sync", "Duration of the last sync of the log.", |seen, out| {
+        out.put(seen.node.log.syncs.last().as_secs_f64())
+    })
+    .seconds(),
+    gauge(
+        "trefoil_log_unsynced_age",
+        "Age of the oldest record that is not synced.",
+        |seen, out| out.put(seen.node.log.syncs.unsynced_age().as_secs_f64()),
+    )
+    .seconds(),
+    counter(
+        "trefoil_log_sync_holds",
+        "Times that fsync everysec held writes because a sync was overdue.",
+        |seen, out| out.put(seen.node.log.syncs.holds()),
+    ),
     gauge("trefoil_log_last_lsn", "Highest log sequence number (LSN) assigned.", |seen, out| {
         out.put(seen.node.keyspace.sequencer().last_lsn().0)
     }),

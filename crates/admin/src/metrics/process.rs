@@ -3,10 +3,11 @@
 use std::fs;
 
 use trefoil_config::version;
+use trefoil_replica::health::{Cause, problems};
 use trefoil_replica::readiness::readiness;
 use trefoil_telemetry::process;
 
-use super::metric::{Kind, Measure, Metric, Samples, Seen, Source, info};
+use super::metric::{Kind, Measure, Metric, Samples, Seen, Source, gauge, info};
 
 type Read = fn(Option<&Seen<'_>>, &mut Samples<'_>) -> std::fmt::Result;
 
@@ -22,6 +23,18 @@ pub(super) const METRICS: &[Metric] = &[
         Kind::Gauge,
         |seen, out| out.put(seen.is_some_and(|seen| readiness(seen.node).is_ok())),
     ),
+    gauge(
+        "trefoil_problem",
+        "1 while the node has a problem of this cause. docs/monitoring.md explains the causes.",
+        |seen, out| {
+            let found = problems(seen.node, seen.now_ms);
+            Cause::ALL.iter().try_for_each(|cause| {
+                let is_found = found.iter().any(|problem| problem.cause == *cause);
+                out.put_for(&[cause.name(), cause.severity().name()], is_found)
+            })
+        },
+    )
+    .labels(&["cause", "severity"]),
     always("process_cpu", "User and system CPU time.", Kind::Counter, |_, out| {
         let cpu = process::cpu();
         out.put(cpu.user + cpu.system)

@@ -162,7 +162,8 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
         Command::Revoke { shard, epoch, reason } => {
             Some(Event::Revoked { shard, epoch, leader: leader(shard)?, reason })
         }
-        Command::Grant { shard, epoch, leader: to, generation: _ } => {
+        Command::Grant { shard, epoch, leader: to, .. }
+        | Command::GrantLossless { shard, epoch, leader: to, .. } => {
             Some(Event::Granted { shard, epoch, from: leader(shard)?, to })
         }
         Command::Join(ref member) | Command::JoinShard(ref member, _) => {
@@ -183,6 +184,8 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
         | Command::Bar(_)
         | Command::Unbar(_)
         | Command::Shards(_)
+        | Command::SetFailoverTimeout(_)
+        | Command::SettleTimers { .. }
         | Command::Synced { .. } => None,
     }
 }

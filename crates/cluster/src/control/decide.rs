@@ -15,7 +15,6 @@ impl Control {
             self.controller = Some(Controller::new(
                 self.options.controller,
                 self.own.node,
-                self.options.lease_ms,
                 now_ms,
                 self.transferred_ms,
             ));
@@ -53,6 +52,8 @@ impl Control {
             damping: &self.damping,
             options: &self.options.controller,
             may_admit: self.state.is_managed() || is_settled,
+            lease_ms: self.options.lease_ms,
+            level: self.level,
         }
     }
 

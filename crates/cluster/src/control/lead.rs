@@ -13,8 +13,11 @@ use crate::message::{Message, Renewed, Resign};
 use crate::raft::Index;
 use crate::state::{Command, Granted, ResignReason};
 
-/// The time that the replica has to start leading after a grant.
+/// The time that the replica has to start leading after a grant, under the default
+/// `failover-timeout` and on a fast disk.
 const BEGIN_MS: u64 = 2_000;
+/// The number of syncs for which it gets more time.
+const BEGIN_SYNCS: u64 = 10;
 
 /// The state of this node's leadership, apart from the lease itself.
 #[derive(Debug, Default)]
@@ -75,7 +78,7 @@ impl Control {
 
     fn begin_until_ms(&self, epoch: Epoch) -> Option<u64> {
         let (_, since_ms) = self.leadership.granted.filter(|(granted, _)| *granted == epoch)?;
-        Some(since_ms.saturating_add(BEGIN_MS))
+        Some(since_ms + self.state.timers.scale(BEGIN_MS) + BEGIN_SYNCS * self.raft.sync_ms())
     }
 
     /// The next deadline: for the replica to start leading, for a renewal, or for repeating the
@@ -104,6 +107,7 @@ impl Control {
             known.is_some_and(|known| known.generation == self.own.generation)
         };
         let leads = granted.filter(|&epoch| is_known() && self.may_lead(now_ms, epoch));
+        self.holder.set_lease_ms(self.state.timers.scale(self.options.lease_ms));
         self.holder.lead(now_ms, leads, self.raft.quorum());
         assert!(granted.is_some() || self.holder.until_ms() == 0, "a lease needs a granted epoch");
         self.resign_if_not_leading(now_ms, granted);

@@ -45,7 +45,7 @@ mod vote;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use trefoil_clock::{Epoch, NodeId, Position, ShardId};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Controller, Damping, Decision};
@@ -100,10 +100,13 @@ pub struct Control {
     registration: Registration,
     address_book: AddressBook,
     local: LocalReport,
+    level: FeatureLevel,
     /// This voter's watch over each shard's leader.
     watches: BTreeMap<ShardId, LeaderWatch>,
     /// Whether this process has been a voter, or has learned that its vote is not needed.
     is_vote_decided: bool,
+    /// Whether this process has been electable, or holds no data.
+    was_electable: bool,
     holder: LeaseHolder,
     leadership: Leadership,
     proposal: Option<ElectableProposal>,
@@ -161,6 +164,24 @@ impl Control {
     pub fn on_local(&mut self, now_ms: u64, report: LocalReport, out: &mut Vec<Action>) {
         self.local = report;
         self.settle(now_ms, out);
+    }
+
+    /// Takes the cluster's feature level, which limits the commands that this node proposes.
+    pub fn set_feature_level(&mut self, level: FeatureLevel) {
+        self.level = level;
+    }
+
+    /// Reports that `node` has closed its last connection to this one. The kernel does that at once
+    /// for a process that has died, so a leader's failure need not wait for the timeout.
+    pub fn on_disconnected(&mut self, now_ms: u64, node: NodeId, out: &mut Vec<Action>) {
+        self.suspect(node);
+        self.settle(now_ms, out);
+    }
+
+    /// How long the control log's sync in progress has taken so far.
+    #[must_use]
+    pub fn unsynced_ms(&self, now_ms: u64) -> u64 {
+        self.raft.unsynced_ms(now_ms)
     }
 
     /// Proposes a new electable set and rule, as the leader of `epoch`. [`Action::Electable`]

@@ -23,8 +23,8 @@ pub struct ControlOptions {
     pub wanted_shard: Option<ShardId>,
     /// The interval of a leader's renewal requests.
     pub renew_ms: u64,
-    /// The length of a lease, counted from the request. Safety requires the same value on all
-    /// nodes.
+    /// The length of a lease under the default `failover-timeout`, counted from the request. Safety
+    /// requires the same value on all nodes.
     pub lease_ms: u64,
     /// The interval of a voter's reports on the silence of each leader.
     pub silence_report_ms: u64,

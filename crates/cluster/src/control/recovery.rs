@@ -65,6 +65,7 @@ impl Recovery {
         after.members.retain(|&node, _| node == own.node);
         after.barred.clear();
         after.synced.clear();
+        after.lossless_from.clear();
         keep_only_shard(&mut after, own.node);
         for policy in after.keyspaces.values_mut().filter(|it| it.origin == PolicyOrigin::Default) {
             policy.acks.acks = Acks::Async;

@@ -55,6 +55,12 @@ impl Control {
         self.state.members.get(&self.own.node) == Some(&self.own)
     }
 
+    /// Why the cluster does not admit this process, if it has said so.
+    #[must_use]
+    pub fn refusal(&self) -> Option<JoinRefused> {
+        self.registration_ms().and(self.registration.refused)
+    }
+
     /// When the next join request is due, if one is needed.
     pub(super) fn registration_ms(&self) -> Option<u64> {
         let needed = self.registration.is_joining() || !self.is_start_agreed();

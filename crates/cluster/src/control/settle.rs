@@ -11,7 +11,7 @@ use trefoil_clock::NodeId;
 use super::{Action, Control, ControlView};
 use crate::controller::Stage;
 use crate::raft::{Config, Index, Term};
-use crate::state::Directive;
+use crate::state::{Delays, Directive, MemberKind};
 
 /// Bounds the work for one event. If more remains, the deadline is immediate.
 const ROUNDS_MAX: usize = 64;
@@ -46,6 +46,7 @@ impl Control {
                 return;
             }
             self.carry_out_raft_actions(now_ms, out);
+            self.raft.stretch_timeouts(self.state.timers.scale(100));
             self.update_controller(now_ms);
             let own = self.own.node;
             while let Some(message) = self.inbox.pop_front() {
@@ -158,7 +159,10 @@ impl Control {
             || self.raft.is_config_committed()
                 && config.is_voter(self.own.node)
                 && self.is_start_agreed();
-        let awaits_vote = self.state.is_managed() && !self.is_vote_decided;
+        self.was_electable |= self.own.kind == MemberKind::Witness
+            || self.is_start_agreed()
+                && self.own_shard().is_some_and(|it| it.electable.contains(&self.own.node));
+        let awaits_vote = self.state.is_managed() && !(self.is_vote_decided && self.was_electable);
         let is_same = self.announced.view.as_ref().is_some_and(|key| {
             key.index == self.applied
                 && key.leader == self.raft.leader()
@@ -213,6 +217,10 @@ impl Control {
             stage: key.stage,
             damped_until_ms: self.damped_until_ms(now_ms),
             lease_until_ms: self.holder.until_ms(),
+            delays: Delays {
+                round_trip_ms: self.holder.round_trip_ms(),
+                sync_ms: self.raft.sync_ms(),
+            },
         }
     }
 }

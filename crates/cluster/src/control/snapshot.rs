@@ -1,13 +1,20 @@
 //! Encodes the replicated state for Raft's snapshots.
 
-use crate::state::ControlState;
+use crate::state::{ControlState, Timers};
 
 /// The first byte. Version 2 appends the incarnation and the slot map to the state of version 1.
-const VERSION: u8 = 2;
+/// Version 3 appends the timers and the lossless epochs.
+const VERSION: u8 = 3;
 
+/// Uses version 2, which 0.2.0 can read, until a command of feature level 0.3 has been applied.
 pub(super) fn encode(state: &ControlState) -> Vec<u8> {
-    postcard::to_extend(&(state, state.incarnation, &state.sharding), vec![VERSION])
-        .expect("a state has nothing that cannot be encoded")
+    let v2 = (state, state.incarnation, &state.sharding);
+    let bytes = if state.timers == Timers::default() && state.lossless_from.is_empty() {
+        postcard::to_extend(&v2, vec![2])
+    } else {
+        postcard::to_extend(&(v2, state.timers, &state.lossless_from), vec![VERSION])
+    };
+    bytes.expect("a state has nothing that cannot be encoded")
 }
 
 /// Returns `None` if the snapshot is damaged or has an unknown version.
@@ -16,15 +23,20 @@ pub(super) fn decode(bytes: &[u8]) -> Option<ControlState> {
     let (state, rest) = postcard::take_from_bytes(rest).ok()?;
     let ((incarnation, sharding), rest) = match version {
         1 => (Default::default(), rest),
-        VERSION => postcard::take_from_bytes(rest).ok()?,
+        2 | VERSION => postcard::take_from_bytes(rest).ok()?,
         _ => return None,
     };
-    rest.is_empty().then_some(ControlState { incarnation, sharding, ..state })
+    let ((timers, lossless_from), rest) = match version {
+        VERSION => postcard::take_from_bytes(rest).ok()?,
+        _ => (Default::default(), rest),
+    };
+    let state = ControlState { incarnation, sharding, timers, lossless_from, ..state };
+    rest.is_empty().then_some(state)
 }
 
 #[cfg(test)]
 mod tests {
-    use trefoil_clock::ClusterId;
+    use trefoil_clock::{ClusterId, Epoch, ShardId};
 
     use super::*;
     use crate::state::{Incarnation, Sharding};
@@ -41,8 +53,23 @@ mod tests {
         bytes.push(0);
         assert_eq!(decode(&bytes), None);
         bytes.pop();
-        bytes[0] += 1;
+        bytes[0] = VERSION + 1;
         assert_eq!(decode(&bytes), None);
         assert_eq!(decode(&[]), None);
+    }
+
+    #[test]
+    fn version_3_appends_to_version_2() {
+        let old = ControlState::new(ClusterId(7));
+        let new = ControlState {
+            timers: Timers { timeout_ms: 3_000, longest_ms: 6_000, changes: 2 },
+            lossless_from: [(ShardId(1), Epoch(9))].into(),
+            ..old.clone()
+        };
+        let v2 = encode(&old);
+        assert_eq!(v2[0], 2);
+        let v3 = [&[3], &v2[1..], &[0xb8, 0x17, 0xf0, 0x2e, 2, 1, 1, 9]].concat();
+        assert_eq!(encode(&new), v3);
+        assert_eq!(decode(&v3), Some(new));
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use trefoil_clock::{ClusterId, ShardId};
+use trefoil_clock::{ClusterId, FeatureLevel, ShardId};
 
 use super::address_book::AddressBook;
 use super::apply::Revocations;
@@ -119,8 +119,10 @@ impl Control {
             registration: Registration::new(now_ms),
             address_book,
             local: LocalReport::default(),
+            level: FeatureLevel::V0_2,
             watches: BTreeMap::new(),
             is_vote_decided: false,
+            was_electable: false,
             holder: LeaseHolder::new(node, shard, generation, options.renew_ms, options.lease_ms),
             leadership: Leadership::default(),
             proposal: None,
@@ -178,7 +180,7 @@ impl Control {
         self.state = ControlState::new(cluster);
         self.applied = Index::ZERO;
         self.has_applied = false;
-        self.is_vote_decided = false;
+        (self.is_vote_decided, self.was_electable) = (false, false);
         self.revocations = Revocations::default();
         self.synced_indexes = SyncedIndexes::default();
         self.watches.clear();

@@ -6,7 +6,7 @@ use trefoil_clock::{NodeId, ShardId};
 
 use crate::controller::Stage;
 use crate::raft::{Index, Term};
-use crate::state::ControlState;
+use crate::state::{ControlState, Delays};
 
 /// A copy of the replicated state, with this node's view of Raft and of its lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,7 +27,8 @@ pub struct ControlView {
     pub voters: BTreeSet<NodeId>,
     /// The members that receive the log without voting.
     pub learners: BTreeSet<NodeId>,
-    /// Whether this node has just started and may still have to take over another node's vote.
+    /// Whether this node has just started and may still have to take over another node's vote, or its
+    /// place in the electable set.
     pub awaits_vote: bool,
     /// On the Raft leader: the time since each other member last responded.
     pub silent_ms: BTreeMap<NodeId, u64>,
@@ -37,4 +38,6 @@ pub struct ControlView {
     pub damped_until_ms: Option<u64>,
     /// The expiry of this node's lease, on the driver's clock; 0 if it has none.
     pub lease_until_ms: u64,
+    /// The delays that this node has measured.
+    pub delays: Delays,
 }

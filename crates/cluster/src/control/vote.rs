@@ -43,8 +43,7 @@ impl Control {
     }
 
     fn report_due_ms(&self, shard: ShardId, watch: &LeaderWatch) -> u64 {
-        let failover_ms = self.options.controller.failover_ms;
-        let silent_ms = watch.voter.renewed_ms().saturating_add(failover_ms);
+        let silent_ms = watch.voter.failed_at_ms(self.state.timers.timeout_ms);
         let counts = !watch.reported_silent && !self.holds_alone(shard);
         if counts { watch.next_ms.min(silent_ms) } else { watch.next_ms }
     }
@@ -52,6 +51,14 @@ impl Control {
     /// A leader that is the only voter does not ask itself for its lease.
     fn holds_alone(&self, shard: ShardId) -> bool {
         shard == self.shard && self.holder.until_ms() == u64::MAX
+    }
+
+    /// Counts `node` as failed in the shard that it leads, until its next renewal request.
+    pub(super) fn suspect(&mut self, node: NodeId) {
+        for (id, shard) in self.state.shards.iter().filter(|(_, shard)| shard.leader == node) {
+            let watch = self.watches.get_mut(id).filter(|it| it.voter.epoch() == shard.epoch);
+            watch.into_iter().for_each(|watch| watch.voter.on_disconnected());
+        }
     }
 
     pub(super) fn on_renew(
@@ -94,11 +101,11 @@ impl Control {
             else {
                 continue;
             };
-            let renewed_ms =
-                if self.holds_alone(shard) { now_ms } else { watch.voter.renewed_ms() };
-            let silent_ms = now_ms.saturating_sub(renewed_ms);
+            let timeout_ms = self.state.timers.timeout_ms;
+            let silent_ms =
+                if self.holds_alone(shard) { 0 } else { watch.voter.silent_ms(now_ms, timeout_ms) };
             watch.next_ms = now_ms.saturating_add(self.options.silence_report_ms);
-            watch.reported_silent = silent_ms >= self.options.controller.failover_ms;
+            watch.reported_silent = silent_ms >= timeout_ms;
             let (epoch, leader_end) = (watch.voter.epoch(), watch.voter.leader_end());
             self.send(to, Message::Silence(Silence { shard, epoch, silent_ms, leader_end }), out);
         }

@@ -109,7 +109,10 @@ pub(super) fn choose(
     let mut eligible: Vec<NodeId> =
         election.complete_reporters().filter(|&node| election.is_eligible(node)).collect();
     eligible.sort_by_key(|&node| std::cmp::Reverse(election.rank(node)));
-    if let Some(&node) = eligible.iter().find(|&&node| election.has_all_writes(node)) {
+    // A stuck node may have more records than the others, none of them acknowledged.
+    let is_stuck = |node: &&NodeId| !reports[*node].healthy && !election.is_requested(**node);
+    let complete = eligible.iter().filter(|&&node| election.has_all_writes(node));
+    if let Some(&node) = complete.min_by_key(is_stuck) {
         return Choice::Elect(node);
     }
     match eligible.first() {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::defect::{Defect, is_planted};
+use trefoil_clock::{FeatureLevel, NodeId, ShardId};
 
 use super::{ControllerOptions, Damping};
 use crate::event::Event;
@@ -34,9 +35,38 @@ pub(crate) struct ControllerInput<'a> {
     pub(crate) options: &'a ControllerOptions,
     /// Whether new members may be admitted now.
     pub(crate) may_admit: bool,
+    /// The length of a lease under the default `failover-timeout`.
+    pub(crate) lease_ms: u64,
+    /// The cluster's feature level, which limits the commands that may be proposed.
+    pub(crate) level: FeatureLevel,
 }
 
 impl ControllerInput<'_> {
+    /// Adapts one of the options to `failover-timeout`.
+    pub(super) fn scale(&self, ms: u64) -> u64 {
+        self.state.timers.scale(ms)
+    }
+
+    pub(super) fn alive_ms(&self) -> u64 {
+        self.scale(self.options.alive_ms)
+    }
+
+    /// Whether another node has responded to this one recently.
+    pub(super) fn is_alive(&self, node: NodeId) -> bool {
+        let heard_ms = self.progress.iter().find(|row| row.node == node).and_then(|it| it.heard_ms);
+        heard_ms.is_some_and(|at_ms| self.now_ms.saturating_sub(at_ms) < self.alive_ms())
+    }
+
+    pub(super) fn candidate_ms(&self) -> u64 {
+        self.scale(self.options.candidate_ms)
+    }
+
+    /// The longest lease that a leader may hold, plus the clock drift over it.
+    pub(super) fn lease_wait_ms(&self) -> u64 {
+        let lease_ms = if is_planted(Defect::GrantWithoutWait) { 0 } else { self.lease_ms };
+        self.state.timers.scale_longest(lease_ms + self.options.drift_ms)
+    }
+
     /// Until when a shard's next automatic failover is delayed.
     pub(super) fn damped_until_ms(&self, shard: ShardId) -> Option<u64> {
         self.damping.get(&shard)?.held_until_ms(self.now_ms, self.options)

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{Epoch, NodeId, Position};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position};
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
 use super::handover::FailoverOrder;
@@ -49,13 +49,13 @@ impl ShardController {
         // A node that has fenced an epoch acknowledges nothing more in it, so the old leader's own
         // report is as good as the expiry of its lease.
         let is_over = revocation.has_resigned || reports.contains_key(&shard.leader);
-        let until_ms = revocation.learned_ms.saturating_add(self.wait_ms);
+        let until_ms = revocation.learned_ms.saturating_add(input.lease_wait_ms());
         if !is_over && input.now_ms < until_ms {
             self.stage = Stage::LeaseRuns { until_ms };
             self.wake(until_ms);
             return;
         }
-        let async_ms = revocation.learned_ms.saturating_add(self.options.async_ms);
+        let async_ms = revocation.learned_ms.saturating_add(input.scale(self.options.async_ms));
         let rules = self.election_rules(input, shard, input.now_ms >= async_ms);
         let choice = choose(input.state, shard, &reports, &rules);
         let (node, lacking) = match choice {
@@ -72,7 +72,8 @@ impl ShardController {
             Choice::Elect(node) => (node, false),
             Choice::ElectLacking(node) => (node, true),
         };
-        let settled_ms = self.settled_ms(revocation, shard, &reports, node, rules.wanted);
+        let settle_ms = input.scale(self.settle_ms(shard, &reports, node, rules.wanted));
+        let settled_ms = revocation.learned_ms.saturating_add(settle_ms);
         if input.now_ms < settled_ms {
             self.stage = Stage::Electing(ElectionBlocker::Settling);
             self.wake(settled_ms);
@@ -88,7 +89,11 @@ impl ShardController {
         self.stage = Stage::Granting { to: node };
         let (shard, epoch, generation) =
             (self.shard, shard.epoch.next(), reports[&node].generation);
-        let grant = Command::Grant { shard, epoch, leader: node, generation };
+        let grant = if lacking || input.level < FeatureLevel::V0_3 {
+            Command::Grant { shard, epoch, leader: node, generation }
+        } else {
+            Command::GrantLossless { shard, epoch, leader: node, generation }
+        };
         self.propose_failover(grant, out);
     }
 
@@ -128,7 +133,7 @@ impl ShardController {
                 whole: received.value.whole,
                 intact: received.value.intact,
                 healthy: received.value.healthy,
-                present: input.now_ms.saturating_sub(received.at_ms) <= self.options.candidate_ms,
+                present: input.now_ms.saturating_sub(received.at_ms) <= input.candidate_ms(),
             })
         };
         shard.electable.iter().filter_map(|&node| Some((node, fenced(&node)?))).collect()
@@ -163,7 +168,7 @@ impl ShardController {
                 .filter(|resign| self.is_unfit(shard.leader, resign.reason, resign.generation))
                 .map(|_| shard.leader),
             final_end: resign
-                .filter(|resign| resign.reason != ResignReason::Unclean)
+                .filter(|it| matches!(it.reason, ResignReason::Asked | ResignReason::Stopping))
                 .filter(|_| self.revocation.is_some_and(|it| it.has_resigned))
                 .map(|resign| resign.end),
             leader_end: self.leader_end(shard),
@@ -192,23 +197,20 @@ impl ShardController {
         silences.chain(report).chain(resigned).max().unwrap_or_default()
     }
 
-    /// The time until which to wait for more reports, although `chosen` could be elected now. They
-    /// may reveal a better or the requested candidate.
-    fn settled_ms(
+    /// How long after the revocation to wait for more reports, although `chosen` could be elected
+    /// now. They may reveal a better or the requested candidate.
+    fn settle_ms(
         &self,
-        revocation: Revocation,
         shard: &Shard,
         reports: &BTreeMap<NodeId, FencedReport>,
         chosen: NodeId,
         wanted: Wanted,
     ) -> u64 {
         match wanted {
-            Wanted::Prefer(asked) | Wanted::Only(asked) if asked == chosen => revocation.learned_ms,
-            _ if reports.len() == shard.electable.len() => revocation.learned_ms,
-            Wanted::Prefer(_) => revocation.learned_ms.saturating_add(self.options.preferred_ms),
-            Wanted::Only(_) | Wanted::Any => {
-                revocation.learned_ms.saturating_add(self.options.settle_ms)
-            }
+            Wanted::Prefer(asked) | Wanted::Only(asked) if asked == chosen => 0,
+            _ if reports.len() == shard.electable.len() => 0,
+            Wanted::Prefer(_) => self.options.preferred_ms,
+            Wanted::Only(_) | Wanted::Any => self.options.settle_ms,
         }
     }
 }

@@ -29,8 +29,6 @@ pub(super) struct ShardController {
     pub(super) options: ControllerOptions,
     pub(super) own: NodeId,
     pub(super) shard: ShardId,
-    /// A lease's length plus the clock drift over it.
-    pub(super) wait_ms: u64,
     /// The voters' latest observations of the shard's leader.
     pub(super) silences: BTreeMap<NodeId, Received<Silence>>,
     /// The latest report of each of the shard's nodes.
@@ -49,17 +47,11 @@ pub(super) struct ShardController {
 }
 
 impl ShardController {
-    pub(super) fn new(
-        options: ControllerOptions,
-        own: NodeId,
-        shard: ShardId,
-        wait_ms: u64,
-    ) -> Self {
+    pub(super) fn new(options: ControllerOptions, own: NodeId, shard: ShardId) -> Self {
         ShardController {
             options,
             own,
             shard,
-            wait_ms,
             silences: BTreeMap::new(),
             reports: BTreeMap::new(),
             resigned: None,

@@ -77,7 +77,7 @@ impl Controller {
         // A member that has never responded has only just joined.
         let is_gone = |node| {
             input.progress.iter().any(|row| row.node == node && row.heard_ms.is_some())
-                && self.silent_ms(input, node) >= self.options.alive_ms
+                && self.silent_ms(input, node) >= input.alive_ms()
         };
         let present = data().filter(|it| !is_gone(it.node));
         let present = present.map(|it| (state.shard_of(it.node), &it.location.zone));

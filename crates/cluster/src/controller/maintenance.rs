@@ -172,7 +172,7 @@ impl Controller {
     pub(super) fn successor(&self, input: &ControllerInput<'_>) -> Option<NodeId> {
         let leads = |node: NodeId| input.state.shards.values().any(|shard| shard.leader == node);
         let fit = |row: &&ProgressRow| {
-            row.is_voter && row.node != self.own && self.is_caught_up(input, row)
+            row.is_voter && row.node != self.own && Self::is_caught_up(input, row)
         };
         let nodes = input.progress.iter().filter(fit).map(|row| row.node);
         nodes.min_by_key(|&node| {

@@ -21,12 +21,12 @@ mod options;
 mod planning;
 mod rebalance;
 mod requests;
+mod timers;
 mod voters;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{NodeId, ShardId};
 
 use crate::message::{HandoverFailed, Message, Report, Resign, Silence};
@@ -44,14 +44,13 @@ use failover::ShardController;
 use maintenance::Maintenance;
 use rebalance::Rebalancer;
 use requests::PendingRequests;
+use timers::Shortening;
 
 /// The state of one term of Raft leadership.
 #[derive(Debug)]
 pub(crate) struct Controller {
     options: ControllerOptions,
     own: NodeId,
-    /// A lease's length plus the clock drift over it.
-    wait_ms: u64,
     /// Since when this node has led Raft and known all committed entries.
     since_ms: u64,
     shards: BTreeMap<ShardId, ShardController>,
@@ -70,6 +69,7 @@ pub(crate) struct Controller {
     requests: PendingRequests,
     maintenance: Maintenance,
     rebalancer: Rebalancer,
+    shortening: Option<Shortening>,
     /// When the next step is due.
     next_ms: Option<u64>,
 }
@@ -87,15 +87,12 @@ impl Controller {
     pub(crate) fn new(
         options: ControllerOptions,
         own: NodeId,
-        lease_ms: u64,
         now_ms: u64,
         transferred_ms: Option<u64>,
     ) -> Controller {
-        let lease_ms = if is_planted(Defect::GrantWithoutWait) { 0 } else { lease_ms };
         Controller {
             options,
             own,
-            wait_ms: lease_ms.saturating_add(options.drift_ms),
             since_ms: now_ms,
             shards: BTreeMap::new(),
             stepped: None,
@@ -107,6 +104,7 @@ impl Controller {
             requests: PendingRequests::default(),
             maintenance: Maintenance::new(now_ms, transferred_ms),
             rebalancer: Rebalancer::default(),
+            shortening: None,
             next_ms: None,
         }
     }
@@ -122,7 +120,7 @@ impl Controller {
 
     /// A shard's controller, which is about to get input and so is due for a step.
     fn shard(&mut self, id: ShardId, input: &ControllerInput<'_>) -> &mut ShardController {
-        let new = || ShardController::new(self.options, self.own, id, self.wait_ms);
+        let new = || ShardController::new(self.options, self.own, id);
         let shard = self.shards.entry(id).or_insert_with(new);
         shard.wake(input.now_ms);
         shard
@@ -260,6 +258,7 @@ impl Controller {
             shard.answers.drain(..).for_each(|(id, result)| self.requests.answer(id, result, out));
         }
         self.rebalance(input, out);
+        self.settle_timers(input, out);
         self.maintain(input, out);
     }
 

@@ -1,11 +1,12 @@
 //! The settings of the Raft leader's controller. Only `drift_ms` is needed for mutual exclusion of
 //! leaders.
 
-/// Timeouts and limits.
+/// Timeouts and limits. `drift_ms`, the waits of an election, `candidate_ms` and `alive_ms` are
+/// given for the default `failover-timeout`, and grow with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ControllerOptions {
-    /// A leader is revoked once a majority of the voters has had no renewal request for this long.
-    pub failover_ms: u64,
+    /// A voter's report on a leader's silence counts for this long.
+    pub silence_valid_ms: u64,
     /// The most by which two clocks may drift apart during one lease (rule 11).
     pub drift_ms: u64,
     /// How long an election waits for more reports than it needs, counted from the revocation.
@@ -49,7 +50,7 @@ pub struct ControllerOptions {
 impl Default for ControllerOptions {
     fn default() -> ControllerOptions {
         ControllerOptions {
-            failover_ms: 300,
+            silence_valid_ms: 300,
             drift_ms: 25,
             settle_ms: 100,
             preferred_ms: 500,

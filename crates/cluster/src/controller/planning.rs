@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 
 use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
 use super::watch::policy;
@@ -53,9 +53,9 @@ impl ShardController {
         if !shard.electable.contains(&node) {
             return Fitness::NotElectable;
         }
-        let Some(received) = received.filter(|received| {
-            input.now_ms.saturating_sub(received.at_ms) <= self.options.candidate_ms
-        }) else {
+        let Some(received) = received
+            .filter(|received| input.now_ms.saturating_sub(received.at_ms) <= input.candidate_ms())
+        else {
             return Fitness::Silent;
         };
         if !received.value.whole {
@@ -77,9 +77,16 @@ impl ShardController {
             return Outcome::Nobody(ElectionBlocker::Manual);
         }
         let gone = |node: NodeId| shard.granted == Granted::Yes && shard.leader == node;
+        let survives = |voter| !gone(voter) && (voter == self.own || input.is_alive(voter));
+        if !input.quorum.is_met(survives) {
+            let is_known = input.level >= FeatureLevel::V0_3;
+            let blocker =
+                if is_known { ElectionBlocker::NoMajority } else { ElectionBlocker::NoCandidate };
+            return Outcome::Nobody(blocker);
+        }
         let report = |&node: &NodeId| {
             let received = self.reports.get(&node).filter(|_| !gone(node))?;
-            let present = input.now_ms.saturating_sub(received.at_ms) <= self.options.candidate_ms;
+            let present = input.now_ms.saturating_sub(received.at_ms) <= input.candidate_ms();
             let Report { generation, end, whole, intact, healthy, .. } = received.value;
             let report = FencedReport { generation, end, whole, intact, healthy, present };
             present.then_some((node, report))

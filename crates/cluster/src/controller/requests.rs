@@ -143,6 +143,7 @@ impl Controller {
             Request::SetPolicy { keyspace, policy } => {
                 Next::Propose(Command::SetPolicy { keyspace, policy })
             }
+            Request::SetFailoverTimeout(ms) => Next::Propose(Command::SetFailoverTimeout(ms)),
             Request::SetVoters(voters) => Next::Propose(Command::SetVoters(voters)),
             Request::AddVoter(node) => self.add_voter(input, node),
             Request::RemoveVoter(node) => self.remove_voter(input, node),
@@ -177,7 +178,7 @@ impl Controller {
 
     /// Whether this Raft leader is too new to have a report from every electable node that is up.
     fn awaits_reports(&self, input: &ControllerInput<'_>, shard: Option<&Shard>) -> bool {
-        let is_new = input.now_ms.saturating_sub(self.since_ms) <= self.options.candidate_ms;
+        let is_new = input.now_ms.saturating_sub(self.since_ms) <= input.candidate_ms();
         let mut electable = shard.iter().flat_map(|shard| &shard.electable);
         is_new && electable.any(|node| !self.reported.contains_key(node))
     }

@@ -25,20 +25,16 @@ impl Controller {
                 && !input.state.barred.contains(&row.node)
                 && !self.maintenance.leaving.contains_key(&row.node)
                 && !self.maintenance.left.contains_key(&row.node)
-                && self.is_caught_up(input, row)
+                && Self::is_caught_up(input, row)
         };
         input.progress.iter().filter(is_fit).map(|row| row.node)
     }
 
     /// Whether a node is reachable and within [`LAG_MAX`] entries of the commit index.
-    pub(super) fn is_caught_up(&self, input: &ControllerInput<'_>, row: &ProgressRow) -> bool {
-        self.is_alive(input, row)
+    pub(super) fn is_caught_up(input: &ControllerInput<'_>, row: &ProgressRow) -> bool {
+        input.is_alive(row.node)
             && row.matched > Index::ZERO
             && row.matched.0.saturating_add(LAG_MAX) >= input.committed.0
-    }
-
-    fn is_alive(&self, input: &ControllerInput<'_>, row: &ProgressRow) -> bool {
-        row.heard_ms.is_some_and(|at_ms| input.now_ms.saturating_sub(at_ms) < self.options.alive_ms)
     }
 
     pub(super) fn silent_ms(&self, input: &ControllerInput<'_>, node: NodeId) -> u64 {
@@ -48,10 +44,7 @@ impl Controller {
 
     /// Whether the reachable voters would still be a majority without `node`.
     pub(super) fn has_majority_without(&self, input: &ControllerInput<'_>, node: NodeId) -> bool {
-        let is_alive = |voter| {
-            voter == self.own
-                || input.progress.iter().any(|row| row.node == voter && self.is_alive(input, row))
-        };
+        let is_alive = |voter| voter == self.own || input.is_alive(voter);
         without(input.config, node).quorum().is_met(is_alive)
     }
 
@@ -78,13 +71,16 @@ impl Controller {
         input.config.voters.iter().find_map(|&voter| {
             let is_retired = voter != self.own && input.state.is_retired(voter);
             let silent_ms = self.silent_ms(input, voter);
-            if !is_retired && silent_ms < self.options.alive_ms.min(self.options.dead_ms) {
+            if !is_retired && silent_ms < input.alive_ms() {
                 return None;
             }
             let differs = |node| placement(node) != placement(voter);
             let successor = self.candidates(input).min_by_key(|&node| (differs(node), node))?;
-            let wait_ms =
-                if differs(successor) { self.options.dead_ms } else { self.options.alive_ms };
+            let wait_ms = if differs(successor) {
+                self.options.dead_ms.max(input.alive_ms())
+            } else {
+                input.alive_ms()
+            };
             (is_retired || silent_ms >= wait_ms)
                 .then(|| with(without(input.config, voter), successor))
         })
@@ -127,7 +123,7 @@ impl Controller {
             return None;
         }
         let leads = |node| input.state.shards.values().any(|shard| shard.leader == node);
-        let is_silent = |node| self.silent_ms(input, node) >= self.options.alive_ms;
+        let is_silent = |node| self.silent_ms(input, node) >= input.alive_ms();
         let node = spares().max_by_key(|&node| (is_silent(node), !leads(node), node))?;
         Some(without(input.config, node))
     }

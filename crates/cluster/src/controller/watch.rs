@@ -77,13 +77,13 @@ impl ShardController {
             }
     }
 
-    /// Whether a majority of the voters reports that the leader has been silent for `failover_ms`.
+    /// Whether a majority of the voters reports that the leader is silent or has crashed.
     pub(super) fn is_silent(&self, input: &ControllerInput<'_>, shard: &Shard) -> bool {
-        let failover_ms = self.options.failover_ms;
         let misses = |voter| {
             self.silences.get(&voter).is_some_and(|received| {
-                let is_fresh = input.now_ms.saturating_sub(received.at_ms) <= failover_ms;
-                let is_long = received.value.silent_ms >= failover_ms;
+                let age_ms = input.now_ms.saturating_sub(received.at_ms);
+                let is_fresh = age_ms <= self.options.silence_valid_ms;
+                let is_long = received.value.silent_ms >= input.state.timers.timeout_ms;
                 is_fresh && is_long && received.value.epoch == shard.epoch
             })
         };

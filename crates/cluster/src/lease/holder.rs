@@ -37,6 +37,8 @@ struct Lease {
     first_id: u64,
     /// For each voter, the send time of the newest request that it has granted.
     renewed_at: BTreeMap<NodeId, u64>,
+    /// For each voter, the smoothed round trip of a request.
+    round_trips_ms: BTreeMap<NodeId, u64>,
     until_ms: u64,
     next_ms: u64,
 }
@@ -60,6 +62,19 @@ impl LeaseHolder {
         lease.until_ms
     }
 
+    /// Sets the length of the leases that follow.
+    pub(crate) fn set_lease_ms(&mut self, lease_ms: u64) {
+        self.lease_ms = lease_ms;
+    }
+
+    /// The time in which a majority of the voters answers; 0 if it is not known.
+    pub(crate) fn round_trip_ms(&self) -> u64 {
+        let Some(Lease { voters, round_trips_ms, .. }) = &self.lease else { return 0 };
+        // `reached` finds the highest value that a majority has, so the order is reversed.
+        let reversed = voters.reached(|node| Some(u64::MAX - round_trips_ms.get(&node)?));
+        reversed.map_or(0, |ms| u64::MAX - ms)
+    }
+
     pub(crate) fn has_resigned(&self, epoch: Epoch) -> bool {
         self.resigned.is_some_and(|given| given >= epoch)
     }
@@ -79,6 +94,7 @@ impl LeaseHolder {
                 voters: voters.clone(),
                 first_id,
                 renewed_at: BTreeMap::new(),
+                round_trips_ms: BTreeMap::new(),
                 until_ms: 0,
                 next_ms: now_ms,
             }),
@@ -133,6 +149,10 @@ impl LeaseHolder {
         if !is_ours || renewed.sent_ms > now_ms || !lease.voters.contains(from) {
             return;
         }
+        // The estimate falls at once and rises slowly, so that a stall does not count as distance.
+        let sample_ms = now_ms - renewed.sent_ms;
+        let round_trip_ms = lease.round_trips_ms.entry(from).or_default();
+        *round_trip_ms = sample_ms.min(*round_trip_ms + sample_ms.div_ceil(16));
         let newest = lease.renewed_at.entry(from).or_default();
         let sent_ms = if is_planted(Defect::LeaseFromAnswer) { now_ms } else { renewed.sent_ms };
         *newest = sent_ms.max(*newest);

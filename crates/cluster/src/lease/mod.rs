@@ -12,6 +12,8 @@
 //! 3. The Raft leader learns of the commit later still. It then waits `lease_ms + drift_ms` on its
 //!    own clock before it proposes the next grant (`controller::elect`).
 //!
+//! Both times grow with `failover-timeout`. `state::Timers` covers a change of it.
+//!
 //! No two clocks are compared. Their rates must only differ by less than `drift_ms` over one lease.
 //!
 //! Step 2 also holds while the voters change. A request names the leader's configuration, and a

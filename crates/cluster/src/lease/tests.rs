@@ -100,7 +100,7 @@ fn a_voter_with_a_revocation_in_its_log_says_nothing() {
     let mut voter = Voter::default();
     voter.watch(500, Epoch(4), &voters);
     assert_eq!(voter.on_renew(700, &renew, knows), Some(yes(&renew)));
-    assert_eq!((voter.renewed_ms(), voter.leader_end()), (700, end));
+    assert_eq!((voter.failed_at_ms(0), voter.leader_end()), (700, end));
     let fewer = set(&[A, B]);
     let others = set(&[A, C, NodeId(4)]);
     let silent = [
@@ -113,7 +113,7 @@ fn a_voter_with_a_revocation_in_its_log_says_nothing() {
     for view in silent {
         assert_eq!(voter.on_renew(800, &renew, view), None, "{view:?}");
     }
-    assert_eq!(voter.renewed_ms(), 700, "only an answer counts as having heard");
+    assert_eq!(voter.failed_at_ms(0), 700, "only an answer counts as having heard");
     // A voter may lag. An epoch that it does not know yet cannot be revoked in its log.
     let behind = VoterView { epoch: Epoch(3), ..knows };
     assert!(voter.on_renew(900, &renew, behind).is_some());

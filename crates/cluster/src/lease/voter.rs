@@ -31,6 +31,8 @@ pub(crate) struct Voter {
     /// The time of the last renewal, or of the last change of epoch or configuration if that is
     /// later.
     renewed_ms: u64,
+    /// The leader has closed its connection since then.
+    is_disconnected: bool,
     /// The highest log end that a leader has reported.
     leader_end: Position,
 }
@@ -42,8 +44,23 @@ impl Voter {
         if self.epoch < epoch || self.voters != *voters {
             self.epoch = epoch.max(self.epoch);
             self.voters.clone_from(voters);
-            self.renewed_ms = now_ms;
+            (self.renewed_ms, self.is_disconnected) = (now_ms, false);
         }
+    }
+
+    pub(crate) fn on_disconnected(&mut self) {
+        self.is_disconnected = true;
+    }
+
+    /// When the leader counts as failed, unless it asks for a renewal first.
+    pub(crate) fn failed_at_ms(&self, timeout_ms: u64) -> u64 {
+        self.renewed_ms.saturating_add(if self.is_disconnected { 0 } else { timeout_ms })
+    }
+
+    /// The silence to report. A closed connection counts as a full timeout.
+    pub(crate) fn silent_ms(&self, now_ms: u64, timeout_ms: u64) -> u64 {
+        let least_ms = if self.is_disconnected { timeout_ms } else { 0 };
+        now_ms.saturating_sub(self.renewed_ms).max(least_ms)
     }
 
     /// Handles a renewal request. Returns `None` to refuse it.
@@ -61,17 +78,13 @@ impl Voter {
             return None;
         }
         self.watch(now_ms, epoch, view.voters);
-        self.renewed_ms = now_ms;
+        (self.renewed_ms, self.is_disconnected) = (now_ms, false);
         self.leader_end = self.leader_end.max(renew.end);
         Some(Renewed { shard, epoch, generation, id, sent_ms })
     }
 
     pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
-    }
-
-    pub(crate) fn renewed_ms(&self) -> u64 {
-        self.renewed_ms
     }
 
     pub(crate) fn leader_end(&self) -> Position {

@@ -99,16 +99,7 @@ impl ControlState {
     pub fn apply(&mut self, command: &Command) -> Result<(), Refusal> {
         match command {
             Command::Found { member, shard, epoch, policy } => {
-                if !self.members.is_empty() {
-                    return Err(Refusal::Founded);
-                }
-                check_names(member)?;
-                self.members.insert(member.node, member.clone());
-                self.keyspaces.insert(DEFAULT_KEYSPACE.to_owned(), *policy);
-                let founded =
-                    Shard::founded(*epoch, member.node, member.generation, policy.acks.acks);
-                self.shards.insert(*shard, founded);
-                Ok(())
+                self.found(member, *shard, *epoch, *policy)
             }
             Command::Advance { shard, epoch } => self.advance(*shard, *epoch),
             Command::Join(member) => self.join(member, FIRST_SHARD),
@@ -143,13 +134,46 @@ impl ControlState {
                 Ok(())
             }
             Command::Grant { shard, epoch, leader, generation } => {
-                self.grant(*shard, *epoch, *leader, *generation)
+                self.grant(*shard, *epoch, *leader, *generation)?;
+                self.lossless_from.remove(shard);
+                Ok(())
+            }
+            Command::GrantLossless { shard, epoch, leader, generation } => {
+                self.grant(*shard, *epoch, *leader, *generation)?;
+                self.lossless_from.entry(*shard).or_insert(*epoch);
+                Ok(())
+            }
+            Command::SetFailoverTimeout(timeout_ms) => {
+                self.timers.set(*timeout_ms);
+                Ok(())
+            }
+            Command::SettleTimers { changes } => {
+                self.timers.settle(*changes);
+                Ok(())
             }
             Command::Synced { upto, nodes } => {
                 self.note_synced(*upto, nodes);
                 Ok(())
             }
         }
+    }
+
+    fn found(
+        &mut self,
+        member: &Member,
+        shard: ShardId,
+        epoch: Epoch,
+        policy: KeyspacePolicy,
+    ) -> Result<(), Refusal> {
+        if !self.members.is_empty() {
+            return Err(Refusal::Founded);
+        }
+        check_names(member)?;
+        self.members.insert(member.node, member.clone());
+        self.keyspaces.insert(DEFAULT_KEYSPACE.to_owned(), policy);
+        let founded = Shard::founded(epoch, member.node, member.generation, policy.acks.acks);
+        self.shards.insert(shard, founded);
+        Ok(())
     }
 
     fn set_electable(
@@ -205,12 +229,14 @@ impl ControlState {
         if self.is_managed() {
             return Err(Refusal::Managed);
         }
-        let shard = self.shards.get_mut(&shard).ok_or(Refusal::NoShard(shard.0))?;
+        let id = shard;
+        let shard = self.shards.get_mut(&id).ok_or(Refusal::NoShard(id.0))?;
         if epoch < shard.epoch {
             return Err(Refusal::OtherEpoch { given: epoch, present: shard.epoch });
         }
         if epoch > shard.epoch || shard.granted == Granted::Revoked {
             shard.grant(epoch, shard.leader, shard.generation);
+            self.lossless_from.remove(&id);
         }
         Ok(())
     }

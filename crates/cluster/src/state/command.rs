@@ -99,12 +99,32 @@ pub enum Command {
     JoinShard(Member, ShardId),
     /// A change of the shards or the slot map.
     Shards(ShardCommand),
+    /// Sets `failover-timeout`, in milliseconds. This and the following commands need feature level
+    /// 0.3.
+    SetFailoverTimeout(u64),
+    /// No lease is based on a timeout from before this change of `failover-timeout` any more.
+    SettleTimers {
+        /// The number of the change.
+        changes: u64,
+    },
+    /// Like `Grant`, for a leader that provably has every acknowledged write.
+    GrantLossless {
+        /// The shard.
+        shard: ShardId,
+        /// The revoked epoch plus one.
+        epoch: Epoch,
+        /// The new leader.
+        leader: NodeId,
+        /// The process whose report won the election.
+        generation: u64,
+    },
 }
 
 /// Why an epoch was revoked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RevokeReason {
-    /// A majority of the voters had no renewal request for `failover_ms`.
+    /// A majority of the voters saw the leader crash, or had no renewal request for
+    /// `failover-timeout`.
     Silent,
     /// The leader resigned.
     Resigned(ResignReason),

@@ -18,11 +18,12 @@ mod policy;
 mod shard;
 mod sharding;
 mod slots;
+mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::{ClusterId, NodeId, ShardId};
+use trefoil_clock::{ClusterId, Epoch, NodeId, ShardId};
 
 use crate::raft::Index;
 
@@ -38,6 +39,7 @@ pub use sharding::{
     ShardRefusal, Sharding,
 };
 pub use slots::{GROUP_SLOTS, GROUPS, SlotSet, slots_of};
+pub use timers::{Delays, FAILOVER_TIMEOUT_MS, FAILOVER_TIMEOUTS_MS, Timers};
 
 /// The longest region name, zone name or client host, in bytes. It admits any DNS name.
 pub const NAME_BYTES_MAX: usize = 256;
@@ -74,6 +76,13 @@ pub struct ControlState {
     /// The slot map. Snapshots store it separately too.
     #[serde(skip)]
     pub sharding: Sharding,
+    /// The timer policy. Snapshots store it separately too.
+    #[serde(skip)]
+    pub timers: Timers,
+    /// For each shard, the first epoch from which on every leader provably had all acknowledged
+    /// writes when it was elected. Snapshots store it separately too.
+    #[serde(skip)]
+    pub lossless_from: BTreeMap<ShardId, Epoch>,
 }
 
 /// Identifies the last disaster recovery in a cluster's history.
@@ -99,6 +108,8 @@ impl ControlState {
             synced: BTreeMap::new(),
             incarnation: Incarnation::default(),
             sharding: Sharding::default(),
+            timers: Timers::default(),
+            lossless_from: BTreeMap::new(),
         }
     }
 
@@ -107,6 +118,12 @@ impl ControlState {
     #[must_use]
     pub fn is_managed(&self) -> bool {
         self.members.len() > 1 || self.incarnation.count > 0 || !self.sharding.assigned.is_empty()
+    }
+
+    /// Whether the shard's leader provably has every write that was acknowledged in `epoch` or later.
+    #[must_use]
+    pub fn has_all_writes_since(&self, shard: ShardId, epoch: Epoch) -> bool {
+        self.lossless_from.get(&shard).is_some_and(|first| *first <= epoch.next())
     }
 
     /// Panics if an invariant does not hold.

@@ -64,7 +64,7 @@ pub(super) const FOREIGN: &[Parameter] = &[
     switch("crash-memcheck-enabled", "yes", CRASHES),
     switch("jemalloc-bg-thread", "yes", "The allocator is mimalloc."),
     remembered("cluster-config-file", "nodes.conf", CLUSTERS),
-    number("cluster-node-timeout", "15000", CLUSTERS),
+    number("cluster-node-timeout", "15000", "Use `KEYSPACE ALTER default failover-timeout`."),
     switch("cluster-require-full-coverage", "yes", CLUSTERS),
     switch("cluster-allow-reads-when-down", "no", CLUSTERS),
     only("cluster-enabled", "no", "clusters are formed with --join and sharded with --shards"),

@@ -3,6 +3,7 @@
 //! This is the only module that names openraft's types. Its methods queue work, which happens in
 //! [`Engine::run`].
 
+mod clock;
 mod executor;
 mod log;
 mod network;
@@ -19,6 +20,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{EntryPayload, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use trefoil_clock::NodeId;
 
+use self::clock::SlowClock;
 use self::executor::Executor;
 use self::network::{Calls, Network};
 use self::storage::Store;
@@ -48,6 +50,7 @@ pub(crate) enum Input {
 
 pub(crate) struct Engine {
     executor: Executor,
+    clock: SlowClock,
     raft: Rc<openraft::Raft<Types, Store>>,
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     store: Store,
@@ -62,6 +65,7 @@ impl Engine {
         let calls = Calls {
             last_seq: options.seed,
             retransmit_ms: options.heartbeat_ms,
+            percent: 100,
             ..Calls::default()
         };
         let calls = Rc::new(RefCell::new(calls));
@@ -71,7 +75,14 @@ impl Engine {
             openraft::Raft::new(options.node.0, config, network, store.clone(), store.clone());
         let mut executor = Executor::default();
         let raft = executor.block_on(now_ms, raft).expect("a checked log can be loaded");
-        Engine { executor, metrics: raft.metrics(), raft: Rc::new(raft), store, calls }
+        Engine {
+            executor,
+            clock: SlowClock::new(now_ms),
+            metrics: raft.metrics(),
+            raft: Rc::new(raft),
+            store,
+            calls,
+        }
     }
 
     /// The outcome shows in the log: openraft appends nothing for a request that it rejects.
@@ -123,9 +134,11 @@ impl Engine {
         }
     }
 
-    /// Runs openraft until it waits for a message, a timer or the disk.
-    pub(crate) fn run(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        if self.executor.run(now_ms) {
+    /// Runs openraft until it waits for a message, a timer or the disk. From now on, its timeouts
+    /// take `percent` / 100 times as long.
+    pub(crate) fn run(&mut self, now_ms: u64, percent: u64, out: &mut Vec<Action>) {
+        self.calls.borrow_mut().percent = percent;
+        if self.executor.run(self.clock.advance(now_ms, percent)) {
             out.append(&mut self.calls.borrow_mut().sends);
             if let Err(fatal) = &self.metrics.borrow_watched().running_state {
                 panic!("openraft stopped, although its storage never fails: {fatal}");
@@ -134,7 +147,7 @@ impl Engine {
     }
 
     pub(crate) fn deadline(&self) -> Option<u64> {
-        self.executor.deadline()
+        self.executor.deadline().map(|slow_ms| self.clock.real_ms(slow_ms))
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -23,7 +23,7 @@ use crate::action::Action;
 use crate::message::{Body, CallId, Message, Request, Response};
 
 /// Transmissions of a request before the RPC fails.
-const ATTEMPTS: usize = 20;
+const ATTEMPTS: u64 = 20;
 /// A large request is given time to cross a link of this speed before it is retransmitted.
 const BYTES_PER_MS: u64 = 1_000;
 
@@ -32,6 +32,8 @@ const BYTES_PER_MS: u64 = 1_000;
 pub(super) struct Calls {
     pub(super) last_seq: u64,
     pub(super) retransmit_ms: u64,
+    /// How much the clock is slowed down. Retransmissions keep their pace, and go on for longer.
+    pub(super) percent: u64,
     pub(super) outgoing: BTreeMap<(NodeId, CallId), oneshot::Sender<Response>>,
     pub(super) incoming: BTreeSet<(NodeId, CallId)>,
     pub(super) sends: Vec<Action>,
@@ -62,9 +64,10 @@ impl Client {
     async fn call(&self, vote: &Vote, request: Request) -> Option<Response> {
         let (sender, mut response) = oneshot::channel();
         let call = self.register(vote, sender);
+        let Calls { retransmit_ms, percent, .. } = *self.calls.borrow();
         let wait_ms =
-            self.calls.borrow().retransmit_ms + request.payload_bytes() as u64 / BYTES_PER_MS;
-        for _ in 0..ATTEMPTS {
+            (retransmit_ms * 100 / percent).max(1) + request.payload_bytes() as u64 / BYTES_PER_MS;
+        for _ in 0..ATTEMPTS * percent / 100 {
             self.calls.borrow_mut().send(self.target, call, Body::Request(request.clone()));
             if let Ok(response) =
                 Runtime::timeout(Duration::from_millis(wait_ms), &mut response).await

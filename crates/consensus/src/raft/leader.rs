@@ -8,6 +8,9 @@ use crate::config::Config;
 use crate::engine::Input;
 use crate::entry::{Index, Term};
 
+/// A leader steps down when one sync takes this many election timeouts.
+const HUNG_DISK_TIMEOUTS: u64 = 4;
+
 /// The state of one term as leader.
 pub(super) struct Leadership {
     term: Term,
@@ -133,7 +136,15 @@ impl Raft {
         let index = self.last().next();
         self.submit(input);
         self.run(out);
-        if self.last() == index { Ok(index) } else { Err(Refused::NoQuorum) }
+        if self.last() == index {
+            return Ok(index);
+        }
+        // openraft also refuses if the responses arrive, and take longer than its timeouts.
+        if self.is_ready() && self.quorum.is_met(|node| self.is_reachable(node)) {
+            let since_ms = self.now_ms.saturating_sub(self.stretched(self.options.election_max_ms));
+            self.pacing.back_off_unless_since(self.now_ms, since_ms);
+        }
+        Err(Refused::NoQuorum)
     }
 
     /// Leaves a committed joint configuration, and then hands over if this node no longer votes.
@@ -158,7 +169,7 @@ impl Raft {
     }
 
     fn is_recent(&self, at_ms: u64) -> bool {
-        self.now_ms - at_ms < self.options.election_max_ms
+        self.now_ms - at_ms < self.stretched(self.options.election_max_ms)
     }
 
     fn is_reachable(&self, node: NodeId) -> bool {
@@ -179,11 +190,24 @@ impl Raft {
         }
     }
 
+    /// Whether this leader's heartbeats only keep the other voters from electing one that can commit.
+    fn is_disk_hung(&self) -> bool {
+        let limit_ms = self.stretched(HUNG_DISK_TIMEOUTS * self.options.election_max_ms);
+        self.unsynced_ms(self.now_ms) >= limit_ms
+            && self.quorum.is_met(|node| node != self.options.node && self.is_reachable(node))
+    }
+
     pub(super) fn on_leader_timeout(&mut self) {
         let Some(leadership) = &self.leadership else { return };
         let has_quorum = self.is_recent(leadership.since_ms)
             || self.quorum.is_met(|node| self.is_reachable(node));
-        if !has_quorum || leadership.transfer.is_some_and(|(_, at_ms)| !self.is_recent(at_ms)) {
+        let is_transfer_over = leadership.transfer.is_some_and(|(_, at_ms)| !self.is_recent(at_ms));
+        self.pacing.on_leading(self.now_ms);
+        if !has_quorum {
+            // The followers may only be slow to answer.
+            self.pacing.back_off(self.now_ms);
+        }
+        if !has_quorum || is_transfer_over || self.is_disk_hung() {
             // An openraft leader neither steps down nor cancels a transfer. Restarting the engine
             // does both, and is as safe as restarting the process.
             self.engine = None;

@@ -2,6 +2,7 @@
 //! liveness. openraft decides everything that safety depends on.
 
 mod leader;
+mod pacing;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -14,11 +15,12 @@ use rand::{RngExt, SeedableRng};
 use trefoil_clock::NodeId;
 
 use self::leader::Leadership;
+use self::pacing::Pacing;
 use crate::action::{Action, Refused, Role, Ticket};
 use crate::config::{Config, Quorum};
 use crate::engine::{Engine, Input, Log};
 use crate::entry::{Index, Term};
-use crate::message::{Body, Message, Request};
+use crate::message::{Body, Message, Request, Response};
 use crate::options::Options;
 use crate::start::{Start, StartError};
 
@@ -40,6 +42,7 @@ pub struct Raft {
     /// The leader that last reset the election timer, and its term.
     followed: Option<(Term, NodeId)>,
     election_at_ms: u64,
+    pacing: Pacing,
     /// The term and role last reported to the caller.
     reported: (Term, Role),
 }
@@ -64,6 +67,7 @@ impl Raft {
             leadership: None,
             followed: None,
             election_at_ms: now_ms,
+            pacing: Pacing::new(),
             reported,
         };
         raft.load_config();
@@ -92,9 +96,14 @@ impl Raft {
                 if call.term >= self.term() =>
             {
                 self.followed = Some((call.term, from));
+                self.pacing.on_following();
                 self.reset_election_timer();
             }
             Body::Request(_) => {}
+            Body::Response(Response::Voted { granted: true, .. }) => {
+                self.pacing.on_granted(from);
+                self.note_response(from, call.term);
+            }
             Body::Response(_) => self.note_response(from, call.term),
         }
         match (&mut self.engine, body) {
@@ -109,6 +118,7 @@ impl Raft {
     /// Reports that all writes up to `ticket` are synced.
     pub fn on_persisted(&mut self, now_ms: u64, ticket: Ticket, out: &mut Vec<Action>) {
         self.set_time(now_ms);
+        self.pacing.on_persisted(self.now_ms, ticket);
         if !self.log.borrow().is_vote_synced() {
             // The vote only leaves now, so the election needs a full timeout from here.
             self.reset_election_timer();
@@ -128,6 +138,7 @@ impl Raft {
             self.on_leader_timeout();
         } else if self.election_at_ms <= self.now_ms {
             self.followed = None;
+            self.pacing.on_election_timeout(self.now_ms, self.options.node, &self.quorum);
             self.reset_election_timer();
             if self.log.borrow().is_vote_synced() {
                 // openraft ignores this on a learner.
@@ -169,6 +180,15 @@ impl Raft {
         Ok(())
     }
 
+    /// Multiplies the election timeouts by `percent` / 100, for voters that are far apart.
+    pub fn stretch_timeouts(&mut self, percent: u64) {
+        self.pacing.set_percent(percent);
+    }
+
+    fn stretched(&self, ms: u64) -> u64 {
+        ms * self.pacing.percent(self.options.election_min_ms) / 100
+    }
+
     fn set_time(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
     }
@@ -189,10 +209,13 @@ impl Raft {
         if self.engine.is_none() && self.log.borrow().is_synced() {
             self.start_engine();
         }
+        let percent = self.stretched(100);
         if let Some(engine) = &mut self.engine {
-            engine.run(self.now_ms, out);
+            engine.run(self.now_ms, percent, out);
         }
+        let before = out.len();
         if self.log.borrow_mut().drain(out) {
+            self.pacing.note_writes(self.now_ms, &out[before..]);
             self.load_config();
         }
         self.track_leadership();
@@ -220,6 +243,7 @@ impl Raft {
 
     fn reset_election_timer(&mut self) {
         let timeout_ms = self.options.election_min_ms..=self.options.election_max_ms;
-        self.election_at_ms = self.now_ms.saturating_add(self.rng.random_range(timeout_ms));
+        let timeout_ms = self.rng.random_range(timeout_ms);
+        self.election_at_ms = self.now_ms.saturating_add(self.stretched(timeout_ms));
     }
 }

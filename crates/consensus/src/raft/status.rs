@@ -104,6 +104,18 @@ impl Raft {
         self.log.borrow().durable
     }
 
+    /// How long this node's recent syncs took.
+    #[must_use]
+    pub fn sync_ms(&self) -> u64 {
+        self.pacing.sync_ms()
+    }
+
+    /// How long the sync in progress has taken so far; 0 if there is none.
+    #[must_use]
+    pub fn unsynced_ms(&self, now_ms: u64) -> u64 {
+        self.pacing.unsynced_ms(now_ms)
+    }
+
     /// The last entry that the snapshot covers.
     #[must_use]
     pub fn snapshot_index(&self) -> Index {

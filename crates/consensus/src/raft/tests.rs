@@ -28,6 +28,8 @@ struct Cluster {
     loss: f64,
     /// The probability that a disk completes a write in one step.
     sync_rate: f64,
+    /// The nodes whose disks complete a write only at multiples of a time.
+    sync_every_ms: BTreeMap<usize, u64>,
     isolated: BTreeSet<usize>,
     committed: BTreeMap<Index, Entry>,
     leaders: BTreeMap<Term, usize>,
@@ -54,6 +56,7 @@ impl Cluster {
             delay_ms: 0..20,
             loss: 0.0,
             sync_rate: 1.0,
+            sync_every_ms: BTreeMap::new(),
             isolated: BTreeSet::new(),
             committed: BTreeMap::new(),
             leaders: BTreeMap::new(),
@@ -140,6 +143,10 @@ impl Cluster {
             }
             for slot in 0..NODES {
                 if self.rng.random_bool(self.sync_rate)
+                    && self
+                        .sync_every_ms
+                        .get(&slot)
+                        .is_none_or(|ms| self.now_ms.is_multiple_of(*ms))
                     && let Some((ticket, write)) = self.nodes[slot].unsynced.pop_front()
                 {
                     self.nodes[slot].disk.apply(write);
@@ -266,6 +273,55 @@ fn round_trips_may_exceed_the_heartbeat_interval() {
     cluster.run(2_000);
     cluster.assert_available();
     assert_eq!(cluster.leaders.len(), 1);
+}
+
+/// Isolates the leader, and checks that a successor commits and then keeps its term.
+fn assert_stable_successor(mut cluster: Cluster) {
+    cluster.isolated.insert(0);
+    cluster.run(60_000);
+    let leader = cluster.leader().expect("a leader is elected");
+    let term = cluster.nodes[leader].raft.term();
+    for _ in 0..5 {
+        let mut attempts = (0..30).map(|_| {
+            cluster.run(500);
+            cluster.propose(leader)
+        });
+        let index = attempts.find_map(Result::ok).expect("a proposal is accepted");
+        cluster.run(6_000);
+        assert!(cluster.committed.contains_key(&index));
+    }
+    assert_eq!(cluster.nodes[leader].raft.term(), term);
+}
+
+#[test]
+fn elections_back_off_until_they_succeed_on_slow_disks() {
+    for (seed, sync_ms) in (0..12).zip([500, 900, 2_000].into_iter().cycle()) {
+        let mut cluster = Cluster::new(seed);
+        cluster.sync_every_ms = (0..NODES).map(|slot| (slot, sync_ms + 10 * slot as u64)).collect();
+        assert_stable_successor(cluster);
+    }
+}
+
+#[test]
+fn elections_back_off_until_they_succeed_over_long_round_trips() {
+    for (seed, one_way_ms) in (0..12).zip([100, 300, 800].into_iter().cycle()) {
+        let mut cluster = Cluster::new(seed);
+        cluster.delay_ms = one_way_ms..one_way_ms + 20;
+        assert_stable_successor(cluster);
+    }
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_gives_way() {
+    let mut cluster = Cluster::new(1);
+    cluster.sync_every_ms.insert(0, u64::MAX);
+    cluster.propose(0).expect("node 0 leads");
+    cluster.run(5_000);
+    let leader = cluster.leader().expect("another voter is elected");
+    assert_ne!(leader, 0);
+    let index = cluster.propose(leader).expect("it leads");
+    cluster.run(500);
+    assert!(cluster.committed.contains_key(&index));
 }
 
 #[test]

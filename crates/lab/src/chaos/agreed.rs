@@ -13,7 +13,13 @@ use crate::wait::wait_until;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Nemesis {
-    pub(super) fn strike_agreed(&mut self, fault: Fault, leader: usize) -> Result<()> {
+    /// `victim` is the node for a partial failure.
+    pub(super) fn strike_agreed(
+        &mut self,
+        fault: Fault,
+        leader: usize,
+        victim: usize,
+    ) -> Result<()> {
         match fault {
             Fault::KillFollower | Fault::RestartFollower => self.restart_follower(fault)?,
             Fault::PauseFollower => {
@@ -21,6 +27,7 @@ impl Nemesis {
                 self.pause(follower)?;
             }
             Fault::AlterAcks => self.alter_agreed()?,
+            _ if fault.is_partial() && victim != leader => self.fail_in_part(fault, victim)?,
             _ => return self.take_away(leader, fault),
         }
         find_leader(&self.nodes)
@@ -31,6 +38,7 @@ impl Nemesis {
         self.terms.end(&self.nodes, true);
         match fault {
             Fault::PauseLeader => self.pause(leader)?,
+            _ if fault.is_partial() => self.fail_in_part(fault, leader)?,
             Fault::Failover => {
                 // Refused while nobody else has caught up.
                 wait_until("the leader hands over", PATIENCE, || {

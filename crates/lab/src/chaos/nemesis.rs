@@ -18,6 +18,7 @@ use super::failover::{self, Acks, Plan};
 use super::nodes::Nodes;
 use super::proxy::Weather;
 use super::terms::Terms;
+use super::topology::Topology;
 use crate::wait::wait_until;
 
 /// How long a node may take to answer after a start.
@@ -38,11 +39,19 @@ pub(super) enum Fault {
     SlowLink,
     Failover,
     AlterAcks,
+    /// These three hit any node of a cluster with several groups.
+    Kill,
+    Restart,
+    Pause,
+    SlowDisk,
+    HungDisk,
+    StuckWorker,
+    ClockStep,
 }
 
 impl Fault {
     /// Kinds, and how often each comes.
-    const WEIGHTS: [(Fault, u32); 12] = [
+    const WEIGHTS: [(Fault, u32); 19] = [
         (Fault::KillFollower, 4),
         (Fault::KillLeader, 3),
         (Fault::RestartFollower, 1),
@@ -55,11 +64,27 @@ impl Fault {
         (Fault::SlowLink, 2),
         (Fault::Failover, 4),
         (Fault::AlterAcks, 2),
+        (Fault::Kill, 3),
+        (Fault::Restart, 1),
+        (Fault::Pause, 2),
+        (Fault::SlowDisk, 2),
+        (Fault::HungDisk, 2),
+        (Fault::StuckWorker, 2),
+        (Fault::ClockStep, 2),
     ];
+
+    pub(super) fn is_partial(self) -> bool {
+        self >= Fault::SlowDisk
+    }
+
+    fn is_for_groups(self) -> bool {
+        matches!(self, Fault::Kill | Fault::Restart | Fault::Pause)
+    }
 
     /// Whether a single node can't have it.
     fn needs_followers(self) -> bool {
         !matches!(self, Fault::KillLeader | Fault::RestartLeader | Fault::PauseLeader)
+            && !self.is_partial()
     }
 
     /// Nodes that agree on their leader tell each other where they are: no link of ours is between them.
@@ -81,6 +106,13 @@ impl Fault {
             Fault::SlowLink => "slow link",
             Fault::Failover => "failover that a person asked for",
             Fault::AlterAcks => "other acks for a while",
+            Fault::Kill => "kill -9",
+            Fault::Restart => "clean restart",
+            Fault::Pause => "SIGSTOP",
+            Fault::SlowDisk => "slow disk",
+            Fault::HungDisk => "hung disk",
+            Fault::StuckWorker => "stuck worker",
+            Fault::ClockStep => "clock step",
         }
     }
 }
@@ -88,7 +120,7 @@ impl Fault {
 /// See the module.
 pub(super) struct Nemesis {
     pub(super) nodes: Arc<Nodes>,
-    rng: SmallRng,
+    pub(super) rng: SmallRng,
     pub(super) acks: Acks,
     pub(super) faults: BTreeMap<Fault, u64>,
     pub(super) terms: Terms,
@@ -117,7 +149,9 @@ impl Nemesis {
         let (alone, by_hand) = (self.nodes.count() == 1, self.nodes.by_hand());
         let weight = |(fault, weight): &(Fault, u32)| {
             let never = alone && fault.needs_followers() || !by_hand && fault.needs_links();
-            if never { 0 } else { *weight }
+            let has_groups = self.nodes.topology() != Topology::SingleLeader;
+            let fits = fault.is_partial() || fault.is_for_groups() == has_groups;
+            if never || !fits { 0 } else { *weight }
         };
         let drawn = Fault::WEIGHTS.choose_weighted(&mut self.rng, weight);
         drawn.expect("some faults need no followers").0
@@ -134,8 +168,12 @@ impl Nemesis {
 
     fn strike(&mut self, fault: Fault) -> Result<()> {
         let leader = self.nodes.leader();
+        if self.nodes.topology() != Topology::SingleLeader {
+            return self.strike_any_node(fault);
+        }
+        let victim = self.rng.random_range(0..self.nodes.count());
         if !self.nodes.by_hand() {
-            return self.strike_agreed(fault, leader);
+            return self.strike_agreed(fault, leader, victim);
         }
         match fault {
             Fault::KillFollower | Fault::RestartFollower => self.restart_follower(fault),
@@ -161,6 +199,7 @@ impl Nemesis {
             }
             Fault::Failover => self.fail_over(leader),
             Fault::AlterAcks => self.alter(leader),
+            _ => self.fail_in_part(fault, victim),
         }
     }
 

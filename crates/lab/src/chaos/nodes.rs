@@ -10,9 +10,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
-use super::failover::Acks;
+use super::Options;
+use super::partial::Preload;
 use super::proxy::{Link, Weather};
 use super::resp::{Connection, Reply};
+use super::topology::Topology;
 use crate::ports::free_ports;
 use crate::process::Process;
 
@@ -32,6 +34,8 @@ struct Node {
 /// All nodes, and what the harness knows of them.
 pub(super) struct Nodes {
     binary: PathBuf,
+    preload: Preload,
+    topology: Topology,
     acks: String,
     /// Nobody but this harness says who leads.
     by_hand: bool,
@@ -43,13 +47,9 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Chooses ports and opens links; starts nothing.
-    pub(super) fn new(
-        binary: &Path,
-        dir: &Path,
-        count: usize,
-        acks: Acks,
-        by_hand: bool,
-    ) -> Result<Nodes> {
+    pub(super) fn new(binary: &Path, dir: &Path, options: &Options) -> Result<Nodes> {
+        let Options { topology, acks, by_hand, .. } = *options;
+        let count = options.count();
         let mut ports = free_ports(2 * count)?;
         let peer_ports = ports.split_off(count);
         let mut nodes = Vec::new();
@@ -63,8 +63,28 @@ impl Nodes {
             nodes.push(Node { client_port, peer_port, dir, process: Mutex::new(None), links });
         }
         let (leader, term) = (AtomicUsize::new(0), AtomicU64::new(0));
-        let (binary, acks) = (binary.to_path_buf(), acks.to_string());
-        Ok(Nodes { binary, acks, by_hand, nodes, leader, term })
+        let (binary, acks) = (std::path::absolute(binary)?, acks.to_string());
+        let preload = Preload::new(dir)?;
+        Ok(Nodes { binary, preload, topology, acks, by_hand, nodes, leader, term })
+    }
+
+    pub(super) fn topology(&self) -> Topology {
+        self.topology
+    }
+
+    /// The directory whose files inject faults into a node.
+    pub(super) fn fault_dir(&self, node: usize) -> PathBuf {
+        self.nodes[node].dir.with_extension("faults")
+    }
+
+    /// Fails with the output of `trefoil status` unless that is HEALTHY.
+    pub(super) fn check_status(&self, node: usize) -> Result<()> {
+        let port = self.client_port(node).to_string();
+        let output = Command::new(&self.binary).args(["status", "--port", &port]).output()?;
+        if !output.status.success() {
+            bail!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+        }
+        Ok(())
     }
 
     pub(super) fn by_hand(&self) -> bool {
@@ -125,10 +145,16 @@ impl Nodes {
         command.arg("server").arg("--data-dir").arg(dir);
         command.args(["--port", &client_port.to_string()]);
         command.args(["--peer", &format!("127.0.0.1:{peer_port}")]);
-        command.args(["--http", "off", "--threads", "1", "--acks", &self.acks]);
+        command.args(["--http", "off", "--failover-per-minute-max", "0"]);
+        command.args(self.topology.flags(node).split_whitespace());
+        match self.topology {
+            Topology::SingleLeader => command.args(["--threads", "1", "--acks", &self.acks]),
+            // The default policy of three nodes is `semi-sync:1`.
+            _ => command.args(["--threads", "2"]),
+        };
+        self.preload.apply(&mut command, &self.fault_dir(node))?;
         if let Some(member) = follow.filter(|_| !self.by_hand) {
             command.args(["--join", &format!("127.0.0.1:{}", self.nodes[member].peer_port)]);
-            command.args(["--failover-per-minute-max", "0"]);
         } else if let Some(leader) = follow {
             // REPLICAOF to a port for nodes: only so every link between two nodes is one of ours.
             let role = dir.join("replication.role");

@@ -15,6 +15,9 @@ use super::nodes::Nodes;
 /// Between two looks.
 const PACE: Duration = Duration::from_millis(50);
 
+/// Each group counts its own epochs, so they are recorded in separate ranges.
+const EPOCHS_PER_GROUP: u64 = 1_000_000;
+
 /// What of INFO makes a state of a node; numbers that only grow do not.
 const WORDS: [&str; 9] = [
     "trefoil_role",
@@ -84,9 +87,10 @@ fn look(nodes: &Nodes, seen: &mut Seen) {
             fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.trim().to_owned())
         };
         if value("trefoil_role").as_deref() == Some("leader")
-            && let Some(epoch) = value("epoch").and_then(|epoch| epoch.parse().ok())
+            && let Some(epoch) = value("epoch").and_then(|epoch| epoch.parse::<u64>().ok())
         {
-            seen.leaders.insert((epoch, node));
+            let group = nodes.topology().group_of(node) as u64;
+            seen.leaders.insert((group * EPOCHS_PER_GROUP + epoch, node));
         }
         let words = WORDS.iter().map(|name| value(name).unwrap_or_default());
         state.push(words.collect::<Vec<_>>().join(" "));

@@ -3,6 +3,7 @@
 //! A client never retries. What may have been done is recorded as unknown; what was surely not done
 //! is recorded as refused.
 
+mod anywhere;
 mod client;
 mod collections;
 mod logs;
@@ -22,6 +23,7 @@ use rand::rngs::SmallRng;
 
 use super::nodes::Nodes;
 use super::record::Entry;
+use super::topology::Topology;
 use client::Client;
 pub(crate) use client::REFUSALS;
 pub(super) use collections::element;
@@ -124,8 +126,12 @@ pub(super) fn start(arena: &Arc<Arena>, seed: u64) -> std::io::Result<Vec<JoinHa
         (3, queues::run),
         (2, mixed::run),
     ];
+    let bodies = match arena.nodes.topology() {
+        Topology::SingleLeader => &bodies[..],
+        _ => &[(anywhere::CLIENTS, anywhere::run as Body)],
+    };
     let mut threads = Vec::new();
-    for (count, body) in bodies {
+    for &(count, body) in bodies {
         for index in 0..count {
             let number = threads.len() as u64;
             let rng =

@@ -91,7 +91,7 @@ impl<'c> Ingest<'c> {
         let replica = &*self.context.replica;
         replica.held(self.replayer.writer.now_ms).is_none()
             && replica.log.health() == LogHealth::Writing
-            && !replica.log.is_behind()
+            && !replica.log.holds_writes()
             && !replica.replication.is_blocked()
             && replica.control_plane.lease.holds()
             && replica

@@ -76,10 +76,9 @@ impl<N: ControlNetwork> ControlDriver<N> {
     }
 
     fn on_lease(&mut self, until_ms: u64) {
-        let lease = &self.node.control_plane.lease;
         // The lease shrinks when other nodes become voters, and when it is given up.
-        if self.lease_until_ms.is_some_and(|before| until_ms < before) && lease.is_required() {
-            lease.require();
+        if self.lease_until_ms.is_some_and(|before| until_ms < before) {
+            self.node.control_plane.lease.end();
         }
         self.lease_until_ms = Some(until_ms);
         self.node.renew_lease(until_ms);
@@ -105,6 +104,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
                 self.command_peers(PeerCommand::Forget(*node));
             }
             Event::Fenced { .. } => self.jobs.push(StorageJob::Fence),
+            Event::Unreadable(_) => self.halted = Some(event.clone()),
             _ => {}
         }
         log_event(event);
@@ -121,7 +121,11 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if is_managed {
             self.introduce_members(&view);
         }
+        let has_new_timers = view.state.timers != self.node.control_plane.timers();
         self.node.publish_view(view);
+        if has_new_timers {
+            self.command_peers(PeerCommand::Reconfigure);
+        }
         if is_managed {
             self.become_managed();
         }

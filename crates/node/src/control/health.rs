@@ -1,66 +1,96 @@
-//! Detects that this node is unfit to lead, because its log or a worker makes no progress.
-//!
-//! A short stall does not count. One that outlasts a typical client timeout does.
+//! Runs the watchdog, adds the control plane's own problems, and resigns when this node is stuck.
 
-use trefoil_clock::Lsn;
-use trefoil_cluster::state::ResignReason;
-use trefoil_replica::wal::LogHealth;
+use trefoil_clock::FeatureLevel;
+use trefoil_cluster::control::JoinRefused;
+use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, ResignReason};
+use trefoil_replica::control::network::ControlNetwork;
+use trefoil_replica::health::{Cause, Problem, slow_for_timers};
+use trefoil_replica::readiness::readiness;
 
-use crate::node::Node;
+use super::{ControlDriver, ControlError};
 
-/// A log that cannot be written for this long is failing.
-const DISK_STALL_MS: u64 = 2_000;
-/// A worker whose event loop does not turn for this long is stalled.
-const WORKER_STALL_MS: u64 = 5_000;
+/// The shortest time between two samples.
+const SAMPLE_MS: u64 = 50;
+/// A sync of the control log that takes this long, under the default `failover-timeout`, is stalled.
+const CONTROL_LOG_MS: u64 = 3_000;
+/// The shortest time between two warnings that the timers do not fit.
+const WARNING_MS: u64 = 600_000;
 
-/// The progress of the log and the workers, as of the last check.
-#[derive(Default)]
-pub(super) struct Health {
-    /// The end of the log.
-    appended: Lsn,
-    /// Since when the log has refused or not written its queued records.
-    stuck_since_ms: Option<u64>,
-    /// Each worker's turn counter, and when it last changed.
-    turns: Vec<(i64, u64)>,
-    problem: Option<ResignReason>,
-}
-
-impl Health {
-    pub(super) fn is_healthy(&self) -> bool {
-        self.problem.is_none()
+impl<N: ControlNetwork> ControlDriver<N> {
+    pub(super) fn check_health(&mut self) -> Result<(), ControlError> {
+        if self.now_ms < self.sample_at_ms {
+            return Ok(());
+        }
+        self.sample_at_ms = self.now_ms + SAMPLE_MS;
+        let problems = self.membership_problem().into_iter().chain(self.control_log_problem());
+        self.watchdog.sample(&self.node, self.now_ms, problems.collect());
+        if self.now_ms >= self.warn_at_ms
+            && let Some(problem) = slow_for_timers(&self.node)
+        {
+            self.warn_at_ms = self.now_ms + WARNING_MS;
+            tracing::warn!("{problem}; {}", problem.cause.advice());
+        }
+        self.resign_if_unfit()
     }
 
-    /// Samples the node, and returns the reason why it should not lead, if there is one.
-    pub(super) fn check(&mut self, node: &Node, now_ms: u64) -> Option<ResignReason> {
-        let appended = node.log.appended();
-        let moved = std::mem::replace(&mut self.appended, appended) != appended;
-        let refuses = node.log.health() != LogHealth::Writing;
-        let waits = node.log.bytes() > 0 && !moved;
-        if refuses || waits {
-            self.stuck_since_ms.get_or_insert(now_ms);
-        } else {
-            self.stuck_since_ms = None;
-        }
-        let stuck_ms = self.stuck_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
-        let stalled_ms = self.longest_turn_ms(node, now_ms);
-        self.problem = match (stuck_ms, stalled_ms) {
-            (stuck_ms, _) if stuck_ms >= DISK_STALL_MS => Some(ResignReason::SickDisk),
-            (_, stalled_ms) if stalled_ms >= WORKER_STALL_MS => Some(ResignReason::StalledLoop),
-            _ => None,
+    /// Whether this node's threads and its disk allow it to lead.
+    pub(super) fn is_fit(&self) -> bool {
+        !self.node.vitals.is_stalled() && !self.watchdog.is_log_failing()
+    }
+
+    /// Why this process takes no part in its cluster.
+    fn membership_problem(&self) -> Option<Problem> {
+        let has_no_leader = || {
+            let view = self.node.control_plane.view();
+            view.is_some_and(|view| view.state.is_managed() && view.raft_leader.is_none())
         };
-        self.problem
+        match (&self.halted, self.control.refusal()) {
+            (Some(event), _) => Some(Cause::Rejected.because(event.to_string())),
+            (_, Some(why @ JoinRefused::Removed)) => Some(Cause::Removed.because(why.to_string())),
+            (_, Some(why)) => Some(Cause::Rejected.because(why.to_string())),
+            _ if self.control.is_joining() => Some(self.discovery.problem(&self.network)),
+            _ if has_no_leader() => Some(Cause::PeerRefused.because(self.network.refusal()?)),
+            _ => None,
+        }
     }
 
-    fn longest_turn_ms(&mut self, node: &Node, now_ms: u64) -> u64 {
-        self.turns.resize(node.workers, (-1, now_ms));
-        let mut longest_ms = 0;
-        for (worker, (seen, at_ms)) in self.turns.iter_mut().enumerate() {
-            let turns = node.counters.traffic(worker).turns.get();
-            if std::mem::replace(seen, turns) != turns {
-                *at_ms = now_ms;
-            }
-            longest_ms = longest_ms.max(now_ms.saturating_sub(*at_ms));
+    fn control_log_problem(&self) -> Option<Problem> {
+        let ms = self.control.unsynced_ms(self.now_ms);
+        let text = || format!("the control log has not been synced for {} s", ms / 1_000);
+        (ms >= self.control.state().timers.scale(CONTROL_LOG_MS))
+            .then(|| Cause::ControlLogStalled.because(text()))
+    }
+
+    /// Gives up the lease, if a follower can take over. That needs no help from the threads that may
+    /// be stuck, because no reply leaves without the lease.
+    fn resign_if_unfit(&mut self) -> Result<(), ControlError> {
+        let (node, status) = (&self.node, self.node.control_plane.proposals.standing());
+        let has_lease = self.lease_until_ms.is_some_and(|until_ms| until_ms > 0);
+        let is_current = |epoch: &_| *epoch == self.committed_epoch();
+        let Some(epoch) = status.led.filter(is_current) else { return Ok(()) };
+        if self.is_fit() || !has_lease || !self.may_fail_over() {
+            return Ok(());
         }
-        longest_ms
+        let Err(problem) = readiness(node) else { return Ok(()) };
+        tracing::warn!("stepping down as leader: {problem}");
+        let reason = match problem.cause {
+            // Release 0.2.0 would take `status.end` as final for the other reasons.
+            _ if !node.feature_level.allows(FeatureLevel::V0_3) => ResignReason::Unclean,
+            Cause::DiskStalled | Cause::LogFailed => ResignReason::SickDisk,
+            _ => ResignReason::StalledLoop,
+        };
+        node.control_plane.lease.end();
+        let mut out = Vec::new();
+        self.control.resign(self.now_ms, epoch, status.end, None, reason, &mut out);
+        self.execute(out)
+    }
+
+    /// Under manual failover an unfit leader stays, because it may still answer reads.
+    fn may_fail_over(&self) -> bool {
+        let policy = self.control.state().keyspaces.get(DEFAULT_KEYSPACE);
+        let followers = self.node.replication.followers();
+        self.node.control_plane.is_managed()
+            && policy.is_some_and(|policy| policy.failover == Failover::Automatic)
+            && followers.iter().any(|row| row.is_member && row.state.is_online())
     }
 }

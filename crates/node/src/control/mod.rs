@@ -18,24 +18,24 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use trefoil_clock::ClusterId;
-use trefoil_cluster::control::{Control, ControlOptions, ControlStart, Region, RequestId, Ticket};
+use trefoil_clock::{ClusterId, NodeId};
+use trefoil_cluster::control::{
+    Control, ControlOptions, ControlStart, Event, Region, RequestId, Ticket,
+};
 use trefoil_cluster::raft::{Index, StartError};
 use trefoil_cluster::state::{KeyspacePolicy, Member, PeerAddress};
 use trefoil_gossip::Gossip;
 use trefoil_replica::control::discovery::Discovery;
 use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
 use trefoil_replica::control::storage::StorageJob;
+use trefoil_replica::health::Watchdog;
 use trefoil_replica::manifest::ManifestFile;
 
 use crate::node::Node;
-use health::Health;
 pub use setup::ControlSetup;
 
 /// The longest time between two steps of a cluster member.
 const TICK_MS: u64 = 50;
-/// The longest time between two steps of a lone node.
-const LONE_TICK_MS: u64 = 1_000;
 
 const COPIED_DIRECTORY: &str =
     "Was the data directory copied? Start additional nodes with an empty directory";
@@ -62,6 +62,8 @@ pub enum ControlError {
 pub struct ControlInput {
     /// Messages from other nodes.
     pub messages: Vec<Received>,
+    /// The nodes that have closed their last connection since they sent those messages.
+    pub disconnected: Vec<NodeId>,
     /// Another node's refusal of this process.
     pub rejection: Option<Rejection>,
     /// The writes that have become durable, in order.
@@ -83,7 +85,12 @@ pub struct ControlDriver<N> {
     gossip_refresh_at_ms: u64,
     /// Writes that the caller has not taken yet.
     jobs: Vec<StorageJob>,
-    health: Health,
+    watchdog: Watchdog,
+    sample_at_ms: u64,
+    /// The earliest time for the next warning about the timers.
+    warn_at_ms: u64,
+    /// The event after which this node no longer takes part in the control plane.
+    halted: Option<Event>,
     /// The end of the granted lease, if the node has one.
     lease_until_ms: Option<u64>,
     /// The ids under which clients wait for the requests in progress.
@@ -140,7 +147,10 @@ impl<N: ControlNetwork> ControlDriver<N> {
             gossip_seed: !seed,
             gossip_refresh_at_ms: 0,
             jobs: Vec::new(),
-            health: Health::default(),
+            watchdog: Watchdog::default(),
+            sample_at_ms: 0,
+            warn_at_ms: 0,
+            halted: None,
             lease_until_ms: None,
             requests: BTreeMap::new(),
             policy: None,
@@ -167,6 +177,11 @@ impl<N: ControlNetwork> ControlDriver<N> {
         for message in &input.messages {
             self.on_message(message)?;
         }
+        for node in input.disconnected {
+            let mut out = Vec::new();
+            self.control.on_disconnected(self.now_ms, node, &mut out);
+            self.execute(out)?;
+        }
         self.step_discovery()?;
         for ticket in input.persisted {
             let mut out = Vec::new();
@@ -174,7 +189,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             self.execute(out)?;
         }
         self.submit_proposals()?;
-        self.resign_if_unhealthy();
+        self.check_health()?;
         if self.control.deadline().is_some_and(|at_ms| at_ms <= self.now_ms) {
             let mut out = Vec::new();
             self.control.on_timeout(self.now_ms, &mut out);
@@ -188,7 +203,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
     /// The latest time for the next step.
     #[must_use]
     pub fn deadline(&self) -> u64 {
-        let tick_ms = if self.node.control_plane.is_managed() { TICK_MS } else { LONE_TICK_MS };
+        let tick_ms =
+            if self.node.control_plane.is_managed() { TICK_MS } else { Watchdog::INTERVAL_MS };
         let lease_end = self.lease_until_ms.filter(|&until_ms| until_ms > self.now_ms);
         let deadlines = [self.control.deadline(), self.gossip_deadline(), lease_end];
         deadlines.into_iter().flatten().fold(self.now_ms + tick_ms, u64::min)

@@ -2,10 +2,9 @@
 
 use trefoil_clock::Epoch;
 use trefoil_cluster::control::LocalReport;
-use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, ResignReason};
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::control_plane::{Electable, Resigned};
-use trefoil_replica::replication::{FollowerState, PeerCommand};
+use trefoil_replica::replication::FollowerState;
 
 use super::{ControlDriver, ControlError};
 
@@ -14,6 +13,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let now_ms = self.now_ms;
         let mut out = Vec::new();
         let free = self.node.settings.replication.failovers_free();
+        self.control.set_feature_level(self.node.feature_level.agreed());
         self.control.limit_failovers(now_ms, free, &mut out);
         // This precedes the report, which shows that the node no longer leads, but not why.
         if let Some(resigned) = self.node.control_plane.proposals.take_resigned() {
@@ -64,42 +64,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
             applied: self.node.keyspace.sequencer().last_lsn(),
             whole: status.whole,
             intact: status.intact,
-            healthy: self.health.is_healthy(),
+            healthy: self.is_fit(),
             caught_up: caught_up.map(|row| row.node).collect(),
-        }
-    }
-
-    /// A leader whose log or workers are stuck steps down, if a follower can take over.
-    pub(super) fn resign_if_unhealthy(&mut self) {
-        if let Some(reason) = self.health.check(&self.node, self.now_ms)
-            && self.node.replication.is_leading()
-            && self.node.control_plane.is_managed()
-            && !self.is_failover_manual()
-            && self.has_online_follower()
-        {
-            tracing::warn!("stepping down as leader: {}", describe(reason));
-            self.command_peers(PeerCommand::StepDown(reason));
-        }
-    }
-
-    /// Under manual failover an unhealthy leader stays, because it may still answer reads.
-    fn is_failover_manual(&self) -> bool {
-        let policy = self.control.state().keyspaces.get(DEFAULT_KEYSPACE);
-        policy.is_some_and(|policy| policy.failover == Failover::Manual)
-    }
-
-    fn has_online_follower(&self) -> bool {
-        let followers = self.node.replication.followers();
-        followers.iter().any(|row| row.is_member && row.state.is_online())
-    }
-}
-
-fn describe(reason: ResignReason) -> &'static str {
-    match reason {
-        ResignReason::SickDisk => "the write-ahead log cannot be written",
-        ResignReason::StalledLoop => "a worker thread is stalled",
-        ResignReason::Asked | ResignReason::Stopping | ResignReason::Unclean => {
-            "a step-down was requested"
         }
     }
 }

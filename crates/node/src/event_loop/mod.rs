@@ -190,6 +190,7 @@ impl EventLoop {
     /// Takes one turn.
     pub fn step(&mut self) {
         assert!(self.scripts.running.is_none(), "turns do not nest");
+        self.worker.node.vitals.on_worker_turn(self.worker.index);
         self.wake_up();
         self.read_links();
         if matches!(self.phase, Phase::Draining { .. }) {
@@ -463,6 +464,10 @@ impl EventLoop {
         let place = (self.worker.index as u32, token.0 as u32);
         let record = node.clients.register(place, ends.peer, ends.local, self.worker.writer.now_ms);
         let mut session = Session::new(record, node.first_restrictions());
+        session.record.mark(Mark::ACCEPTED);
+        if session.restrictions.has(Restrictions::UNAUTHENTICATED) {
+            session.record.mark(Mark::UNAUTHENTICATED);
+        }
         match ends.kind {
             ListenerKind::Unix => session.record.mark(Mark::UNIX),
             ListenerKind::Sentinel => session.restrictions.set(Restrictions::SENTINEL),

@@ -48,6 +48,7 @@ impl Worker {
         if restrictions.has(Restrictions::UNAUTHENTICATED) {
             if !self.node.requires_auth() {
                 session.restrictions.clear(Restrictions::UNAUTHENTICATED);
+                session.record.unmark(Mark::UNAUTHENTICATED);
             } else if !entry.spec.flags.has(Flags::NO_AUTH) {
                 return Some(self.reject(session, NOAUTH, out));
             }

@@ -105,7 +105,7 @@ impl Worker {
                 }
                 if entry.spec.flags.has(Flags::WRITE) {
                     self.publish_much();
-                    if self.node.log.is_behind() {
+                    if self.node.log.holds_writes() {
                         return Ran::independent(Flow::Retry);
                     }
                     if self.node.log.health() != LogHealth::Writing {

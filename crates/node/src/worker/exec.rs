@@ -110,7 +110,7 @@ impl Worker {
         }
         if queue.flags().has(Flags::WRITE) {
             self.publish_much();
-            if self.node.log.is_behind() {
+            if self.node.log.holds_writes() {
                 return Ok(Ran::independent(Flow::Retry));
             }
             if self.node.log.health() != LogHealth::Writing {

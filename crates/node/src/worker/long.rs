@@ -174,7 +174,7 @@ impl Worker {
         }
         let writes = entry.spec.flags.has(Flags::WRITE);
         let is_held = self.node.held(self.writer.now_ms).is_some_and(|held| is_paused(held, entry));
-        if is_held || (writes && self.node.log.is_behind()) {
+        if is_held || (writes && self.node.log.holds_writes()) {
             return Some(Ran::independent(Flow::Retry));
         }
         session.restrictions.clear(Restrictions::WAITS);

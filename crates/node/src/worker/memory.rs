@@ -33,6 +33,12 @@ pub(super) enum Room {
 impl Worker {
     /// Evicts keys while more than `limit` bytes are in use. Only outside of any transaction.
     pub(super) fn make_room(&mut self, limit: u64) -> Room {
+        let room = self.free_memory(limit);
+        self.node.vitals.set_out_of_memory(room == Room::None);
+        room
+    }
+
+    fn free_memory(&mut self, limit: u64) -> Room {
         let data = self.memory();
         let Some(regions) = &self.node.regions else { return self.shrink_data(limit) };
         let (metadata, now_ms) = (self.node.keyspace.metadata_memory(), self.writer.now_ms);
@@ -93,7 +99,7 @@ impl Worker {
         if self.writer.following_ms.is_some()
             || self.node.follows_redis()
             || log.health() != LogHealth::Writing
-            || log.is_behind()
+            || log.holds_writes()
             || self.node.held(self.writer.now_ms).is_some()
         {
             return Room::Enough;

@@ -112,7 +112,7 @@ impl Worker {
         let Some(report) = slot.get() else { return Some(Ran::independent(Flow::Wait)) };
         let is_paused =
             self.node.held(self.writer.now_ms).is_some_and(|held| is_paused(held, entry));
-        if is_paused || self.node.log.is_behind() {
+        if is_paused || self.node.log.holds_writes() {
             return Some(Ran::independent(Flow::Retry));
         }
         session.restrictions.clear(Restrictions::WAITS);

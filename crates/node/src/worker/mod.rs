@@ -259,7 +259,7 @@ impl Worker {
     fn sample(&mut self, now_ms: u64) {
         self.next_sample_ms = now_ms + SAMPLE_EVERY_MS;
         self.node.counters.sample(now_ms, self.node.keyspace.used_memory());
-        self.node.timing.on_event(Event::Fsync, self.node.log.take_longest_sync());
+        self.node.timing.on_event(Event::Fsync, self.node.log.syncs.take_longest());
     }
 
     /// Asks for a sync of everything that this worker has written so far.

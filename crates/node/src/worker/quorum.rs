@@ -24,7 +24,7 @@ const FIRST_LINKS_MS: u64 = 1_000;
 const BARRIER_REUSE_MS: u64 = 1_000;
 /// A primary uses no older barrier. A silent primary is replaced soon after this time, and its unconfirmed write would
 /// then have a later timestamp than its successor's writes.
-const PRIMARY_BARRIER_MS_MAX: u64 = 2_000;
+const PRIMARY_BARRIER_MS_MAX: u64 = 1_300;
 
 impl Worker {
     /// Returns the command's outcome if it must wait, be forwarded or be refused, or `None` if it may run.

@@ -129,7 +129,7 @@ impl Worker {
         if self.chores.allowance.is_zero() {
             return;
         }
-        let behind = self.node.log.is_behind() || self.node.log.health() != LogHealth::Writing;
+        let behind = self.node.log.holds_writes() || self.node.log.health() != LogHealth::Writing;
         let paused = self.node.held(self.writer.now_ms).is_some();
         if !self.pass.is_inside() || behind || paused {
             self.chores.allowance = Duration::ZERO;

@@ -102,7 +102,7 @@ impl Fixture {
         let (pipe, address) = (Arc::default(), ([127, 0, 0, 1], 1).into());
         let endpoints = Endpoints { kind: ListenerKind::Resp, peer: address, local: address };
         let accepted = Message::Accepted(Box::new(PipeSocket(Arc::clone(&pipe))), endpoints.into());
-        mailboxes.of(node.client_counts.admit(1).unwrap()).send(accepted);
+        mailboxes.of(node.client_counts.admit(1, |_| false).unwrap()).send(accepted);
 
         let (mut worker, environment) = (Worker::new(node, 0, 1), Manual::default());
         worker.make_deterministic();

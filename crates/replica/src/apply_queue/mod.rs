@@ -126,6 +126,11 @@ impl ApplyQueue {
         self.bytes() > self.bytes_max.load(Ordering::Relaxed) && self.lock().is_committed()
     }
 
+    /// Whether committed records wait for the applier.
+    pub(crate) fn has_work(&self) -> bool {
+        self.lock().has_share()
+    }
+
     /// Limits the queue to an eighth of `maxmemory`, so that a follower that applies slowly stays
     /// close to it. The backlog waits in the leader's log instead.
     pub fn fit_to(&self, maxmemory: u64) {

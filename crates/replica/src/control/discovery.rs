@@ -10,6 +10,7 @@ use trefoil_cluster::state::PeerAddress;
 use trefoil_config::settings::Settings;
 
 use super::network::{ControlNetwork, Received};
+use crate::health::{Cause, Problem};
 
 const PROBE_INTERVAL_MS: u64 = 100;
 /// A node that is still waiting logs the reason after this time, and again when it changes.
@@ -29,6 +30,7 @@ pub struct Discovery {
     probe_at_ms: u64,
     log_at_ms: u64,
     logged: String,
+    reason: String,
 }
 
 impl Discovery {
@@ -59,6 +61,16 @@ impl Discovery {
     /// The nodes at the seed addresses. Empty if a seed is unreachable.
     pub fn seed_nodes(&self, network: &impl ControlNetwork) -> BTreeSet<NodeId> {
         survey(&self.seeds, network).unwrap_or_default()
+    }
+
+    /// Why no cluster has admitted this node yet.
+    pub fn problem(&self, network: &impl ControlNetwork) -> Problem {
+        let reason = match self.bootstrap.is_some() && !self.reason.is_empty() {
+            true => &self.reason,
+            false => "waiting to be admitted",
+        };
+        let unformed = || Cause::Unformed.because(format!("not in a cluster yet: {reason}"));
+        network.refusal().map_or_else(unformed, |text| Cause::PeerRefused.because(text))
     }
 
     /// Ends bootstrap, because a cluster has admitted this node.
@@ -94,10 +106,10 @@ impl Discovery {
         for seed in &self.seeds {
             network.send(Self::CHANNEL, None, seed, &encode(&Message::Probe));
         }
-        let reason = waiting.to_string();
-        if self.log_at_ms <= now_ms && self.logged != reason {
-            tracing::warn!("still trying to join the cluster: {reason}");
-            (self.logged, self.log_at_ms) = (reason, now_ms + LOG_INTERVAL_MS);
+        self.reason = waiting.to_string();
+        if self.log_at_ms <= now_ms && self.logged != self.reason {
+            tracing::warn!("still trying to join the cluster: {}", self.reason);
+            (self.logged, self.log_at_ms) = (self.reason.clone(), now_ms + LOG_INTERVAL_MS);
         }
         false
     }

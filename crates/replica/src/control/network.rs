@@ -34,6 +34,11 @@ pub trait ControlNetwork {
     /// while the address is unreachable.
     fn nodes_at(&self, address: &PeerAddress) -> Option<BTreeSet<NodeId>>;
 
+    /// Why the handshake with a node that is being dialed fails, if it does.
+    fn refusal(&self) -> Option<String> {
+        None
+    }
+
     /// Sets the committed start of each member, for [`Rejection::if_superseded`].
     fn set_members(&mut self, members: Members);
 }

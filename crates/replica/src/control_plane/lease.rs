@@ -1,7 +1,7 @@
 //! The leader lease, which prevents split brain (safety rules 5 to 11). The control thread renews
 //! it. Workers check it after executing commands and before replying. A standalone node needs none.
 //!
-//! Invariants: the expiry time only rises, except in [`Lease::require`]; it is compared with a
+//! Invariants: the expiry time only rises, except in [`Lease::require`] and [`Lease::end`]; it is compared with a
 //! clock reading taken after the commands ran.
 
 use std::sync::OnceLock;
@@ -65,6 +65,12 @@ impl Lease {
     /// Makes the lease required and not yet held.
     pub fn require(&self) {
         self.until_ms.store(0, Ordering::Release);
+    }
+
+    /// Ends the lease now, if it is required.
+    pub fn end(&self) {
+        let end = |until_ms| (until_ms != FREE).then_some(0);
+        let _ = self.until_ms.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end);
     }
 
     /// Stops requiring the lease, because this node is not the leader or is standalone.

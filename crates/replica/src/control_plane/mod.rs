@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use trefoil_clock::Epoch;
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::state::DEFAULT_KEYSPACE;
+use trefoil_cluster::state::{DEFAULT_KEYSPACE, Timers};
 
 pub use failovers::{FailoverState, Failovers};
 pub use lease::Lease;
@@ -93,6 +93,13 @@ impl ControlPlane {
         let max_loss = policy.and_then(|policy| policy.max_loss);
         self.max_loss.store(max_loss.unwrap_or(u64::MAX), Ordering::Release);
         *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
+    }
+
+    /// The cluster's timer policy, or the default one.
+    #[must_use]
+    pub fn timers(&self) -> Timers {
+        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        view.as_ref().map(|view| view.state.timers).unwrap_or_default()
     }
 
     /// The most records that a failover may lose under asynchronous replication, if limited.

@@ -27,6 +27,8 @@ pub struct Cut {
     pub policy: AckPolicy,
     /// Records up to this one had been acknowledged to clients.
     pub acknowledged: Lsn,
+    /// The elections since the records were written prove that none of them was acknowledged.
+    pub is_lossless: bool,
 }
 
 impl Cut {
@@ -40,7 +42,12 @@ impl Cut {
         let was_alone = policy.acks == Acks::Async || replication.is_degraded();
         let acknowledged = if led && was_alone { archive.last } else { replication.commit() };
         let at_ms = replica.keyspace.sequencer().last().hlc.millis().max(replication.stream_ms());
-        Cut { at_ms, policy, acknowledged }
+        let first = replication.epochs().entry_of(archive.first).map(|entry| entry.epoch);
+        let is_lossless = replica.control_plane.view().zip(first).is_some_and(|(view, first)| {
+            view.state.shards.get(&view.shard).is_some_and(|shard| shard.epoch > archive.epoch)
+                && view.state.has_all_writes_since(view.shard, first)
+        });
+        Cut { at_ms, policy, acknowledged, is_lossless }
     }
 }
 
@@ -59,6 +66,8 @@ pub struct Receipt {
     pub records: u64,
     /// How many of them had been acknowledged to clients.
     pub acknowledged: u64,
+    /// It is certain that none of them was. `acknowledged` alone is a lower bound after a restart.
+    pub is_lossless: bool,
     /// Keys that they changed.
     pub keys: u64,
     /// Bytes of their changes.
@@ -88,6 +97,7 @@ pub fn file_receipt<D: Disk>(
         ack_level: cut.policy.level.name().to_string(),
         records: archive.last.0 + 1 - archive.first.0,
         acknowledged,
+        is_lossless: cut.is_lossless && acknowledged == 0,
         ..Receipt::default()
     };
     sum_up(disk, archive, &mut receipt)?;
@@ -131,6 +141,9 @@ fn write<D: Disk>(disk: &D, archive: &str, receipt: &Receipt) -> io::Result<()> 
         receipt.bytes,
         receipt.dropped_at_ms
     );
+    if receipt.is_lossless {
+        text.push_str("lossless yes\n");
+    }
     for key in &receipt.keys_named {
         text.push_str(&format!("key {key}\n"));
     }
@@ -187,6 +200,7 @@ fn parse(id: String, text: &str) -> Receipt {
             "ack-level" => receipt.ack_level = value.to_string(),
             "records" => receipt.records = number(),
             "acknowledged" => receipt.acknowledged = number(),
+            "lossless" => receipt.is_lossless = value == "yes",
             "keys" => receipt.keys = number(),
             "bytes" => receipt.bytes = number(),
             "dropped-at-ms" => receipt.dropped_at_ms = number(),

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use trefoil_clock::{Epoch, Lsn, Position, RegionId, Shards};
+use trefoil_clock::{Epoch, FeatureLevel, Lsn, Position, RegionId, Shards};
 use trefoil_replication::leaderless::{
     Delivered, Hedges, LocalLog, Quorum, QuorumAction, Round, RoundInput,
 };
@@ -11,6 +11,7 @@ use trefoil_wire::peer::RecordBatch;
 
 use crate::regions::Regions;
 use crate::replica::Replica;
+use crate::wal::LogHealth;
 
 impl Regions {
     /// Runs one event, and executes its actions after unlocking the core.
@@ -91,7 +92,10 @@ impl Regions {
             stored: replica.keyspace.holdings().map_or(Shards::COMMON, |owned| owned.serves),
             may_answer: replica.control_plane.lease.holds(),
         };
-        Round::begin(&mut self.quorum_core(), hedges, input)
+        let is_stalled = replica.vitals.is_stalled() || replica.log.health() != LogHealth::Writing;
+        let mut core = self.quorum_core();
+        core.primaries.set_condition(replica.feature_level.allows(FeatureLevel::V0_3), is_stalled);
+        Round::begin(&mut core, hedges, input)
     }
 }
 

@@ -78,7 +78,8 @@ impl Regions {
             let first = homes.keys().find(|it| is_first && **it == own && !have(it).is_empty());
             let rank = |peer: &&RegionId| {
                 let len = have(peer).len();
-                (len > 0 && self.map().is_near(**peer), len)
+                let is_fit = len > 0 && !self.quorum.is_stalled(**peer);
+                (is_fit, len > 0 && self.map().is_near(**peer), len)
             };
             let next = first.or_else(|| homes.keys().max_by_key(rank))?;
             let part = have(next);
@@ -92,7 +93,7 @@ impl Regions {
     }
 
     /// Picks a peer that serves `shards`: the `preferred` one, or else one by `seed`, from this
-    /// zone if possible. Peers that are moving shards are a last resort. A command that
+    /// zone if possible. Peers that are stalled or moving shards are a last resort. A command that
     /// `may_spread` is split rather than sent to another zone.
     pub fn home_of(
         &self,
@@ -110,8 +111,11 @@ impl Regions {
         let Some(first) = have.next() else { return Err(error) };
         let homes = lock(&self.homes);
         let is_up = |peer: &RegionId| self.link(*peer).is_up;
-        let up = std::iter::once(first).chain(have).filter(is_up);
-        let up = up.filter_map(|peer| Some((peer, homes.get(&peer)?)));
+        let mut up: Vec<RegionId> = std::iter::once(first).chain(have).filter(is_up).collect();
+        if !up.iter().all(|peer| self.quorum.is_stalled(*peer)) {
+            up.retain(|peer| !self.quorum.is_stalled(*peer));
+        }
+        let up = up.into_iter().filter_map(|peer| Some((peer, homes.get(&peer)?)));
         let (moving, ready): (Vec<_>, Vec<_>) =
             up.filter(|(_, home)| !is_backing_off(home.node)).partition(|(peer, _)| {
                 self.quorum.is_importing(*peer) || !self.map().shards_of(*peer).includes(shards)

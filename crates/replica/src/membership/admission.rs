@@ -18,6 +18,7 @@ use super::messages::{CHANNEL, MembershipInput};
 use crate::control::discovery::Discovery;
 use crate::control::network::{ControlNetwork, Introduction};
 use crate::data_dir::load_generation;
+use crate::health::{Cause, Problem};
 use crate::manifest::{Manifest, founding_n, live_mode, read_members, write_members};
 
 const ASK_INTERVAL_MS: u64 = 150;
@@ -148,6 +149,14 @@ impl<D: Disk> Admission<D> {
     pub fn introduction(&self) -> Introduction {
         let address = self.request.candidate.endpoints.peer.clone();
         Introduction { address, generation: self.generation }
+    }
+
+    /// Why the node is not a member yet.
+    pub fn problem(&self, network: &impl ControlNetwork) -> Problem {
+        match self.logged.as_str() {
+            "" => self.discovery.problem(network),
+            reason => Cause::Unformed.because(format!("not in a cluster yet: {reason}")),
+        }
     }
 
     /// The time at which the next step is due, unless a message arrives first.

@@ -27,6 +27,8 @@ pub(super) const IDLE_TICK_US: u64 = 50_000;
 const STALL_TIMEOUT_US: u64 = 2_000_000;
 /// How long an escalated subscription lasts.
 const RELAY_ALL_FOR_US: u64 = 30_000_000;
+/// A link that delivers no heartbeat for this long counts as down, although it stays open.
+const SILENT_US: u64 = 5_000_000;
 const RETRY_AFTER_US: u64 = 1_000;
 /// Merged records beyond this size go to the log before their message ends.
 const QUEUED_BYTES_MAX: usize = 512 << 10;
@@ -342,8 +344,12 @@ impl InboundStream {
         }
         let timeout_seconds = rx.replica.settings.replication.repl_timeout_seconds.load(Relaxed);
         let timeout_us = timeout_seconds.max(1).saturating_mul(1_000_000);
-        if self.idle.idle_us(rx.link.receives, now.uptime_us) > timeout_us {
+        let idle_us = self.idle.idle_us(rx.link.receives, now.uptime_us);
+        if idle_us > timeout_us {
             return Err(LinkError::Timeout.into());
+        }
+        if idle_us > SILENT_US && rx.regions().link(rx.peer).is_up {
+            rx.regions().set_link(rx.peer, Some(LinkError::Timeout), now.wall_ms);
         }
         Ok(())
     }

@@ -196,6 +196,8 @@ impl<H: ReceiverHost> LinkDriver for WalReceiver<H> {
             };
             now.uptime_us
         });
+        let is_streaming = matches!(self.state, State::Streaming(_));
+        self.receiving.replica.vitals.on_receiver_turn(self.receiving.peer, is_streaming);
     }
 
     fn deadline_us(&self) -> u64 {

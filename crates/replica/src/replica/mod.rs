@@ -27,6 +27,7 @@ use crate::backup_state::BackupState;
 use crate::clock::NodeClock;
 use crate::control_plane::ControlPlane;
 use crate::exclusive::{ExclusiveGate, Wake};
+use crate::health::Vitals;
 use crate::host::Host;
 use crate::manifest::ManifestFile;
 use crate::outbox::{Kind, Outbox, Posted};
@@ -71,6 +72,8 @@ pub struct Replica {
     pub redis: RedisLinks,
     /// Open exports and the status of the log archive.
     pub backup: BackupState,
+    /// The progress of the threads, and the problems found in it.
+    pub vitals: Vitals,
     /// The slow log and latency events.
     pub timing: Timing,
     /// Flags for conditions that put every command through extra checks, such as a pause. 0 means none.
@@ -136,6 +139,7 @@ impl Replica {
             snapshots: SnapshotStatus::default(),
             redis: RedisLinks::default(),
             backup: BackupState::default(),
+            vitals: Vitals::new(workers),
             timing: Timing::default(),
             special: AtomicU64::new(if regions.is_some() { Replica::MERGES } else { 0 }),
             outbox: Outbox::default(),

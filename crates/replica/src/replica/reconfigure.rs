@@ -12,6 +12,16 @@ use crate::replica::Replica;
 impl Replica {
     /// Changes parameters at run time: all of them, or none.
     pub fn set_config(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
+        let ceiling = self.settings.maxclients_ceiling.load(Relaxed);
+        let clients = pairs.iter().filter(|(name, _)| name.eq_ignore_ascii_case(b"maxclients"));
+        let mut counts = clients.filter_map(|(_, text)| str::from_utf8(text).ok()?.parse().ok());
+        if ceiling > 0 && counts.any(|count: u32| u64::from(count) > ceiling) {
+            let reason = format!(
+                "The operating system is not able to handle the specified number of clients, try \
+                 with {ceiling}"
+            );
+            return Err(ConfigError::Refused { name: "maxclients".into(), reason });
+        }
         trefoil_config::set(&self.settings, pairs)?;
         self.reconfigure();
         Ok(())

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use trefoil_clock::{ClusterId, NodeId};
-use trefoil_cluster::state::{Directive, ResignReason};
+use trefoil_cluster::state::Directive;
 
 use crate::control_plane::Electable;
 
@@ -46,8 +46,6 @@ pub enum PeerCommand {
     },
     /// Abort the handover and keep leading.
     LeadOn,
-    /// Resign without naming a successor.
-    StepDown(ResignReason),
 }
 
 /// The command queue. It is bounded because a command replaces an earlier one of its kind.

@@ -355,21 +355,6 @@ impl<D: Disk> Peers<D> {
         self.replica.host.wake_control();
     }
 
-    /// Resigns immediately, without waiting for followers to catch up.
-    pub(super) fn step_down(&mut self, reason: ResignReason) {
-        if !matches!(self.part, Part::Leading(_)) {
-            return;
-        }
-        let epoch = self.replica.replication.epoch();
-        let last = self.replica.keyspace.sequencer().last_lsn();
-        let end = self.replica.replication.epochs().position(last);
-        self.agreed.fenced = Some(epoch);
-        self.agreed.parting = Some(Resigned { epoch, end, to: None, reason });
-        self.change = Some(Transition::Depose);
-        self.advance_transition();
-        self.report_resignation();
-    }
-
     /// Reports the resignation once this node has stopped acknowledging.
     pub(super) fn report_resignation(&mut self) {
         if self.change.is_none()

@@ -60,7 +60,10 @@ pub(super) fn leader_options(replica: &Replica, identity: Identity) -> LeaderOpt
     LeaderOptions {
         link_timeout_ms: settings.repl_timeout_seconds.load(Relaxed).max(1) * 1_000,
         retained_bytes_max: settings.max_retained_log.load(Relaxed),
-        absent_after_ms: replica.control_plane.is_managed().then_some(ABSENT_AFTER_MS),
+        absent_after_ms: replica
+            .control_plane
+            .is_managed()
+            .then(|| replica.control_plane.timers().scale(ABSENT_AFTER_MS)),
         max_loss: replica.control_plane.max_loss(),
         window_bytes: defaults.window_bytes / scale,
         stream_bytes_max: defaults.stream_bytes_max / scale,

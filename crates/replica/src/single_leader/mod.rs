@@ -195,6 +195,7 @@ impl<D: Disk> Peers<D> {
     /// Processes pending events and timeouts.
     pub fn step(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
+        self.replica.vitals.on_peers_turn();
         self.advance_transition();
         if self.change.is_none() {
             self.take_orders();
@@ -285,11 +286,13 @@ impl<D: Disk> Peers<D> {
         }
     }
 
-    /// Registers an accepted connection. Returns `None` if there are too many links.
+    /// Registers an accepted connection. Returns `None` if there are too many links. The oldest of too
+    /// many handshakes is dropped.
     pub fn on_accepted(&mut self, ip: Option<IpAddr>) -> Option<LinkId> {
-        let greetings = self.inbound.values().filter(|link| link.greeting.is_some()).count();
-        if self.inbound.len() >= LINKS_MAX || greetings >= GREETINGS_MAX {
-            return None;
+        let greetings = self.inbound.iter().filter(|(_, it)| it.greeting.is_some() && !it.dialled);
+        let greetings: Vec<LinkId> = greetings.map(|(link, _)| *link).collect();
+        if self.inbound.len() >= LINKS_MAX || greetings.len() >= GREETINGS_MAX {
+            self.drop_link(*greetings.iter().min()?);
         }
         self.last_link += 1;
         let link = LinkId(self.last_link);
@@ -422,7 +425,6 @@ impl<D: Disk> Peers<D> {
                 }
                 PeerCommand::Published(electable) => self.on_published(&electable),
                 PeerCommand::LeadOn => self.abort_handover(),
-                PeerCommand::StepDown(reason) => self.step_down(reason),
                 PeerCommand::HandOver { to, within_ms } => self.begin_handover(to, within_ms),
             }
         }

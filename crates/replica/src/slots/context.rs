@@ -141,7 +141,7 @@ impl SlotContext {
         let Replica { log, control_plane, .. } = &*self.replica;
         self.replica.held(now.wall_ms).is_none()
             && log.health() == LogHealth::Writing
-            && !log.is_behind()
+            && !log.holds_writes()
             && control_plane.lease.holds()
     }
 }

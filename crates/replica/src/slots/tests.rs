@@ -79,6 +79,7 @@ impl Shard {
             stage: None,
             damped_until_ms: None,
             lease_until_ms: u64::MAX,
+            delays: trefoil_cluster::state::Delays::default(),
         }));
     }
 }

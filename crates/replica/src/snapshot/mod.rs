@@ -11,7 +11,7 @@
 //! (safety rule 13); older snapshots and log segments are deleted only after that.
 
 mod driver;
-mod policy;
+pub(crate) mod policy;
 
 use std::io;
 use std::sync::Arc;

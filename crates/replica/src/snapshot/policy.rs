@@ -34,7 +34,13 @@ pub fn due(replica: &Replica, now_ms: u64) -> Option<Due> {
     let status = &replica.snapshots;
     // The time may have moved back since the last snapshot.
     let rests = now_ms.abs_diff(status.last_attempt_ms()) < AGAIN_AFTER_MS;
-    if !replica.settings.snapshots.load(Relaxed) || status.in_progress() || rests {
+    if status.in_progress() || rests { None } else { needed(replica, now_ms) }
+}
+
+/// Like [`due`], even if a snapshot is running or has just been attempted.
+pub(crate) fn needed(replica: &Replica, now_ms: u64) -> Option<Due> {
+    let status = &replica.snapshots;
+    if !replica.settings.snapshots.load(Relaxed) {
         return None;
     }
     let changes = changes_since(replica);

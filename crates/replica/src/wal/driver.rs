@@ -13,13 +13,14 @@ use std::time::{Duration, Instant};
 
 use trefoil_clock::{Epoch, EpochEntry, Lsn, Origin};
 use trefoil_config::settings::Fsync;
-use trefoil_log::{Disk, EpochCause, Note, Run as LogRun, RunHeader, WriteError, Writer};
+use trefoil_log::{Disk, EpochCause, FrameSeq, Note, Run as LogRun, RunHeader, WriteError, Writer};
 use trefoil_store::record::LogBatch;
 
 use self::segments::Segments;
 use super::group_commit::GroupCommit;
 use super::merge::ReorderBuffer;
 use super::queue::{Extent, LogHealth, LogQueue, LogWork, Stop};
+use super::sync_stats::Clock;
 use super::syncer::Syncer;
 use super::task::{Task, Ticket};
 use crate::data_dir::{SHARD, stream};
@@ -27,7 +28,10 @@ use crate::wal::Received;
 
 /// With more than this queued, writing takes long enough to be left to the log thread.
 const INLINE_BYTES_MAX: usize = 1 << 20;
-const SYNC_EVERY: Duration = Duration::from_secs(1);
+/// Under `fsync everysec`, no write is accepted while an unsynced record is older than this.
+const UNSYNCED_MAX: Duration = Duration::from_secs(1);
+/// This leaves a sync the other half of that time.
+const SYNC_EVERY: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// How often to try allocating a segment while writes are refused for lack of one.
 const CHECK_SPACE_EVERY: Duration = Duration::from_millis(500);
@@ -84,7 +88,10 @@ pub struct LogDriver<D: Disk> {
     on_progress: Box<dyn Fn(Progress) + Send>,
     /// A monotonic clock.
     clock: Clock,
+    /// When the last sync began.
     last_sync: Duration,
+    /// When the oldest unsynced record was written, and how far the log was durable then.
+    unsynced: Option<(Duration, FrameSeq)>,
     /// A requested sync is owed until records up to this one are durable.
     sync_owed: Lsn,
     segments: Segments,
@@ -97,9 +104,6 @@ pub struct LogDriver<D: Disk> {
     ends_clean: bool,
     syncer: Option<Syncer<D>>,
 }
-
-/// A clock that never goes back.
-pub type Clock = Box<dyn Fn() -> Duration + Send>;
 
 impl<D: Disk> LogDriver<D> {
     /// Creates a driver. The writer must end where the queue begins.
@@ -121,8 +125,9 @@ impl<D: Disk> LogDriver<D> {
             epoch,
             noted: None,
             on_progress,
-            clock: Box::new(move || began.elapsed()),
+            clock: Arc::new(move || began.elapsed()),
             last_sync: Duration::ZERO,
+            unsynced: None,
             sync_owed: Lsn::ZERO,
             segments: Segments::default(),
             retired_bytes: 0,
@@ -245,6 +250,8 @@ impl<D: Disk> LogDriver<D> {
         {
             return Err(self.lost(error));
         }
+        // This must precede the start of the next sync.
+        self.tell_unsynced();
         if let Some(done) = self.syncer.as_mut().and_then(|syncer| syncer.upkeep.ended()) {
             self.finish_upkeep(done)?;
         }
@@ -289,7 +296,7 @@ impl<D: Disk> LogDriver<D> {
         self.last_sync = (self.clock)();
         self.sync_here()?;
         let spent = self.since_sync();
-        self.queue.on_synced(spent);
+        self.queue.syncs.on_synced(spent);
         self.grouping.on_synced(records, spent);
         Ok(())
     }
@@ -333,7 +340,31 @@ impl<D: Disk> LogDriver<D> {
         let syncs = self.queue.fsync() == Fsync::Everysec && self.is_dirty() && !self.is_syncing();
         let sync = syncs.then(|| SYNC_EVERY.saturating_sub(self.since_sync()));
         let is_refusing = self.queue.health() == LogHealth::Refusing;
-        sync.into_iter().chain(is_refusing.then_some(CHECK_SPACE_EVERY)).min()
+        let hold = self.time_to_hold().filter(|_| !self.queue.syncs.is_overdue());
+        sync.into_iter().chain(hold).chain(is_refusing.then_some(CHECK_SPACE_EVERY)).min()
+    }
+
+    /// The time left until writes have to be held for a sync.
+    fn time_to_hold(&self) -> Option<Duration> {
+        let (since, _) = self.unsynced.filter(|_| self.queue.fsync() == Fsync::Everysec)?;
+        Some((since + UNSYNCED_MAX).saturating_sub((self.clock)()))
+    }
+
+    /// Publishes the age of the unsynced records, and holds or releases writes.
+    fn tell_unsynced(&mut self) {
+        let durable = self.writer.durable_seq();
+        let unsynced = self.is_dirty().then(|| match self.unsynced {
+            None => ((self.clock)(), durable),
+            // A sync covers all records from before it began.
+            Some((since, before)) if before != durable => (since.max(self.last_sync), durable),
+            Some(unchanged) => unchanged,
+        });
+        if std::mem::replace(&mut self.unsynced, unsynced) != unsynced {
+            self.queue.syncs.set_unsynced_since(unsynced.map(|(since, _)| since), &self.clock);
+        }
+        if self.queue.syncs.set_overdue(self.time_to_hold() == Some(Duration::ZERO)) {
+            (self.on_progress)(Progress::Room);
+        }
     }
 
     /// Writes the runs that are next in LSN order, and recycles finished batches.
@@ -465,6 +496,7 @@ impl<D: Disk> LogDriver<D> {
     }
 
     fn tell(&mut self) {
+        self.tell_unsynced();
         let (appended, durable) = (self.writer.written(stream()), self.writer.durable(stream()));
         let before = (self.queue.appended(), self.queue.durable());
         if appended != before.0 {

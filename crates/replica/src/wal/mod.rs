@@ -7,13 +7,15 @@ mod merge;
 mod pin;
 mod queue;
 mod received;
+mod sync_stats;
 mod syncer;
 mod task;
 
 pub use backup_hold::BackupHold;
-pub use driver::{Clock, LogDriver, LogFailure, Progress, Turn};
+pub use driver::{LogDriver, LogFailure, Progress, Turn};
 pub use pin::LogPin;
 pub use queue::{Extent, LogHealth, LogQueue, Stop};
 pub use received::{Received, ReceivedRun};
+pub use sync_stats::{Clock, SyncStats};
 pub use syncer::{SyncThread, Syncer};
 pub use task::{Outcome, Task, Ticket};

@@ -19,7 +19,7 @@ use crate::sync::{
     AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering,
 };
 use crate::wal::pin::{LogPin, Pins};
-use crate::wal::{BackupHold, Received, Task, Ticket};
+use crate::wal::{BackupHold, Received, SyncStats, Task, Ticket};
 
 /// Bytes that may wait for the log thread before writes have to wait.
 const BYTES_MAX: usize = 64 << 20;
@@ -64,8 +64,8 @@ pub struct LogQueue {
     pub backup_hold: BackupHold,
     /// Bytes of records written since an arbitrary beginning.
     bytes_logged: AtomicU64,
-    /// The longest sync since the last query, in nanoseconds.
-    longest_sync: AtomicU64,
+    /// Sync times, and the age of the unsynced records.
+    pub syncs: SyncStats,
 }
 
 #[derive(Default)]
@@ -154,7 +154,7 @@ impl LogQueue {
             pins: Pins::default(),
             backup_hold: BackupHold::default(),
             bytes_logged: AtomicU64::new(0),
-            longest_sync: AtomicU64::new(0),
+            syncs: SyncStats::default(),
         }
     }
 
@@ -254,16 +254,6 @@ impl LogQueue {
         self.bytes_logged.load(Ordering::Relaxed)
     }
 
-    /// Records the duration of a sync.
-    pub(super) fn on_synced(&self, spent: Duration) {
-        self.longest_sync.fetch_max(spent.as_nanos() as u64, Ordering::Relaxed);
-    }
-
-    /// Returns and resets the longest sync duration. Zero if there was no sync.
-    pub fn take_longest_sync(&self) -> Duration {
-        Duration::from_nanos(self.longest_sync.swap(0, Ordering::Relaxed))
-    }
-
     /// Counts bytes that were written, or found at startup.
     pub fn add_bytes_logged(&self, bytes: u64) {
         self.bytes_logged.fetch_add(bytes, Ordering::Relaxed);
@@ -303,7 +293,14 @@ impl LogQueue {
         *self.extent.lock().unwrap_or_else(PoisonError::into_inner) = Some(extent);
     }
 
-    /// Whether writes have to wait for the log thread.
+    /// Whether clients' writes have to wait, for the log thread or for an overdue sync.
+    #[inline]
+    #[must_use]
+    pub fn holds_writes(&self) -> bool {
+        self.is_behind() || self.syncs.is_overdue()
+    }
+
+    /// Whether all writes, including replicated ones, have to wait for the log thread.
     #[inline]
     #[must_use]
     pub fn is_behind(&self) -> bool {

@@ -133,7 +133,7 @@ impl<D: Disk> SyncThread<D> {
             Job::Sync(ticket) => {
                 let begun = Instant::now();
                 let done = ticket.run();
-                self.queue.on_synced(begun.elapsed());
+                self.queue.syncs.on_synced(begun.elapsed());
                 _ = self.synced.send(done);
             }
             Job::Upkeep(upkeep) => _ = self.maintained.send(upkeep.run()),

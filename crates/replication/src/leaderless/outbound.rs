@@ -6,6 +6,8 @@ use super::{Demand, Header, Quorum, Round};
 use crate::multi_leader::Throttle;
 
 const HEARTBEAT_MS: u64 = 1_000;
+/// The heartbeat interval of a shard's primary.
+const PRIMARY_HEARTBEAT_MS: u64 = 200;
 /// Records that no command waits for are batched this long. A message costs as much as dozens.
 const LINGER_MS: u64 = 5;
 
@@ -76,7 +78,9 @@ impl Outbound {
         let has_changed = std::mem::replace(&mut self.header, header) != header;
         let mut needed = round.overdue.into_iter().chain(demand.owed.map(|owed| owed.min(sent)));
         let needs_ack = needed.any(|lsn| self.requested < lsn && lsn <= sent);
-        let needs_heartbeat = round.input.now_ms >= self.sent_ms + HEARTBEAT_MS;
+        let is_primary = quorum.primaries.is_watched_closely(quorum.own);
+        let interval_ms = if is_primary { PRIMARY_HEARTBEAT_MS } else { HEARTBEAT_MS };
+        let needs_heartbeat = round.input.now_ms >= self.sent_ms + interval_ms;
         if records.is_empty() && !(has_changed || needs_ack || needs_heartbeat) {
             return None;
         }

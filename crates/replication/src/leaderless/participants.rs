@@ -135,8 +135,8 @@ impl Watermarks {
         (reachable < need.needed).then_some(Unavailable { need, reachable })
     }
 
-    /// Whether an unhedged request goes to `peer`. Peers in this zone rank first, importing ones
-    /// later, and stand-ins that accept no more hints last. Ties go round the ring from this node,
+    /// Whether an unhedged request goes to `peer`. Peers in this zone rank first, importing and
+    /// stalled ones later, and stand-ins that accept no more hints last. Ties go round the ring from this node,
     /// which spreads the load.
     pub fn is_preferred(&self, peer: RegionId, replicas: usize, shards: Shards) -> bool {
         let Some(own) = self.peer(peer) else { return false };
@@ -144,6 +144,7 @@ impl Watermarks {
             let rank = |marks: &PeerMarks| {
                 (
                     !marks.serves.get().with(marks.subscribed.get()).has(shard),
+                    marks.is_stalled.load(Ordering::Relaxed),
                     !marks.is_near(),
                     marks.is_importing.load(Ordering::Relaxed),
                     marks.id.0.wrapping_sub(self.own.0),

@@ -15,15 +15,17 @@
 //! replica, which either acknowledged the write before the claim, and so includes it in its barrier
 //! response, or afterwards, with a digest that doesn't count. No timeout affects this.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Lsn, RegionId, ShardId, Shards};
 
 use super::{Membership, Watermarks, majority};
 use crate::multi_leader::SKEW_MS_MAX;
 
-/// A primary that has missed two heartbeats is replaced, even if its link is still open.
+/// A node that has missed two heartbeats is no candidate, even if its link is still open.
 const SILENT_MS: u64 = 2_500;
+/// The same for a claimant that sends frequent heartbeats.
+const CLAIMANT_SILENT_MS: u64 = 1_100;
 /// A candidate gives the previous primary this long to reconnect, or to finish its commands.
 const GRACE_MS: u64 = 300;
 
@@ -114,6 +116,12 @@ pub struct Primaries {
     /// The shards with a term that are not moving away.
     active: Shards,
     step_downs: u64,
+    /// The nodes that have a claim.
+    claimants: BTreeSet<RegionId>,
+    /// All nodes send frequent heartbeats while they have a claim.
+    has_fast_heartbeats: bool,
+    /// This node cannot run writes, and leaves them to others.
+    pub(super) is_stalled: bool,
 }
 
 impl Primaries {
@@ -121,6 +129,17 @@ impl Primaries {
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    /// Takes this node's condition. `is_supported` says that all members understand it, and send
+    /// frequent heartbeats as claimants.
+    pub fn set_condition(&mut self, is_supported: bool, is_stalled: bool) {
+        (self.has_fast_heartbeats, self.is_stalled) = (is_supported, is_supported && is_stalled);
+    }
+
+    /// Whether `node` has to send frequent heartbeats.
+    pub(super) fn is_watched_closely(&self, node: RegionId) -> bool {
+        self.has_fast_heartbeats && self.claimants.contains(&node)
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -139,6 +158,7 @@ impl Primaries {
             (digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
         });
         self.last_claimant = claims.values().max_by_key(|it| it.nonce).map(|it| it.node);
+        self.claimants = claims.values().map(|it| it.node).collect();
         self.version = version;
         self.claims = claims;
     }
@@ -219,7 +239,8 @@ impl Primaries {
         term.shards.iter().all(|shard| self.terms.get(&shard).is_some_and(|it| *it <= term.number))
     }
 
-    /// The claimant while it is usable, or else the first usable node in order of preference.
+    /// The claimant while it is usable, or else the first usable node in order of preference. A
+    /// stalled node is the last resort.
     fn candidate(&self, view: PrimaryView<'_>, shard: ShardId) -> Option<RegionId> {
         let PrimaryView { members, marks, steady_ms } = view;
         let serves = |node| match node == members.own() {
@@ -227,7 +248,9 @@ impl Primaries {
             false => marks.served_by(node).has(shard),
         };
         let is_alive = |node| {
-            let is_recent = |last: &LastMessage| steady_ms.saturating_sub(last.at_ms) < SILENT_MS;
+            let limit_ms =
+                if self.is_watched_closely(node) { CLAIMANT_SILENT_MS } else { SILENT_MS };
+            let is_recent = |last: &LastMessage| steady_ms.saturating_sub(last.at_ms) < limit_ms;
             marks.peer(node).is_some_and(|it| it.is_up())
                 && self.peers.get(&node).is_some_and(is_recent)
         };
@@ -236,11 +259,16 @@ impl Primaries {
         let is_usable = |&node: &RegionId| {
             serves(node) && !is_leaving(node) && (node == members.own() || is_alive(node))
         };
-        if members.is_fully_replicated() {
-            return self.last_claimant.into_iter().chain(members.all()).find(is_usable);
-        }
-        let claimant = self.claims.get(&shard).map(|claim| claim.node);
-        claimant.into_iter().chain(members.order_of(shard)).chain(members.all()).find(is_usable)
+        let first = |is_fit: &dyn Fn(&RegionId) -> bool| {
+            if members.is_fully_replicated() {
+                return self.last_claimant.into_iter().chain(members.all()).find(is_fit);
+            }
+            let claimant = self.claims.get(&shard).map(|claim| claim.node);
+            claimant.into_iter().chain(members.order_of(shard)).chain(members.all()).find(is_fit)
+        };
+        let is_stalled =
+            |node| if node == members.own() { self.is_stalled } else { marks.is_stalled(node) };
+        first(&|node| is_usable(node) && !is_stalled(*node)).or_else(|| first(&is_usable))
     }
 
     /// Whether an election is running. Barriers then go to all peers.

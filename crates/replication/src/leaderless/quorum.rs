@@ -83,13 +83,15 @@ pub struct Header {
     pub leases: Shards,
     /// The digest of the primaries' claims that the sender knows.
     pub claims: u64,
+    /// The sender cannot run writes.
+    pub is_stalled: bool,
 }
 
 impl Header {
     /// A message with this header and no records.
     #[must_use]
     pub fn to_message(self) -> RecordBatch<'static> {
-        let Header { shards, holds, waits, asks, wants_leases, answers, leases, claims } = self;
+        let Header { shards, holds, waits, asks, wants_leases, answers, leases, claims, .. } = self;
         let [shards, wants_leases, leases] = [shards, wants_leases, leases].map(Shards::bits);
         RecordBatch {
             shards,
@@ -100,6 +102,7 @@ impl Header {
             answered_barrier: answers,
             granted_leases: leases,
             claims,
+            is_stalled: self.is_stalled,
             ..RecordBatch::default()
         }
     }
@@ -305,6 +308,10 @@ impl Quorum {
                 PeerBarrier { number: message.barrier, after, leases },
             );
         }
+        if marks.is_stalled.load(Relaxed) != message.is_stalled {
+            marks.is_stalled.store(message.is_stalled, Relaxed);
+            out.push(QuorumAction::ResumeReads);
+        }
         if message.wants_ack {
             all.is_awaited.store(true, Relaxed);
         }
@@ -406,6 +413,7 @@ impl Quorum {
             shards: peer.subscribed,
             holds: link.acknowledged,
             claims: self.primaries.digest(),
+            is_stalled: self.primaries.is_stalled,
             answers: barrier.number,
             leases: if peer.has_same_members { barrier.leases } else { Shards::NONE },
             ..Header::default()

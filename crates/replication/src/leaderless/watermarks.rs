@@ -77,6 +77,8 @@ pub(super) struct PeerMarks {
     pub(super) stores: AtomicShards,
     /// It does not serve all its assigned shards yet, so transfers may delay its responses.
     pub(super) is_importing: AtomicBool,
+    /// By its own report, it cannot run writes.
+    pub(super) is_stalled: AtomicBool,
     /// An upper bound on the shards that it may serve now or soon.
     pub(super) may_serve: AtomicShards,
     /// The shards to which `match_lsn` applies.
@@ -181,6 +183,12 @@ impl Watermarks {
     #[must_use]
     pub fn is_importing(&self, peer: RegionId) -> bool {
         self.peer(peer).is_some_and(|marks| marks.is_importing.load(Ordering::Relaxed))
+    }
+
+    /// Whether a peer has reported that it cannot run writes.
+    #[must_use]
+    pub fn is_stalled(&self, peer: RegionId) -> bool {
+        self.peer(peer).is_some_and(|marks| marks.is_stalled.load(Ordering::Relaxed))
     }
 
     /// The newest barrier that `peer` has answered.

@@ -1,7 +1,7 @@
 //! The thread that accepts connections and hands each to the worker with the fewest.
 //!
-//! Invariants: at most `maxclients` connections are open; without a password nobody gets in from
-//! beyond this host in protected mode; when descriptors run out it waits instead of spinning.
+//! Invariants: at most `maxclients` connections are open, apart from a few that are being evicted;
+//! without a password nobody gets in from beyond this host in protected mode; when descriptors run out it waits instead of spinning.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::net::SocketAddr;
@@ -17,17 +17,23 @@ use rustls::{ServerConfig, ServerConnection};
 use socket2::{SockRef, Socket, TcpKeepalive};
 use trefoil_config::settings::Settings;
 use trefoil_memcache::{Gateway, Login, Service};
+use trefoil_node::clients::Evictor;
 use trefoil_node::event_loop::{Endpoints, Mailboxes, Message};
+use trefoil_node::mail::Mail;
 use trefoil_node::node::Node;
 use trefoil_transport::certificates::Reloadable;
+use trefoil_transport::descriptors::is_reserved;
 use trefoil_transport::socket::Transport;
 use trefoil_transport::tcp::is_scarcity;
 
 use super::{Listener, ListenerKind};
+use crate::clock::wall_ms;
 
 const STOP: Token = Token(usize::MAX);
 /// How long to wait for descriptors or memory to be freed.
 const SCARCE: Duration = Duration::from_millis(100);
+/// Evicted connections that their workers may have yet to close.
+const CLOSING_MAX: u64 = 16;
 /// Probes of a silent peer that may go unanswered.
 const PROBES: u32 = 3;
 
@@ -45,6 +51,7 @@ pub(crate) struct Acceptor {
     listeners: Vec<Door>,
     node: Arc<Node>,
     mailboxes: Arc<Mailboxes>,
+    evictor: Evictor,
 }
 
 /// What a listener puts between its sockets and the event loop.
@@ -80,7 +87,10 @@ impl Acceptor {
             )?;
             doors.push(Door { listener, layers, waits: false, scarce: false });
         }
-        Ok((Acceptor { poll, listeners: doors, node, mailboxes }, stop))
+        Ok((
+            Acceptor { poll, listeners: doors, node, mailboxes, evictor: Evictor::default() },
+            stop,
+        ))
     }
 
     /// Accepts until it is stopped.
@@ -126,6 +136,7 @@ impl Acceptor {
                     admit(
                         &self.node,
                         &self.mailboxes,
+                        &mut self.evictor,
                         &door.layers,
                         stream,
                         Endpoints { kind, peer, local },
@@ -150,6 +161,7 @@ impl Acceptor {
 fn admit(
     node: &Node,
     mailboxes: &Mailboxes,
+    evictor: &mut Evictor,
     layers: &Layers,
     mut stream: TcpStream,
     ends: Endpoints,
@@ -160,7 +172,8 @@ fn admit(
         let prefix: &[u8] = if layers.memcache.is_some() { b"SERVER_ERROR " } else { b"-" };
         return refuse(&mut stream, &[prefix, DENIED].concat(), layers);
     }
-    let Some(worker) = node.client_counts.admit(settings.maxclients.load(Relaxed)) else {
+    let Some(worker) = find_room(node, evictor, &stream) else {
+        node.vitals.on_client_refused();
         tracing::debug!(client = %peer, "rejected a connection: maxclients reached");
         let line = if layers.memcache.is_some() { TOO_MANY_MEMCACHE } else { TOO_MANY };
         return refuse(&mut stream, line, layers);
@@ -185,6 +198,20 @@ fn admit(
         }
         Err(_) => node.client_counts.on_close(worker),
     }
+}
+
+/// Chooses the worker for a connection. If the node is full, an unused connection is closed for it.
+fn find_room(node: &Node, evictor: &mut Evictor, stream: &TcpStream) -> Option<usize> {
+    let mut max = node.settings.maxclients.load(Relaxed);
+    let is_scarce = is_reserved(stream);
+    if (is_scarce || node.client_counts.open() >= max)
+        && let Some(victim) = evictor.next(&node.clients, wall_ms())
+    {
+        tracing::debug!("closing unused client {} to make room", victim.id);
+        node.post.post(victim.worker, Mail::Kill(vec![victim]));
+        max += CLOSING_MAX;
+    }
+    node.client_counts.admit(if is_scarce { 0 } else { max }, |it| node.vitals.is_worker_stuck(it))
 }
 
 /// A new connection's buffer takes a line; if not, the peer does without.

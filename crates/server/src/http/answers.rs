@@ -33,6 +33,8 @@ pub(super) enum Stage {
     /// Data is loaded from disk.
     #[default]
     Loading,
+    /// The node waits to be admitted to a cluster, for this reason.
+    Waiting(String),
     /// Clients are let in.
     Serving(Arc<Node>),
     /// They are not any more.
@@ -53,11 +55,12 @@ impl Answers {
         *self.stage.write().unwrap_or_else(PoisonError::into_inner) = stage;
     }
 
-    fn node(&self) -> Result<Arc<Node>, &'static str> {
+    fn node(&self) -> Result<Arc<Node>, String> {
         match &*self.stage.read().unwrap_or_else(PoisonError::into_inner) {
             Stage::Serving(node) => Ok(Arc::clone(node)),
-            Stage::Loading => Err("loading"),
-            Stage::Stopping => Err("stopping"),
+            Stage::Loading => Err("loading".into()),
+            Stage::Waiting(reason) => Err(format!("starting; {reason}")),
+            Stage::Stopping => Err("stopping".into()),
         }
     }
 
@@ -67,7 +70,7 @@ impl Answers {
             let refusal = text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n");
             return with_header(refusal, ALLOW, "GET, HEAD");
         }
-        let ready = || self.readiness(request.now_ms).and_then(|_| Ok(self.node()?));
+        let ready = || self.readiness(request.now_ms).and_then(|_| self.node());
         match request.head.uri.path() {
             "/" => {
                 let page = request.header(ACCEPT).contains("text/html").then(|| console::file(""));
@@ -153,7 +156,9 @@ impl Answers {
         let role = self.health()?;
         // A rolling replacement must not stop the next voter before this node has its vote.
         if node.control_plane.view().is_some_and(|view| view.awaits_vote) {
-            return Err("joining: this node may still have to take over a vote".into());
+            return Err(
+                "joining: this node may still have to take over a vote or become electable".into(),
+            );
         }
         Ok(role)
     }

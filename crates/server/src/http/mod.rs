@@ -3,7 +3,8 @@
 //! A thread of its own with a small runtime; whatever happens on it, the node goes on. It answers from
 //! before the data is loaded until the process ends.
 //!
-//! Invariants: a bounded number of connections, each for a bounded time.
+//! Invariants: a bounded number of connections, each for a bounded time. A new connection displaces
+//! the one that has been idle longest.
 
 mod access;
 mod answers;
@@ -57,6 +58,11 @@ impl Http {
         let collector = Collector::start(node, connector)?;
         self.answers.collector.get_or_init(|| collector);
         Ok(())
+    }
+
+    /// Says why the node is not a member yet, or with `None` that it is loading its data.
+    pub(crate) fn on_waiting(&self, reason: Option<String>) {
+        self.answers.set_stage(reason.map_or(Stage::Loading, Stage::Waiting));
     }
 
     /// Clients are let in from now on.

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use trefoil_config::settings::FollowerWrites;
 use trefoil_node::node::Node;
-use trefoil_replica::readiness::{NotReady, works_without_leader};
+use trefoil_replica::health::Cause;
+use trefoil_replica::readiness::{no_leader, works_without_leader};
 use trefoil_replica::regions::{Home, Regions};
 use trefoil_wire::resp::client::Value;
 
@@ -48,7 +49,7 @@ fn probe_leader(node: &Node) -> Result<(), String> {
     }
     let link = node.replication.leader();
     let leader = link.and_then(|it| Some(Home { node: it.node?, host: it.host, port: it.port }));
-    let leader = leader.ok_or_else(|| NotReady::NoLeader.to_string())?;
+    let leader = leader.ok_or_else(|| no_leader().to_string())?;
     let failed = |error| failure(&leader, &error);
     let mut client = NodeClient::connect(node, leader.node, TIMEOUT).map_err(failed)?;
     if node.settings.freshness.follower_writes() != FollowerWrites::Forward {
@@ -57,6 +58,8 @@ fn probe_leader(node: &Node) -> Result<(), String> {
     let promise = client.call(&[b"REPLICATION", b"PROMISE"]).map_err(failed)?;
     match field(&promise, b"writes").unwrap_or(b"in an unknown state") {
         b"accepted" => Ok(()),
+        // Reads and deletions still work, on the leader and here.
+        _ if field(&promise, b"cause") == Some(Cause::OutOfMemory.name().as_bytes()) => Ok(()),
         state => Err(format!("writes on the leader are {}", String::from_utf8_lossy(state))),
     }
 }

@@ -14,17 +14,21 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpStream;
 use tokio::runtime;
 use tokio::sync::{Semaphore, oneshot};
+use trefoil_transport::descriptors::{HTTP_MAX, is_reserved, share};
+use trefoil_transport::pool::{Place, Pool};
 
 use super::answers::Answers;
 use super::message::Request;
 use crate::clock::wall_ms;
 
-/// Connections at once; more wait to be accepted.
-const CONNECTIONS_MAX: usize = 64;
+/// The requests that are answered at once. They continue after their connection is evicted.
+const HANDLERS_MAX: usize = 64;
 /// A request's head has to come within this, also on a connection that is kept open.
 const HEAD_PATIENCE: Duration = Duration::from_secs(30);
 /// No connection lasts longer, so that those who do not read give way.
 const CONNECTION_LIFE: Duration = Duration::from_secs(300);
+/// The same when descriptors are scarce.
+const BORROWED_LIFE: Duration = Duration::from_secs(1);
 /// Before the next attempt when none can be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -59,33 +63,48 @@ async fn accept(listener: TcpListener, answers: Arc<Answers>) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!("cannot serve HTTP: {error}"),
     };
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let answers = Arc::clone(&answers);
-                tokio::spawn(async move {
-                    // Who is gone or too slow is gone.
-                    let _ended =
-                        tokio::time::timeout(CONNECTION_LIFE, serve(stream, answers)).await;
-                    drop(permit);
-                });
-            }
-            // Out of descriptors, or it was gone before it was accepted.
-            Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-        }
+    let (pool, handlers) = (Pool::new(share(HTTP_MAX)), Arc::new(Semaphore::new(HANDLERS_MAX)));
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // Out of descriptors, or the connection ended before it was accepted.
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let Some(place) = pool.admit().map(Arc::new) else { continue };
+        // A reserved descriptor is only borrowed.
+        let life = if is_reserved(&stream) { BORROWED_LIFE } else { CONNECTION_LIFE };
+        let served = serve(stream, Arc::clone(&answers), Arc::clone(&handlers), Arc::clone(&place));
+        tokio::spawn(async move { place.unless_evicted(tokio::time::timeout(life, served)).await });
+        // An evicted connection closes, and the new one is read, before the next is accepted.
+        tokio::task::yield_now().await;
     }
 }
 
-async fn serve(stream: TcpStream, answers: Arc<Answers>) -> hyper::Result<()> {
+async fn serve(
+    stream: TcpStream,
+    answers: Arc<Answers>,
+    handlers: Arc<Semaphore>,
+    place: Arc<Place>,
+) -> hyper::Result<()> {
     let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return Ok(()) };
     let service = service_fn(move |request: hyper::Request<Incoming>| {
-        let answers = Arc::clone(&answers);
-        // A health check may wait for another node, which must not delay other requests.
+        let (answers, handlers, place) =
+            (Arc::clone(&answers), Arc::clone(&handlers), Arc::clone(&place));
         let (head, _) = request.into_parts();
-        tokio::task::spawn_blocking(move || {
-            answers.answer(&Request { head, peer, local, now_ms: wall_ms() })
-        })
+        let is_quick = head.uri.path() == "/livez";
+        let answer = move || answers.answer(&Request { head, peer, local, now_ms: wall_ms() });
+        async move {
+            place.set_busy(true);
+            let response = if is_quick {
+                Ok(answer())
+            } else {
+                // Other routes may wait for another node, which must not delay this thread.
+                let permit = handlers.acquire_owned().await;
+                tokio::task::spawn_blocking(move || (answer(), permit).0).await
+            };
+            place.set_busy(false);
+            response
+        }
     });
     http1::Builder::new()
         .timer(TokioTimer::new())

@@ -48,6 +48,7 @@ pub(crate) fn admit(
     manifest: &mut Manifest,
     connector: &Connector,
     addresses: &Addresses,
+    on_waiting: impl Fn(Option<String>),
 ) -> Result<Option<Admitted>> {
     let (need, seeds) = (Need::of(settings, disk, manifest)?, announce::seeds(settings)?);
     if need != Need::Yes {
@@ -72,8 +73,10 @@ pub(crate) fn admit(
     loop {
         let network = &mut sockets.network;
         if let Some(member) = admission.step(uptime_ms(), settings, manifest, network, input)? {
+            on_waiting(None);
             return Ok(Some(Admitted { sockets, disk: disk.clone(), member }));
         }
+        on_waiting(Some(admission.problem(network).to_string()));
         input = sockets.receive(admission.deadline())?;
     }
 }

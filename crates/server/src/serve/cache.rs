@@ -1,6 +1,7 @@
 //! Cache mode (`persistence no`): a lone node with workers, but no files, log thread or peers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Error, Result, bail};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -10,6 +11,7 @@ use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{ClusterId, Identity};
 use trefoil_node::cache_mode::conflicting_parameter;
 use trefoil_node::node::{Node, load_users};
+use trefoil_replica::health::Watchdog;
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 use trefoil_transport::Connector;
@@ -50,6 +52,8 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let clock = ClockThread::start(None, &connector, Vec::new())?;
     clock.attach(&node.replica);
     let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector, None)?;
+    let watched = Arc::clone(&node);
+    spawn("watchdog".into(), move || watch(&watched))?;
     http.share_status(&node, &connector)?;
     let signals = Signals::new([SIGINT, SIGTERM])?;
     let accepting = open(&node, listeners, &http, &wiring.mailboxes)?;
@@ -63,4 +67,13 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     join(long_calls)?;
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Runs the watchdog until the process ends. On other nodes, the control thread does that.
+fn watch(node: &Node) {
+    let mut watchdog = Watchdog::default();
+    loop {
+        watchdog.sample(node, uptime_ms(), Vec::new());
+        std::thread::sleep(Duration::from_millis(Watchdog::INTERVAL_MS));
+    }
 }

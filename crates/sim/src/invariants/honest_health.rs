@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use trefoil_admin::status_report;
 use trefoil_replica::readiness::readiness;
-use trefoil_status::cluster::{Alert, Status};
+use trefoil_status::cluster::{Alert, Health, Status};
 use trefoil_status::{Answer, Contact};
 use trefoil_wire::resp::client::decode;
 
 use super::Checker;
 use crate::world::{CLIENT_PORT, Host, Micros, SECOND, Thread, World, ip_of, peer_address};
 
-/// How long writes may fail before a node must admit it.
+/// How long writes may fail before a node must admit it, under the default `failover-timeout`.
 const GRACE: Micros = 6 * SECOND;
 /// Fewer failures say too little.
 const FAILURES_MIN: u64 = 4;
@@ -22,6 +22,7 @@ pub(super) struct Outage {
     since: Micros,
     latest: Micros,
     failures: u64,
+    grace: Micros,
 }
 
 pub(super) type Outages = BTreeMap<Host, Outage>;
@@ -58,14 +59,17 @@ impl Checker {
         if self.promises.witness == Some(host) {
             return;
         }
-        let outage =
-            self.outages.entry(host).or_insert(Outage { since: now, latest: now, failures: 0 });
+        let outage = self.outages.entry(host).or_insert(Outage {
+            since: now,
+            latest: now,
+            failures: 0,
+            grace: GRACE,
+        });
         (outage.latest, outage.failures) = (now, outage.failures + 1);
     }
 
     /// Samples the nodes on which writes are failing.
     pub(crate) fn check_health(&mut self, world: &World) {
-        let is_excused = world.now < self.promises.hides_faults_until + SECOND;
         self.outages.retain(|&host, outage| {
             let machine = &world.machines[host];
             machine.clock.enter(world.now);
@@ -73,12 +77,13 @@ impl Checker {
             let is_ready = machine.is_serving()
                 && !is_paused
                 && machine.node().is_some_and(|it| readiness(it).is_ok());
-            !is_excused
-                && is_ready
-                && (world.now < outage.since + GRACE / 2 || alerts(world, host).is_empty())
+            let grace = machine.node().map(|it| it.control_plane.timers().scale(GRACE));
+            outage.grace = outage.grace.max(grace.unwrap_or(GRACE));
+            let is_healthy = || alerts(world, host).iter().all(|it| it.health == Health::Healthy);
+            is_ready && (world.now < outage.since + GRACE / 2 || is_healthy())
         });
         let is_long = |(_, it): &(&Host, &Outage)| {
-            it.failures >= FAILURES_MIN && it.latest > it.since + GRACE
+            it.failures >= FAILURES_MIN && it.latest > it.since + it.grace
         };
         if let Some((host, outage)) = self.outages.iter().find(is_long) {
             let text = format!(

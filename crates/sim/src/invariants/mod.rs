@@ -78,8 +78,6 @@ pub(crate) struct Promises {
     pub(crate) lost: BTreeSet<NodeId>,
     /// Those that came back with an old copy.
     pub(crate) restored: BTreeSet<NodeId>,
-    /// The end of the last fault that the status cannot show yet, such as a stuck thread.
-    pub(crate) hides_faults_until: Micros,
     /// When a leaderless replica last lost unsynced records. Quorums of earlier writes may no longer overlap.
     pub(crate) quorum_forgot_at: Option<Micros>,
     /// When a wall clock was last stepped.

@@ -10,8 +10,10 @@ use super::Checker;
 use super::observe::{EpochId, group_of};
 use crate::world::{Host, Micros, NEVER, World};
 
-/// A lease with less time left than this has missed a renewal.
-const MARGIN_MS: u64 = 200;
+/// The lease under the default `failover-timeout`.
+const LEASE_MS: u64 = 350;
+/// A lease that is older than this has missed a renewal.
+const MISSED_MS: u64 = 150;
 
 /// What is known about leadership.
 #[derive(Default)]
@@ -86,7 +88,8 @@ impl Checker {
                 self.leaders.stale_at = Some(NEVER);
             }
             let (lease, now_ms) = (&node.control_plane.lease, machine.clock.uptime_ms(world.now));
-            if lease.is_valid_at(now_ms + MARGIN_MS) {
+            let fresh_ms = node.control_plane.timers().scale_longest(LEASE_MS) - MISSED_MS;
+            if lease.is_valid_at(now_ms + fresh_ms) {
                 let since = steady.get(&shard).filter(|(known, _)| *known == epoch);
                 self.leaders
                     .steady_since

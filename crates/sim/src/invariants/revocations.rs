@@ -31,6 +31,8 @@ impl Checker {
             if !self.leaders.revoked.insert((shard, epoch)) || reason != RevokeReason::Silent {
                 continue;
             }
+            // The leader may have been killed since the last step.
+            self.check_leases(world);
             let steady = self.leaders.steady_since.get(&shard).filter(|(led, _)| *led == epoch);
             let since = steady.map(|(_, since)| self.agreed.voters_changed_at.max(*since));
             if self.promises.is_failover_manual {

@@ -16,7 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use trefoil_clock::defect::{Defect, plant};
 
 use crate::rng::Rng;
-use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, World};
+use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, World};
 use client::Client;
 use cluster::Cluster;
 use nemesis::Nemesis;
@@ -198,7 +198,9 @@ impl Run {
                 self.cluster.world.trace(format_args!("*** the faults have ended"));
                 return self.stage = Stage::Healing(now);
             }
-            (Stage::Surviving(since, former), _) => ("honest health", since, self.survive(former)),
+            (Stage::Surviving(since, former), _) => {
+                ("honest health", since, self.survive(since, former))
+            }
             (Stage::Healing(since), None) => ("self-healing", since, self.heal(since)),
             (Stage::Healing(_), Some(since)) => ("convergence", since, self.converge()),
         };
@@ -251,17 +253,21 @@ impl Run {
         missing
     }
 
-    /// A HEALTHY cluster must survive the loss of its leader. Returns whether this run tests that now.
+    /// A HEALTHY cluster must survive the loss of a leader or replica. Returns whether this run tests that now.
     fn fail_once_more(&mut self) -> bool {
         let cluster = &mut self.cluster;
         let plan = &cluster.plan;
-        let fails_over = plan.topology == Topology::Managed
-            && !plan.is_failover_manual
-            && plan.far_from == plan.nodes;
+        let is_automatic = !plan.is_failover_manual && plan.far_from == plan.nodes;
+        let fails_over = match plan.topology {
+            Topology::Manual => false,
+            Topology::Managed => is_automatic,
+            Topology::Sharded => is_automatic && plan.shard_size >= 3,
+            Topology::Regions | Topology::Leaderless => true,
+        };
         if !fails_over || std::mem::replace(&mut self.has_failed_again, true) {
             return false;
         }
-        let leader = cluster.leader_near(0);
+        let leader = cluster.leader_near(cluster.active_hosts().next().unwrap_or(0));
         cluster.note("leaders killed after healing", leader);
         cluster.kill(leader);
         cluster.park(leader);
@@ -269,10 +275,17 @@ impl Run {
         true
     }
 
-    /// Restarts the former leader once another node has a lease. Otherwise returns what is missing.
-    fn survive(&mut self, former: Host) -> Option<String> {
+    /// Restarts the former leader once another node has taken over. Otherwise returns what is missing.
+    fn survive(&mut self, since: Micros, former: Host) -> Option<String> {
         let cluster = &mut self.cluster;
-        if !cluster.world.hosts().any(|host| cluster.has_lease(host)) {
+        let is_successor = |host: Host| {
+            let writes = |it: &Client| it.last_write.is_some_and(|(_, at)| at > since + SECOND);
+            match cluster.plan.topology {
+                Topology::Leaderless => self.clients.iter().any(writes),
+                _ => cluster.shard_of[host] == cluster.shard_of[former] && cluster.has_lease(host),
+            }
+        };
+        if !cluster.world.hosts().any(is_successor) {
             return Some(format!("the cluster was HEALTHY, but does not replace n{former}"));
         }
         cluster.unpark(former, cluster.shard_of[former]);

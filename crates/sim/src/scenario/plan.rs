@@ -37,6 +37,8 @@ pub(super) struct Plan {
     /// The nodes from this one on carry another region label.
     pub(super) far_from: Host,
     pub(super) is_failover_manual: bool,
+    /// The operator starts with the shortest `failover-timeout`.
+    pub(super) fails_over_quickly: bool,
     pub(super) max_loss: Option<u64>,
     /// All nodes list each other, and elect a founder. Otherwise the first node is the founder.
     pub(super) discovers: bool,
@@ -99,6 +101,7 @@ impl Plan {
                 nodes
             },
             is_failover_manual: is_plain && rng.one_in(10),
+            fails_over_quickly: rng.one_in(2),
             max_loss,
             discovers: if is_merging { !rng.one_in(6) } else { is_plain && rng.one_in(2) },
             drifts_most: rng.one_in(2) && !is_merging,

@@ -28,6 +28,15 @@ pub(super) struct Datagrams {
 }
 
 impl Datagrams {
+    /// The channel of the datagram that stands for the end of a connection.
+    pub(super) const CLOSED: u8 = 0;
+
+    pub(super) fn close(&mut self) {
+        for (node, member) in self.members.clone() {
+            self.send(Datagrams::CLOSED, Some(node), &member.address, &[]);
+        }
+    }
+
     fn destination(&self, node: Option<NodeId>, address: &PeerAddress) -> Option<Host> {
         let host = host_of(&address.host())?;
         let there = *self.directory.borrow().get(&host)?;

@@ -25,7 +25,7 @@ impl LogWriter {
         let sync = Arc::new(Mutex::new(sync));
         let shared = Arc::clone(&sync);
         let syncer = syncer.before_waiting(Box::new(move || run_jobs(&shared)));
-        let clock = Box::new(|| Duration::from_millis(uptime_ms()));
+        let clock = Arc::new(|| Duration::from_millis(uptime_ms()));
         let driver = driver.with_syncer(syncer).with_clock(clock);
         LogWriter { driver, tasks, sync, failure: None, is_stopped: false }
     }

@@ -317,6 +317,11 @@ impl World {
 
     /// Ends a process at once. The kernel closes its connections, and keeps what it has written.
     pub(crate) fn kill(&mut self, host: Host) {
+        self.machines[host].process.iter_mut().for_each(|process| process.close_links());
+        self.end_process(host);
+    }
+
+    fn end_process(&mut self, host: Host) {
         self.directory.borrow_mut().remove(&host);
         self.happened.retain(|it| !matches!(it, Happening::Exited(exited, _) if *exited == host));
         let machine = &mut self.machines[host];
@@ -327,7 +332,7 @@ impl World {
     /// Cuts a machine's power. Unsynced writes may be lost, and its connections go silent.
     pub(crate) fn power_off(&mut self, host: Host) {
         self.network.lock().power_off(host);
-        self.kill(host);
+        self.end_process(host);
         let machine = &mut self.machines[host];
         machine.disk.crash(self.rng.roll());
         machine.plan_disk(|_| {});

@@ -302,7 +302,13 @@ impl Process {
             _ if !self.is_serving() => {}
             Service::Client => {
                 let clients_max = self.node.settings.maxclients.load(Relaxed);
-                let Some(worker) = self.node.client_counts.admit(clients_max) else { return };
+                let Some(worker) = self
+                    .node
+                    .client_counts
+                    .admit(clients_max, |it| self.node.vitals.is_worker_stuck(it))
+                else {
+                    return;
+                };
                 let endpoints = Box::new(Endpoints { kind: ListenerKind::Resp, peer, local });
                 self.mailboxes.of(worker).send(Message::Accepted(Box::new(socket), endpoints));
             }
@@ -329,9 +335,19 @@ impl Process {
         if let Some(rejection) = Rejection::if_superseded(members, message.node, generation) {
             return Err(rejection);
         }
-        self.control_input.messages.push(message);
+        if message.channel == Datagrams::CLOSED {
+            self.control_input.disconnected.push(message.node);
+        } else {
+            self.control_input.disconnected.retain(|node| *node != message.node);
+            self.control_input.messages.push(message);
+        }
         self.wakeups.wake(Thread::Control);
         Ok(())
+    }
+
+    /// Closes the control links, as the kernel does when a process ends.
+    pub(super) fn close_links(&mut self) {
+        self.control.network_mut().close();
     }
 
     /// Learns that a peer has rejected the process of this generation.

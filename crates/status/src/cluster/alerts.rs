@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use crate::report::Problem;
 use crate::text::shortened;
 use crate::text::split_address;
 
@@ -51,6 +52,8 @@ pub(super) enum Kind {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Alert {
     pub(super) kind: Kind,
+    /// For a problem that a node has reported: its cause, as in the metric `trefoil_problem`.
+    pub cause: Option<String>,
     pub health: Health,
     pub text: String,
     pub advice: String,
@@ -82,11 +85,20 @@ impl Found {
         let command = command(kind, &self.address);
         self.alerts.push(Alert {
             kind,
+            cause: None,
             health,
             text: shortened(&text),
             advice: advice.into(),
             command,
         });
+    }
+
+    /// Adds an alert with the cause and the advice of a node's problem.
+    pub(super) fn add_problem(&mut self, kind: Kind, health: Health, text: String, of: &Problem) {
+        self.add(kind, health, text, &of.advice);
+        if let Some(alert) = self.alerts.last_mut() {
+            alert.cause = Some(of.cause.clone());
+        }
     }
 }
 

@@ -4,7 +4,9 @@ use serde::Serialize;
 
 use super::members::{absent, members, regions};
 use crate::answer::Answer;
-use crate::report::{Backup, Clock, ClusterView, ControlPlane, KeyspaceInfo, Promise, Release};
+use crate::report::{
+    Backup, Clock, ClusterView, ControlPlane, KeyspaceInfo, Problem, Promise, Release,
+};
 
 /// The nodes that share one log.
 #[derive(Clone, Default, Debug, Serialize)]
@@ -112,6 +114,11 @@ pub struct Member {
     pub majority_lag_ms: Option<u64>,
     #[serde(skip)]
     pub(super) clock: Clock,
+    #[serde(skip)]
+    pub(super) problems: Vec<Problem>,
+    /// The diverged archives that provably hold no acknowledged write.
+    #[serde(skip)]
+    pub(super) diverged_lossless: u64,
 }
 
 /// How far a follower is, as its leader sees it.

@@ -2,6 +2,7 @@
 
 use super::alerts::{Found, Health, Kind};
 use super::group::{Group, Keyspace, Member};
+use super::problem_alerts::about_problems;
 use crate::report::ControlPlane;
 use crate::text::short;
 use crate::text::span;
@@ -27,6 +28,7 @@ pub(super) fn about_group(group: &Group, found: &mut Found) {
     for member in &group.members {
         lag(member, found.at(&group.address));
         about_member(group, member, found.at(&member.address));
+        about_problems(group, member, found);
         diverged(member, found);
         member.clock.alert(&member.node, member.leads, found);
     }
@@ -91,7 +93,10 @@ fn leadership(group: &Group, keyspace: &Keyspace, found: &mut Found) {
 fn writes(group: &Group, found: &mut Found) {
     let Some(promise) = &group.promise else { return };
     let leader = group.members.iter().find(|member| member.leads);
-    let not_ready = leader.and_then(|leader| Some((&leader.node, leader.not_ready.as_ref()?)));
+    // Release 0.2.0 reports no problems.
+    let not_ready = leader
+        .filter(|it| it.problems.is_empty())
+        .and_then(|leader| Some((&leader.node, leader.not_ready.as_ref()?)));
     if let Some((node, why)) = not_ready.filter(|_| promise.writes == "accepted") {
         found.add(
             Kind::NodeState,
@@ -102,7 +107,10 @@ fn writes(group: &Group, found: &mut Found) {
     }
     // A clock problem has its own alert and advice.
     let is_clock = leader.is_some_and(|leader| leader.clock.refuses_writes());
-    if promise.writes.starts_with("refused") && !is_clock {
+    let text = format!("writes are {}", promise.writes);
+    if let Some(problem) = leader.and_then(|it| it.problem(&promise.cause)).filter(|_| !is_clock) {
+        found.add_problem(Kind::WritesRefused, Health::Down, text, problem);
+    } else if promise.writes.starts_with("refused") && !is_clock {
         let advice = match group.regions.is_empty() {
             true => {
                 "reconnect the followers listed below, or change the policy with trefoil \
@@ -110,12 +118,7 @@ fn writes(group: &Group, found: &mut Found) {
             }
             false => "start the missing replicas",
         };
-        found.add(
-            Kind::WritesRefused,
-            Health::Down,
-            format!("writes are {}", promise.writes),
-            advice,
-        );
+        found.add(Kind::WritesRefused, Health::Down, text, advice);
     }
     if promise.acknowledgements.starts_with("degraded") {
         let text = format!(
@@ -243,7 +246,7 @@ fn about_member(group: &Group, member: &Member, found: &mut Found) {
             "check the network between it and the other nodes",
         );
     }
-    if member.log_ok == Some(false) {
+    if member.log_ok == Some(false) && member.problems.is_empty() {
         found.add(
             Kind::NodeState,
             Health::Degraded,
@@ -258,18 +261,20 @@ fn about_member(group: &Group, member: &Member, found: &mut Found) {
 
 fn diverged(member: &Member, found: &mut Found) {
     let name = short(&member.node);
-    if member.diverged > 0 {
-        let (text, address) = (
-            format!("node {name} has {} of diverged writes", tails(member.diverged)),
-            &member.address,
-        );
-        let port = address.rsplit_once(':').map_or("", |(_, port)| port);
-        found.add(
-            Kind::Diverged,
-            Health::Degraded,
-            text,
-            format!("trefoil diverged list --port {port}, then apply or drop each archive"),
-        );
+    let port = member.address.rsplit_once(':').map_or("", |(_, port)| port);
+    let lossy = member.diverged.saturating_sub(member.diverged_lossless);
+    if lossy > 0 {
+        let text = format!("node {name} has {} of diverged writes", tails(lossy));
+        let advice =
+            format!("trefoil diverged list --port {port}, then apply or drop each archive");
+        found.add(Kind::Diverged, Health::Degraded, text, advice);
+    }
+    if member.diverged_lossless > 0 {
+        let archives = tails(member.diverged_lossless);
+        let text = format!("node {name} has {archives} of writes that were never acknowledged");
+        let advice =
+            format!("nothing was lost; to tidy up, see trefoil diverged list --port {port}");
+        found.add(Kind::Diverged, Health::Healthy, text, advice);
     }
 }
 

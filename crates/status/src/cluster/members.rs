@@ -128,7 +128,8 @@ fn put_answer(member: &mut Member, answer: &Answer) {
     member.memory = process.used_memory;
     member.clients = process.connected_clients;
     member.log_ok = process.aof_last_write_status.as_ref().map(|status| status == "ok");
-    member.diverged = report.diverged;
+    (member.diverged, member.diverged_lossless) = (report.diverged, report.diverged_lossless);
+    member.problems.clone_from(&report.problems);
     member.keys = report.keyspace.as_ref().and_then(|keyspace| keyspace.keys);
     member.clock = report.clock.clone();
     (member.not_ready, member.http) = (report.not_ready.clone(), report.http.clone());

@@ -12,6 +12,7 @@ mod group;
 mod group_alerts;
 mod history;
 mod members;
+mod problem_alerts;
 mod shard_alerts;
 mod sharded;
 mod shards;

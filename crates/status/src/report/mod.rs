@@ -40,10 +40,13 @@ pub struct Report {
     pub(crate) zone: String,
     pub(crate) http: Option<String>,
     pub(crate) not_ready: Option<String>,
+    pub(crate) problems: Vec<Problem>,
     pub(crate) max_lag_ms: Option<u64>,
     pub(crate) majority_lag_ms: Option<u64>,
     /// The number of diverged archives.
     pub(crate) diverged: u64,
+    /// Those of them that provably hold no acknowledged write.
+    pub(crate) diverged_lossless: u64,
     pub(crate) table: Option<MemberTable>,
     pub(crate) promise: Option<Promise>,
     pub(crate) keyspace: Option<KeyspaceInfo>,
@@ -135,6 +138,9 @@ pub struct Backup {
 pub struct Promise {
     pub acknowledgements: String,
     pub writes: String,
+    /// The cause of the problem for which writes are refused.
+    #[serde(skip_serializing)]
+    pub(crate) cause: String,
     pub acknowledged_writes_survive: Vec<String>,
     pub may_be_lost_on_power_loss_records: Option<u64>,
     pub may_be_lost_on_power_loss_ms: Option<u64>,
@@ -160,6 +166,16 @@ pub(crate) struct KeyspaceInfo {
     pub(crate) epoch: u64,
     pub(crate) fsync: Option<String>,
     pub(crate) keys: Option<u64>,
+}
+
+/// One thing that is wrong with a node. Later releases may add causes and severities.
+#[derive(Clone, Default, Debug, Deserialize)]
+#[serde(default)]
+pub(crate) struct Problem {
+    pub(crate) cause: String,
+    pub(crate) severity: String,
+    pub(crate) text: String,
+    pub(crate) advice: String,
 }
 
 /// REPLICATION CLOCK.

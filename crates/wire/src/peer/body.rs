@@ -117,7 +117,11 @@ fn put_batch(out: &mut Vec<u8>, batch: &RecordBatch<'_>) {
     put_u64(out, batch.shards);
     put_u64(out, batch.end.0);
     put_position(out, batch.acked);
-    out.push(u8::from(batch.wants_ack) | u8::from(batch.claims != 0) << 1);
+    out.push(
+        u8::from(batch.wants_ack)
+            | u8::from(batch.claims != 0) << 1
+            | u8::from(batch.is_stalled) << 2,
+    );
     if batch.claims != 0 {
         put_u64(out, batch.claims);
     }
@@ -275,7 +279,7 @@ fn read_subscribe<'a>(input: &mut Input<'a>) -> Option<Subscribe<'a>> {
 fn read_batch<'a>(input: &mut Input<'a>) -> Option<RecordBatch<'a>> {
     let (sent_ms, ahead_ms) = (input.u64()?, input.u64()?.cast_signed());
     let (shards, end) = (input.u64()?, input.lsn()?);
-    let (acked, flags) = (input.position()?, input.u8().filter(|flags| *flags < 4)?);
+    let (acked, flags) = (input.position()?, input.u8().filter(|flags| *flags < 8)?);
     let wants_ack = flags & 1 != 0;
     let claims = if flags & 2 == 0 { 0 } else { input.u64().filter(|digest| *digest != 0)? };
     let (barrier, wants_leases) = (input.u64()?, input.u64()?);
@@ -289,6 +293,7 @@ fn read_batch<'a>(input: &mut Input<'a>) -> Option<RecordBatch<'a>> {
         end,
         acked,
         wants_ack,
+        is_stalled: flags & 4 != 0,
         barrier,
         wants_leases,
         answered_barrier,

@@ -288,6 +288,8 @@ pub struct RecordBatch<'a> {
     pub acked: Position,
     /// Whether a reply waits for the receiver to acknowledge this batch.
     pub wants_ack: bool,
+    /// The sender cannot run writes, so others should take over its work. Needs feature level 3.
+    pub is_stalled: bool,
     /// The sender's newest read barrier, which asks for all records that the receiver has
     /// acknowledged. Barriers are numbered from 1.
     pub barrier: u64,

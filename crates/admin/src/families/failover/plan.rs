@@ -39,7 +39,13 @@ fn described(plan: &Plan, view: &ControlView, now_ms: u64) -> Fields {
     };
     fields.text("next", next.map_or(String::new(), |node| node.to_string()));
     fields.flag("lossless", is_lossless);
-    fields.text("outcome", plan.outcome.to_string());
+    let delay_ms = view.damped_until_ms.map_or(0, |until_ms| until_ms.saturating_sub(now_ms));
+    let delay = match next.filter(|_| delay_ms > 0) {
+        Some(_) => format!(", after a delay of {delay_ms} ms because of repeated failovers"),
+        None => String::new(),
+    };
+    fields.text("outcome", format!("{}{delay}", plan.outcome));
+    fields.number("delay-ms", delay_ms);
     fields.maps("candidates", plan.rows.iter().map(|row| candidate(row, view)).collect());
     fields
 }

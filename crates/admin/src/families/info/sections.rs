@@ -158,11 +158,15 @@ fn persistence(seen: &InfoContext<'_>, lines: &mut Lines) {
     let log_bytes = log.extent().map_or(0, |extent| extent.end_bytes - extent.floor_bytes);
     lines.field("aof_current_size", log_bytes);
     lines.field("aof_buffer_length", log.bytes());
+    lines.field("aof_delayed_fsync", log.syncs.holds());
     lines.field("log_fsync", log.fsync().name());
     lines.field("log_epoch", seen.node.replication.epoch().0);
     lines.field("log_last_lsn", keyspace.sequencer().last_lsn().0);
     lines.field("log_written_lsn", log.appended().0);
     lines.field("log_durable_lsn", log.durable().0);
+    lines.field("log_unsynced_age_ms", log.syncs.unsynced_age().as_millis());
+    lines.field("log_syncs", log.syncs.count());
+    lines.field("log_last_sync_usec", log.syncs.last().as_micros());
     lines.field("log_bytes_written", log.bytes_logged());
     lines.field("log_bytes_queued", log.bytes());
     super::backup::write(seen.node, seen.now_ms, lines);

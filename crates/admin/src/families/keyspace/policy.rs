@@ -112,17 +112,7 @@ pub(super) fn alter(
         }
         asked::keep_waiting(call, until_ms);
     }
-    // Register before checking, so that a later change wakes this worker.
-    call.worker.expect_change_since(call.worker.node.replication.changes());
-    let node = &call.worker.node;
-    let is_over =
-        call.session.waiting.as_ref().is_none_or(|it| it.until_ms <= call.worker.writer.now_ms);
-    if is_over || is_in_force(node, policy) {
-        call.session.waiting = None;
-        call.reply().ok();
-        return Ok(Flow::Continue);
-    }
-    Ok(Flow::Retry)
+    Ok(asked::finish_when(call, |node| is_in_force(node, policy)))
 }
 
 /// Whether this node has applied the committed policy.

@@ -142,7 +142,7 @@ fn apply(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         let reapply = Reapply::new(&disk, &archive).map_err(failed)?;
         call.session.reapply = Some(Box::new(reapply));
     }
-    if !call.worker.may_touch_data() || call.worker.node.log.is_behind() {
+    if !call.worker.may_touch_data() || call.worker.node.log.holds_writes() {
         return Ok(Flow::Retry);
     }
     let mut reapply = call.session.reapply.take().expect("it was just there");
@@ -211,6 +211,7 @@ pub(super) fn of_receipt(receipt: Receipt) -> Fields {
     fields.text("ack-level", receipt.ack_level);
     fields.number("records", receipt.records);
     fields.number("acknowledged-records", receipt.acknowledged);
+    fields.flag("lossless", receipt.is_lossless);
     fields.number("keys", receipt.keys);
     fields.number("bytes", receipt.bytes);
     fields.list("keys-named", receipt.keys_named);
@@ -236,7 +237,12 @@ mod tests {
         let answer = node.run(&mut client, "REPLICATION DIVERGED LIST");
         assert!(answer.contains(&format!("{listed} $4 keys $-1")), "{answer}");
         let disk = trefoil_replica::diverged::disk(&node.node.settings).expect("a disk");
-        let cut = Cut { at_ms: 7, policy: node.node.settings.policy(), acknowledged: Lsn(9) };
+        let cut = Cut {
+            is_lossless: false,
+            at_ms: 7,
+            policy: node.node.settings.policy(),
+            acknowledged: Lsn(9),
+        };
         file_receipt(&disk, &archive, cut).expect("a receipt");
         let answer = node.run(&mut client, "REPLICATION DIVERGED LIST");
         assert!(answer.contains("$4 keys :2"), "{answer}");

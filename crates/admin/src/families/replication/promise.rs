@@ -2,14 +2,16 @@
 //!
 //! A guarantee is listed only while it holds. The amount of data at risk is a measurement.
 
+use std::borrow::Cow;
+
 use trefoil_clock::Lsn;
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
+use trefoil_replica::health::{Cause, Problem, Severity, problems};
 use trefoil_replica::regions::Regions;
 use trefoil_replica::replication::{FollowerRow, LinkState, Role};
-use trefoil_replica::wal::LogHealth;
 use trefoil_replication::leaderless::Watermarks;
 use trefoil_replication::single_leader::{AckLevel, AckPolicy, Acks};
 use trefoil_status::is_master;
@@ -59,7 +61,9 @@ pub(super) fn describe(node: &Node, now_ms: u64) -> Fields {
         fields.optional("stale-reads-per-million-after-10-ms", missed(10));
     }
     fields.text("acknowledgements", acknowledgements(node, policy));
-    fields.text("writes", writes(node));
+    let (writes, cause) = writes(node, now_ms);
+    fields.text("writes", &*writes);
+    fields.text("cause", cause.map_or("", Cause::name));
     if is_master(&node.replication) {
         fields.list("acknowledged-writes-survive", survive(node, policy));
         fields.list("reads-offered", reads_of_leader(node));
@@ -90,8 +94,9 @@ fn acknowledgements(node: &Node, policy: AckPolicy) -> &'static str {
     }
 }
 
-fn writes(node: &Node) -> &'static str {
-    match node.replication.role() {
+/// Whether writes work, and the cause if a leader refuses them.
+fn writes(node: &Node, now_ms: u64) -> (Cow<'static, str>, Option<Cause>) {
+    let text = match node.replication.role() {
         Role::Following => match node.settings.freshness.follower_writes() {
             FollowerWrites::Forward => "forwarded to the leader",
             FollowerWrites::Readonly | FollowerWrites::Moved => {
@@ -103,24 +108,36 @@ fn writes(node: &Node) -> &'static str {
         Role::Recovering => {
             "refused: recovering from a crash and waiting for the followers' log positions"
         }
-        Role::Leading if node.log.health() != LogHealth::Writing => {
-            "refused: the log can't be written"
+        Role::Leading => {
+            match problems(node, now_ms).into_iter().find(|it| stops_writes(node, it.cause)) {
+                Some(problem) => {
+                    return (format!("refused: {}", reason(&problem)).into(), Some(problem.cause));
+                }
+                None => "accepted",
+            }
         }
-        Role::Leading if !node.control_plane.lease.holds() => {
-            "refused: the leader has lost contact with the majority of the cluster"
-        }
-        Role::Leading if node.are_stamps_ahead() => "refused: the log has timestamps in the future",
-        Role::Leading if node.replication.is_blocked() => "refused: too few followers are attached",
-        Role::Leading if lacks_replicas(node) => {
-            "refused: fewer replicas are reachable than r and w require"
-        }
-        Role::Leading => "accepted",
+    };
+    (text.into(), None)
+}
+
+fn stops_writes(node: &Node, cause: Cause) -> bool {
+    let lacks = |quorum: &Watermarks| quorum.unavailable(node.quorums(), quorum.served()).is_some();
+    match cause {
+        // Such a node should get no new clients, and still serves those that it has.
+        Cause::Joining | Cause::Removed => false,
+        Cause::NoQuorum => node.regions.as_ref().is_some_and(|regions| lacks(&regions.quorum)),
+        _ => cause.severity() >= Severity::WritesRefused,
     }
 }
 
-fn lacks_replicas(node: &Node) -> bool {
-    let lacks = |quorum: &Watermarks| quorum.unavailable(node.quorums(), quorum.served()).is_some();
-    node.regions.as_ref().is_some_and(|regions| lacks(&regions.quorum))
+/// Programs may compare the released texts.
+fn reason(problem: &Problem) -> &str {
+    match problem.cause {
+        Cause::StampsAhead => "the log has timestamps in the future",
+        Cause::TooFewFollowers => "too few followers are attached",
+        Cause::NoQuorum => "fewer replicas are reachable than r and w require",
+        _ => &problem.text,
+    }
 }
 
 /// What an acknowledged write survives.
@@ -312,7 +329,7 @@ fn what_can_be_lost(node: &Node, fields: &mut Fields) {
     fields.list("not-in-sync", names(others));
     let millis = match node.log.fsync() {
         Fsync::Always => Some(0),
-        Fsync::Everysec => Some(1_000),
+        Fsync::Everysec => Some(node.log.syncs.unsynced_age().as_millis() as u64),
         Fsync::No => None,
     };
     fields.number("may-be-lost-on-power-loss-records", behind(node.log.durable()));
@@ -385,7 +402,6 @@ mod tests {
             "P2: an acknowledged write survives kill -9, and at most the last second is lost",
             "P5: a failover can lose the most recent writes",
             "$33 may-be-lost-on-power-loss-records :1",
-            "$28 may-be-lost-on-power-loss-ms :1000",
             "$31 may-be-lost-on-failover-records $-1",
             "$6 writes $8 accepted",
         ];

@@ -142,7 +142,7 @@ fn write(call: &mut NodeCall<'_>, regions: &Regions) -> Result<(), CommandError>
     }
     let is_paused = node.held(call.worker.writer.now_ms).is_some()
         || node.control_plane.lease.expired_for_ms().is_some()
-        || node.log.is_behind();
+        || node.log.holds_writes();
     if is_paused || !serves(&node, regions, key.stripe()) {
         call.reply().integer(0);
         return Ok(());

@@ -16,6 +16,7 @@ use trefoil_log::list_diverged;
 use trefoil_node::node::Node;
 use trefoil_node::worker::{Flow, NodeHandler};
 use trefoil_replica::diverged;
+use trefoil_replica::health::{Problem, problems};
 use trefoil_replica::readiness::readiness;
 use trefoil_replica::regions::Regions;
 use trefoil_wire::resp::{Protocol, Reply, ReplyBuf};
@@ -62,6 +63,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.text("zone", text(&settings.zone));
     fields.text("http", http_address(node, view).unwrap_or_default());
     fields.text("not-ready", readiness(node).err().map(|it| it.to_string()).unwrap_or_default());
+    fields.maps("problems", problems(node, now_ms).iter().map(problem).collect());
     fields.number("max-lag-ms", settings.lag_limits().millis);
     fields.map("view", view.map(|view| cluster::view::describe(node, view)));
     fields.map("table", member::describe(node));
@@ -85,10 +87,24 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     }
     if let Some(disk) = is_persistent.then(|| diverged::disk(&node.settings).ok()).flatten() {
         let mut receipts = diverged::receipts(&disk).unwrap_or_default();
+        let archives = list_diverged(&disk).unwrap_or_default();
+        let lossless = archives.iter().filter(|archive| {
+            receipts.iter().any(|it| it.is_lossless && it.id == diverged::id(&archive.name))
+        });
+        fields.number("diverged-lossless", lossless.count() as u64);
         receipts.sort_by_key(|receipt| std::cmp::Reverse(receipt.cut_at_ms));
         fields.maps("receipts", receipts.into_iter().take(HISTORY_MAX).map(of_receipt).collect());
-        fields.number("diverged", list_diverged(&disk).map_or(0, |all| all.len() as u64));
+        fields.number("diverged", archives.len() as u64);
     }
+    fields
+}
+
+fn problem(problem: &Problem) -> Fields {
+    let mut fields = Fields::default();
+    fields.text("cause", problem.cause.name());
+    fields.text("severity", problem.cause.severity().name());
+    fields.text("text", &*problem.text);
+    fields.text("advice", problem.cause.advice());
     fields
 }
 

@@ -3,14 +3,12 @@
 use crate::families::fields::Fields;
 use crate::topology::{Seat, Topology, long_id};
 
-/// The equivalent of `down-after-milliseconds`: the lease plus the time until its revocation.
-const DOWN_AFTER_MS: u64 = 300;
 /// The timeout of a handover, in milliseconds.
 const FAILOVER_TIMEOUT_MS: u64 = 5_000;
 
 /// The leader, under this name.
 pub(super) fn master(name: &str, topology: &Topology, leader: &Seat) -> Fields {
-    let mut fields = begin(name, leader, "master");
+    let mut fields = begin(name, topology, leader, "master");
     number(&mut fields, "info-refresh", leader.silent_ms);
     fields.text("role-reported", "master");
     number(&mut fields, "role-reported-time", leader.silent_ms);
@@ -24,8 +22,8 @@ pub(super) fn master(name: &str, topology: &Topology, leader: &Seat) -> Fields {
 }
 
 /// A follower of this leader.
-pub(super) fn slave(leader: &Seat, follower: &Seat) -> Fields {
-    let mut fields = begin(&at(follower), follower, "slave");
+pub(super) fn slave(topology: &Topology, leader: &Seat, follower: &Seat) -> Fields {
+    let mut fields = begin(&at(follower), topology, follower, "slave");
     number(&mut fields, "info-refresh", follower.silent_ms);
     fields.text("role-reported", "slave");
     number(&mut fields, "role-reported-time", follower.silent_ms);
@@ -41,7 +39,7 @@ pub(super) fn slave(leader: &Seat, follower: &Seat) -> Fields {
 
 /// Another node, as a sentinel.
 pub(super) fn sentinel(topology: &Topology, other: &Seat) -> Fields {
-    let mut fields = begin(&long_id(other.node), other, "sentinel");
+    let mut fields = begin(&long_id(other.node), topology, other, "sentinel");
     number(&mut fields, "last-hello-message", other.silent_ms);
     fields.text("voted-leader", "?");
     number(&mut fields, "voted-leader-epoch", topology.epoch.0);
@@ -49,7 +47,7 @@ pub(super) fn sentinel(topology: &Topology, other: &Seat) -> Fields {
 }
 
 /// The fields common to all kinds of node.
-fn begin(name: &str, seat: &Seat, kind: &str) -> Fields {
+fn begin(name: &str, topology: &Topology, seat: &Seat, kind: &str) -> Fields {
     let mut fields = Fields::default();
     fields.text("name", name);
     fields.text("ip", seat.host.as_str());
@@ -70,7 +68,7 @@ fn begin(name: &str, seat: &Seat, kind: &str) -> Fields {
     if seat.is_down {
         number(&mut fields, "s-down-time", seat.silent_ms);
     }
-    number(&mut fields, "down-after-milliseconds", DOWN_AFTER_MS);
+    number(&mut fields, "down-after-milliseconds", topology.failover_timeout_ms);
     fields
 }
 

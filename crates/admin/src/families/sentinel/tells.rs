@@ -81,7 +81,8 @@ pub(super) const SLAVES: Command<NodeHandler> = Command::new(
 fn replicas(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let (_, topology) = service(call)?;
     let leader = leader(&topology)?;
-    let all: Vec<Fields> = topology.followers().map(|seat| rows::slave(leader, seat)).collect();
+    let all: Vec<Fields> =
+        topology.followers().map(|seat| rows::slave(&topology, leader, seat)).collect();
     write_all(&mut call.reply(), &all);
     Ok(Flow::Continue)
 }

@@ -15,7 +15,9 @@ use crate::chaos::resp::{Connection, Reply};
 /// A client that has waited so long for a reply gives up: the answer is unknown.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Errors after which nothing was done for certain.
-pub(crate) const REFUSALS: [&str; 9] = [
+pub(crate) const REFUSALS: [&str; 11] = [
+    "NOQUORUM",
+    "TRYAGAIN",
     "NOREPLICAS",
     "READONLY",
     "LOADING",
@@ -236,6 +238,11 @@ impl Client {
         let invoked_us = asked.invoked_us;
         let operation = Operation { client, node, key, action, invoked_us, end };
         self.entries.push(Entry { view, transaction: None, operation });
+    }
+
+    /// Whether the last operation got a reply that says what happened.
+    pub(super) fn was_answered(&self) -> bool {
+        self.entries.last().is_some_and(|entry| entry.operation.reply().is_some())
     }
 
     /// Says that the last operations written were one transaction.

@@ -203,7 +203,7 @@ impl Worker {
     fn lock_for_script(&mut self, session: &mut Session, call: &mut ScriptCall<'_>) -> bool {
         let may_write = !call.is_read_only();
         self.publish_much();
-        if may_write && self.node.log.is_behind() {
+        if may_write && self.node.log.holds_writes() {
             return false;
         }
         call.is_exclusive = session.restarts_script

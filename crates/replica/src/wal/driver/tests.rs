@@ -81,7 +81,7 @@ fn write_until(
 #[test]
 fn an_inline_write_leaves_syncs_and_a_full_disk_to_the_log_thread() {
     let (disk, queue) = (FaultDisk::new(), Arc::new(LogQueue::new(Fsync::Everysec, Lsn::ZERO)));
-    let mut driver = driver_on(&disk, &queue).with_clock(Box::new(|| Duration::ZERO));
+    let mut driver = driver_on(&disk, &queue).with_clock(Arc::new(|| Duration::ZERO));
     queue.want_sync();
     assert!(write_as_worker(&mut driver, 1));
     assert_eq!((queue.appended(), queue.durable()), (Lsn(1), Lsn::ZERO));
@@ -102,7 +102,7 @@ fn a_full_disk_refuses_writes_while_those_under_way_still_fit() {
     let now_ms = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&now_ms);
     let mut driver = driver_on(&disk, &queue)
-        .with_clock(Box::new(move || Duration::from_millis(clock.load(Ordering::Relaxed))));
+        .with_clock(Arc::new(move || Duration::from_millis(clock.load(Ordering::Relaxed))));
     disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
     driver.turn().expect("a full disk ends nothing");
     assert_eq!(queue.health(), LogHealth::Writing, "the first segment is almost empty");
@@ -177,7 +177,7 @@ fn a_full_disk_is_asked_for_a_spare_ten_times_a_second() {
     let now_ms = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&now_ms);
     let mut driver = driver_on(&disk, &queue)
-        .with_clock(Box::new(move || Duration::from_millis(clock.load(Ordering::Relaxed))));
+        .with_clock(Arc::new(move || Duration::from_millis(clock.load(Ordering::Relaxed))));
     disk.plan(FaultPlan { capacity_bytes: Some(disk.used_bytes()), ..FaultPlan::default() });
     let mut tries = 0;
     for _ in 0..100 {

@@ -1,5 +1,7 @@
-//! Maintains the in-sync set under `acks sync`: drops a member that stops acknowledging, and readmits it once it has
-//! caught up.
+//! Maintains the electable set: drops a member that stops acknowledging, and readmits it once it has caught up.
+//!
+//! Under `acks sync`, an absent member blocks writes. Under any rule it counts as one of the failures that an election
+//! tolerates, so it is also dropped when a newcomer takes its place, or when the others can do without it.
 //!
 //! This module only chooses the desired members. `members.rs` decides when a change takes effect (safety rule 10).
 //!
@@ -18,6 +20,9 @@ const DOUBLINGS_MAX: u32 = 5;
 
 /// Earlier drops are forgotten after the node has been a member for this many absence timeouts.
 const FORGIVEN_AFTER: u64 = 60;
+
+/// A member that does not block writes is dropped after this many absence timeouts.
+const SPARE_AFTER: u64 = 3;
 
 /// Tracks whether a follower keeps acknowledging, and its readmission backoff.
 #[derive(Clone, Copy, Default, Debug)]
@@ -119,24 +124,51 @@ impl Leader {
                 self.rules.want_member(progress.node);
             }
         }
-        let Some(after_ms) = patience_ms else { return };
+        let Some(after_ms) = self.options.absent_after_ms else { return };
         if stood_still_ms >= after_ms / 2 {
             // The leader itself stalled, so don't blame the followers.
             let attached = self.followers.values_mut().filter(|it| it.attached().is_some());
             attached.for_each(|progress| progress.presence.on_caught_up(now_ms));
         }
-        let is_absent = |node: &NodeId| {
-            self.followers.get(node).is_some_and(|it| it.presence.is_absent(now_ms, after_ms))
+        // Without `sync`, one more than the rule needs must remain, so that writes survive the next failure.
+        let (limit_ms, kept) = match patience_ms {
+            Some(_) => (after_ms, 1),
+            None => (SPARE_AFTER * after_ms, self.acks_needed() + 1),
         };
-        let (absent, present): (Vec<NodeId>, Vec<NodeId>) =
-            self.rules.wanted().iter().copied().partition(is_absent);
-        if !present.iter().any(|node| self.followers.get(node).is_some_and(Progress::is_in_sync)) {
+        self.drop_members(now_ms, kept, |progress| progress.presence.is_absent(now_ms, limit_ms));
+    }
+
+    /// Admits a follower that has caught up. A newcomer replaces the absent members in the same change.
+    pub(super) fn admit(&mut self, now_ms: u64, node: NodeId) {
+        let is_new = !self.rules.wanted().contains(&node);
+        self.rules.want_member(node);
+        if let Some(after_ms) = self.options.absent_after_ms.filter(|_| is_new) {
+            self.drop_members(now_ms, self.acks_needed().max(1), |progress| {
+                progress.attached().is_none() || progress.presence.is_absent(now_ms, after_ms)
+            });
+        }
+    }
+
+    /// The acknowledgements that a write needs, however few members there are.
+    fn acks_needed(&self) -> usize {
+        match self.policy.acks {
+            Acks::Async => 0,
+            Acks::SemiSync(count) => count as usize,
+            Acks::Sync => 1,
+        }
+    }
+
+    /// Drops the absent members, provided that `kept` others are in sync.
+    fn drop_members(&mut self, now_ms: u64, kept: usize, is_absent: impl Fn(&Progress) -> bool) {
+        let members = self.rules.wanted().iter().filter_map(|node| self.followers.get(node));
+        let (absent, present): (Vec<&Progress>, Vec<_>) = members.partition(|it| is_absent(it));
+        if present.iter().filter(|it| it.is_in_sync()).count() < kept {
             return;
         }
-        for node in absent {
+        for node in Vec::from_iter(absent.iter().map(|it| it.node)) {
             self.rules.want_no_member(node);
             if let Some(progress) = self.followers.get_mut(&node) {
-                progress.presence.on_dropped(now_ms, after_ms);
+                progress.presence.on_dropped(now_ms, self.options.absent_after_ms.unwrap_or(0));
             }
         }
     }

@@ -184,7 +184,7 @@ impl Leader {
         progress.presence.on_caught_up(now_ms);
         if progress.presence.is_welcome(now_ms) {
             progress.presence.is_dropped = false;
-            self.rules.want_member(node);
+            self.admit(now_ms, node);
         }
         out.push(LeaderAction::Event(LeaderEvent::CaughtUp { node }));
     }

@@ -13,11 +13,6 @@ const BACKGROUND: [Thread; 6] = [
     Thread::Membership,
 ];
 
-/// The faults under which a node can be ready and HEALTHY although its clients fail. Honest health is not checked
-/// while one of them lasts.
-const HIDDEN_FROM_STATUS: [&str; 4] =
-    ["stuck workers", "stuck background threads", "hung disks", "hung syncs"];
-
 impl Nemesis {
     /// Makes the followers' data lag behind their slot map.
     pub(super) fn stall_applier(&mut self, cluster: &mut Cluster, host: Host) {
@@ -26,8 +21,6 @@ impl Nemesis {
         for follower in followers.collect::<Vec<_>>() {
             cluster.world.machines[follower].stall(&[Thread::Applier], until);
         }
-        let promises = &mut cluster.checker.promises;
-        promises.hides_faults_until = promises.hides_faults_until.max(until);
         cluster.note("stuck appliers", host);
     }
 
@@ -79,10 +72,6 @@ impl Nemesis {
                 if offset_ms < before { "clock steps back" } else { "clock steps forward" }
             }
         };
-        if HIDDEN_FROM_STATUS.contains(&name) {
-            let promises = &mut cluster.checker.promises;
-            promises.hides_faults_until = promises.hides_faults_until.max(until);
-        }
         cluster.note(name, host);
         cluster.world.trace(format_args!("    until {until}"));
     }

@@ -114,6 +114,10 @@ fn configure(cluster: &Cluster, host: Host, view: &ControlView) -> Option<Order>
             "KEYSPACE ALTER default failover manual".to_owned()
         }
         _ if view.state.voters != plan.voters => format!("CLUSTER VOTERS {}", plan.voters),
+        // Most faults are shorter than the default timeout.
+        _ if plan.fails_over_quickly && view.state.timers.changes == 0 => {
+            "KEYSPACE ALTER default failover-timeout 500".to_owned()
+        }
         _ => return None,
     };
     Some((host, line))
@@ -130,7 +134,12 @@ fn act(cluster: &mut Cluster, host: Host) -> Option<Order> {
     let other = cluster.any_host();
     let node = cluster.node_id(other)?;
     let is_forced = cluster.plan.is_reckless && cluster.world.rng.one_in(2);
-    match cluster.world.rng.below(6) {
+    match cluster.world.rng.below(7) {
+        6 => {
+            cluster.world.coverage.note("failover timeouts set");
+            let ms = cluster.world.rng.one_of([500, 500, 1_500, 3_000]);
+            Some((host, format!("KEYSPACE ALTER default failover-timeout {ms}")))
+        }
         0 | 1 => Some(request_failover(cluster, host, Some(node), is_forced)),
         2 if cluster.plan.far_from == cluster.plan.nodes => {
             Some(request_failover(cluster, host, None, is_forced))

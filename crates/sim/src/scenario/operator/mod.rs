@@ -91,7 +91,7 @@ impl Operator {
         self.awaited.take_if(|(it, starts)| {
             machines[it.host].node().is_none() || machines[it.host].starts != *starts
         });
-        if self.awaited.is_some() {
+        if self.awaited.is_some() || matches!(stage, Stage::Surviving(..)) {
             return;
         }
         let acts = stage == Stage::Faults && cluster.world.now >= self.next_action_at;

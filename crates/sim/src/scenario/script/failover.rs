@@ -4,17 +4,18 @@ use super::Script;
 use crate::world::{CLIENT_PORT, Host, ip_of};
 
 #[test]
-fn a_killed_leader_is_replaced_within_a_second() {
+fn a_killed_leader_is_replaced_without_waiting_for_the_timeout() {
     let mut script = Script::new(1);
     assert_eq!(script.call(0, "SET k v"), "OK");
     script.kill(0);
-    let leader = script.wait_for_successor(1_000, 0);
+    let leader = script.wait_for_successor(600, 0);
     assert_eq!(script.call(leader, "GET k"), "v");
 }
 
 #[test]
-fn a_leader_that_restarts_after_a_crash_is_replaced_without_a_timeout() {
+fn a_leader_that_restarts_after_a_power_failure_is_replaced_without_a_timeout() {
     let mut script = Script::new(1);
+    script.cluster.world.power_off(0);
     script.kill(0);
     script.start(0);
     script.wait_for_log(300, 1, "it did not shut down cleanly");
@@ -108,9 +109,9 @@ fn under_manual_failover_a_leader_with_a_full_disk_resumes_once_it_has_room() {
 fn a_former_leader_counts_in_an_election_after_it_has_truncated_its_log() {
     let mut script = Script::new(1);
     assert_eq!(script.call(0, "SET k kept"), "OK");
-    script.isolate(0, 2_000);
+    script.isolate(0, 3_000);
     let _write = script.send(0, "SET k unacknowledged");
-    let second = script.wait_for_successor(2_000, 0);
+    let second = script.wait_for_successor(3_000, 0);
     script.wait_for_log(15_000, 0, "archiving and truncating");
     script.kill(second);
     let third = script.wait_for_successor(3_000, second);

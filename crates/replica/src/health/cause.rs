@@ -1,0 +1,213 @@
+//! The causes of a node's problems, with their effect and the operator's next step.
+//!
+//! The names appear in REPLICATION STATUS, in alerts and as metric labels, so they never change.
+//! docs/monitoring.md lists them.
+
+use std::borrow::Cow;
+use std::fmt;
+
+/// The effect of a problem.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Severity {
+    /// Clients are not affected.
+    Notice,
+    /// The node serves, and needs attention.
+    Degraded,
+    /// Reads work, so the node stays ready.
+    WritesRefused,
+    /// The node should get no clients.
+    Unready,
+}
+
+impl Severity {
+    /// The name in reports and metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Notice => "notice",
+            Severity::Degraded => "degraded",
+            Severity::WritesRefused => "writes-refused",
+            Severity::Unready => "unready",
+        }
+    }
+}
+
+/// One thing that is wrong with a node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Problem {
+    /// Its kind.
+    pub cause: Cause,
+    /// The details, for operators.
+    pub text: Cow<'static, str>,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+macro_rules! causes {
+    ($($(#[$doc:meta])* $cause:ident($name:literal, $severity:ident, $advice:literal),)*) => {
+        /// The kind of a problem.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Cause {
+            $($(#[$doc])* $cause,)*
+        }
+
+        impl Cause {
+            /// All causes.
+            pub const ALL: &[Cause] = &[$(Cause::$cause),*];
+
+            /// The name in reports and metrics.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self { $(Cause::$cause => $name,)* }
+            }
+
+            /// The effect on clients.
+            #[must_use]
+            pub fn severity(self) -> Severity {
+                match self { $(Cause::$cause => Severity::$severity,)* }
+            }
+
+            /// The operator's next step.
+            #[must_use]
+            pub fn advice(self) -> &'static str {
+                match self { $(Cause::$cause => $advice,)* }
+            }
+        }
+    };
+}
+
+causes! {
+    /// Data is being loaded.
+    Loading("loading", Unready, "wait; its server log shows the progress"),
+    /// A leader has restarted after a crash.
+    Recovering(
+        "recovering",
+        Unready,
+        "start its followers, or see trefoil failover --help if they are lost"
+    ),
+    /// The node neither leads nor knows which node to follow.
+    Deposed("deposed", Unready, "make it follow the current leader"),
+    /// No cluster has admitted the node yet.
+    Unformed("unformed", Unready, "start the other --join nodes, and check the peer addresses"),
+    /// The handshake with other nodes fails.
+    PeerRefused(
+        "peer-refused",
+        Unready,
+        "give all nodes the same peer-secret, peer TLS settings and a compatible release"
+    ),
+    /// The node is leaving the cluster, or has left.
+    Removed(
+        "removed",
+        Unready,
+        "stop it once it has left; to add it again, start it with an empty directory"
+    ),
+    /// The cluster refuses the node, or the node cannot read the control log.
+    Rejected("rejected", Unready, "follow the reason; its server log has the details"),
+    /// The node is still copying data for its new member.
+    Joining("joining", Unready, "wait; trefoil cluster members shows the progress"),
+    /// A follower may hold uncommitted records.
+    Syncing("syncing", Unready, "it catches up automatically; its server log shows the progress"),
+    /// A follower cannot reach its leader.
+    NoLeader("no-leader", Unready, "check the leader, and the network between the two nodes"),
+    /// A leader's lease has expired.
+    NoMajority(
+        "no-majority",
+        Unready,
+        "start the missing voters, and check the network between them and the leader"
+    ),
+    /// Writes get NOREPLICAS.
+    TooFewFollowers(
+        "too-few-followers",
+        Unready,
+        "reconnect the followers listed below, or change the policy with trefoil keyspace alter"
+    ),
+    /// Commands on some or all keys get NOQUORUM.
+    NoQuorum("no-quorum", Unready, "start the missing replicas"),
+    /// Other nodes are connected, and do not acknowledge writes.
+    AcksOverdue(
+        "acks-overdue",
+        Unready,
+        "check the other nodes' disks and the network; REPLICATION LAG shows which ones lag"
+    ),
+    /// The disk is full or returns errors.
+    LogFailed(
+        "log-failed",
+        Unready,
+        "free space on its disk or repair it; writes then resume by themselves"
+    ),
+    /// A write or a sync of the log does not return.
+    DiskStalled(
+        "disk-stalled",
+        Unready,
+        "check its disk; the node recovers by itself when the disk responds"
+    ),
+    /// A thread makes no progress.
+    ThreadStalled(
+        "thread-stalled",
+        Unready,
+        "look for a slow command in SLOWLOG GET once it responds, or restart it"
+    ),
+    /// A script does not end.
+    ScriptBusy(
+        "script-busy",
+        Unready,
+        "stop it with SCRIPT KILL or FUNCTION KILL, or with SHUTDOWN NOSAVE if it has written"
+    ),
+    /// Other members have records of this node that it has lost.
+    LostData("lost-data", Unready, "replace it with an empty node: trefoil cluster replace --help"),
+    /// The log has timestamps in the future.
+    StampsAhead("stamps-ahead", Unready, "REPLICATION CLOCK shows the next step"),
+    /// Writes that need memory get OOM.
+    OutOfMemory(
+        "out-of-memory",
+        WritesRefused,
+        "delete keys, raise maxmemory, or set a maxmemory-policy that can evict"
+    ),
+    /// CLIENT PAUSE or a handover holds commands.
+    Paused("paused", Degraded, "it ends by itself, or with CLIENT UNPAUSE"),
+    /// Connections were refused recently.
+    ClientsRefused(
+        "clients-refused",
+        Degraded,
+        "raise maxclients and the open file limit, or use fewer connections"
+    ),
+    /// Commands wait for a slot migration that does not finish.
+    SlotsFrozen(
+        "slots-frozen",
+        Degraded,
+        "check both shards' leaders, or stop with trefoil cluster rebalance --cancel"
+    ),
+    /// The node cannot vote, because a sync of the control log does not return.
+    ControlLogStalled("control-log-stalled", Degraded, "check its disk"),
+    /// An automatic snapshot is due, and the last attempt failed.
+    SnapshotFailed(
+        "snapshot-failed",
+        Degraded,
+        "check the free space on its disk and its server log; it is retried every 5 s"
+    ),
+    /// The link to a Redis source is down.
+    SourceDown(
+        "source-down",
+        Degraded,
+        "check the source; INFO replication shows the state of the link"
+    ),
+    /// Round trips or syncs are too slow for `failover-timeout`.
+    Timers("timers", Notice, "set it with trefoil keyspace alter default failover-timeout=MS"),
+}
+
+impl Cause {
+    /// A problem of this kind.
+    pub fn because(self, text: impl Into<Cow<'static, str>>) -> Problem {
+        Problem { cause: self, text: text.into() }
+    }
+
+    /// Whether the node should get no clients.
+    #[must_use]
+    pub fn is_unready(self) -> bool {
+        self.severity() == Severity::Unready
+    }
+}

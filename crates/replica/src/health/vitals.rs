@@ -1,0 +1,139 @@
+//! The signs of life that threads leave for the watchdog, and the problems that it has found.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use trefoil_clock::RegionId;
+
+use super::{Cause, Problem};
+
+/// More than the number of member ids.
+const RECEIVERS_MAX: usize = 256;
+
+/// Counts the turns of one thread's loop. It is 0 while the thread is not expected to turn.
+#[derive(Default)]
+pub(super) struct Heartbeat(AtomicU64);
+
+impl Heartbeat {
+    /// Only the thread itself calls this.
+    #[inline]
+    fn beat(&self) {
+        self.0.store(self.0.load(Relaxed) + 1, Relaxed);
+    }
+
+    pub(super) fn count(&self) -> Option<u64> {
+        Some(self.0.load(Relaxed)).filter(|&count| count > 0)
+    }
+}
+
+/// Each worker has its own cache line.
+#[derive(Default)]
+#[repr(align(128))]
+pub(super) struct WorkerVitals {
+    pub(super) heartbeat: Heartbeat,
+    pub(super) is_stuck: AtomicBool,
+}
+
+/// The state that a node's threads share with its watchdog.
+pub struct Vitals {
+    pub(super) workers: Box<[WorkerVitals]>,
+    pub(super) peers: Heartbeat,
+    receivers: [Heartbeat; RECEIVERS_MAX],
+    pub(super) refused_clients: Heartbeat,
+    is_out_of_memory: AtomicBool,
+    is_leader_silent: AtomicBool,
+    /// A thread or the disk is stalled.
+    is_stalled: AtomicBool,
+    problems: Mutex<Vec<Problem>>,
+}
+
+impl Vitals {
+    pub(crate) fn new(workers: usize) -> Vitals {
+        Vitals {
+            workers: (0..workers).map(|_| WorkerVitals::default()).collect(),
+            peers: Heartbeat::default(),
+            receivers: std::array::from_fn(|_| Heartbeat::default()),
+            refused_clients: Heartbeat::default(),
+            is_out_of_memory: AtomicBool::new(false),
+            is_leader_silent: AtomicBool::new(false),
+            is_stalled: AtomicBool::new(false),
+            problems: Mutex::default(),
+        }
+    }
+
+    /// Counts a turn of a worker's event loop. Serving BUSY from within a script is not a turn.
+    #[inline]
+    pub fn on_worker_turn(&self, worker: usize) {
+        self.workers[worker].heartbeat.beat();
+    }
+
+    /// Whether new connections should go to another worker.
+    #[must_use]
+    pub fn is_worker_stuck(&self, worker: usize) -> bool {
+        self.workers[worker].is_stuck.load(Relaxed)
+    }
+
+    pub(crate) fn on_peers_turn(&self) {
+        self.peers.beat();
+    }
+
+    /// Counts a turn of a WAL receiver. One that is not streaming may block while it connects.
+    pub(crate) fn on_receiver_turn(&self, peer: RegionId, is_streaming: bool) {
+        let heartbeat = self.receiver(peer);
+        if is_streaming { heartbeat.beat() } else { heartbeat.0.store(0, Relaxed) }
+    }
+
+    pub(super) fn receiver(&self, peer: RegionId) -> &Heartbeat {
+        &self.receivers[peer.0 as usize % RECEIVERS_MAX]
+    }
+
+    /// Counts a connection that found no room. Only the accepting thread calls this.
+    pub fn on_client_refused(&self) {
+        self.refused_clients.beat();
+    }
+
+    /// Records whether the latest attempt to make room for a write has failed.
+    #[inline]
+    pub fn set_out_of_memory(&self, is_out: bool) {
+        if self.is_out_of_memory() != is_out {
+            self.is_out_of_memory.store(is_out, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        self.is_out_of_memory.load(Relaxed)
+    }
+
+    pub(crate) fn set_leader_silent(&self, is_silent: bool) {
+        self.is_leader_silent.store(is_silent, Relaxed);
+    }
+
+    /// Whether the link to the leader is open, and has delivered nothing for `failover-timeout`.
+    pub(crate) fn is_leader_silent(&self) -> bool {
+        self.is_leader_silent.load(Relaxed)
+    }
+
+    /// Whether a thread or the disk is stalled, so that other nodes should take over.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Relaxed)
+    }
+
+    /// The problems that the watchdog has found.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        self.lock().clone()
+    }
+
+    /// Returns the previous problems.
+    pub(super) fn set_problems(&self, problems: Vec<Problem>) -> Vec<Problem> {
+        let stalls = [Cause::DiskStalled, Cause::ThreadStalled, Cause::ScriptBusy];
+        self.is_stalled.store(problems.iter().any(|it| stalls.contains(&it.cause)), Relaxed);
+        std::mem::replace(&mut self.lock(), problems)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Problem>> {
+        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

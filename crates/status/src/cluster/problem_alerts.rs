@@ -1,0 +1,40 @@
+//! The alerts for the problems that nodes report about themselves.
+
+use trefoil_replica::health::{Cause, Severity};
+
+use super::alerts::{Found, Health, Kind};
+use super::group::{Group, Member};
+use crate::report::Problem;
+use crate::text::short;
+
+/// The causes that the other alerts explain better, from the cluster's view.
+const COVERED: [Cause; 2] = [Cause::StampsAhead, Cause::NoMajority];
+/// The same for a follower, unless its leader believes that it is streaming.
+const SEEN_BY_LEADER: [Cause; 4] =
+    [Cause::Loading, Cause::Syncing, Cause::NoLeader, Cause::Deposed];
+
+impl Member {
+    pub(super) fn problem(&self, cause: &str) -> Option<&Problem> {
+        self.problems.iter().find(|problem| problem.cause == cause)
+    }
+}
+
+pub(super) fn about_problems(group: &Group, member: &Member, found: &mut Found) {
+    let is_streaming = member.lag.as_ref().is_some_and(|lag| lag.state == "streaming");
+    let refusal = group.promise.as_ref().filter(|_| member.leads).map(|it| &it.cause);
+    for problem in member.problems.iter().filter(|it| Some(&it.cause) != refusal) {
+        let is_among = |causes: &[Cause]| causes.iter().any(|it| it.name() == problem.cause);
+        if is_among(&COVERED) || is_among(&SEEN_BY_LEADER) && !member.leads && !is_streaming {
+            continue;
+        }
+        let name = short(&member.node);
+        let text = match problem.severity == Severity::Unready.name() {
+            _ if is_among(&[Cause::LogFailed]) => format!("node {name} can't write its log"),
+            true => format!("node {name} is not ready: {}", problem.text),
+            false => format!("node {name}: {}", problem.text),
+        };
+        let is_notice = problem.severity == Severity::Notice.name();
+        let health = if is_notice { Health::Healthy } else { Health::Degraded };
+        found.add_problem(Kind::NodeState, health, text, problem);
+    }
+}
