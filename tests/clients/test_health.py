@@ -36,6 +36,7 @@ def crowd(port, count):
 def test_a_leader_that_is_out_of_memory_is_down_and_stays_ready(world):
     world.start("follower")
     leader = formed(world.nodes)
+    until(lambda: leader.info("server")["feature_level"] >= 3, "feature level 3")
     leader.ask("SET", "large", "v" * (2 << 20))
     leader.ask("CONFIG", "SET", "maxmemory", 1 << 20)
     with RawConnection(leader.port) as client:
@@ -51,8 +52,12 @@ def test_a_leader_that_is_out_of_memory_is_down_and_stays_ready(world):
 
 def test_a_full_disk_has_its_own_advice(world):
     server = world.add(ack_timeout=200)
+    with RawConnection(server.port) as client:
+        assert call(client, "SET unsynced v") == OK
     with fault("failing-writes", server), RawConnection(server.port) as client:
         assert call(client, "SET k v").startswith(b"-")
+        until(lambda: server.info("persistence")["log_unsynced_age_ms"] == 0, "a sync of the acknowledged write")
+        assert call(client, "SET k v").startswith(b"-MISCONF")
         assert problem(server, "log-failed") == (503, "the log can't be written\n")
         assert "free space" in alert_for(server, "log-failed")["advice"]
     healthy(server, 1)

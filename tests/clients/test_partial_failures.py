@@ -117,6 +117,15 @@ def test_a_stuck_leader_gives_way(world, case):
         assert leader.log.read_text().count("stepping down") == 1
 
 
+def test_a_stuck_leader_stays_if_no_successor_could_be_elected(world):
+    leader, followers = start_cluster(world)
+    followers[0].kill()
+    with running(leader, ["DEBUG", "SLEEP", "7"]):
+        until(lambda: leader.says("a worker thread has been stalled"), "a stall")
+        until(lambda: leader.ask("SET", "k", 1), "a write")
+    assert not leader.says("stepping down")
+
+
 def test_a_forced_failover_replaces_a_stuck_leader(world):
     leader, followers = start_cluster(world)
     leader.alter(failover="manual")

@@ -19,6 +19,7 @@ use super::handover::FailoverOrder;
 use super::watch::policy;
 use super::{ControllerInput, Decision, ElectionBlocker, ShardController, Stage};
 use crate::event::Event;
+use crate::message::Resign;
 use crate::request::Force;
 use crate::state::{Command, Failover, Granted, ResignReason, Shard};
 
@@ -161,11 +162,18 @@ impl ShardController {
             (None, _) if policy.failover == Failover::Manual => Wanted::Only(shard.leader),
             (None, _) => Wanted::Any,
         };
+        // Below level 3, a stuck leader has to resign as `Unclean`.
+        let may_be_stuck =
+            input.level < FeatureLevel::V0_3 && wanted == Wanted::Any && shard.electable.len() > 1;
+        let reason = |resign: &Resign| match resign.reason {
+            ResignReason::Unclean if may_be_stuck => ResignReason::StalledLoop,
+            reason => reason,
+        };
         ElectionRules {
             wanted,
             forced,
             excluded: resign
-                .filter(|resign| self.is_unfit(shard.leader, resign.reason, resign.generation))
+                .filter(|resign| self.is_unfit(shard.leader, reason(resign), resign.generation))
                 .map(|_| shard.leader),
             final_end: resign
                 .filter(|it| matches!(it.reason, ResignReason::Asked | ResignReason::Stopping))

@@ -203,11 +203,12 @@ impl Raft {
             || self.quorum.is_met(|node| self.is_reachable(node));
         let is_transfer_over = leadership.transfer.is_some_and(|(_, at_ms)| !self.is_recent(at_ms));
         self.pacing.on_leading(self.now_ms);
-        if !has_quorum {
-            // The followers may only be slow to answer.
+        let is_disk_hung = self.is_disk_hung();
+        if !has_quorum || is_disk_hung {
+            // The followers or the disk may only be slow.
             self.pacing.back_off(self.now_ms);
         }
-        if !has_quorum || is_transfer_over || self.is_disk_hung() {
+        if !has_quorum || is_transfer_over || is_disk_hung {
             // An openraft leader neither steps down nor cancels a transfer. Restarting the engine
             // does both, and is as safe as restarting the process.
             self.engine = None;

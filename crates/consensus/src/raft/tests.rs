@@ -15,6 +15,8 @@ struct Node {
     raft: Raft,
     disk: Start,
     unsynced: VecDeque<(Ticket, Write)>,
+    /// When the disk last had no write in progress.
+    idle_at_ms: u64,
 }
 
 struct Cluster {
@@ -28,8 +30,8 @@ struct Cluster {
     loss: f64,
     /// The probability that a disk completes a write in one step.
     sync_rate: f64,
-    /// The nodes whose disks complete a write only at multiples of a time.
-    sync_every_ms: BTreeMap<usize, u64>,
+    /// The time that a write takes on the nodes with a slow disk.
+    sync_ms: BTreeMap<usize, u64>,
     isolated: BTreeSet<usize>,
     committed: BTreeMap<Index, Entry>,
     leaders: BTreeMap<Term, usize>,
@@ -56,7 +58,7 @@ impl Cluster {
             delay_ms: 0..20,
             loss: 0.0,
             sync_rate: 1.0,
-            sync_every_ms: BTreeMap::new(),
+            sync_ms: BTreeMap::new(),
             isolated: BTreeSet::new(),
             committed: BTreeMap::new(),
             leaders: BTreeMap::new(),
@@ -80,7 +82,7 @@ impl Cluster {
     fn boot(&mut self, slot: usize, disk: Start) -> Node {
         let options = Options { tail_entries: 1, ..Options::new(id(slot), self.rng.random()) };
         let raft = Raft::new(options, disk.clone(), self.now_ms).expect("every write leaves a log");
-        Node { raft, disk, unsynced: VecDeque::new() }
+        Node { raft, disk, unsynced: VecDeque::new(), idle_at_ms: self.now_ms }
     }
 
     fn with<T>(
@@ -142,14 +144,16 @@ impl Cluster {
                 }
             }
             for slot in 0..NODES {
+                let node = &mut self.nodes[slot];
+                if node.unsynced.is_empty() {
+                    node.idle_at_ms = self.now_ms - 1;
+                }
                 if self.rng.random_bool(self.sync_rate)
-                    && self
-                        .sync_every_ms
-                        .get(&slot)
-                        .is_none_or(|ms| self.now_ms.is_multiple_of(*ms))
+                    && self.now_ms - node.idle_at_ms > self.sync_ms.get(&slot).copied().unwrap_or(0)
                     && let Some((ticket, write)) = self.nodes[slot].unsynced.pop_front()
                 {
                     self.nodes[slot].disk.apply(write);
+                    self.nodes[slot].idle_at_ms = self.now_ms;
                     self.with(slot, |raft, now_ms, out| raft.on_persisted(now_ms, ticket, out));
                 }
                 self.with(slot, Raft::on_timeout);
@@ -297,7 +301,7 @@ fn assert_stable_successor(mut cluster: Cluster) {
 fn elections_back_off_until_they_succeed_on_slow_disks() {
     for (seed, sync_ms) in (0..12).zip([500, 900, 2_000].into_iter().cycle()) {
         let mut cluster = Cluster::new(seed);
-        cluster.sync_every_ms = (0..NODES).map(|slot| (slot, sync_ms + 10 * slot as u64)).collect();
+        cluster.sync_ms = (0..NODES).map(|slot| (slot, sync_ms)).collect();
         assert_stable_successor(cluster);
     }
 }
@@ -314,7 +318,7 @@ fn elections_back_off_until_they_succeed_over_long_round_trips() {
 #[test]
 fn a_leader_with_a_hung_disk_gives_way() {
     let mut cluster = Cluster::new(1);
-    cluster.sync_every_ms.insert(0, u64::MAX);
+    cluster.sync_ms.insert(0, u64::MAX);
     cluster.propose(0).expect("node 0 leads");
     cluster.run(5_000);
     let leader = cluster.leader().expect("another voter is elected");

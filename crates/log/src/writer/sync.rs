@@ -57,8 +57,13 @@ impl<D: Disk> Writer<D> {
     /// # Panics
     /// If a sync was begun and not finished.
     pub fn start_sync(&mut self) -> Result<SyncTicket<D>, WriteError> {
-        assert!(!self.sync_running, "one sync runs at a time");
         self.write()?;
+        Ok(self.start_sync_written())
+    }
+
+    /// Like [`Writer::start_sync`], but only for what is written. It works while writes fail.
+    pub fn start_sync_written(&mut self) -> SyncTicket<D> {
+        assert!(!self.sync_running, "one sync runs at a time");
         let mut files = std::mem::take(&mut self.unsynced);
         if let Some(current) = &self.current
             && self.written > self.durable
@@ -68,7 +73,7 @@ impl<D: Disk> Writer<D> {
         let dir = self.name_unsynced.then(|| self.disk.clone());
         self.sync_running = true;
         self.streams.mark_syncing();
-        Ok(SyncTicket { files, dir, up_to: self.written, named: self.current_first() })
+        SyncTicket { files, dir, up_to: self.written, named: self.current_first() }
     }
 
     /// Takes note of how a sync ended.

@@ -48,11 +48,13 @@ fn rank(record: &ClientRecord, now_ms: u64) -> Option<(u8, u64)> {
     if !has(Mark::ACCEPTED) || PROTECTED.into_iter().any(has) {
         None
     } else if has(Mark::UNAUTHENTICATED) {
-        Some((2, record.age_s(now_ms)))
+        // A new connection is probably about to log in.
+        let age_ms = now_ms.saturating_sub(record.created_ms);
+        Some((if age_ms >= SILENT_S * 1_000 { 3 } else { 0 }, age_ms))
     } else if record.last_command.load(Relaxed) == NO_COMMAND {
-        (idle_s >= SILENT_S).then_some((1, idle_s))
+        (idle_s >= SILENT_S).then_some((2, idle_s))
     } else {
-        (idle_s >= IDLE_S).then_some((0, idle_s))
+        (idle_s >= IDLE_S).then_some((1, idle_s))
     }
 }
 

@@ -6,6 +6,7 @@ use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, ResignReason};
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::health::{Cause, Problem, slow_for_timers};
 use trefoil_replica::readiness::readiness;
+use trefoil_replication::single_leader::Acks;
 
 use super::{ControlDriver, ControlError};
 
@@ -85,12 +86,25 @@ impl<N: ControlNetwork> ControlDriver<N> {
         self.execute(out)
     }
 
-    /// Under manual failover an unfit leader stays, because it may still answer reads.
+    /// Whether an election would succeed. Otherwise an unfit leader stays, because it may still serve
+    /// some clients.
     fn may_fail_over(&self) -> bool {
-        let policy = self.control.state().keyspaces.get(DEFAULT_KEYSPACE);
+        let state = self.control.state();
+        let policy = state.keyspaces.get(DEFAULT_KEYSPACE);
+        let Some(shard) = state.shards.get(&self.control.shard()) else { return false };
         let followers = self.node.replication.followers();
-        self.node.control_plane.is_managed()
+        let online = followers.iter().filter(|row| row.state.is_online()).map(|row| row.node);
+        let online: Vec<_> = online.filter(|node| shard.electable.contains(node)).collect();
+        let region = |node| state.members.get(&node).map(|member| &member.location.region);
+        // A node whose threads run reports its own log too.
+        let reports = online.len() + usize::from(!self.node.vitals.is_stalled());
+        let has_reports = match shard.acks {
+            Acks::Async => 2 * online.len() >= shard.electable.len() - 1,
+            _ => reports >= shard.reports_needed(),
+        };
+        state.is_managed()
             && policy.is_some_and(|policy| policy.failover == Failover::Automatic)
-            && followers.iter().any(|row| row.is_member && row.state.is_online())
+            && has_reports
+            && online.iter().any(|node| region(*node) == region(self.own.node))
     }
 }

@@ -434,6 +434,7 @@ impl EventLoop {
                     self.retry_blocked(key);
                 }
             }
+            Mail::Evict(address) => self.evict(address),
             Mail::Kill(addresses) => {
                 for address in addresses {
                     let slot = address.slot as usize;

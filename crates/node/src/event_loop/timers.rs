@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::EventLoop;
 use super::connection::{Connection, Released};
+use crate::mail::Address;
 
 /// The ticks in one pass over all connections.
 const PHASES: usize = 10;
@@ -128,6 +129,19 @@ impl EventLoop {
                 self.slow.push(key);
                 self.on_pending(key);
             }
+        }
+    }
+
+    /// Closes a connection to make room for a new one, unless it is waiting for a reply.
+    pub(super) fn evict(&mut self, address: Address) {
+        let key = address.slot as usize;
+        let is_unused = |it: &Connection| !it.parked && !it.is_forwarding() && it.out.is_empty();
+        if self
+            .connections
+            .get(key)
+            .is_some_and(|it| it.session.address == address && is_unused(it))
+        {
+            self.abort(key);
         }
     }
 }

@@ -33,6 +33,8 @@ pub enum Mail {
     Monitored(Lines),
     /// These connections of this worker are to be closed.
     Kill(Vec<Address>),
+    /// This connection is to be closed, unless it is in use.
+    Evict(Address),
 }
 
 /// Identifies a connection.

@@ -44,7 +44,13 @@ impl Cut {
         let at_ms = replica.keyspace.sequencer().last().hlc.millis().max(replication.stream_ms());
         let first = replication.epochs().entry_of(archive.first).map(|entry| entry.epoch);
         let is_lossless = replica.control_plane.view().zip(first).is_some_and(|(view, first)| {
-            view.state.shards.get(&view.shard).is_some_and(|shard| shard.epoch > archive.epoch)
+            // The epochs of a node that brings its own data into a cluster are not the cluster's.
+            view.state.cluster == replication.cluster()
+                && view
+                    .state
+                    .shards
+                    .get(&view.shard)
+                    .is_some_and(|shard| shard.epoch > archive.epoch)
                 && view.state.has_all_writes_since(view.shard, first)
         });
         Cut { at_ms, policy, acknowledged, is_lossless }

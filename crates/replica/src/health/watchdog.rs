@@ -2,7 +2,7 @@
 //!
 //! A part is stalled when its counter has not changed over several samples. Only the time between
 //! samples that follow each other closely counts, so a pause of the whole process is not blamed on
-//! a part. The watchdog takes no lock that a stuck thread could hold.
+//! a part. The watchdog takes no lock that is held during a command or during I/O.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,6 +33,7 @@ enum Part {
     LogWrite,
     LogSync,
     LogSpace,
+    SyncHold,
     Acks,
     SlotMove,
     Refusals,
@@ -103,7 +104,9 @@ impl Watchdog {
         let syncs =
             (is_watched && log.fsync() != Fsync::No && durable < appended).then_some(durable.0);
         let write_ms = self.unchanged_ms(Part::LogWrite, writes);
-        let sync_ms = self.unchanged_ms(Part::LogSync, syncs);
+        let holds = (is_watched && log.syncs.is_overdue()).then(|| log.syncs.holds());
+        let sync_ms =
+            self.unchanged_ms(Part::LogSync, syncs).max(self.unchanged_ms(Part::SyncHold, holds));
         let (what, ms) =
             if sync_ms >= limit_ms { ("synced", sync_ms) } else { ("written", write_ms) };
         let text = || format!("the log has not been {what} for {} s", ms / 1_000);

@@ -626,13 +626,15 @@ impl<D: Disk> Peers<D> {
     /// Publishes the role, and updates the lease requirement and write admission to match.
     fn publish_role(replica: &Replica, role: Role) {
         // The lease is renewed once the node is known to lead. Nothing is served before that.
-        match role {
-            Role::Leading if replica.control_plane.is_managed() => {
-                replica.control_plane.lease.require();
-            }
-            _ => replica.control_plane.lease.release(),
+        let needs_lease = role == Role::Leading && replica.control_plane.is_managed();
+        if needs_lease {
+            replica.control_plane.lease.require();
         }
         replica.replication.set_role(role);
+        if !needs_lease {
+            // Only the change of role keeps a former leader's waiting replies from leaving now.
+            replica.control_plane.lease.release();
+        }
         replica.restrain();
         // The control thread maintains the lease.
         replica.host.wake_control();

@@ -92,6 +92,9 @@ pub struct LogDriver<D: Disk> {
     last_sync: Duration,
     /// When the oldest unsynced record was written, and how far the log was durable then.
     unsynced: Option<(Duration, FrameSeq)>,
+    /// When the current hold on clients' writes began, and when all of those were last known to be synced.
+    held_at: Option<Duration>,
+    admitted_at: Duration,
     /// A requested sync is owed until records up to this one are durable.
     sync_owed: Lsn,
     segments: Segments,
@@ -128,6 +131,8 @@ impl<D: Disk> LogDriver<D> {
             clock: Arc::new(move || began.elapsed()),
             last_sync: Duration::ZERO,
             unsynced: None,
+            held_at: None,
+            admitted_at: Duration::ZERO,
             sync_owed: Lsn::ZERO,
             segments: Segments::default(),
             retired_bytes: 0,
@@ -346,23 +351,32 @@ impl<D: Disk> LogDriver<D> {
 
     /// The time left until writes have to be held for a sync.
     fn time_to_hold(&self) -> Option<Duration> {
-        let (since, _) = self.unsynced.filter(|_| self.queue.fsync() == Fsync::Everysec)?;
-        Some((since + UNSYNCED_MAX).saturating_sub((self.clock)()))
+        // While the log fails, writes are refused instead.
+        let applies = self.queue.fsync() == Fsync::Everysec && !self.failing;
+        let (since, _) = self.unsynced.filter(|_| applies)?;
+        Some((since.max(self.admitted_at) + UNSYNCED_MAX).saturating_sub((self.clock)()))
     }
 
     /// Publishes the age of the unsynced records, and holds or releases writes.
     fn tell_unsynced(&mut self) {
         let durable = self.writer.durable_seq();
+        let has_synced = self.unsynced.is_some_and(|(_, before)| before != durable);
+        if has_synced && self.held_at.is_some_and(|at| at <= self.last_sync) {
+            // Replicated records are not held, so the log may never be clean. All clients' writes are synced.
+            self.admitted_at = (self.clock)();
+        }
         let unsynced = self.is_dirty().then(|| match self.unsynced {
             None => ((self.clock)(), durable),
             // A sync covers all records from before it began.
-            Some((since, before)) if before != durable => (since.max(self.last_sync), durable),
+            Some((since, _)) if has_synced => (since.max(self.last_sync), durable),
             Some(unchanged) => unchanged,
         });
         if std::mem::replace(&mut self.unsynced, unsynced) != unsynced {
             self.queue.syncs.set_unsynced_since(unsynced.map(|(since, _)| since), &self.clock);
         }
-        if self.queue.syncs.set_overdue(self.time_to_hold() == Some(Duration::ZERO)) {
+        let is_overdue = self.time_to_hold() == Some(Duration::ZERO);
+        self.held_at = is_overdue.then(|| self.held_at.unwrap_or_else(|| (self.clock)()));
+        if self.queue.syncs.set_overdue(is_overdue) {
             (self.on_progress)(Progress::Room);
         }
     }
@@ -555,6 +569,13 @@ impl<D: Disk> LogDriver<D> {
         }
         self.failing = true;
         self.tell_health();
+        self.tell_unsynced();
+        // The records that were acknowledged before the failure are still owed their sync.
+        let is_due = self.queue.fsync() == Fsync::Everysec && self.is_dirty() && !self.is_syncing();
+        if let Some(syncer) = self.syncer.as_mut().filter(|_| is_due) {
+            self.last_sync = (self.clock)();
+            syncer.begin_sync(self.writer.start_sync_written());
+        }
         Ok(Turn::Continue)
     }
 

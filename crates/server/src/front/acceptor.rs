@@ -204,11 +204,11 @@ fn admit(
 fn find_room(node: &Node, evictor: &mut Evictor, stream: &TcpStream) -> Option<usize> {
     let mut max = node.settings.maxclients.load(Relaxed);
     let is_scarce = is_reserved(stream);
-    if (is_scarce || node.client_counts.open() >= max)
+    if (is_scarce || (max..max + CLOSING_MAX).contains(&node.client_counts.open()))
         && let Some(victim) = evictor.next(&node.clients, wall_ms())
     {
         tracing::debug!("closing unused client {} to make room", victim.id);
-        node.post.post(victim.worker, Mail::Kill(vec![victim]));
+        node.post.post(victim.worker, Mail::Evict(victim));
         max += CLOSING_MAX;
     }
     node.client_counts.admit(if is_scarce { 0 } else { max }, |it| node.vitals.is_worker_stuck(it))

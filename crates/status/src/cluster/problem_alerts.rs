@@ -33,8 +33,11 @@ pub(super) fn about_problems(group: &Group, member: &Member, found: &mut Found) 
             true => format!("node {name} is not ready: {}", problem.text),
             false => format!("node {name}: {}", problem.text),
         };
-        let is_notice = problem.severity == Severity::Notice.name();
-        let health = if is_notice { Health::Healthy } else { Health::Degraded };
+        let health = match problem.severity.as_str() {
+            name if name == Severity::Notice.name() => Health::Healthy,
+            name if name == Severity::WritesRefused.name() => Health::Down,
+            _ => Health::Degraded,
+        };
         found.add_problem(Kind::NodeState, health, text, problem);
     }
 }

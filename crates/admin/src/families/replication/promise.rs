@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{FeatureLevel, Lsn};
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_config::settings::{FollowerWrites, Fsync, LOCAL, Quorums};
 use trefoil_node::node::Node;
@@ -125,6 +125,8 @@ fn stops_writes(node: &Node, cause: Cause) -> bool {
     match cause {
         // Such a node should get no new clients, and still serves those that it has.
         Cause::Joining | Cause::Removed => false,
+        // A follower of release 0.2.0 turns unready unless writes are "accepted".
+        Cause::OutOfMemory => node.feature_level.allows(FeatureLevel::V0_3),
         Cause::NoQuorum => node.regions.as_ref().is_some_and(|regions| lacks(&regions.quorum)),
         _ => cause.severity() >= Severity::WritesRefused,
     }

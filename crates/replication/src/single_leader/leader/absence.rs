@@ -115,10 +115,10 @@ impl Leader {
     pub(super) fn judge_presence(&mut self, now_ms: u64) {
         let stood_still_ms = now_ms.saturating_sub(self.presence_judged_ms);
         self.presence_judged_ms = now_ms;
-        let patience_ms = self.patience_ms();
+        let (patience_ms, absent_ms) = (self.patience_ms(), self.options.absent_after_ms);
         for progress in self.followers.values_mut().filter(|it| it.presence.is_dropped) {
             let presence = &progress.presence;
-            let keeps_up = patience_ms.is_none_or(|after_ms| !presence.is_absent(now_ms, after_ms));
+            let keeps_up = absent_ms.is_none_or(|after_ms| !presence.is_absent(now_ms, after_ms));
             if progress.is_in_sync() && keeps_up && presence.is_welcome(now_ms) {
                 progress.presence.is_dropped = false;
                 self.rules.want_member(progress.node);
@@ -166,7 +166,7 @@ impl Leader {
             return;
         }
         for node in Vec::from_iter(absent.iter().map(|it| it.node)) {
-            self.rules.want_no_member(node);
+            self.rules.spare_member(node);
             if let Some(progress) = self.followers.get_mut(&node) {
                 progress.presence.on_dropped(now_ms, self.options.absent_after_ms.unwrap_or(0));
             }

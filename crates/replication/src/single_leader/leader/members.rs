@@ -20,6 +20,8 @@ pub(super) struct Rules {
     next: Option<Change>,
     /// The desired rule, which becomes `next` as soon as possible.
     wanted: Rule,
+    /// Absent members that are left out of `wanted` because others are in it.
+    spared: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
@@ -44,7 +46,7 @@ impl Rules {
     pub(super) fn new(policy: AckPolicy, members: &[NodeId]) -> Rules {
         let members = members.iter().copied().collect();
         let rule = Rule { acks: policy.acks, level: policy.level, members };
-        Rules { in_force: rule.clone(), next: None, wanted: rule }
+        Rules { in_force: rule.clone(), next: None, wanted: rule, spared: BTreeSet::new() }
     }
 
     pub(super) fn in_force(&self) -> &Rule {
@@ -90,25 +92,38 @@ impl Rules {
 
     /// Removes a node from the desired members, and returns whether it was one.
     pub(super) fn want_no_member(&mut self, node: NodeId) -> bool {
+        self.spared.remove(&node);
         self.wanted.members.remove(&node)
+    }
+
+    /// Removes an absent member, unless the addition of another one is cancelled first.
+    pub(super) fn spare_member(&mut self, node: NodeId) {
+        self.wanted.members.remove(&node);
+        self.spared.insert(node);
+    }
+
+    /// Cancels an addition, and the removals that may have relied on it. Returns whether it was pending.
+    fn cancel_addition(&mut self, node: NodeId) -> bool {
+        self.next.take_if(|change| change.rule.members.contains(&node));
+        let was_wanted = self.wanted.members.remove(&node);
+        if was_wanted {
+            self.wanted.members.extend(self.spared.intersection(&self.in_force.members));
+            self.spared.clear();
+        }
+        was_wanted
     }
 
     /// Cancels the pending addition of a node that has disconnected, so that the change does not wait for it.
     pub(super) fn on_detached(&mut self, node: NodeId) {
         let persisting = self.next.as_ref().is_some_and(|change| change.persisting);
         if !persisting && !self.in_force.members.contains(&node) {
-            self.wanted.members.remove(&node);
-            self.next.take_if(|change| change.rule.members.contains(&node));
+            self.cancel_addition(node);
         }
     }
 
     /// Cancels the addition of a node that can no longer become a member, because it will never be persisted.
     pub(super) fn refuse_member(&mut self, node: NodeId) -> bool {
-        if self.in_force.members.contains(&node) {
-            return false;
-        }
-        self.next.take_if(|change| change.rule.members.contains(&node));
-        self.wanted.members.remove(&node)
+        !self.in_force.members.contains(&node) && self.cancel_addition(node)
     }
 
     pub(super) fn is_member(&self, node: NodeId) -> bool {
@@ -248,5 +263,14 @@ mod tests {
         assert_eq!(rules.step(Lsn(20), acked), Step::Wait);
         assert!(rules.on_persisted(&nodes(&[2, 3])).is_some());
         assert_eq!(rules.step(Lsn(20), acked), Step::Switched);
+    }
+
+    #[test]
+    fn members_stay_if_their_replacement_disconnects_first() {
+        let mut rules = rules(Acks::SemiSync(1), &[1, 2]);
+        rules.want_member(NodeId(3));
+        [1, 2].into_iter().for_each(|node| rules.spare_member(NodeId(node)));
+        rules.on_detached(NodeId(3));
+        assert!(rules.is_settled());
     }
 }
