@@ -175,7 +175,7 @@ def test_a_replica_that_hangs_is_named(replicas):
 
     def is_named_alone():
         error = send(first, [f"SET key:{{}} {VALUE * 10}"], range(2_000 * LIMIT_MB))
-        return re.match(r"OOM .* lagging replicas: n2\.", error or "")
+        return re.match(r"OOM .* (lagging|unreachable) replicas: n2\.", error or "")
 
     with hung.frozen():
         # The other replica is named too, until it has caught up.

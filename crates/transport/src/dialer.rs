@@ -138,14 +138,28 @@ impl Dialer {
             }
         }
         self.targets.retain(|_, target| now_ms < target.wanted_at_ms + REMEMBERED_MS);
+        self.forget_closed(links);
         for (address, target) in &mut self.targets {
-            for endpoint in target.endpoints.values_mut() {
-                endpoint.link.take_if(|token| !links.contains(*token));
-            }
             if now_ms < target.wanted_at_ms + WANTED_MS {
                 self.jobs.start_due(now_ms, address, target);
             }
         }
+    }
+
+    /// Allows the endpoints whose links have ended to be dialed again.
+    pub(super) fn forget_closed(&mut self, links: &Links) {
+        for endpoint in self.targets.values_mut().flat_map(|it| it.endpoints.values_mut()) {
+            endpoint.link.take_if(|token| !links.contains(*token));
+        }
+    }
+
+    /// Whether the latest attempts on all of an address's endpoints have failed, at about `since_ms` or later.
+    pub(super) fn has_failed_since(&self, address: &PeerAddress, since_ms: u64) -> bool {
+        let has_failed = |it: &Endpoint| {
+            it.last_error.is_some() && (since_ms + 1..IN_PROGRESS).contains(&it.dial_at_ms)
+        };
+        let endpoints = self.targets.get(address).map(|target| &target.endpoints);
+        endpoints.is_some_and(|all| !all.is_empty() && all.values().all(has_failed))
     }
 
     fn on_resolved(

@@ -171,7 +171,6 @@ impl Links {
     /// Moves bytes on all links, and returns the messages from active ones.
     pub(super) fn exchange(&mut self, now_ms: u64) -> Vec<Received> {
         let mut received = Vec::new();
-        self.closed_by.clear();
         for token in self.links.keys().copied().collect::<Vec<_>>() {
             self.judge(now_ms, token);
             let Some(link) = self.links.get_mut(&token) else { continue };

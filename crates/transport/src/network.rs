@@ -4,7 +4,7 @@
 //! hint where to dial: while a node has no link, the seeds are dialed too, which is how members
 //! find each other after they have all moved. Messages may be lost or reordered, so senders retry.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mio::{Events, Registry, Token};
 use trefoil_clock::NodeId;
@@ -20,6 +20,8 @@ use crate::clock::uptime_ms;
 const QUEUED_MAX: usize = 128;
 const QUEUED_BYTES_MAX: usize = 16 << 10;
 const QUEUED_MS: u64 = 200;
+/// How long to wait for the result of dialing a node that has closed its link.
+const REDIAL_MS: u64 = 2_000;
 
 /// One thread's connections of one kind. It uses the poll's tokens from 16 up.
 pub struct Network {
@@ -27,6 +29,8 @@ pub struct Network {
     dialer: Dialer,
     seeds: Vec<PeerAddress>,
     queued: VecDeque<Queued>,
+    /// The members that closed their last link, their addresses, and when that was.
+    closed: BTreeMap<NodeId, (PeerAddress, u64)>,
     wake: Wake,
 }
 
@@ -52,6 +56,7 @@ impl Network {
             links: Links::new(connector, registry, own),
             seeds: Vec::new(),
             queued: VecDeque::new(),
+            closed: BTreeMap::new(),
             wake,
         }
     }
@@ -66,10 +71,28 @@ impl Network {
         self.links.rejection.take()
     }
 
-    /// The nodes that closed their last link during the latest turn, as a process that dies does.
-    #[must_use]
-    pub fn disconnected(&self) -> Vec<NodeId> {
-        self.links.closed_by.iter().copied().filter(|node| !self.is_linked(*node)).collect()
+    /// The nodes that have closed their last link and then refused a new one, as a process that has
+    /// died does. Connections that were only reset, for example by a proxy, do not count.
+    pub fn take_disconnected(&mut self) -> Vec<NodeId> {
+        let now_ms = uptime_ms();
+        let Network { links, dialer, closed, .. } = self;
+        closed.retain(|node, (_, at_ms)| {
+            links.to_node(*node).is_none() && now_ms < *at_ms + REDIAL_MS
+        });
+        let dead =
+            closed.extract_if(.., |_, (address, at_ms)| dialer.has_failed_since(address, *at_ms));
+        dead.map(|(node, _)| node).collect()
+    }
+
+    /// Dials the members that have just closed their last link.
+    fn redial_closed(&mut self, now_ms: u64) {
+        for node in std::mem::take(&mut self.links.closed_by) {
+            let member = self.links.members.get(&node).filter(|_| !self.is_linked(node));
+            let Some(address) = member.map(|it| it.address.clone()) else { continue };
+            self.dialer.forget_closed(&self.links);
+            self.dialer.want(now_ms, &address);
+            self.closed.insert(node, (address, now_ms));
+        }
     }
 
     /// Notes which sockets are ready. Tokens of other sources are ignored.
@@ -84,6 +107,7 @@ impl Network {
         let now_ms = uptime_ms();
         self.dialer.turn(now_ms, &mut self.links);
         let received = self.links.exchange(now_ms);
+        self.redial_closed(now_ms);
         let mut queued = std::mem::take(&mut self.queued);
         queued.retain(|it| {
             now_ms < it.expires_ms && !self.deliver(it.channel, it.node, &it.address, &it.body)

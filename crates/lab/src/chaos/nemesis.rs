@@ -21,8 +21,8 @@ use super::terms::Terms;
 use super::topology::Topology;
 use crate::wait::wait_until;
 
-/// How long a node may take to answer after a start.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a node may take to answer after a start, which replays the log of the whole run.
+const START_PATIENCE: Duration = Duration::from_secs(120);
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -62,7 +62,7 @@ pub enum ControlError {
 pub struct ControlInput {
     /// Messages from other nodes.
     pub messages: Vec<Received>,
-    /// The nodes that have closed their last connection since they sent those messages.
+    /// The nodes that have closed their last connection and refused a new one.
     pub disconnected: Vec<NodeId>,
     /// Another node's refusal of this process.
     pub rejection: Option<Rejection>,

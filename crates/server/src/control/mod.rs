@@ -112,7 +112,7 @@ impl ControlThread {
             network.on_events(&events);
             let input = ControlInput {
                 messages: network.turn(),
-                disconnected: network.disconnected(),
+                disconnected: network.take_disconnected(),
                 rejection: network.take_rejection(),
                 persisted: self.mailbox.take_persisted(),
             };
