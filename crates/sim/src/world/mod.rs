@@ -317,8 +317,13 @@ impl World {
 
     /// Ends a process at once. The kernel closes its connections, and keeps what it has written.
     pub(crate) fn kill(&mut self, host: Host) {
-        self.machines[host].process.iter_mut().for_each(|process| process.close_links());
+        self.close_links(host);
         self.end_process(host);
+    }
+
+    /// Makes a node's peers believe that its process has ended.
+    pub(crate) fn close_links(&mut self, host: Host) {
+        self.machines[host].process.iter_mut().for_each(|process| process.close_links());
     }
 
     fn end_process(&mut self, host: Host) {

@@ -184,8 +184,6 @@ detects! {
     detects_replies_without_a_lease: Managed, LeaseNotChecked, 7, ["P9: lease"];
     detects_an_epoch_that_was_not_granted: Managed, EpochMinted, 2, ["P9: epoch"];
     detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 15, ["P3/P4"];
-    detects_a_grant_during_the_old_lease: Managed, GrantWithoutWait, 85, ["P9: one lease"];
-    detects_a_lease_that_counts_from_the_response: Managed, LeaseFromAnswer, 103, ["P9: one lease"];
     detects_a_revocation_by_one_voter: Managed, OneVotersView, 37, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 1, ["P3/P4", "P9"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 4, ["P9: barrier"];

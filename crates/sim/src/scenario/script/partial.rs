@@ -1,5 +1,7 @@
 //! Stalls, slow disks and long round trips. All durations are simulated.
 
+use trefoil_clock::defect::{Defect, plant};
+
 use super::Script;
 use crate::invariants::alerts;
 use crate::world::{Host, MS, Thread};
@@ -25,6 +27,40 @@ fn short_stalls_cause_no_failover_and_a_long_one_does() {
     assert!(!script.has_logged(1, "no longer the leader"), "{:#?}", script.logged);
     script.pause(0, 10_000);
     script.wait_for_successor(2_500, 0);
+}
+
+/// A firewall rejects the leader's connections, so the voters take it for crashed while it holds its
+/// lease. Their last renewals reach it late.
+fn reject_the_leader(defect: Option<Defect>) {
+    let mut script = Script::new(1);
+    for voter in [1, 2] {
+        script.cluster.world.network.lock().routes[voter][0].latency = 150 * MS;
+    }
+    plant(defect);
+    script.run(1_010);
+    // The voters are right to revoke a lease that was just renewed.
+    script.cluster.checker.agreed.voters_changed_at = script.cluster.world.now;
+    script.cluster.world.close_links(0);
+    script.isolate(0, 10_000);
+    script.wait_for_successor(1_000, 0);
+    script.run(1_000);
+}
+
+#[test]
+fn a_leader_that_only_seems_to_have_crashed_is_fenced_by_its_lease() {
+    reject_the_leader(None);
+}
+
+#[test]
+#[should_panic(expected = "P9: one lease")]
+fn detects_a_grant_during_the_old_lease() {
+    reject_the_leader(Some(Defect::GrantWithoutWait));
+}
+
+#[test]
+#[should_panic(expected = "P9: one lease")]
+fn detects_a_lease_that_counts_from_the_response() {
+    reject_the_leader(Some(Defect::LeaseFromAnswer));
 }
 
 #[test]
