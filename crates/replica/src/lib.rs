@@ -32,6 +32,7 @@ pub mod notify;
 pub mod outbox;
 pub mod policy;
 pub mod preflight;
+pub mod problems;
 pub mod readiness;
 pub mod recovery;
 pub mod redis_links;
@@ -46,6 +47,7 @@ pub mod snapshot_status;
 pub mod sync;
 pub mod wal;
 pub mod wal_tasks;
+pub mod watchdog;
 
 use std::io;
 use std::thread::{Builder, JoinHandle};

@@ -3,7 +3,8 @@
 use std::fs;
 
 use trefoil_config::version;
-use trefoil_replica::health::{Cause, problems};
+use trefoil_replica::health::Cause;
+use trefoil_replica::problems::problems;
 use trefoil_replica::readiness::readiness;
 use trefoil_telemetry::process;
 

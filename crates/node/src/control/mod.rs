@@ -28,8 +28,8 @@ use trefoil_gossip::Gossip;
 use trefoil_replica::control::discovery::Discovery;
 use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
 use trefoil_replica::control::storage::StorageJob;
-use trefoil_replica::health::Watchdog;
 use trefoil_replica::manifest::ManifestFile;
+use trefoil_replica::watchdog::Watchdog;
 
 use crate::node::Node;
 pub use setup::ControlSetup;

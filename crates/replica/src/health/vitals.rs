@@ -13,7 +13,7 @@ const RECEIVERS_MAX: usize = 256;
 
 /// Counts the turns of one thread's loop. It is 0 while the thread is not expected to turn.
 #[derive(Default)]
-pub(super) struct Heartbeat(AtomicU64);
+pub(crate) struct Heartbeat(AtomicU64);
 
 impl Heartbeat {
     /// Only the thread itself calls this.
@@ -22,7 +22,7 @@ impl Heartbeat {
         self.0.store(self.0.load(Relaxed) + 1, Relaxed);
     }
 
-    pub(super) fn count(&self) -> Option<u64> {
+    pub(crate) fn count(&self) -> Option<u64> {
         Some(self.0.load(Relaxed)).filter(|&count| count > 0)
     }
 }
@@ -30,17 +30,17 @@ impl Heartbeat {
 /// Each worker has its own cache line.
 #[derive(Default)]
 #[repr(align(128))]
-pub(super) struct WorkerVitals {
-    pub(super) heartbeat: Heartbeat,
-    pub(super) is_stuck: AtomicBool,
+pub(crate) struct WorkerVitals {
+    pub(crate) heartbeat: Heartbeat,
+    pub(crate) is_stuck: AtomicBool,
 }
 
 /// The state that a node's threads share with its watchdog.
 pub struct Vitals {
-    pub(super) workers: Box<[WorkerVitals]>,
-    pub(super) peers: Heartbeat,
+    pub(crate) workers: Box<[WorkerVitals]>,
+    pub(crate) peers: Heartbeat,
     receivers: [Heartbeat; RECEIVERS_MAX],
-    pub(super) refused_clients: Heartbeat,
+    pub(crate) refused_clients: Heartbeat,
     is_out_of_memory: AtomicBool,
     is_leader_silent: AtomicBool,
     /// A thread or the disk is stalled.
@@ -84,7 +84,7 @@ impl Vitals {
         if is_streaming { heartbeat.beat() } else { heartbeat.0.store(0, Relaxed) }
     }
 
-    pub(super) fn receiver(&self, peer: RegionId) -> &Heartbeat {
+    pub(crate) fn receiver(&self, peer: RegionId) -> &Heartbeat {
         &self.receivers[peer.0 as usize % RECEIVERS_MAX]
     }
 
@@ -102,7 +102,7 @@ impl Vitals {
     }
 
     #[inline]
-    pub(super) fn is_out_of_memory(&self) -> bool {
+    pub(crate) fn is_out_of_memory(&self) -> bool {
         self.is_out_of_memory.load(Relaxed)
     }
 
@@ -127,7 +127,7 @@ impl Vitals {
     }
 
     /// Returns the previous problems.
-    pub(super) fn set_problems(&self, problems: Vec<Problem>) -> Vec<Problem> {
+    pub(crate) fn set_problems(&self, problems: Vec<Problem>) -> Vec<Problem> {
         let stalls = [Cause::DiskStalled, Cause::ThreadStalled, Cause::ScriptBusy];
         self.is_stalled.store(problems.iter().any(|it| stalls.contains(&it.cause)), Relaxed);
         std::mem::replace(&mut self.lock(), problems)

@@ -11,8 +11,8 @@ use trefoil_config::settings::{Fsync, Settings};
 use trefoil_log::{ClusterId, Identity};
 use trefoil_node::cache_mode::conflicting_parameter;
 use trefoil_node::node::{Node, load_users};
-use trefoil_replica::health::Watchdog;
 use trefoil_replica::wal::LogQueue;
+use trefoil_replica::watchdog::Watchdog;
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 use trefoil_transport::Connector;
 

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::RegionId;
 use trefoil_config::settings::Fsync;
 
-use super::{Cause, Problem};
+use crate::health::{Cause, Problem};
 use crate::replica::Replica;
 use crate::replication::Role;
 use crate::wal::LogHealth;
