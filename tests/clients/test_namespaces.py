@@ -1,8 +1,4 @@
-"""Three hosts with their own network namespaces, host names and certificates.
-
-The test runs this file again inside new user, mount, PID and network namespaces. It therefore needs no
-privileges, cannot reach or change the machine's network, and leaves nothing behind.
-"""
+"""Three hosts with their own network namespaces, host names and certificates."""
 
 import os
 import pathlib
@@ -13,32 +9,17 @@ import sys
 import pytest
 import redis
 from clusters import Node, until
+from namespaces import inside, run, run_isolated
 from peer_network import Authority, formed, logs, members
 
 pytestmark = pytest.mark.trefoil
 
-UNSHARE = ["unshare", "--user", "--map-root-user", "--mount", "--net", "--pid", "--fork", "--kill-child"]
 NAMES = ["db-0.test", "db-1.test", "db-2.test"]
 SERVICE = "db.test"
 
 
 def test_a_tls_cluster_forms_fails_over_and_moves_across_hosts(tmp_path):
-    environment = os.environ | {"PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"}
-    probe = ["env", *UNSHARE, "ip", "link", "add", "type", "veth"]
-    ran = subprocess.run(probe, env=environment, capture_output=True, text=True)
-    if ran.returncode:
-        pytest.fail(
-            f"cannot create network namespaces: {ran.stderr.strip()}\n"
-            "This test needs util-linux, iproute2 and unprivileged user namespaces. Ubuntu 24.04 restricts them "
-            "with kernel.apparmor_restrict_unprivileged_userns, and Docker with its default seccomp profile. "
-            "To run the other tests, set PYTEST_ADDOPTS='-k \"not test_namespaces\"'."
-        )
-    subprocess.run([*UNSHARE, sys.executable, __file__, tmp_path], env=environment, check=True, timeout=240)
-
-
-def run(*lines):
-    for line in lines:
-        subprocess.run(line.split(), check=True)
+    run_isolated(__file__, tmp_path)
 
 
 class Host(Node):
@@ -73,10 +54,6 @@ def build_network(folder):
         run(f"ip netns add {name}", f"ip link add {name} mtu 1280 type veth peer name eth0 mtu 1280 netns {name}")
         run(f"ip link set {name} master switch up")
         inside(name, "ip link set eth0 up", "ip link set lo up")
-
-
-def inside(name, *lines):
-    run(*(f"nsenter --net=/run/netns/{name} {line}" for line in lines))
 
 
 def assign_addresses(first):

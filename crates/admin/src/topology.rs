@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 
 use trefoil_clock::{Epoch, Lsn, NodeId, ShardId};
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::state::{Granted, Member, MemberKind, SlotSet};
+use trefoil_cluster::state::{Granted, Member, PRIORITY, Preference, SlotSet};
 use trefoil_gossip::MemberState;
 use trefoil_node::node::Node;
 use trefoil_replica::control_plane::MemberStatus;
@@ -39,6 +39,8 @@ pub(crate) struct Seat {
     pub(crate) silent_ms: u64,
     /// Its last known log position.
     pub(crate) offset: Lsn,
+    /// Its `replica-priority`, or 0 if it may not lead.
+    pub(crate) priority: u64,
 }
 
 /// The nodes of one shard that serve clients, with their addresses and roles.
@@ -121,9 +123,7 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
     let (shard, sharding) = (view.state.shards.get(&id), &view.state.sharding);
     let rows = node.replication.followers();
     let serves = |it: &&Member| {
-        it.kind == MemberKind::Data
-            && it.addresses.client_port != 0
-            && view.state.shard_of(it.node) == id
+        it.kind.has_data() && it.addresses.client_port != 0 && view.state.shard_of(it.node) == id
     };
     let seat = |member: &Member| {
         let gossiped = seen.iter().find(|it| it.node == member.node);
@@ -139,6 +139,10 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
             is_down: !is_own && (is_lost || silent_ms >= SILENT_MS),
             silent_ms: if is_own { 0 } else { silent_ms },
             offset: if is_own { applied(node) } else { told(member.node, &rows, gossiped) },
+            priority: match view.state.preference(member.node) {
+                Preference::Allowed(_, priority) => priority,
+                Preference::Barred => 0,
+            },
         }
     };
     Topology {
@@ -155,7 +159,7 @@ fn agreed(node: &Node, view: &ControlView, id: ShardId, seen: &[MemberStatus]) -
 
 /// Builds the topology from REPLICAOF links: a leader knows its followers, and a follower its leader.
 fn by_hand(node: &Node, local: SocketAddr) -> Topology {
-    let replication = &node.replication;
+    let (replication, settings) = (&node.replication, &node.settings.replication);
     let own = replication.identity().node;
     let seat = |node: NodeId, host: String, port: u16, offset: Lsn| Seat {
         node,
@@ -165,6 +169,10 @@ fn by_hand(node: &Node, local: SocketAddr) -> Topology {
         is_down: false,
         silent_ms: 0,
         offset,
+        priority: match node == own {
+            true => settings.replica_priority.load(std::sync::atomic::Ordering::Relaxed),
+            false => PRIORITY,
+        },
     };
     let itself = Seat {
         peer_port: replication.peer_port.load(std::sync::atomic::Ordering::Relaxed),

@@ -28,6 +28,8 @@ pub(crate) struct FailoverOptions {
     target: Target,
     /// The new leader, as a node ID prefix, client address or client port. [default: the best
     /// eligible node]
+    ///
+    /// Naming a node overrides replica-priority and leader-zones.
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
     /// In a sharded cluster: the shard whose leader changes. [default: the shard of --to, or of

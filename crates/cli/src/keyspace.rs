@@ -48,6 +48,8 @@ Policies:
   failover-timeout
                  milliseconds of silence after which a leader is replaced, 500 to 60000; alter it
                  on its own
+  leader-zones   the zones that may have a leader, preferred first and separated by commas, or any;
+                 alter it on its own
   max-loss       records that an automatic failover may lose with acks=async, or any for no limit
   r, w           read and write quorums: 1 to 8, quorum, local_quorum or all
   sloppy         yes lets other nodes stand in for unreachable replicas

@@ -67,6 +67,8 @@ defects! {
     OneVotersView,
     /// Reports from nodes that have not fenced the epoch count in an election.
     ReportUnfenced,
+    /// Under `cross-zone`, an election may miss as many nodes as one zone has, from any zones.
+    ZonesCounted,
     /// A new leader commits inherited records before its barrier.
     NoBarrier,
     /// Writes to the control log are not synced.

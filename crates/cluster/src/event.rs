@@ -70,6 +70,20 @@ pub enum Event {
     MigrationAborted(Migration, String),
     /// A drained shard has been removed.
     ShardRemoved(ShardId),
+    /// A shard was given up.
+    ShardReplaced {
+        /// The lost shard.
+        lost: ShardId,
+        /// The new owner of its slots.
+        heir: ShardId,
+    },
+    /// The Raft leader has started a handover because of the placement policies.
+    Placing {
+        /// The shard.
+        shard: ShardId,
+        /// The better placed node.
+        to: NodeId,
+    },
     /// A node has become a member.
     MemberJoined(NodeId),
     /// A member has restarted or changed its address.
@@ -88,7 +102,8 @@ pub enum Event {
         /// Its successor.
         by: NodeId,
     },
-    /// The cluster was recovered without this node, which must never serve again.
+    /// The cluster was recovered, or has replaced a shard, without this node. It must never serve
+    /// again.
     Fenced {
         /// A member of the recovered cluster.
         by: PeerAddress,
@@ -144,6 +159,14 @@ impl fmt::Display for Event {
             Event::SlotsMoved(migration) => write!(f, "moved {migration}"),
             Event::MigrationAborted(migration, why) => write!(f, "cannot move {migration}: {why}"),
             Event::ShardRemoved(shard) => write!(f, "shard {} was removed", shard.0),
+            Event::ShardReplaced { lost, heir } => {
+                write!(f, "shard {} was given up; shard {} has its slots", lost.0, heir.0)
+            }
+            Event::Placing { shard, to } => write!(
+                f,
+                "shard {}: handing over to node {to}, which leader-zones or replica-priority prefers",
+                shard.0
+            ),
             Event::MemberJoined(node) => write!(f, "node {node} joined"),
             Event::MemberStarted(node) => write!(f, "node {node} restarted"),
             Event::MemberLeft(node) => write!(f, "node {node} left"),
@@ -151,7 +174,10 @@ impl fmt::Display for Event {
             Event::VoterRemoved(node) => write!(f, "node {node} is no longer a voter"),
             Event::Replaced { node, by } => write!(f, "node {by} has replaced node {node}"),
             Event::Fenced { by } => {
-                write!(f, "the cluster at {by} was recovered without this node")
+                write!(
+                    f,
+                    "the cluster at {by} was recovered without this node, or has replaced its shard"
+                )
             }
             Event::OldCopy(node) => write!(
                 f,

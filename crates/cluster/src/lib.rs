@@ -24,6 +24,7 @@ pub mod controller;
 mod event;
 pub mod feature_level;
 mod lease;
+pub mod memory;
 mod message;
 mod plan;
 mod request;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 
+use crate::memory::Memory;
 use crate::raft;
 use crate::request::{Done, Request, RequestError, RequestId};
 use crate::state::{Incarnation, Member, PeerAddress, Region, ResignReason};
@@ -100,8 +101,11 @@ pub(crate) enum Message {
         /// The generation of the learner's process that this applies to.
         generation: u64,
     },
-    /// The reply to any message from an earlier incarnation of the cluster.
+    /// The reply to any message from an earlier incarnation of the cluster, or from a node of a
+    /// shard that was given up.
     Fenced,
+    /// Member to Raft leader, in a sharded cluster. It needs feature level 0.3.
+    Memory(Memory),
 }
 
 /// A request to renew a lease. See the `lease` module.
@@ -254,6 +258,15 @@ pub enum JoinRefused {
          add-shard`"
     )]
     NoShard(u32),
+    /// A read replica needs feature level 0.3.
+    #[error("read replicas need feature level 3; upgrade all members first")]
+    OldCluster,
+    /// Under `cross-zone`, it has no zone or has changed it.
+    #[error(
+        "acks is cross-zone, so every data node needs a --zone and must keep its --zone and \
+         --region; to move a node, remove it and join it with an empty directory"
+    )]
+    Zone,
 }
 
 /// Why a datagram cannot be decoded.

@@ -61,6 +61,8 @@ pub enum Fitness {
     Sick,
     /// It has not reported recently.
     Silent,
+    /// `replica-priority` or `leader-zones` rules it out, so only an operator can choose it.
+    Barred,
 }
 
 /// The predicted result of an election.
@@ -87,6 +89,9 @@ impl fmt::Display for Fitness {
                  not caught up since"
             }
             Fitness::Sick => "last resort: its disk is failing or its event loop is stalled",
+            Fitness::Barred => {
+                "manual failover only: its replica-priority is 0, or it is outside leader-zones"
+            }
             Fitness::Silent => "not now: it is unreachable",
         })
     }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use trefoil_clock::{Epoch, NodeId};
+use trefoil_clock::{Epoch, NodeId, ShardId};
 use trefoil_replication::single_leader::Acks;
 
 use crate::plan::Plan;
@@ -70,6 +70,12 @@ pub enum Request {
     Shards(ShardCommand),
     /// Set `failover-timeout`, in milliseconds. It needs feature level 0.3.
     SetFailoverTimeout(u64),
+    /// Set `leader-zones`. This and the following requests need feature level 0.3.
+    SetLeaderZones(Vec<String>),
+    /// Record the requester's `replica-priority`.
+    SetPriority(u64),
+    /// Give a lost shard's slots to an heir. Without one, only check that the shard is lost.
+    ReplaceShard(ShardId, Option<ShardId>),
 }
 
 impl Request {
@@ -118,7 +124,7 @@ pub enum RequestError {
     /// The command was committed and refused.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The change of voters is not possible, for this reason.
+    /// The change is not possible, for this reason.
     #[error("{0}")]
     Members(String),
     /// The node is not a member.

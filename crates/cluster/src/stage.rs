@@ -80,6 +80,10 @@ pub enum ElectionBlocker {
     Manual,
     /// In a plan: too few voters would be left. It needs feature level 0.3.
     NoMajority,
+    /// The placement policies allow none of the reachable nodes to lead.
+    Placement,
+    /// Under `cross-zone`, reports are missing from more than one zone.
+    Zones,
 }
 
 impl fmt::Display for ElectionBlocker {
@@ -112,6 +116,13 @@ impl fmt::Display for ElectionBlocker {
                 write!(f, "the best node may lack {lacks} records, max-loss allows {allowed}")
             }
             ElectionBlocker::Manual => f.write_str("failover is manual: an operator must start it"),
+            ElectionBlocker::Placement => f.write_str(
+                "leader-zones and replica-priority allow none of the reachable nodes to lead; \
+                 start one that they allow, or override them with `trefoil failover --to NODE`",
+            ),
+            ElectionBlocker::Zones => f.write_str(
+                "electable nodes in more than one zone have not reported their log positions",
+            ),
             ElectionBlocker::NoMajority => {
                 f.write_str("without the leader, the reachable voters are not a majority")
             }

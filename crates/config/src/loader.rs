@@ -193,7 +193,7 @@ fn is_ineffective(parameter: &Parameter, settings: &Settings) -> bool {
 }
 
 fn unknown(name: &str) -> String {
-    if ["failover", "failover-timeout", "max-loss"].contains(&name) {
+    if ["failover", "failover-timeout", "leader-zones", "max-loss"].contains(&name) {
         return format!(
             "`{name}` is a policy of the cluster; set it on a running node with `trefoil keyspace \
              alter default {name}=VALUE`"

@@ -216,6 +216,13 @@ impl Settings {
         Some(Policy { population, ranking })
     }
 
+    /// `maxmemory`, unless there is none or any key may be evicted to stay below it.
+    #[must_use]
+    pub fn hard_memory_limit(&self) -> Option<u64> {
+        let evicts = self.eviction_policy().is_some_and(|it| it.population == Population::AllKeys);
+        Some(self.maxmemory.load(Relaxed)).filter(|limit| *limit > 0 && !evicts)
+    }
+
     /// The conditions for automatic snapshots.
     #[must_use]
     pub fn save_points(&self) -> Vec<SavePoint> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::{ClusterId, NodeId};
+use trefoil_cluster::memory::Memory;
 use trefoil_cluster::state::PeerAddress;
 
 use crate::table::{Candidate, Command, Mode, Table, Version};
@@ -59,6 +60,11 @@ pub enum Message {
     Table(Box<Table>),
     /// All other traffic.
     Peer(Envelope),
+    /// A new node with a memory limit sends this before each `Join`. Release 0.2.0 ignores this and the
+    /// following messages.
+    Limit(u64),
+    /// The reply to `Join` if the node's share of the data would exceed that limit.
+    NoRoom(String),
 }
 
 /// A message between nodes that have a table.
@@ -78,6 +84,10 @@ pub(crate) enum Body {
     Raft(trefoil_consensus::Message),
     /// For the Raft leader.
     Propose(Proposal),
+    /// Asks for `Memory`. Release 0.2.0 ignores it.
+    Measure,
+    /// The sender's memory use.
+    Memory(Memory),
 }
 
 /// The address of one start of a node.

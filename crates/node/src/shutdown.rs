@@ -36,7 +36,9 @@ impl Handover {
 
     /// Returns true once the shutdown may continue.
     pub fn step(&mut self, node: &Node, now_ms: u64) -> bool {
-        if !node.replication.is_leading() || now_ms >= self.give_up_at_ms {
+        if now_ms >= self.give_up_at_ms
+            || !(node.replication.is_leading() || is_needed_to_vote(node))
+        {
             return true;
         }
         if now_ms < self.poll_at_ms {
@@ -60,6 +62,13 @@ impl Handover {
     pub fn deadline(&self) -> u64 {
         self.poll_at_ms
     }
+}
+
+/// Whether this node has a vote in a pair, where the vote follows the leadership.
+fn is_needed_to_vote(node: &Node) -> bool {
+    node.control_plane.view().is_some_and(|view| {
+        view.voters.len() <= 2 && view.voters.contains(&view.own) && view.state.is_pair()
+    })
 }
 
 fn request_failover(node: &Node) -> Option<u64> {

@@ -46,7 +46,10 @@ pub(crate) fn obstacles(replica: &Replica) -> Vec<Problem> {
         let text = "the log has timestamps in the future; see REPLICATION CLOCK";
         found.push(Cause::StampsAhead.because(text));
     }
-    if replica.replication.is_leading() && replica.replication.is_blocked() {
+    if replica.replication.is_leading() && replica.control_plane.is_interim() {
+        let text = "this node leads only until a better placed one has its writes";
+        found.push(Cause::InterimLeader.because(text));
+    } else if replica.replication.is_leading() && replica.replication.is_blocked() {
         let text = "too few followers are attached to acknowledge writes";
         found.push(Cause::TooFewFollowers.because(text));
     }

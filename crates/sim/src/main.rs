@@ -59,6 +59,8 @@ enum Mode {
     Cluster,
     /// A REPLICAOF group with manual failover.
     Replicaof,
+    /// A cluster in three zones, with placement policies and read replicas.
+    Zones,
     /// A sharded cluster whose slots keep moving.
     Sharded,
     /// One node on a disk that loses unsynced writes.
@@ -147,6 +149,7 @@ fn run(options: &Options, seed: u64) -> (Option<String>, Coverage) {
     let model = |failure: Option<Failure>| (failure.map(|it| it.what), Coverage::default());
     let topology = match options.mode {
         Mode::Cluster => Topology::Managed,
+        Mode::Zones => Topology::Zones,
         Mode::Replicaof => Topology::Manual,
         Mode::Sharded => Topology::Sharded,
         Mode::Durability => return model(durability::run(seed, Sabotage::Nothing).err()),

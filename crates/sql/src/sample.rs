@@ -41,6 +41,11 @@ pub fn sample(node: &Node, now_ms: u64) -> Status {
     }
 }
 
+fn is_in_own_zone(node: &Node, row: &FollowerRow) -> bool {
+    let view = node.control_plane.view();
+    view.is_none_or(|view| view.state.location(row.node) == view.state.location(view.own))
+}
+
 fn follower(node: &Node, row: &FollowerRow, now_ms: u64) -> Replica {
     let details = node.replication.follower_details(row.node);
     // A follower that has not acknowledged anything reports position 0.
@@ -58,7 +63,8 @@ fn follower(node: &Node, row: &FollowerRow, now_ms: u64) -> Replica {
         },
         sync_state: match (node.settings.policy().acks, row.is_member) {
             (Acks::Async, _) | (_, false) => SyncState::Async,
-            (Acks::SemiSync(_), true) => SyncState::Quorum,
+            (Acks::CrossZone, true) if is_in_own_zone(node, row) => SyncState::Async,
+            (Acks::SemiSync(_) | Acks::CrossZone, true) => SyncState::Quorum,
             (Acks::Sync, true) => SyncState::Sync,
         },
         sent: Some(row.sent.0),

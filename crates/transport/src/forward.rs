@@ -38,14 +38,17 @@ pub fn dial_for(
 }
 
 fn addresses(connector: &Connector, node: &Node, to: NodeId) -> Vec<(String, SocketAddr)> {
-    if node.replication.leader().is_some_and(|leader| leader.node == Some(to)) {
+    // A read replica's replication link may lead to a follower.
+    let view = node.control_plane.view().filter(|_| node.settings.replication.is_read_replica());
+    if view.is_none() && node.replication.leader().is_some_and(|leader| leader.node == Some(to)) {
         return connector.leader_address().into_iter().collect();
     }
     let names = node.regions.iter().flat_map(|regions| regions.peer_addresses(to));
     let table = node.sharding.table();
     let leader = table.iter().flat_map(|it| it.leaders.values()).filter(|it| it.node == to);
-    let names =
-        names.chain(leader.map(|it| (it.addresses.peers.host(), it.addresses.peers.port())));
+    let member = view.as_ref().and_then(|view| view.state.members.get(&to));
+    let known = member.map(|it| &it.addresses).into_iter().chain(leader.map(|it| &it.addresses));
+    let names = names.chain(known.take(1).map(|it| (it.peers.host(), it.peers.port())));
     let resolve = |(host, port): (String, u16)| {
         let found = (host.as_str(), port).to_socket_addrs().unwrap_or_default();
         found.map(move |address| (host.clone(), address))

@@ -1,8 +1,8 @@
 //! KEYSPACE: the keyspaces and their policies. There is one, `default`.
 
+mod cluster_wide;
 mod policy;
 mod replicated;
-mod timers;
 
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Group, Spec};
 use trefoil_config::settings::Quorums;
@@ -112,7 +112,7 @@ pub(super) fn describe(node: &Node) -> Fields {
         }
     }
     policy::show(&policy::agreed(node), &mut fields);
-    fields.number(timers::NAME, node.control_plane.timers().timeout_ms);
+    cluster_wide::show(node, &mut fields);
     if node.regions.is_some() {
         fields
             .text("n", node.settings.replication.copies().map_or("all".into(), |n| n.to_string()));
@@ -202,15 +202,18 @@ fn alter(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             _ => Err(CommandError::Other("ERR changing n moves data, so alter it on its own")),
         };
     }
-    if let Some([_, ms]) =
-        pairs.iter().find(|[it, _]| it.eq_ignore_ascii_case(timers::NAME.as_bytes()))
-    {
-        return match pairs.len() {
-            1 => timers::alter(call, ms),
-            _ => Err(CommandError::Other("ERR failover-timeout must be altered on its own")),
-        };
+    for name in cluster_wide::NAMES {
+        match pairs.iter().find(|[it, _]| it.eq_ignore_ascii_case(name.as_bytes())) {
+            Some([_, value]) if pairs.len() == 1 => return cluster_wide::alter(call, name, value),
+            Some(_) => {
+                return Err(CommandError::Detailed(format!(
+                    "ERR {name} must be altered on its own"
+                )));
+            }
+            None => {}
+        }
     }
-    let options = || OPTIONS.iter().chain(policy::OWN).chain(&[timers::NAME]).copied();
+    let options = || OPTIONS.iter().chain(policy::OWN).chain(cluster_wide::NAMES).copied();
     let is_option = |name: &[u8]| options().any(|o| name.eq_ignore_ascii_case(o.as_bytes()));
     if let Some([name, _]) = pairs.iter().find(|[name, _]| !is_option(name)) {
         let (name, options) = (shown(name), options().collect::<Vec<_>>().join(", "));
@@ -250,10 +253,11 @@ const HELP: Command<NodeHandler> = help(|call| {
             "    Policies and size of a keyspace.",
             "ALTER <keyspace> <option> <value> [<option> <value> ...]",
             "    Change policies, all or none: fsync always|everysec|no,",
-            "    acks async|semi-sync:k|sync, ack-level received|flushed|applied,",
+            "    acks async|semi-sync:k|sync|cross-zone, ack-level received|flushed|applied,",
             "    on-lost-acks block|degrade, degrade-after <milliseconds>,",
             "    failover automatic|manual, max-loss <records>|any,",
             "    failover-timeout <milliseconds> (on its own),",
+            "    leader-zones <zone>[,<zone> ...]|any (on its own),",
             "    r and w 1..8|quorum|all|local_quorum, sloppy yes|no.",
             "HELP",
             "    Show this help.",
@@ -284,7 +288,7 @@ mod tests {
                 (
                     "KEYSPACE ALTER default mode x",
                     "-ERR 'mode' can't be altered; the policies are: fsync, acks, ack-level, on-lost-acks, \
-                     degrade-after, r, w, sloppy, failover, max-loss, failover-timeout",
+                     degrade-after, r, w, sloppy, failover, max-loss, failover-timeout, leader-zones",
                 ),
                 (
                     "KEYSPACE ALTER default fsync no acks",
@@ -318,7 +322,7 @@ mod tests {
                 ),
                 (
                     "KEYSPACE ALTER default acks most",
-                    "-ERR acks: argument must be async, semi-sync:k with k from 1 to 64, or sync",
+                    "-ERR acks: argument must be async, semi-sync:k with k from 1 to 64, sync or cross-zone",
                 ),
                 ("KEYSPACE ALTER default acks sync ACKS async", "-ERR ACKS: duplicate parameter"),
                 ("CONFIG GET acks", "*2 $4 acks $11 semi-sync:2"),

@@ -130,13 +130,14 @@ fn refuse_lost(call: &mut NodeCall<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Counts the streaming followers that satisfy `has`.
+/// Counts the streaming followers that satisfy `has`. A read replica can never take over.
 fn count(call: &mut NodeCall<'_>, has: impl Fn(&FollowerRow) -> bool) -> i64 {
     // Read before the rows, so that a later change wakes this worker.
     let changes = call.worker.node.replication.changes();
     call.worker.expect_change_since(changes);
     let rows = call.worker.node.replication.followers();
-    rows.iter().filter(|row| row.state.is_online() && has(row)).count() as i64
+    rows.iter().filter(|row| row.state.is_online() && !row.is_read_replica && has(row)).count()
+        as i64
 }
 
 fn integer(call: &NodeCall<'_>, at: usize) -> Result<i64, CommandError> {

@@ -130,6 +130,7 @@ fn links_are_told_by_follower_and_by_state() {
         port: 6380,
         state: FollowerState::Streaming,
         is_member: true,
+        is_read_replica: false,
         sent: Lsn(12),
         received: Lsn(11),
         flushed: Lsn(10),

@@ -3,8 +3,8 @@
 mod create;
 mod create_sharded;
 mod inspect;
-mod options;
-mod restore;
+pub(crate) mod options;
+pub(crate) mod restore;
 mod undo;
 
 use std::process::ExitCode;

@@ -15,13 +15,18 @@ pub(crate) struct Archive {
 
 impl Archive {
     pub(super) fn open(&self) -> Result<(Location, Inventory)> {
-        let location = Location::open(&self.from)?;
-        let inventory = Inventory::read(&location)?;
-        if inventory.is_empty() {
-            bail!("there are no backups in {location}");
-        }
-        Ok((location, inventory))
+        open(&self.from)
     }
+}
+
+/// Opens a location that has backups, and lists it.
+pub(crate) fn open(from: &str) -> Result<(Location, Inventory)> {
+    let location = Location::open(from)?;
+    let inventory = Inventory::read(&location)?;
+    if inventory.is_empty() {
+        bail!("there are no backups in {location}");
+    }
+    Ok((location, inventory))
 }
 
 #[derive(Args, Debug)]

@@ -65,7 +65,7 @@ pub(super) fn run(options: &RestoreOptions) -> Result<()> {
 }
 
 /// Says which state was rebuilt.
-pub(super) fn describe(restored: &[Restored]) {
+pub(crate) fn describe(restored: &[Restored]) {
     for Restored { source, backup, position, hlc, shards, slots, ends_early, is_stale } in restored
     {
         let part = match slots {

@@ -1,7 +1,9 @@
-//! `trefoil cluster add-shard`, `remove-shard` and `rebalance`.
+//! `trefoil cluster add-shard`, `remove-shard`, `replace-shard` and `rebalance`.
 //!
 //! The cluster runs a rebalance by itself. These commands only start it and show its progress.
 
+mod heir;
+mod replace;
 mod watch;
 
 use std::process::ExitCode;
@@ -34,6 +36,11 @@ pub(crate) enum ShardsCommand {
     AddShard(AddOptions),
     /// Move a shard's slots to the other shards, then remove it and its nodes.
     RemoveShard(RemoveOptions),
+    /// Give the slots of a shard whose nodes are all lost to fresh nodes.
+    ///
+    /// The slots start empty, or with the keys of a backup. The other shards keep serving, and the
+    /// lost nodes are fenced. Without --force, this only shows what would be lost.
+    ReplaceShard(Box<replace::ReplaceOptions>),
     /// Spread the hash slots evenly over the shards.
     ///
     /// Prints the plan, starts it and shows its progress. The cluster keeps serving, and the
@@ -101,6 +108,7 @@ pub(crate) fn run(command: &ShardsCommand) -> Result<ExitCode> {
     match command {
         ShardsCommand::AddShard(options) => add_shard(options)?,
         ShardsCommand::RemoveShard(options) => remove_shard(options)?,
+        ShardsCommand::ReplaceShard(options) => replace::run(options)?,
         ShardsCommand::Rebalance(options) => rebalance(options)?,
     }
     Ok(ExitCode::SUCCESS)

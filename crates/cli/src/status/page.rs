@@ -51,6 +51,7 @@ pub(super) fn page(status: &Status, look: Look) -> String {
             ))
         }),
     );
+    section("FAULT TOLERANCE", tables::tolerance(status, look));
     section("FAILOVERS", tables::failovers(status, look));
     section("BACKUPS", local.backup.as_ref().map(|backup| line(backup.summary())));
     section("CURRENT GUARANTEES", local.promise.as_ref().map(said));
@@ -72,6 +73,7 @@ fn shard_sections(status: &Status, look: Look, text: &mut String) {
     }
     let local = &status.local;
     section(format!("KEYSPACES IN SHARD {}", number(local)), Some(keyspaces(local, look)));
+    section("FAULT TOLERANCE".into(), tables::tolerance(status, look));
     section("FAILOVERS".into(), tables::failovers(status, look));
     let backup = |group: &Group| {
         let line = format!("shard {}: {}", number(group), group.backup.as_ref()?.summary());
@@ -160,6 +162,10 @@ fn role(member: &Member) -> (Tone, String) {
     match member.kind.as_str() {
         _ if member.leads => (Tone::Strong, "leader".into()),
         "witness" => usual("witness"),
+        "read-replica" => usual(match &member.source {
+            Some(source) => format!("read replica, via {}", short(source)),
+            None => "read replica".into(),
+        }),
         _ => usual(member.role.as_deref().filter(|role| *role != "leader").unwrap_or("follower")),
     }
 }
@@ -221,6 +227,10 @@ fn keyspaces(group: &Group, look: Look) -> String {
             (Some(_), _) if !group.managed => "manual".to_owned(),
             (Some(failover), None) => failover.clone(),
             (Some(failover), Some(max_loss)) => format!("{failover}, max-loss {max_loss}"),
+        };
+        let failover = match group.control.leader_zones.join(",").as_str() {
+            "" => failover,
+            zones => format!("{failover}, in {zones}"),
         };
         [
             usual(&keyspace.name),

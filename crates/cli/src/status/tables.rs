@@ -105,6 +105,21 @@ pub(super) fn hints(status: &Status, look: Look) -> Option<String> {
     table(look, ["node", "for", "shards", "records", "size"], &rows)
 }
 
+/// What would happen if more nodes failed now.
+pub(super) fn tolerance(status: &Status, look: Look) -> Option<String> {
+    let row = |it: &trefoil_status::cluster::Tolerance| {
+        let service = match &it.reason {
+            Some(reason) => (Tone::Warning, format!("stops: {reason}")),
+            None => (Tone::Good, "continues".into()),
+        };
+        let (tone, writes) =
+            if it.lossless { (Tone::Good, "kept") } else { (Tone::Warning, "may be lost") };
+        [usual(&it.failure), (tone, writes.into()), service]
+    };
+    let rows: Vec<_> = status.tolerance.iter().map(row).collect();
+    (!rows.is_empty()).then(|| look.table(["loss of", "acknowledged writes", "service"], &rows))
+}
+
 pub(super) fn failovers(status: &Status, look: Look) -> Option<String> {
     let row = |failover: &Failover| {
         let receipts = status.receipts.iter().filter(|receipt| {

@@ -163,7 +163,7 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
             Some(Event::Revoked { shard, epoch, leader: leader(shard)?, reason })
         }
         Command::Grant { shard, epoch, leader: to, .. }
-        | Command::GrantLossless { shard, epoch, leader: to, .. } => {
+        | Command::Elect { shard, epoch, leader: to, .. } => {
             Some(Event::Granted { shard, epoch, from: leader(shard)?, to })
         }
         Command::Join(ref member) | Command::JoinShard(ref member, _) => {
@@ -175,6 +175,9 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
             Some(Event::MigrationAborted(migration()?, reason.clone()))
         }
         Command::Shards(ShardCommand::Remove(shard)) => Some(Event::ShardRemoved(shard)),
+        Command::Shards(ShardCommand::Replace(lost, _, heir)) => {
+            Some(Event::ShardReplaced { lost, heir })
+        }
         Command::Leave(node) => Some(Event::MemberLeft(node)),
         Command::Found { .. }
         | Command::Advance { .. }
@@ -186,6 +189,10 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
         | Command::Shards(_)
         | Command::SetFailoverTimeout(_)
         | Command::SettleTimers { .. }
+        | Command::Confirm(..)
+        | Command::SetLeaderZones(_)
+        | Command::SetPriority(..)
+        | Command::RelaxPolicy
         | Command::Synced { .. } => None,
     }
 }

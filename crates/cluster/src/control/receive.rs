@@ -60,9 +60,20 @@ impl Control {
         }
         if let Some((theirs, ours)) = incarnation.zip(self.incarnation())
             && cluster == self.state.cluster
-            && theirs != ours
         {
-            return self.on_other_incarnation(from, address, theirs, out);
+            // A node of a lost shard may still be a voter, until it has been removed. It cannot
+            // fence this cluster by being recovered.
+            let state = &self.state;
+            if state.lost_shards.fenced.contains(&from) && !state.members.contains_key(&from) {
+                if theirs.count <= ours.count {
+                    self.reply(from, address, Message::Fenced, out);
+                }
+                return;
+            } else if theirs != ours {
+                return self.on_other_incarnation(from, address, theirs, out);
+            } else if message == Message::Fenced && to == Some(self.own.node) {
+                return self.halt(Event::Fenced { by: address.clone() }, out);
+            }
         }
         let lost = self.synced_indexes.regressed_from(from, synced);
         match message {
@@ -123,6 +134,7 @@ impl Control {
             | Message::Rejoin(_) => {}
             Message::Silence(_)
             | Message::Report(_)
+            | Message::Memory(_)
             | Message::Resign(_)
             | Message::HandoverFailed(_)
             | Message::Ask { .. } => self.on_message_to_leader(now_ms, from, message),
@@ -137,6 +149,7 @@ impl Control {
         self.with_controller(now_ms, |controller, input, decisions| match message {
             Message::Silence(silence) => controller.on_silence(from, silence, input),
             Message::Report(report) => controller.on_report(from, report, input, decisions),
+            Message::Memory(memory) => controller.on_memory(from, memory),
             Message::Resign(resign) => controller.on_resign(from, resign, input),
             Message::HandoverFailed(kept) => controller.on_handover_failed(from, kept, input),
             Message::Ask { id, epoch, request } if id.node == from => {

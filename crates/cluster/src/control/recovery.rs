@@ -54,9 +54,7 @@ impl Recovery {
         let before = replay(log)?;
         let own = before.members.get(&identity.node).filter(|_| before.is_managed());
         let own = own.ok_or(RecoveryError::NotMember)?;
-        if own.kind != MemberKind::Data
-            || identity.cluster != before.cluster
-            || before.is_retired(own.node)
+        if !own.kind.has_data() || identity.cluster != before.cluster || before.is_retired(own.node)
         {
             return Err(RecoveryError::NoData);
         }
@@ -66,6 +64,8 @@ impl Recovery {
         after.barred.clear();
         after.synced.clear();
         after.lossless_from.clear();
+        after.members.values_mut().for_each(|member| member.kind = MemberKind::Data);
+        (after.placement, after.lost_shards) = Default::default();
         keep_only_shard(&mut after, own.node);
         for policy in after.keyspaces.values_mut().filter(|it| it.origin == PolicyOrigin::Default) {
             policy.acks.acks = Acks::Async;

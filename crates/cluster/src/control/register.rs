@@ -9,7 +9,7 @@ use trefoil_clock::{ClusterId, NodeId};
 use super::{Action, Control, Event};
 use crate::message::{Admission, Join, JoinRefused, Message};
 use crate::raft::Index;
-use crate::state::{MemberKind, PeerAddress};
+use crate::state::PeerAddress;
 
 /// The delay before following a redirect.
 const REDIRECT_MS: u64 = 20;
@@ -107,7 +107,7 @@ impl Control {
         out: &mut Vec<Action>,
     ) {
         // A witness holds no data and needs no topology flags.
-        let both_hold_data = [self.own.kind, join.member.kind] == [MemberKind::Data; 2];
+        let both_hold_data = self.own.kind.has_data() && join.member.kind.has_data();
         let fits = [Admission::Known, self.new_admission()].contains(&join.admission);
         if let Some(to) = address.filter(|_| both_hold_data && !fits) {
             return self.reply(from, to, Message::JoinRefused(JoinRefused::OtherRegion), out);

@@ -4,7 +4,7 @@
 //! Reports carry the generation and a sequence number, so the Raft leader can discard reordered
 //! ones.
 
-use trefoil_clock::Epoch;
+use trefoil_clock::{Epoch, FeatureLevel};
 
 use super::{Action, Control};
 use crate::message::{Message, Report};
@@ -27,6 +27,8 @@ struct Status {
     whole: bool,
     intact: bool,
     healthy: bool,
+    /// In a sharded cluster: the memory limit, and the percentage of it that is used.
+    memory: Option<(u64, u64)>,
 }
 
 impl Reporting {
@@ -52,7 +54,10 @@ impl Control {
         let local = &self.local;
         let (led, fenced, whole, healthy) = (local.led, local.fenced, local.whole, local.healthy);
         let intact = local.intact;
-        let status = Some(Status { led, fenced, whole, intact, healthy });
+        let has_plans = self.state.sharding.is_enabled() && self.level >= FeatureLevel::V0_3;
+        let memory = Some(local.memory).filter(|_| has_plans);
+        let used = memory.and_then(|it| Some((it.limit?, it.data * 100 / it.limit?.max(1))));
+        let status = Some(Status { led, fenced, whole, intact, healthy, memory: used });
         if self.reporting.next_ms > now_ms && self.reporting.last_status == status {
             return;
         }
@@ -77,5 +82,8 @@ impl Control {
             caught_up: local.caught_up.clone(),
         };
         self.send(leader, Message::Report(report), out);
+        if let Some(memory) = memory {
+            self.send(leader, Message::Memory(memory), out);
+        }
     }
 }

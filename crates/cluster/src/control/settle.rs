@@ -159,7 +159,7 @@ impl Control {
             || self.raft.is_config_committed()
                 && config.is_voter(self.own.node)
                 && self.is_start_agreed();
-        self.was_electable |= self.own.kind == MemberKind::Witness
+        self.was_electable |= self.own.kind != MemberKind::Data
             || self.is_start_agreed()
                 && self.own_shard().is_some_and(|it| it.electable.contains(&self.own.node));
         let awaits_vote = self.state.is_managed() && !(self.is_vote_decided && self.was_electable);

@@ -1,18 +1,27 @@
 //! Encodes the replicated state for Raft's snapshots.
 
-use crate::state::{ControlState, Timers};
+use std::collections::BTreeMap;
+
+use trefoil_clock::{Epoch, ShardId};
+
+use crate::state::{ControlState, LostShards, Placement, Timers};
 
 /// The first byte. Version 2 appends the incarnation and the slot map to the state of version 1.
-/// Version 3 appends the timers and the lossless epochs.
+/// Version 3 appends a [`Level3`].
 const VERSION: u8 = 3;
+
+/// The state that only commands of feature level 0.3 change.
+type Level3 = (Timers, BTreeMap<ShardId, Epoch>, Placement, LostShards);
 
 /// Uses version 2, which 0.2.0 can read, until a command of feature level 0.3 has been applied.
 pub(super) fn encode(state: &ControlState) -> Vec<u8> {
     let v2 = (state, state.incarnation, &state.sharding);
-    let bytes = if state.timers == Timers::default() && state.lossless_from.is_empty() {
+    let ControlState { timers, lossless_from, placement, lost_shards, .. } = state;
+    let v3: Level3 = (*timers, lossless_from.clone(), placement.clone(), lost_shards.clone());
+    let bytes = if v3 == Level3::default() {
         postcard::to_extend(&v2, vec![2])
     } else {
-        postcard::to_extend(&(v2, state.timers, &state.lossless_from), vec![VERSION])
+        postcard::to_extend(&(v2, v3), vec![VERSION])
     };
     bytes.expect("a state has nothing that cannot be encoded")
 }
@@ -26,17 +35,17 @@ pub(super) fn decode(bytes: &[u8]) -> Option<ControlState> {
         2 | VERSION => postcard::take_from_bytes(rest).ok()?,
         _ => return None,
     };
-    let ((timers, lossless_from), rest) = match version {
+    let ((timers, lossless_from, placement, lost_shards), rest) = match version {
         VERSION => postcard::take_from_bytes(rest).ok()?,
-        _ => (Default::default(), rest),
+        _ => (Level3::default(), rest),
     };
     let state = ControlState { incarnation, sharding, timers, lossless_from, ..state };
-    rest.is_empty().then_some(state)
+    rest.is_empty().then_some(ControlState { placement, lost_shards, ..state })
 }
 
 #[cfg(test)]
 mod tests {
-    use trefoil_clock::{ClusterId, Epoch, ShardId};
+    use trefoil_clock::{ClusterId, NodeId};
 
     use super::*;
     use crate::state::{Incarnation, Sharding};
@@ -64,11 +73,18 @@ mod tests {
         let new = ControlState {
             timers: Timers { timeout_ms: 3_000, longest_ms: 6_000, changes: 2 },
             lossless_from: [(ShardId(1), Epoch(9))].into(),
+            placement: Placement {
+                leader_zones: vec!["a".into()],
+                priorities: [(NodeId(5), 0)].into(),
+                interim: [ShardId(1)].into(),
+            },
+            lost_shards: LostShards { fenced: [NodeId(6)].into(), closed: BTreeMap::new() },
             ..old.clone()
         };
         let v2 = encode(&old);
         assert_eq!(v2[0], 2);
-        let v3 = [&[3], &v2[1..], &[0xb8, 0x17, 0xf0, 0x2e, 2, 1, 1, 9]].concat();
+        let placement = [1, 1, b'a', 1, 5, 0, 1, 1, 1, 6, 0];
+        let v3 = [&[3], &v2[1..], &[0xb8, 0x17, 0xf0, 0x2e, 2, 1, 1, 9], &placement].concat();
         assert_eq!(encode(&new), v3);
         assert_eq!(decode(&v3), Some(new));
     }

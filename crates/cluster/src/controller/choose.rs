@@ -31,13 +31,20 @@
 //! revoked epoch may have lost much older records: it empties its log before a full sync if its
 //! history has diverged. It is elected only if it has all records of an intact node, or once all of
 //! `E` have reported.
+//!
+//! **Zones.** Under `cross-zone` a committed record is in two zones, so the quorum is any set that
+//! lacks the nodes of at most one zone.
+//!
+//! **Placement** orders the nodes that the rules above accept. If one of them is better placed but
+//! lags, the chosen node is an interim leader and hands over to that [`successor`].
 
 use std::collections::BTreeMap;
 
 use trefoil_clock::{NodeId, Position};
+use trefoil_replication::single_leader::Acks;
 
 use super::ElectionBlocker;
-use crate::state::{ControlState, Location, MemberKind, Shard};
+use crate::state::{ControlState, MemberKind, Preference, Shard};
 
 /// The report of an electable node that has fenced the revoked epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,8 +78,10 @@ pub(super) enum Wanted {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ElectionRules {
     pub(super) wanted: Wanted,
-    /// An operator accepts the loss of writes, and a leader in another region.
+    /// An operator accepts the loss of writes, and a leader in any place.
     pub(super) forced: bool,
+    /// The old leader was an interim one. Any other may continue wherever it is placed.
+    pub(super) was_interim: bool,
     /// A leader that has just resigned because it cannot lead.
     pub(super) excluded: Option<NodeId>,
     /// The end of the old leader's log, if it resigned cleanly.
@@ -111,15 +120,35 @@ pub(super) fn choose(
     eligible.sort_by_key(|&node| std::cmp::Reverse(election.rank(node)));
     // A stuck node may have more records than the others, none of them acknowledged.
     let is_stuck = |node: &&NodeId| !reports[*node].healthy && !election.is_requested(**node);
+    let best_placed = eligible.iter().map(|node| state.preference(*node)).min();
+    let order = |node: &&NodeId| {
+        let preference = Some(state.preference(**node)).filter(|_| !election.is_requested(**node));
+        (!election.is_placed(**node), is_stuck(node), preference.or(best_placed))
+    };
     let complete = eligible.iter().filter(|&&node| election.has_all_writes(node));
-    if let Some(&node) = complete.min_by_key(is_stuck) {
-        return Choice::Elect(node);
+    let choice = match (complete.min_by_key(order), eligible.first()) {
+        (Some(&node), _) => Choice::Elect(node),
+        (None, Some(&best)) if rules.forced => Choice::ElectLacking(best),
+        (None, Some(&best)) => election.choose_with_loss(best),
+        (None, None) => Choice::Nobody(election.blocker()),
+    };
+    match choice {
+        Choice::Elect(node) | Choice::ElectLacking(node) if !election.is_placed(node) => {
+            Choice::Nobody(ElectionBlocker::Placement)
+        }
+        choice => choice,
     }
-    match eligible.first() {
-        Some(&best) if rules.forced => Choice::ElectLacking(best),
-        Some(&best) => election.choose_with_loss(best),
-        None => Choice::Nobody(election.blocker()),
-    }
+}
+
+/// The better placed node to which `chosen` should hand over, if there is one.
+pub(super) fn successor(
+    state: &ControlState,
+    shard: &Shard,
+    reports: &BTreeMap<NodeId, FencedReport>,
+    rules: &ElectionRules,
+    chosen: NodeId,
+) -> Option<NodeId> {
+    Election { state, shard, reports, rules }.successor(chosen)
 }
 
 /// A lower bound on the records that a log ending at `end` lacks of one ending at `leader_end`.
@@ -162,14 +191,30 @@ impl Election<'_> {
         matches!(self.rules.wanted, Wanted::Only(asked) | Wanted::Prefer(asked) if asked == node)
     }
 
-    fn location(&self, node: NodeId) -> Option<&Location> {
-        self.state.members.get(&node).map(|member| &member.location)
+    fn is_in_region(&self, node: NodeId) -> bool {
+        self.state.is_in_region_of(self.shard.leader, node)
     }
 
-    /// Whether `node` is in the old leader's region.
-    fn is_in_region(&self, node: NodeId) -> bool {
-        let region = |node| self.location(node).map(|it| &it.region);
-        region(node) == region(self.shard.leader)
+    /// Whether electing `node` leads to a leader that the placement policies or an operator allow.
+    fn is_placed(&self, node: NodeId) -> bool {
+        self.state.preference(node) != Preference::Barred
+            || self.is_requested(node)
+            || self.rules.forced
+            || (node == self.shard.leader && !self.rules.was_interim)
+            || self.successor(node).is_some()
+    }
+
+    fn successor(&self, chosen: NodeId) -> Option<NodeId> {
+        let is_better = |node: &NodeId| {
+            self.is_eligible(*node)
+                && self.reports[node].healthy
+                && self.state.may_succeed(chosen, *node)
+                && self.state.preference(*node) < self.state.preference(chosen)
+        };
+        let better = self.complete_reporters().filter(is_better);
+        better
+            .min_by_key(|node| self.state.preference(*node))
+            .filter(|_| !self.is_requested(chosen))
     }
 
     /// Orders candidates; the greatest wins. The log's end comes before all preferences.
@@ -180,9 +225,10 @@ impl Election<'_> {
             self.is_requested(node),
             self.is_in_region(node),
             report.healthy,
+            std::cmp::Reverse(self.state.preference(node)),
             node != self.shard.leader,
             node != self.rules.controller,
-            self.location(node) == self.location(self.shard.leader),
+            self.state.location(node) == self.state.location(self.shard.leader),
             std::cmp::Reverse(node),
         )
     }
@@ -190,11 +236,23 @@ impl Election<'_> {
     /// Whether `node` provably has every acknowledged write.
     fn has_all_writes(&self, node: NodeId) -> bool {
         let end = self.reports[&node].end;
-        let not_ahead =
-            self.intact_reporters().filter(|other| self.reports[other].end <= end).count();
         let complete_end = self.rules.final_end.into_iter().chain(self.old_leader_end()).min();
-        not_ahead >= self.shard.reports_needed()
+        self.has_quorum(|other| other.intact && other.end <= end)
             || complete_end.is_some_and(|complete| complete <= end)
+    }
+
+    /// Whether the reports that count are an election quorum.
+    fn has_quorum(&self, counts: impl Fn(&FencedReport) -> bool) -> bool {
+        let reported = |node| self.reports.get(&node).is_some_and(&counts);
+        self.state.is_election_quorum(self.shard, reported)
+    }
+
+    /// The blocker of an election with only `have` reports.
+    fn too_few(&self, have: usize) -> ElectionBlocker {
+        match self.shard.acks {
+            Acks::CrossZone => ElectionBlocker::Zones,
+            _ => ElectionBlocker::Reports { have, need: self.shard.reports_needed() },
+        }
     }
 
     /// The reporters that count towards the election quorum.
@@ -236,8 +294,8 @@ impl Election<'_> {
         let (have, need) = (self.reporters().count(), self.shard.reports_needed());
         if !self.is_async() {
             let intact = self.intact_reporters().count();
-            return match (have >= need, intact >= need) {
-                (false, _) => Choice::Nobody(ElectionBlocker::Reports { have, need }),
+            return match (self.has_quorum(|_| true), self.has_quorum(|it| it.intact)) {
+                (false, _) => Choice::Nobody(self.too_few(have)),
                 (true, true) => Choice::Nobody(ElectionBlocker::Behind),
                 (true, false) if self.is_most_advanced_of_all(best) => Choice::ElectLacking(best),
                 (true, false) => Choice::Nobody(ElectionBlocker::Doubtful { have: intact, need }),
@@ -289,13 +347,12 @@ impl Election<'_> {
 
     /// Explains why no node is eligible.
     fn blocker(&self) -> ElectionBlocker {
-        let (have, need) = (self.complete_reporters().count(), self.shard.reports_needed());
         if let Wanted::Only(asked) = self.rules.wanted {
             return ElectionBlocker::Asked(asked);
         }
         let far = |node: NodeId| self.reports[&node].present && !self.is_in_region(node);
-        if have < need && !self.is_async() {
-            ElectionBlocker::Reports { have, need }
+        if !self.has_quorum(|it| it.whole) && !self.is_async() {
+            self.too_few(self.complete_reporters().count())
         } else if self.complete_reporters().any(far) {
             ElectionBlocker::OtherRegion
         } else {

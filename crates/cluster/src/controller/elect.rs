@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, FeatureLevel, NodeId, Position};
 
-use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
+use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use super::handover::FailoverOrder;
 use super::watch::policy;
 use super::{ControllerInput, Decision, ElectionBlocker, ShardController, Stage};
@@ -88,14 +88,23 @@ impl ShardController {
         assert!(shard.electable.contains(&node), "only an electable node is elected");
         assert!(reports[&node].whole, "a new leader has complete data");
         self.stage = Stage::Granting { to: node };
+        let is_interim = successor(input.state, shard, &reports, &rules, node).is_some();
         let (shard, epoch, generation) =
             (self.shard, shard.epoch.next(), reports[&node].generation);
-        let grant = if lacking || input.level < FeatureLevel::V0_3 {
+        let grant = if (lacking || input.level < FeatureLevel::V0_3) && !is_interim {
             Command::Grant { shard, epoch, leader: node, generation }
         } else {
-            Command::GrantLossless { shard, epoch, leader: node, generation }
+            let is_lossless = !lacking;
+            Command::Elect { shard, epoch, leader: node, generation, is_lossless, is_interim }
         };
         self.propose_failover(grant, out);
+    }
+
+    /// Whether the revoked `epoch` certainly has no lease any more, and no grant is on its way.
+    pub(super) fn is_vacant(&self, epoch: Epoch) -> bool {
+        self.revocation.is_some_and(|it| it.epoch == epoch)
+            && matches!(self.stage, Stage::Electing(_))
+            && self.proposed.is_none()
     }
 
     /// Returns the current revocation, and records it on first sight.
@@ -172,6 +181,7 @@ impl ShardController {
         ElectionRules {
             wanted,
             forced,
+            was_interim: self.is_interim(input),
             excluded: resign
                 .filter(|resign| self.is_unfit(shard.leader, reason(resign), resign.generation))
                 .map(|_| shard.leader),

@@ -14,6 +14,7 @@ use trefoil_clock::{Epoch, NodeId, ShardId};
 
 use super::elect::Revocation;
 use super::handover::FailoverOrder;
+use super::placing::Placing;
 use super::{
     ControllerInput, ControllerOptions, Decision, ElectionBlocker, Purpose, Received, Stage,
 };
@@ -37,6 +38,7 @@ pub(super) struct ShardController {
     resigned: Option<Resign>,
     pub(super) revocation: Option<Revocation>,
     pub(super) order: Option<FailoverOrder>,
+    pub(super) placing: Placing,
     /// The log index of the revocation or grant in flight.
     pub(super) proposed: Option<Index>,
     pub(super) stage: Stage,
@@ -57,6 +59,7 @@ impl ShardController {
             resigned: None,
             revocation: None,
             order: None,
+            placing: Placing::default(),
             proposed: None,
             stage: Stage::Watching,
             answers: Vec::new(),

@@ -55,7 +55,9 @@ impl ShardController {
         if !input.state.is_managed() {
             return Some(Err(RequestError::Alone));
         }
-        if self.order.is_some_and(|order| shard.granted == Granted::Yes || order.id == id) {
+        // An operator's order replaces an automatic one.
+        let order = self.order.filter(|order| order.id.generation != 0);
+        if order.is_some_and(|order| shard.granted == Granted::Yes || order.id == id) {
             return Some(Err(RequestError::Busy));
         }
         if let Some(error) = to.and_then(|to| self.cannot_lead(input, shard, to)) {
@@ -67,9 +69,13 @@ impl ShardController {
             let named = to.filter(|&to| force == Force::Yes || self.is_fit(input, shard, to));
             let Some(target) = named.or_else(|| self.target(input, shard).filter(|_| to.is_none()))
             else {
-                return Some(Err(RequestError::NotFit(
-                    to.map_or(ElectionBlocker::NoCandidate, ElectionBlocker::Asked),
-                )));
+                let is_barred =
+                    |node: &NodeId| self.fitness(input, shard, *node) == Fitness::Barred;
+                let blocker = match shard.electable.iter().any(is_barred) {
+                    true => ElectionBlocker::Placement,
+                    false => ElectionBlocker::NoCandidate,
+                };
+                return Some(Err(RequestError::NotFit(to.map_or(blocker, ElectionBlocker::Asked))));
             };
             let within_ms = within_ms.unwrap_or(self.options.handover_ms);
             let until_ms = input.now_ms.saturating_add(within_ms);
@@ -78,6 +84,15 @@ impl ShardController {
         self.order =
             Some(FailoverOrder { id, epoch: shard.epoch, to, force, phase, aborter: None });
         None
+    }
+
+    /// Starts a handover that no operator has asked for.
+    pub(super) fn order_handover(&mut self, now_ms: u64, epoch: Epoch, to: NodeId, within_ms: u64) {
+        // No process has generation 0, so nobody waits for the answer.
+        let id = RequestId { node: self.own, generation: 0, seq: now_ms };
+        let phase = Phase::Requested { to, until_ms: now_ms + within_ms, next_ms: now_ms };
+        self.order =
+            Some(FailoverOrder { id, epoch, to: None, force: Force::No, phase, aborter: None });
     }
 
     /// Aborts the planned failover. Returns the result if it is known at once; otherwise the answer
@@ -116,6 +131,9 @@ impl ShardController {
         if member.kind == MemberKind::Witness {
             return Some(RequestError::Witness(to));
         }
+        if member.kind == MemberKind::ReadReplica {
+            return Some(RequestError::Members(format!("node {to} is a read replica")));
+        }
         if shard.granted == Granted::Yes && shard.leader == to {
             return Some(RequestError::LeadsAlready(to));
         }
@@ -124,16 +142,24 @@ impl ShardController {
 
     fn is_fit(&self, input: &ControllerInput<'_>, shard: &Shard, node: NodeId) -> bool {
         let fitness = self.fitness(input, shard, node);
-        matches!(fitness, Fitness::Fit | Fitness::Sick | Fitness::OtherRegion)
+        matches!(fitness, Fitness::Fit | Fitness::Sick | Fitness::OtherRegion | Fitness::Barred)
     }
 
     /// Chooses the successor when the operator has named none.
-    fn target(&self, input: &ControllerInput<'_>, shard: &Shard) -> Option<NodeId> {
+    pub(super) fn target(&self, input: &ControllerInput<'_>, shard: &Shard) -> Option<NodeId> {
         let caught_up = self.reports.get(&shard.leader).map(|received| &received.value.caught_up);
         let rank = |node: &NodeId| {
             let end = self.reports.get(node).map(|received| received.value.end);
             let is_caught_up = caught_up.is_some_and(|nodes| nodes.contains(node));
-            (is_caught_up, end, *node != self.own, std::cmp::Reverse(*node))
+            let preference = std::cmp::Reverse(input.state.preference(*node));
+            // An interim leader's followers have not connected yet.
+            (
+                is_caught_up || self.is_interim(input),
+                preference,
+                end,
+                *node != self.own,
+                std::cmp::Reverse(*node),
+            )
         };
         let fit = |node: &NodeId| self.fitness(input, shard, *node) == Fitness::Fit;
         shard.electable.iter().copied().filter(fit).max_by_key(rank)

@@ -3,7 +3,7 @@
 //! A voter that has discarded its control log is refused, because it has forgotten its votes (rule
 //! 4). So is a process older than the registered one.
 
-use trefoil_clock::{NodeId, ShardId};
+use trefoil_clock::{FeatureLevel, NodeId, ShardId};
 
 use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::message::{Admission, Join, JoinRefused, Message};
@@ -34,6 +34,10 @@ impl Controller {
         };
         let refused = match known {
             None if admission == Admission::Known => Some(JoinRefused::Removed),
+            _ if input.state.misplaces(&member) => Some(JoinRefused::Zone),
+            None if member.kind == MemberKind::ReadReplica && input.level < FeatureLevel::V0_3 => {
+                Some(JoinRefused::OldCluster)
+            }
             None if input.state.members.len() >= MEMBERS_MAX => Some(JoinRefused::Full),
             None => wanted.filter(|it| !is_open(it)).map(|it| JoinRefused::NoShard(it.0)),
             Some(_) if admission != Admission::Known && input.config.is_voter(from) => {
@@ -51,11 +55,13 @@ impl Controller {
                 send(from, Message::Joined, out);
             }
         } else if known.is_some() || input.may_admit {
-            let is_placed = known.is_none() && member.kind == MemberKind::Data;
+            let is_placed = known.is_none() && member.kind.has_data();
             let chosen = || wanted.or_else(|| self.choose_shard(input, &member));
             let command = match (is_placed && sharding.is_enabled()).then(chosen).flatten() {
                 Some(shard) => {
-                    self.placing.insert(from, (shard, member.location.zone.clone()));
+                    if member.kind == MemberKind::Data {
+                        self.placing.insert(from, (shard, member.location.zone.clone()));
+                    }
                     Command::JoinShard(member, shard)
                 }
                 None => Command::Join(member),
@@ -64,9 +70,16 @@ impl Controller {
         }
     }
 
-    /// A node at a member's address has lost its disk, and returns to that member's shard.
+    /// A node at a member's address has lost its disk, and returns to that member's shard. A read
+    /// replica goes to the shard that has the fewest in its zone.
     fn choose_shard(&self, input: &ControllerInput<'_>, member: &Member) -> Option<ShardId> {
         let state = input.state;
+        if member.kind == MemberKind::ReadReplica {
+            let nearby = |shard: &ShardId| {
+                state.read_replicas_of(*shard).filter(|it| it.location == member.location).count()
+            };
+            return state.shards.keys().copied().min_by_key(nearby);
+        }
         let data = || {
             let members = state.members.values().filter(|it| it.kind == MemberKind::Data);
             members.filter(|it| !state.is_retired(it.node))

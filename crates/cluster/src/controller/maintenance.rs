@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil_clock::NodeId;
+use trefoil_clock::{FeatureLevel, NodeId};
 
 use super::voters::{is_witness, without};
 use super::{Controller, ControllerInput, Decision, Purpose, ShardController, Stage};
@@ -70,6 +70,11 @@ impl Controller {
         }
         if !input.state.is_managed() {
             return;
+        }
+        if input.may_reconfigure
+            && let Some(decision) = self.move_vote(input)
+        {
+            return out.push(decision);
         }
         // Too few voters endanger failover, so this does not wait for the maintenance timer.
         if input.may_reconfigure
@@ -138,14 +143,19 @@ impl Controller {
 
     /// Proposes the removal of leaving members once they no longer vote.
     fn propose_leaves(&mut self, input: &ControllerInput<'_>, out: &mut Vec<Decision>) {
-        let is_demoted =
-            |node: &NodeId, _: &mut _| input.may_reconfigure && !input.config.is_voter(*node);
+        let is_settled = input.may_reconfigure
+            && (self.maintenance.leaving.is_empty() || !self.is_vote_moving(input));
+        let is_demoted = |node: &NodeId, _: &mut _| is_settled && !input.config.is_voter(*node);
         for (node, id) in self.maintenance.leaving.extract_if(.., is_demoted) {
             self.maintenance.left.insert(node, input.now_ms.saturating_add(LINGER_MS));
             out.push(Decision::Propose {
                 command: Command::Leave(node),
                 purpose: Purpose::Asked(id),
             });
+            if input.level >= FeatureLevel::V0_3 {
+                let command = Command::RelaxPolicy;
+                out.push(Decision::Propose { command, purpose: Purpose::Maintenance });
+            }
         }
         self.maintenance.left.retain(|_, until_ms| *until_ms > input.now_ms);
     }

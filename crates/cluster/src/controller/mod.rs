@@ -9,6 +9,7 @@
 //! the current epoch when they are applied. A new controller restarts every lease wait from the
 //! beginning.
 
+mod capacity;
 mod choose;
 mod damping;
 mod decision;
@@ -18,8 +19,11 @@ mod handover;
 mod join;
 mod maintenance;
 mod options;
+mod pair;
+mod placing;
 mod planning;
 mod rebalance;
+mod replace;
 mod requests;
 mod timers;
 mod voters;
@@ -29,9 +33,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{NodeId, ShardId};
 
+use crate::memory::Memory;
 use crate::message::{HandoverFailed, Message, Report, Resign, Silence};
 use crate::raft::Index;
-use crate::request::{RequestError, RequestId};
+use crate::request::{Done, RequestError, RequestId};
 use crate::state::{Command, Refusal};
 
 pub use crate::plan::{Fitness, Outcome, Plan, PlanRow};
@@ -58,6 +63,8 @@ pub(crate) struct Controller {
     stepped: Option<Index>,
     /// The generation and sequence number of each member's latest report.
     reported: BTreeMap<NodeId, Received<(u64, u64)>>,
+    /// The latest memory use of each member of a sharded cluster.
+    memories: BTreeMap<NodeId, Memory>,
     /// Members whose join has been proposed, and the index of that entry.
     joining: BTreeMap<NodeId, Index>,
     /// The same for removals. A join that followed one in the log would add the member again.
@@ -97,6 +104,7 @@ impl Controller {
             shards: BTreeMap::new(),
             stepped: None,
             reported: BTreeMap::new(),
+            memories: BTreeMap::new(),
             joining: BTreeMap::new(),
             removing: BTreeMap::new(),
             placing: BTreeMap::new(),
@@ -255,7 +263,14 @@ impl Controller {
         let is_due = |it: &&mut ShardController| it.next_ms.is_some_and(|ms| ms <= input.now_ms);
         for shard in self.shards.values_mut().filter(is_due) {
             shard.step(input, out);
-            shard.answers.drain(..).for_each(|(id, result)| self.requests.answer(id, result, out));
+            for (id, result) in shard.answers.drain(..) {
+                match matches!(result, Ok(Done::Leads { .. })) && pair::sole_voter(input).is_some()
+                {
+                    // A retry is answered once the vote has moved too.
+                    true => self.requests.forget(id),
+                    false => self.requests.answer(id, result, out),
+                }
+            }
         }
         self.rebalance(input, out);
         self.settle_timers(input, out);

@@ -23,6 +23,8 @@ pub struct ControllerOptions {
     pub handover_slack_ms: u64,
     /// The retransmission interval of handover orders and resignations.
     pub repeat_ms: u64,
+    /// How long a node in a better zone must have kept up before it gets the leadership.
+    pub return_ms: u64,
     /// The shortest interval between two transfers of Raft leadership by one node.
     pub transfer_ms: u64,
     /// The interval of checks for surplus voters and for a better Raft leader.
@@ -59,6 +61,7 @@ impl Default for ControllerOptions {
             handover_ms: 5_000,
             handover_slack_ms: 500,
             repeat_ms: 50,
+            return_ms: 5_000,
             transfer_ms: 5_000,
             maintain_ms: 500,
             record_synced_ms: 10_000,

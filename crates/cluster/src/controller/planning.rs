@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use trefoil_clock::{FeatureLevel, NodeId};
 
-use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
+use super::choose::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use super::watch::policy;
 use super::{ControllerInput, ElectionBlocker, Fitness, Outcome, Plan, PlanRow, ShardController};
 use crate::message::Report;
-use crate::state::{Failover, Granted, Shard};
+use crate::state::{Failover, Granted, Preference, Shard};
 
 impl ShardController {
     /// Returns `None` if the shard does not exist.
@@ -45,7 +45,6 @@ impl ShardController {
         shard: &Shard,
         node: NodeId,
     ) -> Fitness {
-        let region = |node: NodeId| input.state.members.get(&node).map(|it| &it.location.region);
         let received = self.reports.get(&node);
         if shard.leader == node && shard.granted == Granted::Yes {
             return Fitness::Leads;
@@ -62,8 +61,10 @@ impl ShardController {
             Fitness::NotWhole
         } else if !received.value.intact {
             Fitness::Doubtful
-        } else if region(node) != region(shard.leader) {
+        } else if !input.state.is_in_region_of(shard.leader, node) {
             Fitness::OtherRegion
+        } else if input.state.preference(node) == Preference::Barred {
+            Fitness::Barred
         } else if !received.value.healthy {
             Fitness::Sick
         } else {
@@ -96,6 +97,7 @@ impl ShardController {
         let rules = ElectionRules {
             wanted: Wanted::Any,
             forced: false,
+            was_interim: self.is_interim(input),
             excluded: None,
             final_end: None,
             leader_end: self.leader_end(shard),
@@ -103,9 +105,10 @@ impl ShardController {
             waited: true,
             controller: self.own,
         };
+        let last = |node| successor(input.state, shard, &reports, &rules, node).unwrap_or(node);
         match choose(input.state, shard, &reports, &rules) {
-            Choice::Elect(node) => Outcome::Leads(node),
-            Choice::ElectLacking(node) => Outcome::LeadsLacking(node),
+            Choice::Elect(node) => Outcome::Leads(last(node)),
+            Choice::ElectLacking(node) => Outcome::LeadsLacking(last(node)),
             Choice::Nobody(blocker) => Outcome::Nobody(blocker),
         }
     }

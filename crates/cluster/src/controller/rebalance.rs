@@ -3,7 +3,7 @@
 use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::raft::Index;
 use crate::sharding::next_step;
-use crate::state::Command;
+use crate::state::{Command, ShardCommand};
 
 const BACKOFF_MS: u64 = 100;
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
@@ -35,10 +35,17 @@ impl Controller {
             return self.wake(retry_ms);
         }
         // A proposal is refused during a transfer of Raft leadership.
-        match next_step(input.state).map(Command::Shards) {
-            Some(_) if !input.may_reconfigure => {}
-            Some(command) => out.push(Decision::Propose { command, purpose: Purpose::Rebalance }),
-            None => rebalancer.idle_at = Some(input.committed),
-        }
+        let command = match next_step(input.state) {
+            Some(_) if !input.may_reconfigure => return,
+            Some(begin @ ShardCommand::Begin(_)) => self
+                .shortfall(input.state)
+                .map_or(begin, |it| ShardCommand::Postpone(it.to_string())),
+            Some(command) => command,
+            None => return rebalancer.idle_at = Some(input.committed),
+        };
+        out.push(Decision::Propose {
+            command: Command::Shards(command),
+            purpose: Purpose::Rebalance,
+        });
     }
 }

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use trefoil_clock::{Epoch, NodeId};
+use trefoil_clock::{Epoch, FeatureLevel, NodeId};
 
 use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::raft::{Config, Index};
 use crate::request::{Done, Request, RequestError, RequestId};
-use crate::state::{Command, Granted, Refusal, Shard};
+use crate::state::{Command, Granted, Refusal, Shard, ShardCommand};
 
 /// The number of results that are kept for retries.
 const ANSWERS_MAX: usize = 256;
@@ -40,6 +40,11 @@ impl PendingRequests {
         out.push(Decision::Answer { id, result });
     }
 
+    /// Drops a request, so that its next retry starts over.
+    pub(super) fn forget(&mut self, id: RequestId) {
+        self.open.remove(&id);
+    }
+
     /// Records the log index of a request's proposal. `None` means that Raft rejected it, and the
     /// next retry starts over.
     pub(super) fn on_proposed(&mut self, id: RequestId, index: Option<Index>) {
@@ -47,9 +52,7 @@ impl PendingRequests {
             Some(index) => {
                 self.waiting.insert(index, id);
             }
-            None => {
-                self.open.remove(&id);
-            }
+            None => self.forget(id),
         }
     }
 
@@ -66,7 +69,7 @@ impl PendingRequests {
 }
 
 /// The next step for a request.
-enum Next {
+pub(super) enum Next {
     Answer(Result<Done, RequestError>),
     Propose(Command),
     Reconfigure(Config),
@@ -74,6 +77,17 @@ enum Next {
     Wait,
     /// Drop the request, and handle its next retry.
     Retry,
+}
+
+impl Next {
+    pub(super) fn refuse(text: impl Into<String>) -> Next {
+        Next::Answer(Err(RequestError::Members(text.into())))
+    }
+
+    /// Proposes `command`, unless there is an obstacle.
+    fn propose_unless(obstacle: Option<String>, command: Command) -> Next {
+        obstacle.map_or(Next::Propose(command), Next::refuse)
+    }
 }
 
 impl Controller {
@@ -101,9 +115,7 @@ impl Controller {
                 out.push(Decision::Reconfigure { config, asker: Some(id) });
             }
             Next::Wait => {}
-            Next::Retry => {
-                self.requests.open.remove(&id);
-            }
+            Next::Retry => self.requests.forget(id),
         }
     }
 
@@ -119,9 +131,16 @@ impl Controller {
         match request {
             Request::Failover { to, force, within_ms } => {
                 let shard = input.state.shards.get(&asker);
-                if let Some(shard) =
-                    shard.filter(|it| it.granted == Granted::Yes && it.epoch > epoch)
+                let granted = shard.filter(|it| it.granted == Granted::Yes);
+                if let Some(shard) = granted.filter(|it| Some(it.leader) == to)
+                    && input.state.placement.interim.contains(&asker)
                 {
+                    return Next::Propose(Command::Confirm(asker, shard.epoch));
+                }
+                if let Some(shard) = granted.filter(|it| it.epoch > epoch) {
+                    if self.is_vote_moving(input) {
+                        return Next::Retry;
+                    }
                     let (node, epoch) = (shard.leader, shard.epoch);
                     return Next::Answer(Ok(Done::Leads { node, epoch }));
                 }
@@ -139,9 +158,18 @@ impl Controller {
                 let plan = self.shard(asker, input).plan(input);
                 Next::Answer(plan.map(|plan| Done::Plan(Box::new(plan))).ok_or(RequestError::Alone))
             }
-            Request::Shards(command) => Next::Propose(Command::Shards(command)),
+            Request::Shards(command) => self.change_shards(input, command),
+            Request::ReplaceShard(lost, heir) => self.replace_shard(input, lost, heir, out),
             Request::SetPolicy { keyspace, policy } => {
                 Next::Propose(Command::SetPolicy { keyspace, policy })
+            }
+            Request::SetLeaderZones(zones) => {
+                let obstacle = input.state.obstacle_to_leader_zones(&zones);
+                Next::propose_unless(obstacle, Command::SetLeaderZones(zones))
+            }
+            Request::SetPriority(_) if input.level < FeatureLevel::V0_3 => Next::Retry,
+            Request::SetPriority(priority) => {
+                Next::Propose(Command::SetPriority(id.node, priority))
             }
             Request::SetFailoverTimeout(ms) => Next::Propose(Command::SetFailoverTimeout(ms)),
             Request::SetVoters(voters) => Next::Propose(Command::SetVoters(voters)),
@@ -176,18 +204,41 @@ impl Controller {
         }
     }
 
+    /// Refuses to start a rebalance whose result would not fit into memory.
+    fn change_shards(&self, input: &ControllerInput<'_>, command: ShardCommand) -> Next {
+        let starts = match command {
+            ShardCommand::Drain(shard) => {
+                input.state.sharding.shards.get(&shard).is_some_and(|it| !it.is_draining)
+            }
+            ShardCommand::StartRebalance => input.state.sharding.rebalance.is_none(),
+            _ => false,
+        };
+        let command = Command::Shards(command);
+        let planned = starts.then(|| input.state.clone());
+        let planned = planned.and_then(|mut state| state.apply(&command).ok().map(|()| state));
+        let shortfall = planned.and_then(|state| self.shortfall(&state));
+        Next::propose_unless(shortfall.map(|it| it.to_string()), command)
+    }
+
     /// Whether this Raft leader is too new to have a report from every electable node that is up.
-    fn awaits_reports(&self, input: &ControllerInput<'_>, shard: Option<&Shard>) -> bool {
+    pub(super) fn awaits_reports(
+        &self,
+        input: &ControllerInput<'_>,
+        shard: Option<&Shard>,
+    ) -> bool {
         let is_new = input.now_ms.saturating_sub(self.since_ms) <= input.candidate_ms();
         let mut electable = shard.iter().flat_map(|shard| &shard.electable);
         is_new && electable.any(|node| !self.reported.contains_key(node))
     }
 
     fn add_voter(&self, input: &ControllerInput<'_>, node: NodeId) -> Next {
-        let refuse = |text: &str| Next::Answer(Err(RequestError::Members(text.to_owned())));
+        let refuse = |text: &str| Next::refuse(text);
         let voters = input.config.voters.len();
         if !input.state.members.contains_key(&node) {
             return Next::Answer(Err(RequestError::NoMember(node)));
+        }
+        if input.state.is_read_replica(node) {
+            return refuse("a read replica never votes");
         }
         if input.state.barred.contains(&node) {
             return Next::Propose(Command::Unbar(node));
@@ -216,7 +267,7 @@ impl Controller {
     }
 
     fn remove_voter(&self, input: &ControllerInput<'_>, node: NodeId) -> Next {
-        if input.state.barred.contains(&node) {
+        if input.state.is_barred(node) {
             return Next::Answer(Ok(Done::Unchanged));
         }
         if input.config.is_voter(node) && !self.has_majority_without(input, node) {
@@ -250,6 +301,14 @@ impl Controller {
                 }
                 None => Next::Answer(Err(RequestError::Quorum(node))),
             };
+        }
+        if input.state.members.keys().filter(|it| !input.state.is_barred(**it)).count() <= 3
+            && !input.state.is_barred(node)
+        {
+            // The rest is a pair. The bar outlasts the change of Raft leader that this may need.
+            let command = Command::Bar(node);
+            out.push(Decision::Propose { command, purpose: Purpose::Maintenance });
+            return Next::Retry;
         }
         self.maintenance.leaving.insert(node, id);
         Next::Wait

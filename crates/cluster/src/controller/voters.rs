@@ -22,7 +22,7 @@ impl Controller {
         let is_fit = |row: &&ProgressRow| {
             !row.is_voter
                 && input.state.members.contains_key(&row.node)
-                && !input.state.barred.contains(&row.node)
+                && !input.state.is_barred(row.node)
                 && !self.maintenance.leaving.contains_key(&row.node)
                 && !self.maintenance.left.contains_key(&row.node)
                 && Self::is_caught_up(input, row)
@@ -86,27 +86,34 @@ impl Controller {
         })
     }
 
-    /// Moves a vote to a shard that has at least two fewer, so that the loss of one shard does not
-    /// stop the others. The voters never end up in fewer zones.
+    /// Moves a vote if the voters then depend less on one zone, are closer to `leader-zones`, or
+    /// depend less on one shard, in this order.
     pub(super) fn spread_voters(&self, input: &ControllerInput<'_>) -> Option<Config> {
         let ControllerInput { state, config, .. } = *input;
-        let is_data = |node: &NodeId| !is_witness(input, *node) && !state.is_retired(*node);
-        let zone = |node| state.members.get(&node).map(|member| &member.location.zone);
-        let votes = |node| {
-            let voters = config.voters.iter().copied().filter(is_data);
-            voters.filter(|&voter| state.shard_of(voter) == state.shard_of(node)).count()
+        let others = || config.voters.iter().copied().filter(|voter| *voter != self.own);
+        if !others().all(|voter| input.is_alive(voter)) {
+            return None;
+        }
+        let is_sharded = state.sharding.is_enabled();
+        let shard = |node| (is_sharded && !is_witness(input, node)).then(|| state.shard_of(node));
+        // What `node` adds to the crowding of the voters other than `voter`.
+        let cost = |voter, node| {
+            let rest = || config.voters.iter().copied().filter(|it| *it != voter);
+            let zone = rest().filter(|it| state.location(*it) == state.location(node)).count();
+            let mates = rest().filter(|it| shard(node).is_some() && shard(*it) == shard(node));
+            [zone, state.zone_rank(node), mates.count()].map(usize::cast_signed)
         };
-        let mut crowded = config.voters.iter().copied().filter(is_data);
-        crowded.find_map(|voter| {
-            let limit = votes(voter).checked_sub(2).filter(|_| voter != self.own)?;
-            let is_in_new_zone = |node| config.voters.iter().all(|&it| zone(it) != zone(node));
-            let successors = self.candidates(input).filter(is_data).filter(|&node| {
-                votes(node) <= limit && (zone(node) == zone(voter) || is_in_new_zone(node))
-            });
-            let leads = |node| state.shards.values().any(|shard| shard.leader == node);
-            let successor = successors.min_by_key(|&node| (votes(node), leads(node), node))?;
-            Some(with(without(config, voter), successor))
-        })
+        let leads = |node| state.shards.values().any(|shard| shard.leader == node);
+        let moves =
+            others().flat_map(|voter| self.candidates(input).map(move |node| (voter, node)));
+        let gains = moves.filter_map(|(voter, node)| {
+            let (before, after) = (cost(voter, voter), cost(voter, node));
+            let change = [0, 1, 2].map(|at| after[at] - before[at]);
+            // Voting is a witness's only purpose, so it gives way only to another zone.
+            let is_gain = change < [0; 3] && (change[0] < 0 || !is_witness(input, voter));
+            is_gain.then_some((change, is_witness(input, voter), leads(node), voter, node))
+        });
+        gains.min().map(|(.., voter, node)| with(without(config, voter), node))
     }
 
     /// Demotes a voter that is barred or surplus.
@@ -141,7 +148,7 @@ impl Controller {
         let has_responded = |row: &ProgressRow| {
             previous.is_some_and(|received| row.heard_ms > Some(received.at_ms))
         };
-        input.state.barred.contains(&node)
+        input.state.is_barred(node)
             || input.may_reconfigure
                 && self.candidates(input).any(|candidate| candidate == node)
                 && self.more_voters(input).is_none()
@@ -153,7 +160,7 @@ pub(super) fn is_witness(input: &ControllerInput<'_>, node: NodeId) -> bool {
     input.state.members.get(&node).is_some_and(|member| member.kind == MemberKind::Witness)
 }
 
-fn with(mut config: Config, node: NodeId) -> Config {
+pub(super) fn with(mut config: Config, node: NodeId) -> Config {
     config.learners.remove(&node);
     config.voters.insert(node);
     config

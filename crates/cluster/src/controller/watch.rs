@@ -32,6 +32,9 @@ impl ShardController {
             return;
         }
         let silent = self.is_silent(input, shard);
+        if !silent && self.order.is_none() {
+            self.place_leader(input, shard, out);
+        }
         if self.follow_order(input, shard, silent, out) {
             self.revoke(shard, RevokeReason::Forced, out);
             return;
@@ -49,7 +52,7 @@ impl ShardController {
         }
     }
 
-    fn revoke(&mut self, shard: &Shard, reason: RevokeReason, out: &mut Vec<Decision>) {
+    pub(super) fn revoke(&mut self, shard: &Shard, reason: RevokeReason, out: &mut Vec<Decision>) {
         self.stage = Stage::Revoking;
         let command = Command::Revoke { shard: self.shard, epoch: shard.epoch, reason };
         self.propose_failover(command, out);

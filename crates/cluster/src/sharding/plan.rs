@@ -66,8 +66,14 @@ pub fn plan(sharding: &Sharding) -> Vec<Move> {
 pub fn waiting_for(state: &ControlState, next: &Move) -> Option<String> {
     let size = usize::from(state.sharding.shard_size);
     let ready = state.shards.get(&next.target).map_or(0, |shard| shard.electable.len());
-    if ready < size && !state.sharding.owners.contains(&next.target) {
+    if !state.is_complete(next.target) {
         return Some(format!("shard {} has {ready} of {size} nodes", next.target.0));
+    }
+    if let Some(obstacle) = state.obstacle_to_slots(next.target) {
+        return Some(obstacle);
+    }
+    if state.lost_shards.closed.keys().any(|lost| state.heir_of(*lost) == Some(next.source)) {
+        return Some(format!("shard {} is being restored", next.source.0));
     }
     let unled =
         [next.source, next.target].into_iter().find(|it| state.granted_epoch(*it).is_none());

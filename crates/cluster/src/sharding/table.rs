@@ -73,6 +73,8 @@ pub struct SlotTable {
     pub migration: Option<Migration>,
     /// The limit on a migration's copy rate; 0 for none.
     pub bytes_per_second: u64,
+    /// The slots of any shard that are being restored from a backup, if there are any.
+    pub closed: Option<SlotSet>,
     owners: Vec<ShardId>,
     /// The target of the migration in progress, in any shard.
     importer: Option<ShardId>,
@@ -104,6 +106,7 @@ impl SlotTable {
             owned,
             migration,
             bytes_per_second: sharding.bytes_per_second,
+            closed: Some(state.lost_shards.closed_slots()).filter(|slots| !slots.is_empty()),
             owners: sharding.owners.clone(),
             importer: sharding.migration.as_ref().map(|it| it.target.0),
             last_import: sharding.shards.get(&own).map_or(0, |record| record.last_import),

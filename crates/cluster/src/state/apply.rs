@@ -14,7 +14,8 @@ use trefoil_replication::single_leader::Acks;
 
 use super::{
     Command, ControlState, DEFAULT_KEYSPACE, FIRST_SHARD, Granted, KeyspacePolicy, MEMBERS_MAX,
-    Member, MemberKind, NAME_BYTES_MAX, PolicyOrigin, Shard, ShardRefusal, VOTERS_ALLOWED,
+    Member, MemberKind, NAME_BYTES_MAX, PRIORITY, PolicyOrigin, Shard, ShardRefusal,
+    VOTERS_ALLOWED,
 };
 use crate::raft::Index;
 
@@ -89,6 +90,9 @@ pub enum Refusal {
     /// A sharding command does not fit the state.
     #[error(transparent)]
     Sharding(#[from] ShardRefusal),
+    /// Under `cross-zone`, the node has no zone or has changed it.
+    #[error("node {0} has no zone, or another one than before")]
+    Zone(NodeId),
 }
 
 impl ControlState {
@@ -135,12 +139,28 @@ impl ControlState {
             }
             Command::Grant { shard, epoch, leader, generation } => {
                 self.grant(*shard, *epoch, *leader, *generation)?;
-                self.lossless_from.remove(shard);
+                self.note_election(*shard, None, false);
                 Ok(())
             }
-            Command::GrantLossless { shard, epoch, leader, generation } => {
+            Command::Elect { shard, epoch, leader, generation, is_lossless, is_interim } => {
                 self.grant(*shard, *epoch, *leader, *generation)?;
-                self.lossless_from.entry(*shard).or_insert(*epoch);
+                self.note_election(*shard, is_lossless.then_some(*epoch), *is_interim);
+                Ok(())
+            }
+            Command::Confirm(shard, epoch) => {
+                granted(self.shards.get_mut(shard), *shard, *epoch)?;
+                self.placement.interim.remove(shard);
+                Ok(())
+            }
+            Command::SetLeaderZones(zones) => {
+                self.placement.leader_zones.clone_from(zones);
+                Ok(())
+            }
+            Command::SetPriority(node, priority) => self.set_priority(*node, *priority),
+            Command::RelaxPolicy => {
+                if !self.sharding.is_enabled() && self.smallest_shard() == 1 {
+                    self.keyspaces.values_mut().for_each(KeyspacePolicy::on_last_node);
+                }
                 Ok(())
             }
             Command::SetFailoverTimeout(timeout_ms) => {
@@ -185,7 +205,8 @@ impl ControlState {
         electable: &BTreeSet<NodeId>,
         acks: Acks,
     ) -> Result<(), Refusal> {
-        let is_foreign = |node: &&NodeId| self.shard_of(**node) != shard;
+        let is_foreign =
+            |node: &&NodeId| self.shard_of(**node) != shard || self.is_read_replica(**node);
         let foreign = electable.iter().find(is_foreign).copied();
         let members = &self.members;
         let shard = granted(self.shards.get_mut(&shard), shard, epoch)?;
@@ -218,6 +239,23 @@ impl ControlState {
         Ok(())
     }
 
+    fn set_priority(&mut self, node: NodeId, priority: u64) -> Result<(), Refusal> {
+        self.members.get(&node).ok_or(Refusal::NoMember(node))?;
+        self.placement.priorities.insert(node, priority);
+        self.placement.priorities.retain(|_, priority| *priority != PRIORITY);
+        Ok(())
+    }
+
+    /// `lossless` is the new epoch, if its leader provably has every acknowledged write.
+    fn note_election(&mut self, shard: ShardId, lossless: Option<Epoch>, is_interim: bool) {
+        match lossless {
+            Some(epoch) => _ = self.lossless_from.entry(shard).or_insert(epoch),
+            None => _ = self.lossless_from.remove(&shard),
+        }
+        self.placement.interim.remove(&shard);
+        self.placement.interim.extend(is_interim.then_some(shard));
+    }
+
     fn note_synced(&mut self, upto: Index, nodes: &BTreeSet<NodeId>) {
         for &node in nodes.iter().filter(|node| self.members.contains_key(node)) {
             let synced = self.synced.entry(node).or_default();
@@ -236,7 +274,7 @@ impl ControlState {
         }
         if epoch > shard.epoch || shard.granted == Granted::Revoked {
             shard.grant(epoch, shard.leader, shard.generation);
-            self.lossless_from.remove(&id);
+            self.note_election(id, None, false);
         }
         Ok(())
     }
@@ -244,8 +282,11 @@ impl ControlState {
     /// `shard` applies only to a new data node.
     fn join(&mut self, member: &Member, shard: ShardId) -> Result<(), Refusal> {
         check_names(member)?;
+        if self.misplaces(member) {
+            return Err(Refusal::Zone(member.node));
+        }
         let is_placed = self.sharding.is_enabled()
-            && member.kind == MemberKind::Data
+            && member.kind.has_data()
             && !self.members.contains_key(&member.node);
         match self.members.get(&member.node) {
             Some(known) if known.generation > member.generation => Err(Refusal::OldGeneration {
@@ -280,7 +321,9 @@ impl ControlState {
         }
         // The first node has acknowledged nothing, so elections start from the weakest rule.
         let founded = || Shard::founded(Epoch(1), member.node, member.generation, Acks::Async);
-        self.shards.entry(shard).or_insert_with(founded);
+        if member.kind == MemberKind::Data {
+            self.shards.entry(shard).or_insert_with(founded);
+        }
     }
 
     /// The number of data nodes that every shard with slots has, now and later.
@@ -299,6 +342,7 @@ impl ControlState {
         }
         self.barred.remove(&node);
         self.synced.remove(&node);
+        self.placement.priorities.remove(&node);
         self.sharding.assigned.remove(&node);
         self.members.remove(&node).map(|_| ()).ok_or(Refusal::NoMember(node))
     }

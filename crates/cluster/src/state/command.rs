@@ -107,8 +107,8 @@ pub enum Command {
         /// The number of the change.
         changes: u64,
     },
-    /// Like `Grant`, for a leader that provably has every acknowledged write.
-    GrantLossless {
+    /// Like `Grant`, with more of the election's result.
+    Elect {
         /// The shard.
         shard: ShardId,
         /// The revoked epoch plus one.
@@ -117,7 +117,19 @@ pub enum Command {
         leader: NodeId,
         /// The process whose report won the election.
         generation: u64,
+        /// The leader provably has every acknowledged write.
+        is_lossless: bool,
+        /// The leader accepts no writes, and hands over to a better placed node.
+        is_interim: bool,
     },
+    /// Makes the interim leader of this epoch an ordinary one.
+    Confirm(ShardId, Epoch),
+    /// Sets `leader-zones`.
+    SetLeaderZones(Vec<String>),
+    /// Records a member's `replica-priority`.
+    SetPriority(NodeId, u64),
+    /// Returns a default `acks` policy to `async`, if only one data node is left.
+    RelaxPolicy,
 }
 
 /// Why an epoch was revoked.

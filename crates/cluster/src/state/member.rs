@@ -12,13 +12,32 @@ pub enum MemberKind {
     Data,
     /// It only votes, which gives a cluster with two data nodes a third voter.
     Witness,
+    /// It stores data, and never votes, leads or acknowledges writes. It needs feature level 0.3.
+    ReadReplica,
+}
+
+impl MemberKind {
+    /// The value of `member-kind`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            MemberKind::Data => "data",
+            MemberKind::Witness => "witness",
+            MemberKind::ReadReplica => "read-replica",
+        }
+    }
+
+    /// Whether the node has a copy of a shard.
+    #[must_use]
+    pub fn has_data(self) -> bool {
+        self != MemberKind::Witness
+    }
 }
 
 /// A node's failure domains.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Location {
-    /// Automatic failover stays within the leader's region. Only an operator can move it to
-    /// another.
+    /// Without `leader-zones`, automatic failover stays within the leader's region.
     pub region: String,
     /// The nodes of one zone may fail together.
     pub zone: String,

@@ -14,7 +14,9 @@ mod apply;
 mod command;
 mod directive;
 mod member;
+mod placement;
 mod policy;
+mod replacement;
 mod shard;
 mod sharding;
 mod slots;
@@ -32,7 +34,9 @@ pub use apply::Refusal;
 pub use command::{Command, ResignReason, RevokeReason};
 pub use directive::Directive;
 pub use member::{Location, Member, MemberKind, Region, next_generation};
+pub use placement::{PRIORITY, Placement, Preference};
 pub use policy::{Failover, KeyspacePolicy, PolicyOrigin};
+pub use replacement::LostShards;
 pub use shard::{EpochGrant, Granted, Shard};
 pub use sharding::{
     FIRST_SHARD, Migration, Rebalance, SHARD_SIZE, SHARDS_MAX, ShardCommand, ShardRecord,
@@ -83,6 +87,12 @@ pub struct ControlState {
     /// writes when it was elected. Snapshots store it separately too.
     #[serde(skip)]
     pub lossless_from: BTreeMap<ShardId, Epoch>,
+    /// Where leaders may be. Snapshots store it separately too.
+    #[serde(skip)]
+    pub placement: Placement,
+    /// The shards that were given up. Snapshots store them separately too.
+    #[serde(skip)]
+    pub lost_shards: LostShards,
 }
 
 /// Identifies the last disaster recovery in a cluster's history.
@@ -110,6 +120,8 @@ impl ControlState {
             sharding: Sharding::default(),
             timers: Timers::default(),
             lossless_from: BTreeMap::new(),
+            placement: Placement::default(),
+            lost_shards: LostShards::default(),
         }
     }
 
@@ -131,6 +143,8 @@ impl ControlState {
         for shard in self.shards.values() {
             let known = |node: &NodeId| self.members.contains_key(node);
             assert!(shard.electable.iter().all(known), "electable nodes are members");
+            let is_replica = |node: &NodeId| self.is_read_replica(*node);
+            assert!(!shard.electable.iter().any(is_replica), "a read replica is not electable");
             assert!(shard.electable.contains(&shard.leader), "a leader is electable");
         }
         for (node, member) in &self.members {

@@ -78,10 +78,17 @@ impl KeyspacePolicy {
     }
 
     /// Adapts a default policy to the number of data nodes. From three on, a write needs one
-    /// follower's acknowledgement. The policy is not weakened again when nodes leave.
+    /// follower's acknowledgement. The policy is weakened again only by `on_last_node`.
     pub(super) fn on_members(&mut self, data: usize) {
         if self.origin == PolicyOrigin::Default && data >= 3 && self.acks.acks == Acks::Async {
             self.acks.acks = Acks::SemiSync(1);
+        }
+    }
+
+    /// Adapts a default policy to a single data node, which could otherwise accept no writes.
+    pub(super) fn on_last_node(&mut self) {
+        if self.origin == PolicyOrigin::Default {
+            self.acks.acks = Acks::Async;
         }
     }
 }

@@ -72,7 +72,7 @@ impl Shard {
 
     /// The size of an election quorum: among this many reports from the electable set, at least one
     /// covers every committed record (rule 9). Under `async`, or a rule that the set is too small
-    /// to satisfy, that is the whole set.
+    /// to satisfy, that is the whole set. Under `cross-zone`, fewer reports can be enough.
     #[must_use]
     pub fn reports_needed(&self) -> usize {
         let followers = self.electable.len().saturating_sub(1);
@@ -82,16 +82,6 @@ impl Shard {
             None => self.electable.len(),
         }
         .max(1)
-    }
-
-    /// Whether any election finds a record that the leader and these followers have. Under `async`
-    /// an election may pass over unreachable nodes, so every electable node needs the record.
-    #[must_use]
-    pub fn survives_failover(&self, has_record: impl Fn(NodeId) -> bool) -> bool {
-        let followers = || self.electable.iter().filter(|node| **node != self.leader);
-        let needed = self.acks.needed(followers().count()).filter(|_| self.acks != Acks::Async);
-        let holders = followers().filter(|node| has_record(**node)).count();
-        holders >= needed.unwrap_or(followers().count())
     }
 
     pub(super) fn grant(&mut self, epoch: Epoch, leader: NodeId, generation: u64) {

@@ -109,6 +109,13 @@ pub enum ShardCommand {
     Commit(u64),
     /// Ends this migration for this reason, and leaves the slots with the source.
     Abort(u64, String),
+    /// Records why the next migration cannot begin. This and the following commands need feature
+    /// level 0.3.
+    Postpone(String),
+    /// Removes a shard whose last epoch is this revoked one, and gives its slots to an heir.
+    Replace(ShardId, Epoch, ShardId),
+    /// Opens this lost shard's restored slots, if their owner still has this epoch.
+    Open(ShardId, Epoch),
 }
 
 /// Why a [`ShardCommand`] changes nothing.
@@ -132,6 +139,11 @@ pub enum ShardRefusal {
     /// The command was based on an older state.
     #[error("the slot map has changed meanwhile; try again")]
     Outdated,
+    /// The shard cannot take a lost shard's slots.
+    #[error(
+        "shard {0} cannot take the slots: it must stay, have a leader and all its nodes, and meet the zone policies"
+    )]
+    NoHeir(u32),
 }
 
 impl Migration {
@@ -220,7 +232,7 @@ impl ControlState {
         self.sharding.assigned.get(&node).copied().unwrap_or(FIRST_SHARD)
     }
 
-    /// The data nodes of a shard.
+    /// The data nodes of a shard, without its read replicas.
     pub fn nodes_of(&self, shard: ShardId) -> impl Iterator<Item = NodeId> + '_ {
         let data = self.members.values().filter(|member| member.kind == MemberKind::Data);
         data.map(|member| member.node).filter(move |&node| self.shard_of(node) == shard)
@@ -231,7 +243,26 @@ impl ControlState {
     pub fn is_retired(&self, node: NodeId) -> bool {
         self.sharding.is_enabled()
             && !self.sharding.shards.contains_key(&self.shard_of(node))
-            && self.members.get(&node).is_some_and(|member| member.kind == MemberKind::Data)
+            && self.members.get(&node).is_some_and(|member| member.kind.has_data())
+    }
+
+    /// Whether a shard has enough electable nodes to get slots, or has slots already.
+    #[must_use]
+    pub fn is_complete(&self, shard: ShardId) -> bool {
+        let ready = self.shards.get(&shard).map_or(0, |shard| shard.electable.len());
+        ready >= usize::from(self.sharding.shard_size) || self.sharding.owners.contains(&shard)
+    }
+
+    /// Removes a shard without slots, and returns its nodes.
+    pub(super) fn retire(&mut self, shard: ShardId) -> Vec<NodeId> {
+        self.sharding.shards.remove(&shard);
+        self.shards.remove(&shard);
+        self.lossless_from.remove(&shard);
+        self.placement.interim.remove(&shard);
+        let replicas = self.read_replicas_of(shard).map(|member| member.node);
+        let retired: Vec<NodeId> = self.nodes_of(shard).chain(replicas).collect();
+        self.barred.extend(&retired);
+        retired
     }
 
     /// The epoch of a shard, if it has a leader.
@@ -249,12 +280,10 @@ impl ControlState {
             ShardCommand::SetThrottle(limit) => sharding.bytes_per_second = *limit,
             _ if !sharding.is_enabled() => return Err(ShardRefusal::Unsharded),
             ShardCommand::Drain(shard) => sharding.drain(*shard)?,
-            ShardCommand::Remove(shard) if sharding.is_drained(*shard) => {
-                sharding.shards.remove(shard);
-                self.shards.remove(shard);
-                let retired: Vec<NodeId> = self.nodes_of(*shard).collect();
-                self.barred.extend(retired);
-            }
+            ShardCommand::Remove(shard) if sharding.is_drained(*shard) => _ = self.retire(*shard),
+            ShardCommand::Replace(lost, epoch, heir) => self.replace_shard(*lost, *epoch, *heir)?,
+            ShardCommand::Open(lost, epoch) => self.open_slots(*lost, *epoch)?,
+            ShardCommand::Postpone(reason) if current.is_none() => sharding.abort(reason.clone()),
             ShardCommand::StartRebalance => _ = sharding.rebalance.get_or_insert_default(),
             ShardCommand::CancelRebalance => {
                 (sharding.migration, sharding.rebalance) = (None, None);
@@ -271,6 +300,7 @@ impl ControlState {
             ShardCommand::Remove(_)
             | ShardCommand::FinishRebalance(_)
             | ShardCommand::Commit(_)
+            | ShardCommand::Postpone(_)
             | ShardCommand::Abort(..) => return Err(ShardRefusal::Outdated),
         }
         self.sharding.version += 1;

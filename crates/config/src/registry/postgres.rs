@@ -67,7 +67,8 @@ pub(super) const POSTGRES: &[Parameter] = &[
         Shape::Checked(|text| standby_acks(text).map(|_| text.to_vec())),
         Place::Shorthand { load: load_standbys, store: store_standbys },
         "",
-        "Sets `acks`: empty for `async`, `*` for `semi-sync:1`, or `ANY k (*)` for `semi-sync:k`.",
+        "Sets `acks`: empty for `async`, `*` for `semi-sync:1`, `ANY k (*)` for `semi-sync:k`, or \
+         `ANY 1 (zone, ...)` for `cross-zone`.",
     )
     .also(&["synchronous-standby-names"])
     .at_start(),
@@ -157,15 +158,21 @@ fn load_commit_level(settings: &Settings) -> String {
 
 fn standby_acks(text: &[u8]) -> Result<Acks, &'static str> {
     let text = String::from_utf8_lossy(text).to_ascii_lowercase().replace(' ', "");
-    let acks = match text.as_str() {
-        "" => Some(Acks::Async),
-        "*" => Acks::parse("semi-sync:1"),
-        _ => (text.strip_prefix("any").and_then(|rest| rest.strip_suffix("(*)")))
-            .and_then(|count| Acks::parse(&format!("semi-sync:{count}"))),
+    let (method, names) =
+        text.strip_suffix(')').and_then(|it| it.split_once('(')).unwrap_or(("1", &text));
+    let acks = match names {
+        _ if text.is_empty() => Some(Acks::Async),
+        "*" => {
+            let count = method.strip_prefix("any").or(method.strip_prefix("first"));
+            Acks::parse(&format!("semi-sync:{}", count.unwrap_or(method)))
+        }
+        _ if names.split(',').any(|name| name.is_empty() || name == "*") => None,
+        // The standbys that a primary names are those that do not fail together with it.
+        _ => (method == "any1").then_some(Acks::CrossZone),
     };
     acks.ok_or(
-        "argument must be '', '*' or 'ANY k (*)' with k from 1 to 64; followers cannot be chosen \
-         by name or priority",
+        "argument must be '', '*', 'ANY k (*)' with k from 1 to 64, or 'ANY 1 (zone, ...)'; \
+         followers cannot be chosen by name or priority",
     )
 }
 
@@ -181,6 +188,7 @@ fn load_standbys(settings: &Settings) -> String {
         Acks::Async => String::new(),
         Acks::SemiSync(count) => format!("ANY {count} (*)"),
         Acks::Sync => "*".into(),
+        Acks::CrossZone => "ANY 1 (other_zones)".into(),
     }
 }
 
@@ -216,8 +224,14 @@ mod tests {
             let found = effect("synchronous_commit", level, "fsync ack-level synchronous_commit");
             assert_eq!(found.as_deref(), Ok(expected));
         }
-        let found = effect("synchronous_standby_names", "any 2 (*)", "acks");
-        assert_eq!(found.as_deref(), Ok("semi-sync:2"));
+        for (names, acks) in [
+            ("any 2 (*)", "semi-sync:2"),
+            ("FIRST 3 (*)", "semi-sync:3"),
+            ("*", "semi-sync:1"),
+            ("ANY 1 (b, c)", "cross-zone"),
+        ] {
+            assert_eq!(effect("synchronous_standby_names", names, "acks").as_deref(), Ok(acks));
+        }
     }
 
     #[test]

@@ -16,8 +16,9 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Place::Text(|s| &s.replication.acks),
         "async",
         "Followers that must acknowledge a write before the client gets its reply: `async` \
-         (none), `semi-sync:K`, or `sync` (all in-sync followers). If it is never set, a cluster \
-         changes to `semi-sync:1` when its third data node joins.",
+         (none), `semi-sync:K`, `sync` (all in-sync followers), or `cross-zone` (one in another \
+         zone). If it is never set, a cluster changes to `semi-sync:1` when its third data node \
+         joins, and back when only one is left.",
     ),
     parameter(
         "ack-level",
@@ -222,7 +223,7 @@ pub(super) const REPLICATION: &[Parameter] = &[
         COUNT,
         Place::Number(|s| &s.replication.replica_priority),
         "100",
-        "Reported by INFO for external failover tools.",
+        "A failover prefers the follower with the lowest value, and never chooses one with 0.",
     )
     .also(&["slave-priority"]),
     parameter(
@@ -334,7 +335,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Text,
         Place::Text(|s| &s.replication.zone),
         "",
-        "This node's zone label within its region.",
+        "This node's failure domain within its region. Voters, shards and replicas are spread \
+         over zones.",
     )
     .at_start(),
     parameter(
@@ -342,7 +344,8 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Shape::Word(MEMBER_KINDS),
         Place::Word(|s| &s.replication.member_kind),
         "data",
-        "Whether this node stores data or only votes. `trefoil witness` sets this to `witness`.",
+        "A `witness` only votes; `trefoil witness` sets this. A `read-replica` stores data, and \
+         never votes, leads or counts for `acks`.",
     )
     .at_start(),
     parameter(
@@ -413,7 +416,8 @@ const TRANSFER: &str = "A full sync always transfers the leader's snapshot file.
 
 fn acks(text: &[u8]) -> Result<Vec<u8>, &'static str> {
     let acks = std::str::from_utf8(text).ok().and_then(Acks::parse);
-    let acks = acks.ok_or("argument must be async, semi-sync:k with k from 1 to 64, or sync")?;
+    let acks =
+        acks.ok_or("argument must be async, semi-sync:k with k from 1 to 64, sync or cross-zone")?;
     Ok(acks.to_string().into_bytes())
 }
 

@@ -98,7 +98,7 @@ pub struct ReplicationSettings {
 pub const COPIES: &[&str] = &["all", "2", "3", "4", "5", "6", "7", "8"];
 
 /// The values of `member-kind`. A witness votes but holds no data.
-pub const MEMBER_KINDS: &[&str] = &["data", "witness"];
+pub const MEMBER_KINDS: &[&str] = &["data", "witness", "read-replica"];
 
 impl ReplicationSettings {
     /// The values of `mode`.
@@ -163,7 +163,13 @@ impl ReplicationSettings {
     /// Whether this node votes only, and holds no data.
     #[must_use]
     pub fn is_witness(&self) -> bool {
-        self.member_kind.load(Relaxed) != 0
+        self.member_kind.load(Relaxed) == 1
+    }
+
+    /// Whether this node holds data, and never votes, leads or acknowledges writes.
+    #[must_use]
+    pub fn is_read_replica(&self) -> bool {
+        self.member_kind.load(Relaxed) == 2
     }
 
     /// Shown by CONFIG GET and kept by CONFIG REWRITE once REPLICAOF was given. None: NO ONE.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the table's version only rises, and every table was committed by the group it names.
 
+mod capacity;
 mod detector;
 mod replicate;
 mod requests;
@@ -11,6 +12,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::NodeId;
+use trefoil_cluster::memory::Memory;
 use trefoil_cluster::state::PeerAddress;
 use trefoil_consensus::Raft;
 
@@ -77,6 +79,10 @@ pub struct Agent {
     /// The latest step of a round that this node has completed.
     done: Option<u64>,
     pending: Vec<Pending>,
+    /// This node's memory use, and what the others have reported since the latest request.
+    memories: BTreeMap<NodeId, Memory>,
+    /// The limits of the nodes whose `Join` is about to arrive.
+    limits: BTreeMap<NodeId, u64>,
     retry_at_ms: u64,
     output: Output,
 }
@@ -112,6 +118,8 @@ impl Agent {
             versions: BTreeMap::new(),
             done: None,
             pending: Vec::new(),
+            memories: BTreeMap::new(),
+            limits: BTreeMap::new(),
             retry_at_ms: now_ms,
             output: Output::default(),
         }
@@ -148,10 +156,19 @@ impl Agent {
         match message {
             Message::Join(request) => {
                 if request.candidate.node == from && request.mismatch(self.table()).is_none() {
-                    self.propose(Command::Join(request.candidate_in(self.table().mode)), None);
+                    let command = Command::Join(request.candidate_in(self.table().mode));
+                    if let Some(shortfall) = self.shortfall_of_joiner(from, &command) {
+                        return self
+                            .output
+                            .messages
+                            .push((from, Message::NoRoom(shortfall.to_string())));
+                    }
+                    self.propose(command, None);
                 }
                 self.send_table(from);
             }
+            Message::Limit(limit) => self.on_limit(from, limit),
+            Message::NoRoom(_) => {}
             // A removed node may have run a recovery of its own, which must not count here.
             Message::Table(_) if self.table().removed_nodes.contains(&from) => {}
             Message::Table(table) => self.adopt(*table),
@@ -194,6 +211,8 @@ impl Agent {
                 self.detector.on_addresses(self.now_ms, book, &self.stored.table);
             }
             Body::Gossip(packet) => self.detector.on_packet(self.now_ms, from, &packet),
+            Body::Measure => self.send(from, Body::Memory(self.own_memory())),
+            Body::Memory(memory) => self.on_memory(from, memory),
             Body::Raft(_) | Body::Propose(_) if version.group != own.group => {}
             Body::Raft(message) => {
                 self.with_raft(|raft, now_ms, out| raft.on_message(now_ms, from, message, out));

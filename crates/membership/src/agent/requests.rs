@@ -23,6 +23,8 @@ pub(super) struct Pending {
     request: Request,
     until_ms: u64,
     is_proposed: bool,
+    /// When the members were first asked for their memory use.
+    measured_ms: Option<u64>,
 }
 
 impl Agent {
@@ -36,6 +38,7 @@ impl Agent {
             request,
             until_ms: now_ms + TIMEOUT_MS,
             is_proposed: false,
+            measured_ms: None,
         });
         self.retry_at_ms = 0;
     }
@@ -43,7 +46,7 @@ impl Agent {
     pub(super) fn retry_requests(&mut self) {
         for mut pending in std::mem::take(&mut self.pending) {
             let mut result = match &pending.request {
-                Request::Change(command) => self.try_change(command),
+                Request::Change(command) => self.try_change(command, &mut pending.measured_ms),
                 Request::Recover(lost) => self.try_recover(lost),
             };
             pending.is_proposed |= result == Err(Refusal::TimedOut);
@@ -55,6 +58,9 @@ impl Agent {
                 if pending.is_proposed {
                     result = Err(Refusal::TimedOut);
                 }
+            } else if pending.is_proposed && matches!(result, Err(Refusal::NoRoom(_))) {
+                // The earlier proposal may still commit.
+                result = Err(Refusal::TimedOut);
             }
             self.output.answers.push((pending.id, result));
         }
@@ -64,9 +70,13 @@ impl Agent {
         }
     }
 
-    fn try_change(&mut self, command: &Command) -> Result<(), Refusal> {
-        let table = self.table();
-        if table.after(command)?.version == table.version {
+    fn try_change(
+        &mut self,
+        command: &Command,
+        measured_ms: &mut Option<u64>,
+    ) -> Result<(), Refusal> {
+        let (table, next) = (self.table(), self.table().after(command)?);
+        if next.version == table.version {
             return Ok(());
         }
         table.member_of(self.node).ok_or(Refusal::Removed)?;
@@ -83,7 +93,8 @@ impl Agent {
             _ => {}
         }
         self.raft.leader().ok_or(Refusal::NoMajority)?;
-        self.propose(command.clone(), Some(table.version.revision));
+        self.check_capacity(command, &next, measured_ms)?;
+        self.propose(command.clone(), Some(self.table().version.revision));
         Err(Refusal::TimedOut)
     }
 
@@ -127,6 +138,9 @@ impl Agent {
 
 /// Whether a refusal may end with the next election, gossip round or commit.
 fn may_pass(refusal: &Refusal) -> bool {
-    use Refusal::{HasMajority, NoMajority, Running, SurvivorMissing, TimedOut};
-    matches!(refusal, HasMajority | NoMajority | Running(_) | SurvivorMissing(_) | TimedOut)
+    use Refusal::{HasMajority, Measuring, NoMajority, Running, SurvivorMissing, TimedOut};
+    matches!(
+        refusal,
+        HasMajority | Measuring | NoMajority | Running(_) | SurvivorMissing(_) | TimedOut
+    )
 }

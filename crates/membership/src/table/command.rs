@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use trefoil_clock::NodeId;
+use trefoil_cluster::memory::Shortfall;
 
 use super::placement::N_MAX;
 use super::{Endpoints, IDS_MAX, Member, NODES_MAX, ReplicaId, State};
@@ -126,6 +127,12 @@ pub enum Refusal {
     /// Evicting a running node could lose its latest writes.
     #[error("node {0} is still running; stop it first, or remove its member without --force")]
     Running(NodeId),
+    /// The members have not reported their memory use yet.
+    #[error("the members did not report their memory use in time; try again")]
+    Measuring,
+    /// A node would exceed its `maxmemory`.
+    #[error("{0}")]
+    NoRoom(Shortfall),
     /// A member that is down cannot be drained.
     #[error(
         "{0} is down and cannot hand over its data; start it, or use --force, which loses the \

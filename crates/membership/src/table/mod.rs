@@ -7,6 +7,7 @@
 //! replica to each shard and drops at most one, so the quorums of consecutive rounds intersect.
 
 mod apply;
+mod capacity;
 mod command;
 mod placement;
 mod round;

@@ -19,6 +19,8 @@ const CHANNEL: &[u8] = b"__trefoil__:cluster";
 
 impl<N: ControlNetwork> ControlDriver<N> {
     pub(super) fn execute(&mut self, actions: Vec<Action>) -> Result<(), ControlError> {
+        let interim = &self.control.state().placement.interim;
+        self.node.control_plane.set_interim(interim.contains(&self.control.shard()));
         self.publish_slot_map();
         actions.into_iter().try_for_each(|action| self.execute_one(action))
     }
@@ -64,6 +66,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             }
             Action::Resume => self.command_peers(PeerCommand::LeadOn),
             Action::Answer { id, result } => {
+                self.priority_request.take_if(|request| *request == id);
                 if let Some(request) = self.requests.remove(&id) {
                     self.node.control_plane.requests.answer(request, result);
                     self.node.note_answer();

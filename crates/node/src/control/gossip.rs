@@ -118,7 +118,7 @@ fn record(member: &Member) -> NodeRecord {
         region: member.location.region.clone(),
         zone: member.location.zone.clone(),
         kind: match member.kind {
-            MemberKind::Data => NodeKind::Data,
+            MemberKind::Data | MemberKind::ReadReplica => NodeKind::Data,
             MemberKind::Witness => NodeKind::Witness,
         },
         ..Metadata::default()

@@ -96,16 +96,17 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let followers = self.node.replication.followers();
         let online = followers.iter().filter(|row| row.state.is_online()).map(|row| row.node);
         let online: Vec<_> = online.filter(|node| shard.electable.contains(node)).collect();
-        let region = |node| state.members.get(&node).map(|member| &member.location.region);
         // A node whose threads run reports its own log too.
-        let reports = online.len() + usize::from(!self.node.vitals.is_stalled());
+        let reports = |node| {
+            online.contains(&node) || node == self.own.node && !self.node.vitals.is_stalled()
+        };
         let has_reports = match shard.acks {
             Acks::Async => 2 * online.len() >= shard.electable.len() - 1,
-            _ => reports >= shard.reports_needed(),
+            _ => state.is_election_quorum(shard, reports),
         };
         state.is_managed()
             && policy.is_some_and(|policy| policy.failover == Failover::Automatic)
             && has_reports
-            && online.iter().any(|node| region(*node) == region(self.own.node))
+            && online.iter().any(|node| state.may_succeed(self.own.node, *node))
     }
 }

@@ -73,6 +73,8 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let start = ControlStart { epoch: start.epoch.next(), ..start };
         tracing::info!("founding cluster {}: all --join nodes are new", start.cluster);
         let mut out = Vec::new();
+        // Founding drops all pending requests.
+        self.priority_request = None;
         self.control.found(self.now_ms, &start, &mut out).map_err(ControlError::Start)?;
         self.execute(out)
     }

@@ -97,6 +97,8 @@ pub struct ControlDriver<N> {
     requests: BTreeMap<RequestId, u64>,
     /// The policy that was last adopted or proposed.
     policy: Option<KeyspacePolicy>,
+    /// The pending request that records this node's `replica-priority`.
+    priority_request: Option<RequestId>,
     /// The control log entry whose slot map the node routes by.
     slot_map_at: Option<(ClusterId, Index)>,
 }
@@ -154,6 +156,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             lease_until_ms: None,
             requests: BTreeMap::new(),
             policy: None,
+            priority_request: None,
             slot_map_at: None,
         };
         driver.execute(out)?;

@@ -1,8 +1,12 @@
 //! Keeps the settings and the replicated keyspace policy in step. A cluster member adopts the
 //! committed policy, and a lone node commits its own configuration.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_cluster::control::{Action, Request};
-use trefoil_cluster::state::{ControlState, DEFAULT_KEYSPACE, KeyspacePolicy, PolicyOrigin};
+use trefoil_cluster::state::{
+    ControlState, DEFAULT_KEYSPACE, KeyspacePolicy, MemberKind, PolicyOrigin,
+};
 use trefoil_config::settings::Settings;
 use trefoil_replica::control::network::ControlNetwork;
 use trefoil_replica::manifest::{ManifestFile, ack_values};
@@ -58,6 +62,20 @@ impl<N: ControlNetwork> ControlDriver<N> {
             && !self.is_member()
         {
             self.policy = Some(*policy);
+        }
+    }
+
+    /// Proposes this node's `replica-priority`, if the cluster has another value for it.
+    pub(super) fn propose_priority(&mut self, out: &mut Vec<Action>) {
+        let priority = self.node.settings.replication.replica_priority.load(Relaxed);
+        if self.own.kind == MemberKind::Data
+            && self.priority_request.is_none()
+            && self.node.feature_level.allows(trefoil_clock::FeatureLevel::V0_3)
+            && self.control.state().priority(self.own.node) != priority
+            && self.control.is_start_agreed()
+        {
+            let request = Request::SetPriority(priority);
+            self.priority_request = Some(self.control.request(self.now_ms, request, out));
         }
     }
 

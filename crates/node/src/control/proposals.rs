@@ -43,6 +43,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             self.requests.insert(id, queued.id);
         }
         self.propose_own_policy(&mut out);
+        self.propose_priority(&mut out);
         self.execute(out)
     }
 
@@ -66,6 +67,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             intact: status.intact,
             healthy: self.is_fit(),
             caught_up: caught_up.map(|row| row.node).collect(),
+            memory: self.node.memory(),
         }
     }
 }

@@ -77,7 +77,8 @@ pub(super) fn founding_state(node: &Node, own: Member) -> ControlStart {
 pub(super) fn rank(node: &Node) -> Rank {
     // The founder belongs to the first shard.
     let wants_other_shard = node.settings.sharding.shard().is_some_and(|it| it != FIRST_SHARD);
-    if node.settings.replication.is_witness() || wants_other_shard {
+    let settings = &node.settings.replication;
+    if settings.is_witness() || settings.is_read_replica() || wants_other_shard {
         Rank::Witness
     } else if (0..TABLES).all(|db| node.keyspace.is_empty(db)) {
         Rank::Empty

@@ -48,10 +48,10 @@ impl Node {
             zone: own.location.zone.clone(),
             version: TREFOIL_VERSION.to_owned(),
             kind: match own.kind {
-                MemberKind::Data => NodeKind::Data,
+                MemberKind::Data | MemberKind::ReadReplica => NodeKind::Data,
                 MemberKind::Witness => NodeKind::Witness,
             },
-            shards: if own.kind == MemberKind::Data { vec![shard] } else { Vec::new() },
+            shards: if own.kind.has_data() { vec![shard] } else { Vec::new() },
             load: self.load(),
             disk: match self.log.health() {
                 LogHealth::Writing => DiskHealth::Healthy,

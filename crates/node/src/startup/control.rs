@@ -12,6 +12,7 @@ use trefoil_config::settings::Settings;
 use trefoil_log::Disk;
 use trefoil_replica::control::storage::{ControlStorage, FirstStart};
 use trefoil_replica::data_dir::{load_generation, load_witness, save_generation, save_witness};
+use trefoil_replication::single_leader::Acks;
 
 use super::{Endpoints, LiveRegion, StartupError};
 use crate::control::{ControlSetup, setup};
@@ -63,6 +64,7 @@ pub(super) fn open<D: Disk>(
     if settings.replication.is_witness() && !setup.is_managed() {
         return Err(StartupError::LoneWitness);
     }
+    check_placement(settings, &setup)?;
     if setup.is_joining() && !endpoints.has_peer_listener {
         return Err(StartupError::JoinWithoutListener);
     }
@@ -99,8 +101,40 @@ fn check_sharding(settings: &Settings, setup: &ControlSetup) -> Result<(), Start
     }
 }
 
+/// A member stays a read replica or a full member, so a forgotten flag cannot give a remote node a vote.
+fn check_placement(settings: &Settings, setup: &ControlSetup) -> Result<(), StartupError> {
+    let Member { node, kind, location, .. } = &setup.own;
+    let records = Control::recorded_members(&setup.raft);
+    let recorded = records.iter().rfind(|it| it.node == *node).filter(|_| setup.is_member);
+    if let Some(recorded) = recorded.filter(|it| it.kind != *kind) {
+        return Err(StartupError::OtherKind(recorded.kind.name()));
+    }
+    let is_single_leader =
+        RegionMap::configured(&settings.replication).is_ok_and(|it| it.is_none());
+    if *kind == MemberKind::ReadReplica && !(setup.is_managed() && is_single_leader) {
+        return Err(StartupError::LoneReadReplica);
+    }
+    if settings.policy().acks != Acks::CrossZone || *kind != MemberKind::Data || setup.is_member {
+        return Ok(());
+    }
+    if location.zone.is_empty() || settings.replication.replicaof().is_some() {
+        return Err(StartupError::CrossZoneWithoutZone);
+    }
+    if settings.is_given("synchronous_standby_names") {
+        tracing::warn!(
+            "synchronous_standby_names sets acks cross-zone: a follower in any other zone counts, \
+             whatever its name"
+        );
+    }
+    Ok(())
+}
+
 fn kind(settings: &Settings) -> MemberKind {
-    if settings.replication.is_witness() { MemberKind::Witness } else { MemberKind::Data }
+    match &settings.replication {
+        settings if settings.is_witness() => MemberKind::Witness,
+        settings if settings.is_read_replica() => MemberKind::ReadReplica,
+        _ => MemberKind::Data,
+    }
 }
 
 /// A directory never changes its kind. Otherwise a node without data could return under an id that
@@ -116,7 +150,9 @@ fn check_kind<D: Disk>(
             save_witness(disk).map_err(StartupError::SaveKind)
         }
         (MemberKind::Witness, FirstStart::No) if !was_witness => Err(StartupError::DataDirectory),
-        (MemberKind::Data, _) if was_witness => Err(StartupError::WitnessDirectory),
+        (MemberKind::Data | MemberKind::ReadReplica, _) if was_witness => {
+            Err(StartupError::WitnessDirectory)
+        }
         _ => Ok(()),
     }
 }

@@ -41,6 +41,21 @@ pub enum StartupError {
     /// A witness cannot found a cluster.
     #[error("a witness needs an existing cluster: name one of its nodes with --join HOST:PEERPORT")]
     LoneWitness,
+    /// A read replica cannot found a cluster, or join one of another mode.
+    #[error(
+        "a read replica needs an existing single-leader cluster: name one of its nodes with --join \
+         HOST:PEERPORT"
+    )]
+    LoneReadReplica,
+    /// A member was restarted as another kind.
+    #[error(
+        "this node is a member with --member-kind {0}; to change that, remove it from the cluster \
+         and join it with an empty directory"
+    )]
+    OtherKind(&'static str),
+    /// `acks cross-zone` could never be met.
+    #[error("acks cross-zone needs --zone NAME, and a cluster that is formed with --join")]
+    CrossZoneWithoutZone,
     /// A witness was started on a data node's directory.
     #[error("this directory belongs to a data node; give the witness its own with --data-dir DIR")]
     DataDirectory,

@@ -40,6 +40,7 @@ pub struct ControlPlane {
     /// The member table across regions or leaderless nodes.
     pub live: LiveMembers,
     managed: AtomicBool,
+    interim: AtomicBool,
     /// The most records that an asynchronous leader may be ahead of its best follower. `u64::MAX` means no limit.
     max_loss: AtomicU64,
     view: Mutex<Option<Arc<ControlView>>>,
@@ -60,6 +61,7 @@ impl Default for ControlPlane {
             membership: Membership::default(),
             live: LiveMembers::default(),
             managed: AtomicBool::new(false),
+            interim: AtomicBool::new(false),
             max_loss: AtomicU64::new(u64::MAX),
             view: Mutex::default(),
             granted_at_ms: Mutex::default(),
@@ -78,6 +80,17 @@ impl ControlPlane {
     /// Called at startup and by the control thread.
     pub fn set_managed(&self, managed: bool) {
         self.managed.store(managed, Ordering::Release);
+    }
+
+    /// Whether this shard's leader is an interim one, which accepts no writes.
+    #[must_use]
+    pub fn is_interim(&self) -> bool {
+        self.interim.load(Ordering::Acquire)
+    }
+
+    /// Set by the control thread, before it passes on the epoch's directive.
+    pub fn set_interim(&self, interim: bool) {
+        self.interim.store(interim, Ordering::Release);
     }
 
     /// The latest replicated cluster state, if known yet.

@@ -125,6 +125,13 @@ causes! {
         Unready,
         "reconnect the followers listed below, or change the policy with trefoil keyspace alter"
     ),
+    /// The leader was elected only to pass on its log.
+    InterimLeader(
+        "interim-leader",
+        Unready,
+        "start a node that leader-zones and replica-priority allow, or keep this one with trefoil \
+         failover --to NODE"
+    ),
     /// Commands on some or all keys get NOQUORUM.
     NoQuorum("no-quorum", Unready, "start the missing replicas"),
     /// Other nodes are connected, and do not acknowledge writes.

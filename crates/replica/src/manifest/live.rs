@@ -170,6 +170,8 @@ pub fn founding_n(settings: &Settings, mode: Mode) -> Result<Option<u8>, Manifes
         "cannot be combined with --replicaof; use --join"
     } else if replication.is_witness() {
         "does not apply to a witness; give it only --join, with a node of its region"
+    } else if replication.is_read_replica() {
+        "does not apply to a read replica, which needs a single-leader cluster"
     } else if mode == Mode::MultiLeader && given(settings, "region").is_none() {
         "needs --region NAME"
     } else if mode == Mode::MultiLeader && replication.copies().is_some() {

@@ -53,7 +53,8 @@ impl Need {
         let is_undecided = load_generation(disk).map_err(MembershipError::Read)? == 0
             && manifest.created_ms > 0
             && !["mode", "regions"].iter().any(|name| settings.is_given(name))
-            && !settings.replication.is_witness();
+            && !settings.replication.is_witness()
+            && !settings.replication.is_read_replica();
         Ok(if is_undecided { Need::IfSeedsHaveIt } else { Need::No })
     }
 }
@@ -79,6 +80,8 @@ pub struct Admission<D> {
     disk: D,
     seeds: Vec<PeerAddress>,
     request: JoinRequest,
+    /// The memory limit that its share of the data must fit.
+    limit: Option<u64>,
     generation: u64,
     /// The table from the `members` file.
     stored: Option<Stored>,
@@ -133,6 +136,7 @@ impl<D: Disk> Admission<D> {
             disk,
             seeds,
             request,
+            limit: settings.hard_memory_limit(),
             stored,
             founding,
             initial: Founding::default(),
@@ -206,11 +210,15 @@ impl<D: Disk> Admission<D> {
             if let Message::Join(request) = &message {
                 self.initial.on_request(from.node, request.clone());
             }
-            let Message::Table(table) = message else { continue };
-            self.discovery.on_joined();
-            let Some(reason) = obstacle(&table, &self.request)? else {
-                return Ok(Some(Stored::of_joiner(*table)));
+            let reason = match message {
+                Message::NoRoom(reason) => reason.escape_debug().to_string(),
+                Message::Table(table) => match obstacle(&table, &self.request)? {
+                    Some(reason) => reason,
+                    None => return Ok(Some(Stored::of_joiner(*table))),
+                },
+                _ => continue,
             };
+            self.discovery.on_joined();
             if self.log_at_ms <= now_ms && reason != self.logged {
                 tracing::warn!("waiting to join the cluster: {reason}");
                 (self.logged, self.log_at_ms) = (reason, now_ms + LOG_INTERVAL_MS);
@@ -228,8 +236,10 @@ impl<D: Disk> Admission<D> {
         }
         if self.ask_at_ms <= now_ms {
             self.ask_at_ms = now_ms + ASK_INTERVAL_MS;
-            let body = Message::Join(self.request.clone()).encode();
-            self.seeds.iter().for_each(|seed| network.send(CHANNEL, None, seed, &body));
+            let join = Message::Join(self.request.clone());
+            for body in self.limit.map(Message::Limit).iter().chain([&join]).map(Message::encode) {
+                self.seeds.iter().for_each(|seed| network.send(CHANNEL, None, seed, &body));
+            }
         }
         Ok(None)
     }

@@ -82,6 +82,7 @@ impl<D: Disk> MembershipDriver<D> {
             }
             return Ok(());
         }
+        self.agent.set_memory(self.replica.memory());
         for (from, message) in messages {
             if !from.is_outdated {
                 self.agent.on_message(now_ms, from.node, message);

@@ -15,7 +15,8 @@ use crate::replication::follower::{FollowerRow, FollowerState};
 #[must_use]
 pub fn good_followers(rows: &[FollowerRow], max_lag_seconds: u64) -> usize {
     let max_ms = max_lag_seconds.saturating_mul(1_000);
-    rows.iter().filter(|row| row.state.is_online() && row.silent_ms <= max_ms).count()
+    let counted = rows.iter().filter(|row| !row.is_read_replica);
+    counted.filter(|row| row.state.is_online() && row.silent_ms <= max_ms).count()
 }
 
 impl Replica {
@@ -23,16 +24,20 @@ impl Replica {
     #[must_use]
     pub fn is_awaited_by_followers(&self, lsn: Lsn) -> bool {
         let waits = |row: &FollowerRow| {
-            row.state == FollowerState::Streaming && row.received < lsn && row.silent_ms < 1_000
+            row.state == FollowerState::Streaming
+                && row.received < lsn
+                && row.silent_ms < 1_000
+                && !row.is_read_replica
         };
         self.replication.is_leading() && self.replication.followers().iter().any(waits)
     }
 
-    /// Whether this leader must refuse writes because too few followers are attached. The peer thread evaluates it on
+    /// Whether this leader must refuse writes: it is an interim leader, or too few followers are attached. The peer thread evaluates it on
     /// each tick, and workers read the result from `Replication::is_blocked`.
     #[must_use]
     pub fn refuses_writes(&self) -> bool {
-        self.replication.is_leading() && (self.lacks_good_followers() || self.lacks_acks())
+        self.replication.is_leading()
+            && (self.control_plane.is_interim() || self.lacks_good_followers() || self.lacks_acks())
     }
 
     /// Whether `min-replicas-to-write` is not met.

@@ -1,8 +1,16 @@
 //! The control-plane thread's calls into the replica: lease changes and answers.
 
+use trefoil_cluster::memory::Memory;
+
 use crate::replica::Replica;
 
 impl Replica {
+    /// The size of this node's data and its limit, for the plans that move data.
+    #[must_use]
+    pub fn memory(&self) -> Memory {
+        Memory { data: self.keyspace.memory(), limit: self.settings.hard_memory_limit() }
+    }
+
     /// Extends the leader lease and releases the replies that waited for it.
     pub fn renew_lease(&self, until_ms: u64) {
         if self.control_plane.lease.renew(until_ms) {

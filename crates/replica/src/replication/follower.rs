@@ -17,6 +17,8 @@ pub struct FollowerRow {
     pub state: FollowerState,
     /// Whether its acknowledgements count (it is in the electable set).
     pub is_member: bool,
+    /// Whether it is a read replica, whose acknowledgements never count.
+    pub is_read_replica: bool,
     /// The last record sent to it.
     pub sent: Lsn,
     /// The last record that it has written to its operating system.

@@ -12,6 +12,7 @@ pub fn row(id: u128) -> FollowerRow {
         port: 7_000 + id as u16,
         state: FollowerState::Streaming,
         is_member: false,
+        is_read_replica: false,
         sent: Lsn(10),
         received: Lsn(10),
         flushed: Lsn(10),

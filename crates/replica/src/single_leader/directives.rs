@@ -25,6 +25,8 @@ const PAUSE_MARGIN_MS: u64 = 1_000;
 pub(super) struct ControlState {
     /// The epoch that was revoked, until another one is granted.
     fenced: Option<Epoch>,
+    /// The node that the latest directive named as the leader.
+    pub(super) leader: Option<NodeId>,
     handover: Option<Handover>,
     /// The epoch that this node starts once it has taken over the cluster id.
     pub(super) leads_after_adopting: Option<Epoch>,
@@ -45,6 +47,13 @@ struct Handover {
 impl ControlState {
     pub(super) fn is_fenced(&self) -> bool {
         self.fenced.is_some()
+    }
+}
+
+impl LeaderAddress {
+    pub(super) fn of_member(addresses: &Addresses) -> LeaderAddress {
+        let (host, port) = (addresses.peers.host(), addresses.peers.port());
+        LeaderAddress { host, port, door: PortKind::Peers }
     }
 }
 
@@ -106,7 +115,8 @@ impl<D: Disk> Peers<D> {
                 });
                 self.advance_transition();
             }
-            Directive::Follow { addresses, .. } => {
+            Directive::Follow { leader, addresses, .. } => {
+                self.agreed.leader = Some(leader);
                 self.follow_member(cluster, &addresses);
             }
         }
@@ -119,11 +129,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn follow_member(&mut self, cluster: ClusterId, addresses: &Addresses) {
-        let address = LeaderAddress {
-            host: addresses.peers.host(),
-            port: addresses.peers.port(),
-            door: PortKind::Peers,
-        };
+        let address = LeaderAddress::of_member(addresses);
         let was_fenced = self.agreed.fenced.take().is_some();
         if let Part::Following(following) = &mut self.part
             && following.leader == address

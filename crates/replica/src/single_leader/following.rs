@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
-use trefoil_clock::{ClusterId, EpochTable, Identity, Lsn, NodeId, Origin};
+use trefoil_clock::{ClusterId, EpochTable, Hlc, Identity, Lsn, NodeId, Origin};
 use trefoil_log::{Disk, RunList};
 use trefoil_replication::single_leader::{
     AfterCut, Follower, FollowerAction, FollowerCloseReason, FollowerEvent, FollowerLog,
@@ -13,7 +13,9 @@ use trefoil_replication::single_leader::{
 use trefoil_store::record::Stamp;
 use trefoil_wire::peer::{Append, Fence, Message, Offer, RefuseReason};
 
+use super::relay::Relay;
 use super::snapshots::Incoming;
+use super::sources::Source;
 use super::tail::Tail;
 use super::transition::Transition;
 use super::{Dial, Part, Peers};
@@ -29,6 +31,12 @@ const REDIAL_MS_MAX: u64 = 250;
 pub(super) struct Following<D: Disk> {
     pub(super) core: Follower,
     pub(super) leader: LeaderAddress,
+    /// The follower that the link leads to instead, on a read replica.
+    pub(super) source: Option<Source>,
+    /// Present while read replicas take the log from this node.
+    pub(super) relay: Option<Relay<D>>,
+    /// The leader's clock in its latest message.
+    pub(super) leader_clock: Hlc,
     link: Option<LinkId>,
     /// A connection attempt is in progress.
     dialling: bool,
@@ -55,7 +63,19 @@ pub(super) struct Following<D: Disk> {
 impl<D: Disk> Following<D> {
     pub(super) fn deadline(&self, may_dial: bool) -> Option<u64> {
         let dial = (may_dial && self.link.is_none() && !self.dialling).then_some(self.dial_at_ms);
-        [dial, self.core.deadline()].into_iter().flatten().min()
+        let relay = self.relay.as_ref().and_then(|relay| relay.sender.deadline());
+        [dial, self.core.deadline(), relay].into_iter().flatten().min()
+    }
+
+    /// The address that the link leads to.
+    pub(super) fn address(&self) -> &LeaderAddress {
+        self.source.as_ref().map_or(&self.leader, |source| &source.address)
+    }
+
+    /// Makes the next link lead to another node. The caller drops the current one.
+    pub(super) fn set_source(&mut self, source: Option<Source>) {
+        (self.source, self.trouble) = (source, None);
+        (self.dialling, self.dial_at_ms, self.redial_ms) = (false, 0, REDIAL_MS_MIN);
     }
 
     pub(super) fn dial(&mut self, now_ms: u64) -> Option<Dial> {
@@ -63,7 +83,7 @@ impl<D: Disk> Following<D> {
             return None;
         }
         self.dialling = true;
-        Some(Dial { leader: self.leader.clone() })
+        Some(Dial { leader: self.address().clone() })
     }
 
     pub(super) fn on_connected(&mut self, link: LinkId) {
@@ -73,8 +93,9 @@ impl<D: Disk> Following<D> {
 
     pub(super) fn on_link_error(&mut self, now_ms: u64, trouble: String) {
         if self.trouble.as_ref() != Some(&trouble) {
-            let LeaderAddress { host, port, .. } = &self.leader;
-            tracing::warn!("replication link to the leader at {host}:{port} is down: {trouble}");
+            let LeaderAddress { host, port, .. } = self.address();
+            let name = if self.source.is_some() { "follower" } else { "leader" };
+            tracing::warn!("replication link to the {name} at {host}:{port} is down: {trouble}");
         }
         self.trouble = Some(trouble);
         self.hang_up(now_ms);
@@ -136,6 +157,9 @@ impl<D: Disk> Peers<D> {
         self.part = Part::Following(Box::new(Following {
             core: Follower::new(options, log),
             leader,
+            source: None,
+            relay: None,
+            leader_clock: Hlc::default(),
             link: None,
             dialling: false,
             dial_at_ms: self.now_ms,
@@ -151,6 +175,7 @@ impl<D: Disk> Peers<D> {
             told: (end, flushed, applied),
             heads: Vec::new(),
         }));
+        self.sources.check_at_ms = 0;
         self.replica.applier.resume();
     }
 
@@ -199,9 +224,14 @@ impl<D: Disk> Peers<D> {
             }
             FollowerAction::Clock(clock) => {
                 self.replica.replication.set_leader_ms(clock.millis());
+                if let Part::Following(following) = &mut self.part {
+                    following.leader_clock = clock;
+                }
             }
             FollowerAction::Deliver { after } => {
-                if let Some(Message::Publish(publish)) = current {
+                let Some(Message::Publish(publish)) = current else { return };
+                self.relay_publication(*publish);
+                if publish.origin != Some(self.replica.replication.identity().node) {
                     let kind = if publish.sharded { Kind::Shard } else { Kind::Plain };
                     let (channel, payload) = (publish.channel.into(), publish.payload.into());
                     self.replica.outbox.put(Posted { kind, channel, payload, after });
@@ -227,7 +257,10 @@ impl<D: Disk> Peers<D> {
             }
             FollowerAction::SendTail { prev, up_to } => self.begin_tail(prev.lsn, up_to),
             FollowerAction::Ready => self.on_ready(),
-            FollowerAction::ProbeAnswered { id, commit } => self.on_probe(id, Some(commit)),
+            FollowerAction::ProbeAnswered { id, commit } => {
+                self.relay_probe_answer(id, commit);
+                self.on_probe(id, Some(commit));
+            }
             FollowerAction::ProbeLost { id } => self.on_probe(id, None),
             FollowerAction::Close { reason } => self.close_leader_link(reason, current),
             FollowerAction::Event(event) => self.on_follower_event(&event),
@@ -321,15 +354,28 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn on_leader_link(&mut self, peer: NodeId) {
-        if let Part::Following(following) = &mut self.part {
-            following.adopting = None;
-        }
-        self.follow(None, |core, now_ms, out| core.on_link(now_ms, peer, out));
+        let Part::Following(following) = &mut self.part else { return };
+        following.adopting = None;
+        // A relay sends the leader's messages under the leader's fence.
+        let leader = self.agreed.leader.filter(|_| following.source.is_some()).unwrap_or(peer);
+        self.follow(None, |core, now_ms, out| core.on_link(now_ms, leader, out));
     }
 
     pub(super) fn on_leader_message(&mut self, fence: &Fence, message: &Message<'_>) {
         let now_ms = self.now_ms;
         let Part::Following(following) = &mut self.part else { return };
+        if let Some(source) = &mut following.source {
+            if let Message::Refuse(refusal) = message {
+                if refusal.reason == RefuseReason::Busy && !following.core.is_ready() {
+                    source.on_busy(now_ms);
+                }
+                let text = &refusal.text[..refusal.text.floor_char_boundary(200)];
+                return self.leave_leader(text.escape_debug().to_string());
+            }
+            if Some(fence.sender) == self.agreed.leader {
+                source.useful_ms = Some(now_ms);
+            }
+        }
         following.heard_ms = now_ms;
         if let Message::Welcome(welcome) = message {
             following.leader_client_port = Some(welcome.client_port).filter(|&port| port != 0);
@@ -360,6 +406,7 @@ impl<D: Disk> Peers<D> {
         following.tail = None;
         following.hang_up(now_ms);
         self.follow(None, |core, now_ms, out| core.on_link_down(now_ms, out));
+        self.end_relay();
     }
 
     /// Closes the link and schedules a reconnect.

@@ -12,13 +12,12 @@ use trefoil_replication::single_leader::{
     AckLevel, AckPolicy, Acks, CloseReason, Leader, LeaderAction, LeaderEvent, LeaderOptions,
     LeaderStart, LinkId, LocalRule, LogState,
 };
-use trefoil_wire::peer::{Append, Fence, Heartbeat, Message, Publish, RefuseReason};
+use trefoil_wire::peer::{Append, Fence, Heartbeat, Message, RefuseReason};
 
 use super::link::Inbound;
 use super::snapshots::HeldSnapshot;
 use super::{Part, Peers};
 use crate::data_dir::{SavedMembers, save_members, stream};
-use crate::outbox::Kind;
 use crate::replica::Replica;
 use crate::replication::PeerCommand;
 
@@ -28,9 +27,6 @@ const ABSENT_AFTER_MS: u64 = 700;
 
 /// How many milliseconds a new leader retains log for its predecessor's followers.
 const KEEPS_LOG_MS: u64 = 60_000;
-
-/// A link with this many unsent bytes gets no more pub/sub messages.
-const PUBLISHED_UNSENT_MAX: usize = 32 << 20;
 
 /// The leader state machine and the resources that it uses.
 pub(super) struct Leading<D: Disk> {
@@ -47,6 +43,18 @@ pub(super) struct Leading<D: Disk> {
 }
 
 impl<D: Disk> Leading<D> {
+    pub(super) fn new(core: Leader) -> Leading<D> {
+        Leading {
+            released: core.released(),
+            core,
+            readers: BTreeMap::new(),
+            snapshot: None,
+            wanted: None,
+            unanswered: BTreeMap::new(),
+            runs: Vec::new(),
+        }
+    }
+
     pub(super) fn deadline(&self) -> Option<u64> {
         self.core.deadline()
     }
@@ -113,15 +121,8 @@ impl<D: Disk> Peers<D> {
         self.replica.replication.set_members(self.members.nodes.clone());
         self.replica.replication.set_leader(None);
         self.replica.replication.set_ready(true);
-        self.part = Part::Leading(Box::new(Leading {
-            released: core.released(),
-            core,
-            readers: BTreeMap::new(),
-            snapshot: None,
-            wanted: None,
-            unanswered: BTreeMap::new(),
-            runs: Vec::new(),
-        }));
+        self.part = Part::Leading(Box::new(Leading::new(core)));
+        self.keep_topology();
         self.keep_acks();
         self.meet_followers();
         self.publish_watermarks();
@@ -153,8 +154,18 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn lead(&mut self, tell: impl FnOnce(&mut Leader, u64, &mut Vec<LeaderAction>)) {
+        if matches!(self.part, Part::Leading(_)) {
+            self.drive_sender(tell);
+        }
+    }
+
+    /// Like [`Peers::lead`], and also for a follower's relay.
+    pub(super) fn drive_sender(
+        &mut self,
+        tell: impl FnOnce(&mut Leader, u64, &mut Vec<LeaderAction>),
+    ) {
         let mut actions = Vec::new();
-        let Part::Leading(leading) = &mut self.part else { return };
+        let Some(leading) = self.part.sender() else { return };
         tell(&mut leading.core, self.now_ms, &mut actions);
         let mut queue = VecDeque::from(actions);
         while let Some(action) = queue.pop_front() {
@@ -176,7 +187,10 @@ impl<D: Disk> Peers<D> {
                 self.put_as_leader(link, &message);
             }
             LeaderAction::Heartbeat { link, id, end, commit, safe } => {
-                let clock = self.clock();
+                let (clock, end) = match &self.part {
+                    Part::Following(relay) => (relay.leader_clock, relay.core.leader_end()),
+                    _ => (self.clock(), end),
+                };
                 let beat = Heartbeat { id, end, commit, safe, clock };
                 self.put_as_leader(link, &Message::Heartbeat(beat));
             }
@@ -230,7 +244,7 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn put_as_leader(&mut self, link: LinkId, message: &Message<'_>) {
-        let Part::Leading(leading) = &self.part else { return };
+        let Some(leading) = self.part.sender() else { return };
         let fence = leading.core.fence();
         if let Some(out) = self.outbound.get_mut(&link) {
             out.put(&fence, message);
@@ -246,11 +260,13 @@ impl<D: Disk> Peers<D> {
         commit: Lsn,
         more: &mut Vec<LeaderAction>,
     ) {
-        let (clock, flush, now_ms) = (self.clock(), self.wants_flush(), self.now_ms);
-        let identity = self.replica.replication.identity();
+        let (clock, flush) = match &self.part {
+            Part::Following(relay) => (relay.leader_clock, false),
+            _ => (self.clock(), self.wants_flush()),
+        };
+        let (identity, now_ms) = (self.replica.replication.identity(), self.now_ms);
         let Some(written) = self.replica.log.written_end() else { return };
-        let Part::Leading(leading) = &mut self.part else { return };
-        let Leading { core, readers, runs, .. } = &mut **leading;
+        let Some(Leading { core, readers, runs, .. }) = self.part.sender() else { return };
         let reader = readers
             .entry(link)
             .or_insert_with(|| TailReader::new(self.disk.clone(), identity, stream()));
@@ -288,29 +304,6 @@ impl<D: Disk> Peers<D> {
             out.put_large(&core.fence(), &Message::Append(append));
         }
         core.on_streamed(now_ms, link, last, runs.len() as u64, more);
-    }
-
-    /// Sends queued pub/sub messages to the followers on `links`.
-    pub(super) fn send_publications(&mut self, links: &[LinkId]) {
-        let Part::Leading(leading) = &self.part else { return };
-        self.replica.outbox.set_wanted(!links.is_empty());
-        let fence = leading.core.fence();
-        while let Some((posted, origin)) = self.replica.outbox.take_with_origin(Lsn(u64::MAX)) {
-            let (channel, payload) = (&*posted.channel, &*posted.payload);
-            let sharded = posted.kind == Kind::Shard;
-            let publish = Publish { after: posted.after, sharded, channel, payload };
-            let origin = origin.and_then(|node| {
-                leading.core.rows(self.now_ms).into_iter().find(|row| row.node == node)?.link
-            });
-            for link in links.iter().filter(|link| Some(**link) != origin) {
-                let Some(out) = self.outbound.get_mut(link) else { continue };
-                if out.unsent().len() < PUBLISHED_UNSENT_MAX {
-                    out.put_large(&fence, &Message::Publish(publish));
-                } else {
-                    self.replica.outbox.dropped.fetch_add(1, Relaxed);
-                }
-            }
-        }
     }
 
     /// Whether followers must sync each Append immediately.
@@ -428,7 +421,8 @@ impl<D: Disk> Peers<D> {
         }
         replication.set_commit(core.commit());
         let was_blocked = replication.is_blocked();
-        let blocked = self.replica.refuses_writes() || core.is_at_max_loss();
+        let lacks_zone = core.policy().acks == Acks::CrossZone && core.is_blocked();
+        let blocked = self.replica.refuses_writes() || core.is_at_max_loss() || lacks_zone;
         replication.set_admission(blocked, core.is_degraded());
         self.replica.restrain();
         let is_awaited = self.replica.regions.as_ref().is_some_and(|it| it.quorum.is_awaited());
@@ -473,6 +467,7 @@ impl<D: Disk> Peers<D> {
         }
         let Part::Leading(leading) = &self.part else { return };
         if leading.core.deadline().is_some_and(|deadline| deadline <= self.now_ms) {
+            self.keep_topology();
             self.lead(|core, now_ms, out| core.on_timeout(now_ms, out));
             self.answer_late_probes();
             self.drop_unknown_nodes();
@@ -492,14 +487,24 @@ impl<D: Disk> Peers<D> {
             let text = "the leader has as many followers as its max_wal_senders allows";
             return self.refuse(link, RefuseReason::Busy, text);
         }
+        if self.acks() == Acks::CrossZone && !self.is_managed() {
+            let text =
+                "acks is cross-zone, and only members have zones: start the node with --join";
+            return self.refuse(link, RefuseReason::Busy, text);
+        }
+        self.keep_topology();
         self.lead(|core, now_ms, out| core.on_link(now_ms, link, peer, out));
     }
 
-    /// A follower's new link replaces its old one, which therefore does not count.
+    /// A follower's new link replaces its old one, which therefore does not count. Read replicas
+    /// never keep another follower out.
     fn has_wal_sender_for(&self, peer: NodeId) -> bool {
         let Part::Leading(leading) = &self.part else { return true };
         let rows = leading.core.rows(self.now_ms);
-        let others = rows.iter().filter(|row| row.link.is_some() && row.node != peer).count();
+        let view = self.replica.control_plane.view();
+        let is_replica = |node| view.as_ref().is_some_and(|it| it.state.is_read_replica(node));
+        let counts = |node| node != peer && (is_replica(peer) || !is_replica(node));
+        let others = rows.iter().filter(|row| row.link.is_some() && counts(row.node)).count();
         (others as u64) < self.replica.settings.postgres.max_wal_senders.load(Relaxed)
     }
 
@@ -520,15 +525,15 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn on_follower_gone(&mut self, link: LinkId) {
-        if let Part::Leading(leading) = &mut self.part {
+        if let Some(leading) = self.part.sender() {
             leading.readers.remove(&link);
             leading.unanswered.remove(&link);
         }
-        self.lead(|core, now_ms, out| core.on_link_down(now_ms, link, out));
+        self.drive_sender(|core, now_ms, out| core.on_link_down(now_ms, link, out));
         self.publish_watermarks();
     }
 
-    fn close_link(&mut self, link: LinkId) {
+    pub(super) fn close_link(&mut self, link: LinkId) {
         if let Some(out) = self.outbound.get_mut(&link) {
             out.close();
         }
@@ -555,6 +560,7 @@ impl<D: Disk> Peers<D> {
 
     pub(super) fn reconfigure(&mut self) {
         let configuration = self.replica.replication.configuration();
+        self.keep_topology();
         // Commit the writes that were acknowledged under the old rule.
         self.update_leader_progress();
         let (policy, local) = (self.policy(), self.local_rule());
@@ -592,8 +598,8 @@ impl<D: Disk> Peers<D> {
     }
 
     fn say_closed(&self, link: LinkId, reason: CloseReason) {
-        if reason == CloseReason::Flapping {
-            // Each earlier disconnect was already logged.
+        if matches!(reason, CloseReason::Flapping | CloseReason::AheadOfRelay) {
+            // The disconnect is logged, and the follower soon tries again.
             return;
         }
         let who = self.inbound.get(&link).and_then(|inbound| inbound.peer);

@@ -13,13 +13,17 @@ mod intact;
 mod leading;
 mod link;
 mod pacing;
+mod publications;
 mod recovering;
+mod relay;
 mod report;
 mod snapshots;
+mod sources;
 mod subscribers;
 mod tail;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
+mod topology;
 mod transition;
 
 use std::collections::BTreeMap;
@@ -118,6 +122,7 @@ pub struct Peers<D: Disk> {
     intact: LogIntegrity,
     subscribers: Subscribers<D>,
     pacing: pacing::Pacing,
+    sources: sources::Sources,
 }
 
 /// The state machine of the node's current role.
@@ -127,6 +132,17 @@ enum Part<D: Disk> {
     Leading(Box<Leading<D>>),
     Recovering(RecoveryDriver),
     Following(Box<Following<D>>),
+}
+
+impl<D: Disk> Part<D> {
+    /// The state machine that sends the log: the leader's, or a follower's relay.
+    fn sender(&mut self) -> Option<&mut Leading<D>> {
+        match self {
+            Part::Leading(leading) => Some(leading),
+            Part::Following(following) => following.relay.as_mut().map(|relay| &mut relay.sender),
+            Part::Idle | Part::Recovering(_) => None,
+        }
+    }
 }
 
 impl<D: Disk> Peers<D> {
@@ -167,6 +183,7 @@ impl<D: Disk> Peers<D> {
             intact,
             subscribers: Subscribers::default(),
             pacing: pacing::Pacing::default(),
+            sources: sources::Sources::default(),
         };
         // No client has seen any of the data yet.
         peers.replica.replication.set_ready(false);
@@ -207,6 +224,8 @@ impl<D: Disk> Peers<D> {
         self.advance_handover();
         self.advance_transition();
         self.report_resignation();
+        self.choose_source();
+        self.update_relay();
         self.update_log_integrity();
         self.keep_max_loss();
         self.stand();
@@ -266,7 +285,7 @@ impl<D: Disk> Peers<D> {
     pub fn on_dialled(&mut self, leader: &LeaderAddress) -> Option<LinkId> {
         let (own, secret) = (self.hello(self.versions_for_leader()), self.options.secret.clone());
         let Part::Following(following) = &mut self.part else { return None };
-        if following.leader != *leader || self.change.is_some() || self.agreed.is_fenced() {
+        if following.address() != leader || self.change.is_some() || self.agreed.is_fenced() {
             following.hang_up(self.now_ms);
             return None;
         }
@@ -283,6 +302,7 @@ impl<D: Disk> Peers<D> {
     pub fn on_dial_failed(&mut self, trouble: String) {
         if let Part::Following(following) = &mut self.part {
             following.on_link_error(self.now_ms, trouble);
+            following.source.iter_mut().for_each(|source| source.useful_ms = None);
         }
     }
 
@@ -314,7 +334,10 @@ impl<D: Disk> Peers<D> {
             Part::Idle => {}
             Part::Leading(_) => self.on_follower_gone(link),
             Part::Recovering(_) => self.on_reporter_gone(link),
-            Part::Following(_) => self.on_leader_gone(link),
+            Part::Following(_) => {
+                self.on_leader_gone(link);
+                self.on_replica_gone(link);
+            }
         }
     }
 
@@ -506,7 +529,8 @@ impl<D: Disk> Peers<D> {
             Part::Following(following) if following.is_dialled(link) => {
                 self.on_leader_link(peer);
             }
-            Part::Idle | Part::Following(_) => {}
+            Part::Following(_) => self.on_replica_link(link, peer),
+            Part::Idle => {}
         }
     }
 
@@ -531,7 +555,8 @@ impl<D: Disk> Peers<D> {
             Part::Following(following) if following.is_dialled(link) => {
                 self.on_leader_message(fence, message);
             }
-            Part::Idle | Part::Following(_) => self.turn_away(link),
+            Part::Following(_) => self.on_replica_message(link, fence, message),
+            Part::Idle => self.turn_away(link),
         }
     }
 

@@ -29,14 +29,20 @@ impl<D: Disk> Peers<D> {
             Part::Idle | Part::Recovering(_) => {}
             Part::Leading(_) => self.report_followers(),
             Part::Following(_) if self.is_fenced() => self.replica.replication.forget_leader(),
-            Part::Following(_) => self.report_leader(),
+            Part::Following(_) => {
+                self.report_leader();
+                self.report_followers();
+            }
         }
     }
 
     fn report_followers(&mut self) {
-        let Part::Leading(leading) = &self.part else { return };
+        let is_relay = !matches!(self.part, Part::Leading(_));
+        let Some(sender) = self.part.sender() else { return };
         let (mut rows, mut links) = (Vec::new(), Vec::new());
-        for row in leading.core.rows(self.now_ms) {
+        // A read replica that has left a relay has found another source, or is reported as down.
+        for row in sender.core.rows(self.now_ms).iter().filter(|it| !is_relay || it.link.is_some())
+        {
             if matches!(row.state, RowState::CatchingUp | RowState::Streaming) {
                 links.extend(row.link);
             }
@@ -53,6 +59,7 @@ impl<D: Disk> Peers<D> {
                     RowState::Gone => FollowerState::Detached,
                 },
                 is_member: row.member,
+                is_read_replica: row.read_replica,
                 sent: row.sent,
                 received: row.received,
                 flushed: row.flushed,
@@ -69,6 +76,9 @@ impl<D: Disk> Peers<D> {
         let events = self.lag_watch.look(&mut rows, &limits);
         self.replica.announce_lag(&events);
         self.replica.replication.set_followers(rows);
+        if is_relay {
+            return;
+        }
         let floor = self.log_state().floor;
         self.replica.replication.set_log_floor(floor);
         self.publish_watermarks();
@@ -236,6 +246,7 @@ pub(super) fn closed_because(reason: CloseReason) -> &'static str {
         CloseReason::SnapshotsInVain => {
             "it repeatedly fell behind the retained log during a full sync"
         }
+        CloseReason::AheadOfRelay => "it is ahead of this node",
         CloseReason::NoSnapshot => "no snapshot could be taken for it",
     }
 }

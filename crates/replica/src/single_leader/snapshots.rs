@@ -10,7 +10,7 @@ use trefoil_log::{Disk, DiskFile, SnapshotReader, list_snapshots, read_full_at, 
 use trefoil_replication::single_leader::{LeaderAction, LinkId, SnapshotReady};
 use trefoil_wire::peer::{Chunk, Message, SnapshotId};
 
-use super::{Part, Peers};
+use super::Peers;
 use crate::data_dir::INCOMING;
 
 /// A snapshot that followers fetch.
@@ -25,13 +25,13 @@ impl<D: Disk> Peers<D> {
         match self.find_snapshot(start_min) {
             Ok(Some((held, ready))) => {
                 let now_ms = self.now_ms;
-                let Part::Leading(leading) = &mut self.part else { return };
+                let Some(leading) = self.part.sender() else { return };
                 leading.snapshot = Some(held);
                 leading.wanted = None;
                 leading.core.on_snapshot_ready(now_ms, ready, more);
             }
             Ok(None) => {
-                if let Part::Leading(leading) = &mut self.part {
+                if let Some(leading) = self.part.sender() {
                     leading.wanted = Some(start_min);
                 }
                 self.replica.snapshots.ask_or_schedule();
@@ -42,7 +42,7 @@ impl<D: Disk> Peers<D> {
 
     /// Handles a snapshot that has completed or failed.
     pub(super) fn on_snapshot_ended(&mut self) {
-        let Part::Leading(leading) = &mut self.part else { return };
+        let Some(leading) = self.part.sender() else { return };
         let Some(start_min) = leading.wanted.take() else { return };
         let mut more = Vec::new();
         match self.find_snapshot(start_min) {
@@ -52,13 +52,13 @@ impl<D: Disk> Peers<D> {
             }
             _ => self.want_snapshot(start_min, &mut more),
         }
-        self.lead(|_, _, out| out.append(&mut more));
+        self.drive_sender(|_, _, out| out.append(&mut more));
     }
 
     fn give_snapshot_up(&mut self, error: &io::Error, more: &mut Vec<LeaderAction>) {
         tracing::error!("cannot provide a snapshot for a follower: {error}");
         let now_ms = self.now_ms;
-        if let Part::Leading(leading) = &mut self.part {
+        if let Some(leading) = self.part.sender() {
             leading.core.on_snapshot_failed(now_ms, more);
         }
     }
@@ -99,7 +99,7 @@ impl<D: Disk> Peers<D> {
         more: &mut Vec<LeaderAction>,
     ) {
         let now_ms = self.now_ms;
-        let Part::Leading(leading) = &mut self.part else { return };
+        let Some(leading) = self.part.sender() else { return };
         let Some(held) = leading.snapshot.as_ref().filter(|held| held.id == snapshot) else {
             return;
         };
@@ -123,7 +123,7 @@ impl<D: Disk> Peers<D> {
     }
 
     pub(super) fn release_snapshot(&mut self, snapshot: SnapshotId) {
-        if let Part::Leading(leading) = &mut self.part
+        if let Some(leading) = self.part.sender()
             && leading.snapshot.as_ref().is_some_and(|held| held.id == snapshot)
         {
             leading.snapshot = None;

@@ -337,6 +337,9 @@ impl<D: Disk> Peers<D> {
             if let Some(regions) = &replica.regions {
                 regions.begin_epoch(replica, wall_ms);
             }
+            if replica.control_plane.is_interim() {
+                replica.replication.set_admission(true, false);
+            }
             Peers::<D>::publish_role(replica, Role::Leading);
         });
         if !led {
@@ -545,6 +548,7 @@ impl<D: Disk> Peers<D> {
     }
 
     fn drop_all_links(&mut self) {
+        self.end_relay();
         let links: Vec<_> = self.inbound.keys().copied().collect();
         for link in links {
             self.inbound.remove(&link);

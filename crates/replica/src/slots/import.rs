@@ -252,6 +252,8 @@ fn survives_failover(replica: &Replica, lsn: Lsn, call: Call) -> bool {
         let row = rows.iter().find(|row| row.node == node);
         row.is_some_and(|row| lsn <= if needs_sync { row.flushed } else { row.received })
     };
-    let shard = view.as_ref().and_then(|view| view.state.shards.get(&view.shard));
-    replica.released() >= lsn && shard.is_some_and(|it| it.survives_failover(has_record))
+    let shard =
+        view.as_ref().and_then(|view| Some((&view.state, view.state.shards.get(&view.shard)?)));
+    replica.released() >= lsn
+        && shard.is_some_and(|(state, it)| state.survives_failover(it, has_record))
 }

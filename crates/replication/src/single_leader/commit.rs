@@ -36,12 +36,24 @@ pub(crate) struct Rule {
     pub(crate) acks: Acks,
     pub(crate) level: AckLevel,
     pub(crate) members: BTreeSet<NodeId>,
+    /// The nodes outside the leader's zone.
+    pub(crate) remote: BTreeSet<NodeId>,
 }
 
 impl Rule {
     /// Acknowledgements needed, see [`Acks::needed`].
     pub(crate) fn needed(&self) -> Option<usize> {
-        self.acks.needed(self.members.len())
+        self.acks.needed(self.counted().count())
+    }
+
+    /// The members whose acknowledgements count.
+    pub(crate) fn counted(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.members.iter().copied().filter(|node| self.counts(*node))
+    }
+
+    /// Whether the acknowledgements of `node` count, if it is a member.
+    pub(crate) fn counts(&self, node: NodeId) -> bool {
+        self.acks != Acks::CrossZone || self.remote.contains(&node)
     }
 
     /// The highest LSN that the members' acknowledgements allow to commit.
@@ -64,7 +76,7 @@ impl Rule {
         match self.needed() {
             None => Lsn::ZERO,
             Some(0) => UNLIMITED,
-            Some(needed) => kth_highest(self.members.iter().map(|&node| ack(node)), needed),
+            Some(needed) => kth_highest(self.counted().map(ack), needed),
         }
     }
 }
@@ -81,7 +93,12 @@ mod tests {
     use super::*;
 
     fn rule(acks: Acks, level: AckLevel, members: u128) -> Rule {
-        Rule { acks, level, members: (1..=members).map(NodeId).collect() }
+        Rule {
+            acks,
+            level,
+            members: (1..=members).map(NodeId).collect(),
+            remote: [NodeId(1)].into(),
+        }
     }
 
     /// Node n received 30n, flushed 20n, applied 10n.
@@ -129,6 +146,7 @@ mod tests {
         assert_eq!(reach(Acks::SemiSync(1)), Lsn(90));
         assert_eq!(reach(Acks::SemiSync(2)), Lsn(60));
         assert_eq!(reach(Acks::Sync), Lsn(30));
+        assert_eq!(reach(Acks::CrossZone), Lsn(30), "only the slowest is in another zone");
         assert_eq!(reach(Acks::SemiSync(4)), Lsn::ZERO);
     }
 

@@ -13,18 +13,33 @@ pub enum Acks {
     SemiSync(u32),
     /// Those of all members, of which there must be at least one.
     Sync,
+    /// That of one member outside the leader's zone. It needs feature level 0.3.
+    CrossZone,
 }
 
 impl Acks {
     /// How many of `members` must acknowledge, or `None` if the rule can't be met and nothing commits. Detached members
-    /// count too, and `sync` is never met by an empty set.
+    /// count too, and `sync` is never met by an empty set. Under `cross-zone`, the zone matters as well.
     #[must_use]
     pub fn needed(self, members: usize) -> Option<usize> {
         match self {
             Acks::Async => Some(0),
             Acks::SemiSync(count) => Some(count as usize).filter(|&needed| needed <= members),
             Acks::Sync => (members > 0).then_some(members),
+            Acks::CrossZone => (members > 0).then_some(1),
         }
+    }
+
+    /// Whether every committed record is on one of the `electable` nodes, which include the leader, without some of
+    /// them. `missing` has the zone of each of those.
+    #[must_use]
+    pub fn survives_without<Z: PartialEq>(self, electable: usize, missing: &[Z]) -> bool {
+        missing.len() < electable
+            && match self {
+                // A record is in two zones, whichever leader committed it.
+                Acks::CrossZone => missing.iter().all(|zone| *zone == missing[0]),
+                _ => missing.len() <= self.needed(electable - 1).unwrap_or(0),
+            }
     }
 
     /// How many of `members` must report before a leader is chosen, so that one of them has every committed record
@@ -40,20 +55,25 @@ impl Acks {
     }
 
     /// Returns the rule that requires fewer acknowledgements from `members`, and therefore more reports in an election.
-    /// A tie returns `self`.
+    /// A tie returns `self`. `cross-zone` is not comparable with a count, but implies `semi-sync:1`.
     #[must_use]
     pub fn more_careful(self, other: Acks, members: usize) -> Acks {
+        if self != other && [self, other].contains(&Acks::CrossZone) {
+            let count = |acks| if acks == Acks::CrossZone { Acks::SemiSync(1) } else { acks };
+            return count(self).more_careful(count(other), members);
+        }
         // A rule that can't be met committed nothing, so any commits came from another rule.
         let asked = |acks: Acks| acks.needed(members).unwrap_or(0);
         if asked(other) < asked(self) { other } else { self }
     }
 
-    /// Parses `async`, `semi-sync:k` (k from 1 to 64) or `sync`.
+    /// Parses `async`, `semi-sync:k` (k from 1 to 64), `sync` or `cross-zone`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Acks> {
         match text.to_ascii_lowercase().as_str() {
             "async" => Some(Acks::Async),
             "sync" => Some(Acks::Sync),
+            "cross-zone" => Some(Acks::CrossZone),
             "semi-sync" => Some(Acks::SemiSync(1)),
             text => {
                 let k = text.strip_prefix("semi-sync:")?.parse().ok()?;
@@ -69,6 +89,7 @@ impl fmt::Display for Acks {
             Acks::Async => f.write_str("async"),
             Acks::SemiSync(k) => write!(f, "semi-sync:{k}"),
             Acks::Sync => f.write_str("sync"),
+            Acks::CrossZone => f.write_str("cross-zone"),
         }
     }
 }
@@ -152,12 +173,32 @@ mod tests {
 
     #[test]
     fn what_is_printed_is_read_again() {
-        for acks in [Acks::Async, Acks::SemiSync(1), Acks::SemiSync(64), Acks::Sync] {
+        for acks in
+            [Acks::Async, Acks::SemiSync(1), Acks::SemiSync(64), Acks::Sync, Acks::CrossZone]
+        {
             assert_eq!(Acks::parse(&acks.to_string()), Some(acks));
         }
         assert_eq!(Acks::parse("SEMI-SYNC"), Some(Acks::SemiSync(1)));
         for wrong in ["", "semi-sync:0", "semi-sync:65", "semi-sync:x", "all"] {
             assert_eq!(Acks::parse(wrong), None);
+        }
+    }
+
+    #[test]
+    fn a_cross_zone_election_may_miss_one_zone_only() {
+        assert!(Acks::CrossZone.survives_without(6, &["a", "a", "a"]));
+        assert!(!Acks::CrossZone.survives_without(6, &["a", "b"]));
+        assert!(!Acks::CrossZone.survives_without(2, &["a", "a"]), "nobody is left");
+        assert!(!Acks::SemiSync(1).survives_without(6, &["a", "a"]));
+    }
+
+    #[test]
+    fn a_change_to_or_from_cross_zone_goes_by_a_count() {
+        let (zone, one) = (Acks::CrossZone, Acks::SemiSync(1));
+        for (other, careful) in
+            [(Acks::SemiSync(2), one), (Acks::Sync, one), (Acks::Async, Acks::Async), (zone, zone)]
+        {
+            assert_eq!([zone.more_careful(other, 3), other.more_careful(zone, 3)], [careful; 2]);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use trefoil_clock::{Epoch, NodeId, ShardId};
 use trefoil_cluster::control::ControlView;
 use trefoil_cluster::raft::{Index, Term};
-use trefoil_cluster::state::Shard;
+use trefoil_cluster::state::{Preference, Shard};
 use trefoil_node::node::Node;
 
 use super::Checker;
@@ -78,6 +78,9 @@ impl Checker {
             }
         }
         for (&id, shard) in &view.state.shards {
+            if !self.agreed.granted.contains_key(&(ShardId(id.0 + region), shard.epoch)) {
+                self.check_placement(&view, id, shard);
+            }
             for grant in &shard.grants {
                 let known = *self
                     .agreed
@@ -94,6 +97,22 @@ impl Checker {
             }
         }
         self.check_regions(&view);
+    }
+
+    /// A node that the placement policies bar becomes the leader only in the interim, or on request.
+    fn check_placement(&mut self, view: &ControlView, id: ShardId, shard: &Shard) {
+        let [.., from, to] = &shard.grants[..] else { return };
+        let is_wanted = self.promises.is_forced || self.promises.named.contains(&to.leader);
+        if view.state.preference(to.leader) == Preference::Barred
+            && from.leader != to.leader
+            && !view.state.placement.interim.contains(&id)
+            && !is_wanted
+        {
+            self.fail(
+                "placement",
+                format!("node {} is barred, and leads in epoch {}", to.leader, to.epoch),
+            );
+        }
     }
 
     /// Leadership moves to another region only on the operator's request.

@@ -79,7 +79,11 @@ impl Checker {
             true => core.members(),
             false => load_members(&machine.disk).unwrap_or_default().nodes,
         };
-        let holders = members.iter().filter(has_it).count();
+        let view = node.control_plane.view().filter(|_| core.policy().acks == Acks::CrossZone);
+        let counts = |member: &&NodeId| {
+            view.as_ref().is_none_or(|it| it.state.location(**member) != it.state.location(it.own))
+        };
+        let holders = members.iter().filter(has_it).filter(counts).count();
         if core.needed_acks().is_some_and(|needed| holders < needed) && node.replication.gates() {
             let text =
                 format!("n{host} commits {commit}, which only {holders} members have {level:?}");

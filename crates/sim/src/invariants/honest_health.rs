@@ -29,6 +29,11 @@ pub(super) type Outages = BTreeMap<Host, Outage>;
 
 /// The alerts that `trefoil status` would show on a node.
 pub(crate) fn alerts(world: &World, asked: Host) -> Vec<Alert> {
+    status(world, asked).alerts
+}
+
+/// The result of `trefoil status` on a node.
+pub(crate) fn status(world: &World, asked: Host) -> Status {
     let answer = |host: Host| {
         let machine = &world.machines[host];
         let address = format!("{}:{CLIENT_PORT}", ip_of(host));
@@ -50,7 +55,7 @@ pub(crate) fn alerts(world: &World, asked: Host) -> Vec<Alert> {
     answers.extend(
         silent.into_iter().map(|contact| Answer::failed(contact, "it does not answer".to_owned())),
     );
-    Status::of(&answers, world.machines[asked].clock.wall_ms(world.now)).alerts
+    Status::of(&answers, world.machines[asked].clock.wall_ms(world.now))
 }
 
 impl Checker {

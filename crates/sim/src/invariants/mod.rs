@@ -35,7 +35,7 @@ pub(crate) use history::{
     History, KEYS, Read, WriteId, element, has_foreign_keys, key_name, parse_element,
 };
 pub(crate) use honest_errors::is_refusal;
-pub(crate) use honest_health::alerts;
+pub(crate) use honest_health::{alerts, status};
 pub(crate) use sessions::Session;
 pub(crate) use state_is_history::{TYPED_KEYS, digest};
 

@@ -15,6 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use trefoil_clock::defect::{Defect, plant};
 
+use crate::invariants::status;
 use crate::rng::Rng;
 use crate::world::{Coverage, Happening, Host, Keep, MS, Micros, NEVER, SECOND, World};
 use client::Client;
@@ -26,7 +27,7 @@ use plan::Plan;
 const CHECK_INTERVAL: Micros = 50 * MS;
 
 /// Log messages that show that a run has reached a rare state, and their names in the coverage.
-const RARE_MESSAGES: [(&str, &str); 20] = [
+const RARE_MESSAGES: [(&str, &str); 22] = [
     ("this node leads in epoch", "epochs started"),
     ("archived diverged records", "truncations"),
     ("full sync: fetching", "full syncs"),
@@ -38,6 +39,8 @@ const RARE_MESSAGES: [(&str, &str); 20] = [
     ("split brain", "two leaders in an epoch detected"),
     ("it was unreachable", "revocations of silent leaders"),
     ("a handover was requested", "handovers"),
+    ("leader-zones or replica-priority prefers", "handovers for placement"),
+    ("taking the leader's log from", "relays chosen"),
     ("could not take over in time", "handovers undone"),
     ("stepping down as leader", "unhealthy leaders that stepped down"),
     ("may lack acknowledged writes", "elections that may lack records"),
@@ -56,6 +59,8 @@ pub enum Topology {
     Manual,
     /// A single-leader cluster with automatic failover.
     Managed,
+    /// The same in several zones, with placement policies and read replicas.
+    Zones,
     /// A sharded cluster, whose slots move all the time.
     Sharded,
     /// Two regions of three nodes, and a third region that joins and leaves.
@@ -261,6 +266,7 @@ impl Run {
         let fails_over = match plan.topology {
             Topology::Manual => false,
             Topology::Managed => is_automatic,
+            Topology::Zones => return self.lose_zone_once_more(),
             Topology::Sharded => is_automatic && plan.shard_size >= 3,
             Topology::Regions | Topology::Leaderless => true,
         };
@@ -275,27 +281,55 @@ impl Run {
         true
     }
 
+    /// The cluster must keep serving without a zone if its status says so.
+    fn lose_zone_once_more(&mut self) -> bool {
+        let cluster = &mut self.cluster;
+        if std::mem::replace(&mut self.has_failed_again, true) {
+            return false;
+        }
+        let claims = status(&cluster.world, 0).tolerance;
+        let survived = claims
+            .iter()
+            .filter(|it| it.available)
+            .filter_map(|it| it.failure.strip_prefix("zone ")?.rsplit('/').next());
+        let zones: Vec<Vec<Host>> = survived.map(|zone| cluster.plan.hosts_in(zone)).collect();
+        let leader = cluster.leader_near(0);
+        let Some(hosts) = zones.into_iter().max_by_key(|hosts| hosts.contains(&leader)) else {
+            return false;
+        };
+        for &host in &hosts {
+            cluster.note("zones stopped after healing", host);
+            cluster.kill(host);
+            cluster.park(host);
+        }
+        self.stage = Stage::Surviving(cluster.world.now, hosts[0]);
+        true
+    }
+
     /// Restarts the former leader once another node has taken over. Otherwise returns what is missing.
     fn survive(&mut self, since: Micros, former: Host) -> Option<String> {
         let cluster = &mut self.cluster;
         let is_successor = |host: Host| {
             let writes = |it: &Client| it.last_write.is_some_and(|(_, at)| at > since + SECOND);
             match cluster.plan.topology {
-                Topology::Leaderless => self.clients.iter().any(writes),
+                Topology::Leaderless | Topology::Zones => self.clients.iter().any(writes),
                 _ => cluster.shard_of[host] == cluster.shard_of[former] && cluster.has_lease(host),
             }
         };
         if !cluster.world.hosts().any(is_successor) {
             return Some(format!("the cluster was HEALTHY, but does not replace n{former}"));
         }
-        cluster.unpark(former, cluster.shard_of[former]);
+        let zone = cluster.plan.zones.get(former).map(|zone| cluster.plan.hosts_in(zone));
+        for host in zone.unwrap_or(vec![former]) {
+            cluster.unpark(host, cluster.shard_of[host]);
+        }
         self.stage = Stage::Healing(cluster.world.now);
         None
     }
 
     fn unfinished_change(&self) -> Option<String> {
         match self.cluster.plan.topology {
-            Topology::Manual | Topology::Managed => None,
+            Topology::Manual | Topology::Managed | Topology::Zones => None,
             Topology::Sharded => self.operator.unfinished_resharding(&self.cluster),
             Topology::Regions | Topology::Leaderless => Operator::unfinished_change(&self.cluster),
         }

@@ -50,6 +50,13 @@ pub(super) struct Plan {
     pub(super) request_gap: Micros,
     pub(super) restart_after: Micros,
     pub(super) focus: Option<Focus>,
+    /// The zone of each machine, if they have any.
+    pub(super) zones: Vec<&'static str>,
+    /// The number of read replicas, which are the last machines.
+    pub(super) read_replicas: usize,
+    pub(super) leader_zones: Option<&'static str>,
+    /// A machine with another `replica-priority` than the default.
+    pub(super) priority: Option<(Host, u64)>,
 }
 
 /// A fault that a run injects much more often than the others, because it does harm only in rare states.
@@ -61,6 +68,8 @@ pub(super) enum Focus {
     LaggingFollowers,
     /// Most clients race for the lock, while its primary is isolated.
     Races,
+    /// Whole zones stop, are cut off or are destroyed.
+    Zones,
 }
 
 impl Plan {
@@ -68,6 +77,7 @@ impl Plan {
         let (shards, shard_size) = match topology {
             Topology::Manual => (1, rng.one_of([2, 3, 3, 3, 4, 5])),
             Topology::Managed => (1, rng.one_of([3, 3, 3, 4, 5])),
+            Topology::Zones => return Plan::draw_zones(rng),
             Topology::Sharded => rng.one_of([(2, 3), (3, 2)]),
             Topology::Regions => (2, 3),
             Topology::Leaderless => (rng.one_of([3, 4]), 1),
@@ -118,7 +128,55 @@ impl Plan {
                 Topology::Leaderless if rng.one_in(3) => Some(Focus::Races),
                 _ => None,
             },
+            zones: Vec::new(),
+            read_replicas: 0,
+            leader_zones: None,
+            priority: None,
         }
+    }
+
+    /// Three zones under `acks cross-zone`, of which one may have only a witness.
+    fn draw_zones(rng: &mut Rng) -> Plan {
+        let (members, witness): (&[&str], _) = match rng.below(6) {
+            0 => (&["a", "b", "c"], None),
+            1 | 2 => (&["a", "a", "b", "c"], None),
+            3 => (&["a", "a", "b", "b", "c"], None),
+            4 => (&["a", "a", "b", "b", "c", "c"], None),
+            _ => (&["a", "a", "b", "b", "c"], Some(4)),
+        };
+        let replicas: &[&str] = match rng.below(6) {
+            0 => &["b"],
+            1 if members.len() < 6 => &["d", "d"],
+            2 if members.len() < 5 => &["d", "d", "d"],
+            _ => &[],
+        };
+        let (zones, plain) = ([members, replicas].concat(), Plan::draw(Topology::Managed, rng));
+        Plan {
+            topology: Topology::Zones,
+            nodes: zones.len(),
+            shard_size: zones.len(),
+            far_from: zones.len(),
+            policy: AckPolicy { acks: Acks::CrossZone, ..plain.policy },
+            is_reckless: false,
+            voters: 3,
+            witness,
+            is_failover_manual: false,
+            max_loss: None,
+            focus: Some(Focus::Zones),
+            read_replicas: replicas.len(),
+            leader_zones: rng.one_of([None, None, Some("a"), Some("b"), Some("b,a")]),
+            priority: rng.one_of([None, None, Some((0, 0)), Some((1, 0)), Some((2, 10))]),
+            zones,
+            ..plain
+        }
+    }
+
+    pub(super) fn is_read_replica(&self, host: Host) -> bool {
+        host >= self.nodes - self.read_replicas
+    }
+
+    pub(super) fn hosts_in(&self, zone: &str) -> Vec<Host> {
+        (0..self.zones.len()).filter(|host| self.zones[*host] == zone).collect()
     }
 
     /// A sharded cluster of this size and one spare shard, with steady clocks.
@@ -153,7 +211,7 @@ impl Plan {
 
     /// The number of nodes with data in a shard.
     pub(super) fn data_nodes(&self) -> usize {
-        self.shard_size - self.witness.iter().len()
+        self.shard_size - self.witness.iter().len() - self.read_replicas
     }
 
     pub(super) fn promises(&self) -> Promises {
@@ -233,6 +291,10 @@ impl Plan {
         }
         flags.push(format!("region {}", if host < self.far_from { "near" } else { "far" }));
         flags.extend((self.witness == Some(host)).then(|| "member-kind witness".to_owned()));
+        flags.extend(self.is_read_replica(host).then(|| "member-kind read-replica".to_owned()));
+        flags.extend(self.zones.get(host).map(|zone| format!("zone {zone}")));
+        let priority = self.priority.filter(|(of, _)| *of == host);
+        flags.extend(priority.map(|(_, priority)| format!("replica-priority {priority}")));
         if self.shards > 1 {
             flags.push(format!("shards {}", self.shards - 1));
             flags.push(format!("shard-size {}", self.shard_size));
@@ -283,6 +345,7 @@ fn control_timing(rng: &mut Rng) -> ControlOptions {
     controller.handover_ms = rng.within(200..1_000);
     controller.handover_slack_ms = 100;
     controller.transfer_ms = 1_000;
+    controller.return_ms = 300;
     // Ordinary faults then move votes, so that other faults hit joint configurations.
     controller.alive_ms = rng.one_of([500, 1_000, 2_000]);
     controller.dead_ms = rng.within(2_000..6_000);

@@ -1,5 +1,10 @@
 //! Whether the cluster is whole: the condition for starting the faults, and for ending the run.
 
+use std::collections::BTreeSet;
+
+use trefoil_cluster::control::ControlView;
+use trefoil_cluster::state::Preference;
+use trefoil_node::node::Node;
 use trefoil_replica::readiness::readiness;
 use trefoil_replica::replication::FollowerState;
 
@@ -49,14 +54,24 @@ impl Cluster {
                     view.voters.len()
                 ));
             }
+            if let Some(complaint) = misplacement(&view).filter(|_| !self.plan.zones.is_empty()) {
+                return Some(complaint.to_owned());
+            }
         }
         let leader = if self.plan.is_managed() { self.leader_near(host) } else { self.intended };
         let Some(leading) = self.world.machines[leader].node() else {
             return Some("no leader".to_owned());
         };
-        let followers = leading.replication.followers();
-        let is_streaming =
-            followers.iter().any(|row| row.node == own && row.state == FollowerState::Streaming);
+        let streams = |node: &Node| {
+            let followers = node.replication.followers();
+            followers.iter().any(|row| row.node == own && row.state == FollowerState::Streaming)
+        };
+        let is_streaming = match self.relay_of(host, leader) {
+            Some(zone) => {
+                zone.iter().filter_map(|it| self.world.machines[*it].node()).any(|it| streams(it))
+            }
+            None => streams(leading),
+        };
         match machine.peers()?.leader() {
             Some(core) if host == leader => {
                 let is_settled =
@@ -66,6 +81,14 @@ impl Cluster {
             _ if self.plan.witness == Some(host) || is_streaming => None,
             _ => Some(format!("not streaming from n{leader}")),
         }
+    }
+
+    /// The machines of which one must relay the log to `host`, so that its zone gets one stream.
+    fn relay_of(&self, host: Host, leader: Host) -> Option<Vec<Host>> {
+        let node = self.world.machines[host].node().filter(|_| self.plan.is_read_replica(host))?;
+        let view = node.control_plane.view()?;
+        let has_source = !view.state.sources_of(view.own, self.node_id(leader)?).is_empty();
+        has_source.then(|| self.plan.hosts_in(self.plan.zones[host]))
     }
 
     /// A key on which regions or leaderless replicas disagree, if there is one.
@@ -87,4 +110,19 @@ impl Cluster {
         let mut hosts = self.active_hosts().filter(|host| self.plan.witness != Some(*host));
         hosts.find(|&host| state(host).is_none() || state(host) != state(self.leader_near(host)))
     }
+}
+
+/// Why the voters or the leader are not where the cluster should have moved them.
+fn misplacement(ControlView { state, voters, shard, .. }: &ControlView) -> Option<&'static str> {
+    let zones: BTreeSet<_> =
+        voters.iter().map(|node| state.location(*node).map(|it| &it.zone)).collect();
+    let leader = state.shards.get(shard)?.leader;
+    let is_better = |node| {
+        state.preference(node) != Preference::Barred
+            && state.zone_rank(node) < state.zone_rank(leader)
+    };
+    if zones.len() < voters.len() {
+        return Some("two voters share a zone");
+    }
+    state.nodes_of(*shard).any(is_better).then_some("the leader is not in the preferred zone")
 }

@@ -94,6 +94,20 @@ fn a_managed_cluster_keeps_its_guarantees_and_heals() {
 }
 
 #[test]
+fn a_cluster_in_zones_survives_their_loss() {
+    let kinds = [
+        "zones cut off",
+        "zones stopped",
+        "zones destroyed",
+        "power failures of a zone",
+        "zones stopped after healing",
+        "handovers for placement",
+        "relays chosen",
+    ];
+    check_seeds(Topology::Zones, 40, &[&kinds]);
+}
+
+#[test]
 fn a_sharded_cluster_keeps_its_guarantees_while_slots_move() {
     let kinds = [
         "migrations",
@@ -186,6 +200,7 @@ detects! {
     detects_an_electable_set_that_applies_early: Managed, ElectableEarly, 15, ["P3/P4"];
     detects_a_revocation_by_one_voter: Managed, OneVotersView, 4, ["rash revocation"];
     detects_an_election_on_unfenced_reports: Managed, ReportUnfenced, 242, ["P3/P4", "P9"];
+    detects_an_election_that_ignores_zones: Zones, ZonesCounted, 1, ["P3/P4"];
     detects_a_commit_before_the_barrier: Managed, NoBarrier, 1, ["P9: barrier"];
     detects_an_unsynced_vote: Managed, VoteNotSynced, 5, ["control log", "agreement"];
     detects_a_trusted_old_copy: Managed, OldCopyTrusted, 1, ["self-healing", "P9", "P3/P4", "agreement"];

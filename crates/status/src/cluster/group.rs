@@ -68,7 +68,7 @@ pub struct Member {
     pub address: String,
     /// For other nodes.
     pub peers: String,
-    /// `data`, `witness`, or `by-hand` for a node that follows by REPLICAOF and is no member.
+    /// `data`, `witness`, `read-replica`, or `by-hand` for a node that follows by REPLICAOF and is no member.
     pub kind: String,
     /// `voter`, `learner` or empty.
     pub vote: String,
@@ -81,6 +81,10 @@ pub struct Member {
     pub role: Option<String>,
     pub leads: bool,
     pub electable: bool,
+    /// Whether the placement policies and its region let an automatic failover choose it.
+    pub may_lead: bool,
+    /// For a read replica: the follower that relays the leader's log to it.
+    pub source: Option<String>,
     /// As gossip has it: `alive`, `suspect`, `down` or `left`.
     pub gossip: Option<String>,
     /// The time since the control plane's leader last received a message from it.

@@ -53,7 +53,12 @@ fn leadership(group: &Group, keyspace: &Keyspace, found: &mut Found) {
             Some(detail) => format!("keyspace {name} has no leader: {detail}"),
             None => format!("keyspace {name} has no leader"),
         };
+        let running = || group.members.iter().filter(|it| it.electable && it.trouble.is_none());
         let advice = match group.managed {
+            true if running().next().is_some() && !running().any(|it| it.may_lead) => {
+                "none of the running nodes may lead: start one that may, or override the placement \
+                 with trefoil failover --to NODE"
+            }
             true => "trefoil failover --plan shows the eligible nodes",
             false => "promote the most up-to-date node with REPLICAOF NO ONE",
         };
@@ -168,7 +173,13 @@ fn control_plane(group: &Group, found: &mut Found) {
         && electable.all(|it| it.trouble.is_some() || it.silent_ms >= Some(SILENT_MS))
     {
         let text = "all electable nodes are unreachable".to_owned();
-        found.add(Kind::ControlPlane, Health::Down, text, format!("start one of them. {RECOVER}"));
+        let advice = match group.shard {
+            Some(shard) => format!(
+                "start one of them. If they are permanently lost: trefoil cluster replace-shard {shard}"
+            ),
+            None => format!("start one of them. {RECOVER}"),
+        };
+        found.add(Kind::ControlPlane, Health::Down, text, advice);
     }
     if let Some(ms) = control.damped_ms {
         let text =
@@ -322,7 +333,7 @@ fn following(group: &Group, member: &Member, found: &mut Found) {
             );
         }
         Some(lag) if lag.over => {}
-        Some(_) if group.managed && !member.electable => {
+        Some(_) if group.managed && !member.electable && member.kind != "read-replica" => {
             let text = format!("node {name} follows and is not electable yet");
             found.add(
                 Kind::NodeState,

@@ -39,6 +39,16 @@ pub(super) fn members(
     for member in &mut members {
         member.leads = leader.is_some_and(|leader| leader.node == member.node);
         member.lag = rows.iter().find(|row| row.node.to_string() == member.node).map(lag);
+        let relays = answers.iter().filter(|it| it.trouble.is_none() && !it.is_master());
+        let relayed = relays.filter_map(|it| it.status()).find_map(|relay| {
+            Some((
+                relay.node,
+                relay.followers.iter().find(|row| row.node.to_string() == member.node)?,
+            ))
+        });
+        if let Some((relay, row)) = relayed.filter(|_| member.kind == "read-replica") {
+            (member.source, member.lag) = (Some(relay.to_string()), Some(lag(row)));
+        }
         let is_its = |answer: &&Answer| match answer.node() {
             Some(node) => node == member.node,
             None if answer.contact.node.is_empty() => {
@@ -95,7 +105,7 @@ pub(super) fn regions(leader: Option<&Leader<'_>>) -> Vec<Region> {
 fn agreed(member: &ViewMember) -> Member {
     let ViewMember { node, address, peers, kind, vote, region, zone, .. } = member.clone();
     let ViewMember { generation, silent_ms, .. } = *member;
-    let empty = Member::default();
+    let empty = Member { may_lead: member.may_lead.unwrap_or(kind == "data"), ..Member::default() };
     Member { node, address, peers, kind, vote, region, zone, generation, silent_ms, ..empty }
 }
 

@@ -16,6 +16,7 @@ mod problem_alerts;
 mod shard_alerts;
 mod sharded;
 mod shards;
+mod tolerance;
 mod topology;
 mod upgrade;
 
@@ -32,6 +33,7 @@ pub use group::{Group, Keyspace, Member};
 use history::{Conflicts, conflicts, failovers, receipts};
 pub use shards::Hints;
 use shards::{Placement, hints, placement};
+pub use tolerance::Tolerance;
 use topology::Topology;
 pub use topology::{Link, Node};
 use upgrade::Upgrade;
@@ -49,6 +51,8 @@ pub struct Status {
     pub asked: String,
     pub at_ms: u64,
     pub alerts: Vec<Alert>,
+    /// The further failures that the cluster would and would not survive now.
+    pub tolerance: Vec<Tolerance>,
     pub nodes: Vec<Node>,
     pub links: Vec<Link>,
     groups: Vec<GroupSummary>,
@@ -119,6 +123,7 @@ impl Status {
             asked: answers.first().map_or(String::new(), |first| first.contact.address.clone()),
             at_ms,
             alerts: Vec::new(),
+            tolerance: Vec::new(),
             links: topology.links(),
             groups: groups.iter().map(|group| group.summary(topology.leader_of(group))).collect(),
             receipts: receipts(&topology, &answers, &failovers),
@@ -137,8 +142,13 @@ impl Status {
         };
         let quorums = format!("n {}, r {}, w {}", keyspace.n, keyspace.r, keyspace.w);
         status.summary = status.headline(&quorums);
+        // The size of a local quorum depends on the node that is asked.
+        let is_global = status.mode == "leaderless" && !quorums.contains("local");
+        let promise = status.local.promise.as_ref().filter(|it| is_global && it.w > 0);
+        let sizes = promise.map(|it| (it.r as usize, it.w as usize));
         status.alerts = alerts(&status, &groups);
         status.health = status.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);
+        status.tolerance = tolerance::tolerance(&status, &groups, sizes);
         status
     }
 

@@ -4,7 +4,7 @@ use super::Status;
 use super::alerts::{Found, Health, Kind};
 use super::group::{Group, Member};
 use super::group_alerts::{about_group, majority, two_voters};
-use crate::report::{Rebalance, Shard, SlotMap};
+use crate::report::{Move, Rebalance, Shard, SlotMap};
 use crate::text::node_count;
 
 pub(super) fn about_shards(status: &Status, map: &SlotMap, groups: &[Group], found: &mut Found) {
@@ -26,6 +26,15 @@ pub(super) fn about_shards(status: &Status, map: &SlotMap, groups: &[Group], fou
         if !shard.draining {
             about_capacity(shard, map, seed, found.at(&status.asked));
         }
+    }
+    for Move { slots, from, .. } in &map.restoring {
+        let text =
+            format!("slots {slots} of the lost shard {from} are closed until they are restored");
+        let advice = format!(
+            "if the replacement was interrupted, repeat `trefoil cluster replace-shard {from} --force`, \
+             with --from or without"
+        );
+        found.at(&status.asked).add(Kind::Rebalance, Health::Down, text, advice);
     }
     about_rebalance(map, found.at(&status.asked));
 }

@@ -286,7 +286,7 @@ impl<'a> Topology<'a> {
     fn follower_link(&self, group: &Group, follower: &Member) -> Option<Link> {
         let lag = follower.lag.as_ref();
         Some(Link {
-            from: self.name_of(group.leader.as_ref()?),
+            from: self.name_of(follower.source.as_ref().or(group.leader.as_ref())?),
             to: self.name_of(&follower.node),
             kind: "follower",
             up: lag.is_some_and(|lag| lag.is_attached()),

@@ -141,6 +141,11 @@ pub struct Promise {
     /// The cause of the problem for which writes are refused.
     #[serde(skip_serializing)]
     pub(crate) cause: String,
+    /// The replicas that a leaderless read and write need.
+    #[serde(skip_serializing)]
+    pub(crate) r: u64,
+    #[serde(skip_serializing)]
+    pub(crate) w: u64,
     pub acknowledged_writes_survive: Vec<String>,
     pub may_be_lost_on_power_loss_records: Option<u64>,
     pub may_be_lost_on_power_loss_ms: Option<u64>,

@@ -17,8 +17,8 @@ pub(super) fn decode_status(info: &Value, lag: &Value) -> Option<NodeStatus> {
     // A leader that replicates a Redis server calls itself a slave.
     let has_source = info.get("source_state").is_some() && role != Role::Deposed;
     let is_master = info.text("role") == "master" || has_source;
-    // The only row of a follower is about itself.
-    let rows = if is_master { rows(lag) } else { Vec::new() };
+    // The first row of a follower is about itself, and any others are about its read replicas.
+    let rows = Vec::from_iter(rows(lag).into_iter().skip(usize::from(!is_master)));
     Some(NodeStatus {
         node: NodeId(id(info, "trefoil_node")?),
         cluster: ClusterId(id(info, "trefoil_cluster").unwrap_or(0)),
@@ -67,6 +67,7 @@ fn follower(row: Record<'_>) -> Option<FollowerRow> {
         port: address.map_or(0, |address| address.port()),
         state: states.find(|state| state.name() == row.text("state")).unwrap_or(CatchingUp),
         is_member: row.flag("member"),
+        is_read_replica: false,
         sent: Lsn(number("sent-lsn")),
         received: Lsn(number("received-lsn")),
         flushed: Lsn(number("flushed-lsn")),

@@ -15,6 +15,8 @@ pub struct SlotMap {
     /// The number of nodes that a new shard needs.
     pub shard_size: u64,
     pub shards: Vec<Shard>,
+    /// The slots of lost shards that are closed until their keys are restored.
+    pub restoring: Vec<Move>,
     #[serde(skip_deserializing)]
     pub rebalance: Rebalance,
 }

@@ -39,6 +39,7 @@ pub struct ControlPlane {
     pub(crate) term: u64,
     pub(crate) voters: Vec<String>,
     pub(crate) voters_wanted: u64,
+    pub leader_zones: Vec<String>,
     pub(crate) stage: Option<String>,
     pub(crate) stage_detail: Option<String>,
     /// The delay before the next automatic failover.
@@ -61,6 +62,8 @@ pub struct ViewMember {
     pub(crate) silent_ms: Option<u64>,
     /// Its state in gossip.
     pub(crate) state: Option<String>,
+    /// Whether an automatic failover may choose it. Release 0.2.0 does not say.
+    pub(crate) may_lead: Option<bool>,
 }
 
 #[derive(Clone, Default, Debug, Deserialize)]

@@ -90,7 +90,8 @@ pub(super) fn put_body<'a>(out: &mut Vec<u8>, message: &Message<'a>) -> &'a [u8]
         Message::Restart => {}
         Message::Publish(publish) => {
             put_u64(out, publish.after.0);
-            out.push(u8::from(publish.sharded));
+            out.push(u8::from(publish.sharded) | u8::from(publish.origin.is_some()) << 1);
+            publish.origin.into_iter().for_each(|origin| put_u128(out, origin.0));
             let channel = u32::try_from(publish.channel.len()).expect("a channel is an argument");
             out.extend_from_slice(&channel.to_le_bytes());
             out.extend_from_slice(publish.channel);
@@ -249,10 +250,11 @@ fn read_refuse<'a>(input: &mut Input<'a>) -> Option<Refuse<'a>> {
 }
 
 fn read_publish<'a>(input: &mut Input<'a>) -> Option<Publish<'a>> {
-    let (after, sharded) = (input.lsn()?, input.flag()?);
+    let (after, flags) = (input.lsn()?, input.u8().filter(|flags| *flags < 4)?);
+    let origin = if flags & 2 == 0 { None } else { Some(trefoil_clock::NodeId(input.u128()?)) };
     let channel = input.u32()? as usize;
     let (channel, payload) = input.rest().split_at_checked(channel)?;
-    Some(Publish { after, sharded, channel, payload })
+    Some(Publish { after, sharded: flags & 1 != 0, origin, channel, payload })
 }
 
 fn read_subscribe<'a>(input: &mut Input<'a>) -> Option<Subscribe<'a>> {

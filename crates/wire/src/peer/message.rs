@@ -315,6 +315,8 @@ pub struct Publish<'a> {
     pub after: Lsn,
     /// Whether the channel is a shard channel (SPUBLISH).
     pub sharded: bool,
+    /// The follower on which it was published, which only relays it. It needs feature level 3.
+    pub origin: Option<NodeId>,
     /// The channel.
     pub channel: &'a [u8],
     /// The message.

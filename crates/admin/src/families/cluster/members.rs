@@ -2,7 +2,7 @@
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::state::{Member, MemberKind};
+use trefoil_cluster::state::{Member, MemberKind, Shard};
 use trefoil_commands::{Command, CommandError, Spec};
 use trefoil_gossip::MemberState;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -44,13 +44,7 @@ fn row(view: &ControlView, member: &Member, seen: &[MemberStatus]) -> Fields {
     let gossiped = seen.iter().find(|it| it.node == node);
     let mut fields = Fields::default();
     fields.text("node", node.to_string());
-    fields.text(
-        "kind",
-        match member.kind {
-            MemberKind::Data => "data",
-            MemberKind::Witness => "witness",
-        },
-    );
+    fields.text("kind", member.kind.name());
     fields.text("vote", vote(view, node));
     fields.flag("leads", shard.is_some_and(|shard| shard.leader == node));
     fields.flag("electable", shard.is_some_and(|shard| shard.electable.contains(&node)));
@@ -73,7 +67,10 @@ fn row(view: &ControlView, member: &Member, seen: &[MemberStatus]) -> Fields {
     // Release 0.2.0 calls itself 0.1.0, and the real 0.1.0 cannot be a member.
     let version = version.map(|it| if it == "0.1.0" { "0.2.0" } else { it });
     fields.text("version", version.unwrap_or_default());
-    fields.optional("shard", (member.kind == MemberKind::Data).then_some(id.0.into()));
+    fields.optional("shard", member.kind.has_data().then_some(id.0.into()));
+    fields.optional("priority", member.kind.has_data().then(|| view.state.priority(node)));
+    let may_succeed = |shard: &Shard| view.state.may_succeed(shard.leader, node);
+    fields.flag("may-lead", member.kind == MemberKind::Data && shard.is_some_and(may_succeed));
     fields
 }
 

@@ -8,6 +8,7 @@ mod members;
 mod nodes;
 mod placement;
 mod refused;
+mod replace;
 mod shards;
 mod slots;
 mod state;
@@ -59,6 +60,7 @@ pub(super) const COMMANDS: &[Command<NodeHandler>] = &[Command {
         voters::PROMOTE_VOTER,
         shards::REBALANCE,
         shards::REMOVE_SHARD,
+        replace::REPLACE_SHARD,
         nodes::REPLICAS,
         refused::REPLICATE,
         refused::RESET,
@@ -134,6 +136,8 @@ const HELP: Command<NodeHandler> = {
                 "    Permanently remove a node from the cluster.",
                 "ADD-SHARD [<nodes>] | REMOVE-SHARD <shard>",
                 "    Create an empty shard, or move a shard's slots away and remove it.",
+                "REPLACE-SHARD <shard> [WITH <heir> FORCE | OPEN <epoch>]",
+                "    Show what a lost shard held, or give its slots to another without their keys.",
                 "REBALANCE (START|CANCEL|STATUS|THROTTLE <bytes-per-second>|AUTO (YES|NO))",
                 "    Even out the slots between the shards.",
                 "HELP",

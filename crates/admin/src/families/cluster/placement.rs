@@ -82,5 +82,6 @@ fn peer_seat(regions: &Regions, member: RegionId) -> Option<Seat> {
         is_down: !regions.link(member).is_up,
         silent_ms: 0,
         offset: Lsn::ZERO,
+        priority: trefoil_cluster::state::PRIORITY,
     })
 }

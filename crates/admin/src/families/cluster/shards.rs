@@ -13,7 +13,8 @@ use crate::families::asked;
 use crate::families::fields::Fields;
 
 const SHARD_SIZE_MAX: u64 = 64;
-const BASE: Spec = Spec { since: "7.2.0", flags: CHANGES.flags.with(Flags::NOSCRIPT), ..CHANGES };
+pub(super) const BASE: Spec =
+    Spec { since: "7.2.0", flags: CHANGES.flags.with(Flags::NOSCRIPT), ..CHANGES };
 
 pub(super) const ADD_SHARD: Command<NodeHandler> = Command::new(
     Spec {
@@ -44,7 +45,8 @@ fn add_shard(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             "ERR a node that uses REPLICAOF cannot have shards; form the cluster with --join",
         ));
     }
-    if !change(call, ShardCommand::Add { shard: ShardId(sharding.last_shard + 1), size })? {
+    let add = ShardCommand::Add { shard: ShardId(sharding.last_shard + 1), size };
+    if !change(call, Request::Shards(add))? {
         return Ok(Flow::Retry);
     }
     let shard = asked::view(call)?.state.sharding.last_shard;
@@ -61,7 +63,8 @@ pub(super) const REMOVE_SHARD: Command<NodeHandler> = Command::new(
     },
     |call| {
         let shard = parse_u64(call.args.get(2)).and_then(|shard| u32::try_from(shard).ok());
-        reply_when_done(call, ShardCommand::Drain(ShardId(shard.ok_or(CommandError::NotInteger)?)))
+        let drain = ShardCommand::Drain(ShardId(shard.ok_or(CommandError::NotInteger)?));
+        reply_when_done(call, Request::Shards(drain))
     },
 );
 
@@ -102,11 +105,14 @@ fn rebalance(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         }
         _ => return Err(CommandError::Syntax),
     };
-    reply_when_done(call, command)
+    reply_when_done(call, Request::Shards(command))
 }
 
-fn reply_when_done(call: &mut NodeCall<'_>, command: ShardCommand) -> Result<Flow, CommandError> {
-    if !change(call, command)? {
+pub(super) fn reply_when_done(
+    call: &mut NodeCall<'_>,
+    request: Request,
+) -> Result<Flow, CommandError> {
+    if !change(call, request)? {
         return Ok(Flow::Retry);
     }
     call.reply().ok();
@@ -114,7 +120,7 @@ fn reply_when_done(call: &mut NodeCall<'_>, command: ShardCommand) -> Result<Flo
 }
 
 /// Proposes a change. Returns true once it is committed and this node has applied a newer slot map.
-fn change(call: &mut NodeCall<'_>, command: ShardCommand) -> Result<bool, CommandError> {
+fn change(call: &mut NodeCall<'_>, request: Request) -> Result<bool, CommandError> {
     if call.worker.node.regions.is_some() {
         return Err(CommandError::Other("ERR only a single-leader cluster can have shards"));
     }
@@ -123,7 +129,7 @@ fn change(call: &mut NodeCall<'_>, command: ShardCommand) -> Result<bool, Comman
     let waiting = call.session.waiting.as_ref().map(|it| (it.asked, it.target, it.until_ms));
     let before = waiting.map_or(version, |(_, before, _)| before);
     let is_committed = waiting.is_some_and(|(asked, ..)| asked == Asked::Nothing)
-        || asked::ask(call, || Request::Shards(command))?.is_some();
+        || asked::ask(call, || request)?.is_some();
     let until_ms = waiting.map(|(.., until_ms)| until_ms);
     if is_committed && (version > before || until_ms <= Some(call.worker.writer.now_ms)) {
         call.session.waiting = None;
@@ -169,17 +175,26 @@ pub(super) fn describe(state: &ControlState) -> Fields {
         fields
     };
     fields.maps("plan", moves.iter().map(of_move).collect());
+    let of_closed = |(lost, slots): (&ShardId, &SlotSet)| {
+        let mut fields = Fields::default();
+        fields.text("slots", slots.to_string());
+        fields.number("slot-count", slots.slot_count().into());
+        fields.number("from", lost.0.into());
+        fields.optional("to", state.heir_of(*lost).map(|heir| heir.0.into()));
+        fields
+    };
+    fields.maps("restoring", state.lost_shards.closed.iter().map(of_closed).collect());
     fields
 }
 
-fn describe_shard(state: &ControlState, id: ShardId) -> Fields {
+pub(super) fn describe_shard(state: &ControlState, id: ShardId) -> Fields {
     let (slots, shard) = (state.sharding.slots_of(id), state.shards.get(&id));
     let leader = shard.and_then(|shard| state.members.get(&shard.leader));
     let mut fields = Fields::default();
     fields.number("shard", id.0.into());
     fields.text("slots", slots.to_string());
     fields.number("slot-count", slots.slot_count().into());
-    fields.flag("draining", state.sharding.shards[&id].is_draining);
+    fields.flag("draining", state.sharding.shards.get(&id).is_some_and(|it| it.is_draining));
     fields.text("leader", leader.map(|it| it.node.to_string()).unwrap_or_default());
     fields.text("leader-address", leader.map(crate::topology::client_address).unwrap_or_default());
     fields.flag("granted", state.granted_epoch(id).is_some());

@@ -67,6 +67,7 @@ fn of_view(
     fields.list("voters", names(&view.voters));
     fields.list("learners", names(&view.learners));
     fields.list("barred", names(&state.barred));
+    fields.list("leader-zones", state.placement.leader_zones.clone());
     let (stage, detail) = view.stage.map_or(("", String::new()), |stage| said(stage, now_ms));
     fields.text("stage", stage);
     fields.text("stage-detail", detail);

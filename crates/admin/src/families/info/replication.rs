@@ -96,7 +96,8 @@ fn as_slave(seen: &InfoContext<'_>, status: &NodeStatus, positions: &Positions, 
         lines.field("master_link_trouble", trouble.replace(['\r', '\n'], " "));
     }
     let settings = &node.settings.replication;
-    lines.field("slave_priority", settings.replica_priority.load(Relaxed));
+    let priority = settings.replica_priority.load(Relaxed);
+    lines.field("slave_priority", if settings.is_read_replica() { 0 } else { priority });
     lines.field("slave_read_only", 1);
     lines.field("replica_announced", 1);
 }

@@ -2,6 +2,7 @@
 //!
 //! On a lone node the configuration decides the acknowledgement policy, and consensus follows it.
 
+use trefoil_clock::FeatureLevel;
 use trefoil_cluster::control::Request;
 use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, KeyspacePolicy, PolicyOrigin};
 use trefoil_commands::{CommandError, parse_i64};
@@ -84,7 +85,16 @@ pub(super) fn validate(
     if needs_consensus(&call.worker.node, pairs) {
         asked::view(call)?;
     }
-    changed(&call.worker.node, pairs, false).map(drop)
+    let node = &call.worker.node;
+    let acks = changed(node, pairs, true)?.1.acks.acks;
+    if acks != Acks::CrossZone || agreed(node).acks.acks == acks {
+        return Ok(());
+    }
+    node.feature_level
+        .check(FeatureLevel::V0_3, "acks cross-zone")
+        .map_err(CommandError::Detailed)?;
+    let obstacle = asked::view(call)?.state.obstacle_to_cross_zone();
+    obstacle.map_or(Ok(()), |reason| Err(refused(error(b"acks", &reason))))
 }
 
 /// Proposes the policy, and sets the node-local options once it is committed.

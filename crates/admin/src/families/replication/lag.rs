@@ -37,7 +37,8 @@ pub(super) fn rows(node: &Node, now_ms: u64) -> Vec<Fields> {
     if status.is_master {
         status.followers.iter().map(of_follower).chain(status.peers.iter().map(of_peer)).collect()
     } else {
-        vec![of_itself(node, &status, now_ms)]
+        let relayed = status.followers.iter().map(of_follower);
+        [of_itself(node, &status, now_ms)].into_iter().chain(relayed).collect()
     }
 }
 

@@ -92,6 +92,7 @@ fn acknowledgements(node: &Node, policy: AckPolicy) -> &'static str {
         _ if node.replication.is_blocked() => "blocked: too few followers are attached",
         Acks::SemiSync(_) => "by the local log and followers",
         Acks::Sync => "by the local log and all members",
+        Acks::CrossZone => "by the local log and a follower in another zone",
     }
 }
 
@@ -167,6 +168,10 @@ fn survive(node: &Node, policy: AckPolicy) -> Vec<String> {
             "P4: an acknowledged write survives the loss of the leader{}{power}; with too few \
              followers, on-lost-acks decides whether writes are refused or degraded",
             and_followers(k - 1)
+        ),
+        Acks::CrossZone => format!(
+            "P4: an acknowledged write survives the loss of any one zone{power}; without a follower \
+             in another zone, on-lost-acks decides whether writes are refused or degraded"
         ),
         Acks::Sync => format!(
             "P3: while one in-sync replica survives, no acknowledged write is lost{power}; clients \

@@ -31,7 +31,7 @@ pub(super) fn slave(topology: &Topology, leader: &Seat, follower: &Seat) -> Fiel
     fields.text("master-link-status", if follower.is_down { "err" } else { "ok" });
     fields.text("master-host", leader.host.as_str());
     number(&mut fields, "master-port", leader.port.into());
-    number(&mut fields, "slave-priority", 100);
+    number(&mut fields, "slave-priority", follower.priority);
     number(&mut fields, "slave-repl-offset", follower.offset.0);
     number(&mut fields, "replica-announced", 1);
     fields

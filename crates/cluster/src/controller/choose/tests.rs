@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 use trefoil_replication::single_leader::Acks;
 
-use super::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks};
+use super::{Choice, ElectionRules, FencedReport, Wanted, choose, lacks, successor};
 use crate::controller::ElectionBlocker;
 use crate::state::{
     Addresses, Command, ControlState, Granted, KeyspacePolicy, Location, Member, MemberKind, Shard,
@@ -55,6 +55,7 @@ fn case(acks: Acks) -> Case {
     let rules = ElectionRules {
         wanted: Wanted::Any,
         forced: false,
+        was_interim: false,
         excluded: None,
         final_end: None,
         leader_end: at(4, 100),
@@ -328,4 +329,78 @@ fn a_node_loading_a_snapshot_counts_but_does_not_lead() {
     assert_eq!(loads.choose(), Choice::Elect(B));
     loads.report(C).end = at(4, 95);
     assert_eq!(loads.choose(), Choice::Nobody(ElectionBlocker::Behind), "it has more than B");
+}
+
+impl Case {
+    /// Puts A, B and C into these zones.
+    fn in_zones(mut self, zones: [&str; 3]) -> Case {
+        for (member, zone) in self.state.members.values_mut().zip(zones) {
+            member.location.zone = zone.into();
+        }
+        self
+    }
+
+    fn with_end(mut self, node: NodeId, lsn: u64) -> Case {
+        let (end, generation) = (at(4, lsn), 1);
+        let report = FencedReport {
+            generation,
+            end,
+            whole: true,
+            intact: true,
+            healthy: true,
+            present: true,
+        };
+        self.reports.insert(node, report);
+        self
+    }
+
+    /// The choice, and the node that it hands over to.
+    fn placed(&self) -> (Choice, Option<NodeId>) {
+        let Case { state, shard, reports, rules } = self;
+        match choose(state, shard, reports, rules) {
+            choice @ (Choice::Elect(node) | Choice::ElectLacking(node)) => {
+                (choice, successor(state, shard, reports, rules, node))
+            }
+            choice @ Choice::Nobody(_) => (choice, None),
+        }
+    }
+}
+
+#[test]
+fn a_barred_node_leads_only_to_pass_on_its_writes() {
+    for (acks, elect) in
+        [(Acks::SemiSync(1), Choice::Elect as fn(_) -> _), (Acks::Async, Choice::ElectLacking)]
+    {
+        let mut case = case(acks).with_end(B, 100).with_end(C, 100);
+        case.state.placement.priorities.insert(B, 0);
+        assert_eq!(case.placed(), (elect(C), None));
+        let mut case = case.with_end(C, 99);
+        assert_eq!(case.placed(), (elect(B), Some(C)));
+        case.state.placement.priorities.insert(C, 0);
+        assert_eq!(case.placed(), (Choice::Nobody(ElectionBlocker::Placement), None));
+        case.rules.wanted = Wanted::Prefer(B);
+        assert_eq!(case.placed(), (elect(B), None), "an operator overrides the policy");
+    }
+}
+
+#[test]
+fn zones_come_before_priorities_and_the_old_leader_may_continue() {
+    let mut case = case(Acks::Sync).in_zones(["a", "b", "c"]).with_end(B, 9).with_end(C, 9);
+    case.state.placement.priorities.insert(B, 1);
+    assert_eq!(case.placed(), (Choice::Elect(B), None));
+    case.state.placement.leader_zones = vec!["c".into(), "b".into()];
+    assert_eq!(case.placed(), (Choice::Elect(C), None));
+    case.reports.clear();
+    let mut case = case.with_end(A, 9);
+    assert_eq!(case.placed(), (Choice::Elect(A), None));
+    case.rules.was_interim = true;
+    assert_eq!(case.placed().0, Choice::Nobody(ElectionBlocker::Placement));
+}
+
+#[test]
+fn a_cross_zone_election_needs_all_other_zones() {
+    let lost_zone = case(Acks::CrossZone).in_zones(["a", "a", "b"]).with_end(C, 9);
+    assert_eq!(lost_zone.placed().0, Choice::Elect(C));
+    let neighbor = case(Acks::CrossZone).in_zones(["a", "a", "b"]).with_end(B, 9);
+    assert_eq!(neighbor.placed().0, Choice::Nobody(ElectionBlocker::Zones));
 }

@@ -36,7 +36,10 @@ impl Worker {
         let queue = session.queue().filter(|_| command.is_exec());
         let writes = queue.map_or(command.entry.spec.flags, |it| it.flags()).has(Flags::WRITE);
         // A new leader's followers are about to connect.
-        (writes && self.node.replication.is_blocked()).then(|| self.wait_for_leader(NOREPLICAS))
+        (writes && self.node.replication.is_blocked()).then(|| {
+            let is_interim = self.node.control_plane.is_interim();
+            self.wait_for_leader(if is_interim { NO_LEADER } else { NOREPLICAS })
+        })
     }
 
     /// Routes a command while a leader is being elected.

@@ -140,6 +140,9 @@ impl Leader {
 
     /// Admits a follower that has caught up. A newcomer replaces the absent members in the same change.
     pub(super) fn admit(&mut self, now_ms: u64, node: NodeId) {
+        if self.upstream.is_some() || self.read_replicas.contains(&node) {
+            return;
+        }
         let is_new = !self.rules.wanted().contains(&node);
         self.rules.want_member(node);
         if let Some(after_ms) = self.options.absent_after_ms.filter(|_| is_new) {
@@ -154,15 +157,16 @@ impl Leader {
         match self.policy.acks {
             Acks::Async => 0,
             Acks::SemiSync(count) => count as usize,
-            Acks::Sync => 1,
+            Acks::Sync | Acks::CrossZone => 1,
         }
     }
 
-    /// Drops the absent members, provided that `kept` others are in sync.
+    /// Drops the absent members, provided that `kept` others are in sync and one of them counts.
     fn drop_members(&mut self, now_ms: u64, kept: usize, is_absent: impl Fn(&Progress) -> bool) {
         let members = self.rules.wanted().iter().filter_map(|node| self.followers.get(node));
         let (absent, present): (Vec<&Progress>, Vec<_>) = members.partition(|it| is_absent(it));
-        if present.iter().filter(|it| it.is_in_sync()).count() < kept {
+        let in_sync = || present.iter().filter(|it| it.is_in_sync());
+        if in_sync().count() < kept || !in_sync().any(|it| self.rules.would_count(it.node)) {
             return;
         }
         for node in Vec::from_iter(absent.iter().map(|it| it.node)) {

@@ -124,6 +124,8 @@ pub enum CloseReason {
     SnapshotsInVain,
     /// Taking a snapshot failed.
     NoSnapshot,
+    /// A read replica has more of the leader's log than its relay.
+    AheadOfRelay,
 }
 
 /// Events that a leader reports to the operator.

@@ -45,7 +45,8 @@ pub(super) enum Step {
 impl Rules {
     pub(super) fn new(policy: AckPolicy, members: &[NodeId]) -> Rules {
         let members = members.iter().copied().collect();
-        let rule = Rule { acks: policy.acks, level: policy.level, members };
+        let rule =
+            Rule { acks: policy.acks, level: policy.level, members, remote: BTreeSet::new() };
         Rules { in_force: rule.clone(), next: None, wanted: rule, spared: BTreeSet::new() }
     }
 
@@ -70,10 +71,25 @@ impl Rules {
         reaches.min().expect("one rule is in force")
     }
 
-    /// Whether every rule that applies has enough members, as counted by `attached`.
-    pub(super) fn is_met_by(&self, attached: impl Fn(&BTreeSet<NodeId>) -> usize) -> bool {
-        self.applying()
-            .all(|rule| rule.needed().is_some_and(|needed| attached(&rule.members) >= needed))
+    /// Whether every rule that applies has enough members that are attached.
+    pub(super) fn is_met_by(&self, is_attached: impl Fn(NodeId) -> bool) -> bool {
+        let attached = |rule: &Rule| rule.counted().filter(|node| is_attached(*node)).count();
+        self.applying().all(|rule| rule.needed().is_some_and(|needed| attached(rule) >= needed))
+    }
+
+    /// Sets the nodes outside the leader's zone. Returns whether they have changed.
+    pub(super) fn set_remote(&mut self, remote: &BTreeSet<NodeId>) -> bool {
+        let has_changed = self.wanted.remote != *remote;
+        let next = self.next.as_mut().map(|change| &mut change.rule);
+        for rule in [&mut self.in_force, &mut self.wanted].into_iter().chain(next) {
+            rule.remote.clone_from(remote);
+        }
+        has_changed
+    }
+
+    /// Whether the desired rule would count the acknowledgements of `node`.
+    pub(super) fn would_count(&self, node: NodeId) -> bool {
+        self.wanted.counts(node)
     }
 
     pub(super) fn want_policy(&mut self, acks: Acks, level: AckLevel) {

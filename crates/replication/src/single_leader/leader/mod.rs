@@ -20,6 +20,7 @@ mod members;
 mod options;
 mod progress;
 mod receive;
+mod relay;
 mod report;
 mod row;
 mod snapshots;
@@ -31,12 +32,12 @@ pub use action::{CloseReason, LeaderAction, LeaderEvent};
 pub use options::{LeaderOptions, LeaderStart, LogState, SnapshotReady};
 pub use row::{FollowerRow, RowState};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Epoch, EpochTable, Lsn, NodeId};
 use trefoil_wire::peer::{Fence, Message, Refuse, RefuseReason};
 
-use crate::single_leader::{AckPolicy, LinkId, LocalRule};
+use crate::single_leader::{AckPolicy, Acks, LinkId, LocalRule};
 use absence::Presence;
 use lag::{Beats, LogMeter};
 use members::Rules;
@@ -75,6 +76,10 @@ pub struct Leader {
     presence_judged_ms: u64,
     /// The newer epoch that deposed this leader.
     deposed_by: Option<Epoch>,
+    /// The followers that never become members.
+    read_replicas: BTreeSet<NodeId>,
+    /// On a relay: the commit position that it has received.
+    upstream: Option<Lsn>,
 }
 
 impl Leader {
@@ -119,6 +124,8 @@ impl Leader {
             next_beat_ms: now_ms,
             presence_judged_ms: now_ms,
             deposed_by: None,
+            read_replicas: BTreeSet::new(),
+            upstream: None,
         }
     }
 
@@ -229,6 +236,28 @@ impl Leader {
         self.policy = policy;
         self.rules.want_policy(policy.acks, policy.level);
         self.advance(now_ms, out);
+    }
+
+    /// Sets the nodes outside this one's zone, and the read replicas. Call it before their links are reported.
+    pub fn set_topology(
+        &mut self,
+        now_ms: u64,
+        remote: &BTreeSet<NodeId>,
+        read_replicas: BTreeSet<NodeId>,
+        out: &mut Vec<LeaderAction>,
+    ) {
+        self.read_replicas = read_replicas;
+        if self.rules.set_remote(remote) && self.policy.acks == Acks::CrossZone {
+            self.advance(now_ms, out);
+        }
+    }
+
+    /// Stops retaining the log for a detached read replica, which has another source.
+    pub fn forget_read_replica(&mut self, node: NodeId, out: &mut Vec<LeaderAction>) {
+        if self.read_replicas.contains(&node) && self.attached(node).is_none() {
+            self.followers.remove(&node);
+            self.release_unused_snapshot(out);
+        }
     }
 
     /// Sets how far a record must get in the local log before it can commit.

@@ -36,6 +36,9 @@ impl Leader {
                 refuse(link, why, "this node belongs to another cluster", out);
                 return self.close(now_ms, link, reason, out);
             }
+            Verdict::Deposed(_) if self.upstream.is_some() => {
+                return self.postpone(now_ms, link, out);
+            }
             Verdict::Deposed(epoch) => return self.step_down(now_ms, link, epoch, out),
         }
         if let Some(attached) = self.attached_by(link) {
@@ -87,6 +90,9 @@ impl Leader {
         else {
             return self.close(now_ms, link, CloseReason::Malformed, out);
         };
+        if own_history && self.is_relay_behind(&theirs, follow.end.lsn) {
+            return self.postpone(now_ms, link, out);
+        }
         let fork = if own_history {
             fork(&self.epochs, self.log.end, &theirs, follow.end.lsn)
         } else {

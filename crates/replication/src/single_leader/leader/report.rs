@@ -22,6 +22,7 @@ impl Leader {
             node: progress.node,
             link: progress.attached().map(|attached| attached.link),
             member: self.rules.is_member(progress.node),
+            read_replica: self.upstream.is_some() || self.read_replicas.contains(&progress.node),
             state: row_state(progress),
             sent: progress.flow().map_or(acked.received, |flow| flow.sent()),
             received: acked.received,

@@ -13,6 +13,8 @@ pub struct FollowerRow {
     pub link: Option<LinkId>,
     /// Whether it is in the electable set.
     pub member: bool,
+    /// Whether it never becomes a member.
+    pub read_replica: bool,
     /// Its replication state.
     pub state: RowState,
     /// The last record sent to it.

@@ -186,7 +186,7 @@ impl Leader {
             LocalRule::Appended => self.log.end,
             LocalRule::Durable => self.log.durable,
         };
-        let by_log = by_log.min(self.loss_reach(&acked));
+        let by_log = by_log.min(self.loss_reach(&acked)).min(self.upstream.unwrap_or(UNLIMITED));
         let degraded = self.is_degraded();
         let marks = &mut self.marks;
         let reach = if degraded { by_log } else { by_log.min(by_members) };
@@ -224,10 +224,7 @@ impl Leader {
 
     /// Counts the in-sync members, and blocks, degrades or restores accordingly.
     fn judge_attendance(&mut self, now_ms: u64, out: &mut Vec<LeaderAction>) {
-        let in_sync = |members: &std::collections::BTreeSet<NodeId>| {
-            let known = members.iter().filter_map(|node| self.followers.get(node));
-            known.filter(|progress| progress.is_in_sync()).count()
-        };
+        let in_sync = |node| self.followers.get(&node).is_some_and(Progress::is_in_sync);
         // Absent members will be dropped soon if others are in sync.
         let enough = self.rules.is_met_by(in_sync) || self.can_drop_absent();
         let covered = self.rules.commit_reach(acked_by(&self.followers)) >= self.marks.commit;

@@ -178,7 +178,7 @@ impl Nemesis {
 }
 
 /// Whether a majority of the voters keeps its disks if one more is lost.
-fn can_lose_voter(cluster: &Cluster) -> bool {
+pub(super) fn can_lose_voter(cluster: &Cluster) -> bool {
     let agreed = &cluster.checker.agreed;
     let Some(newest) = agreed.newest() else { return false };
     let mut views =

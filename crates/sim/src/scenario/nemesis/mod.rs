@@ -5,6 +5,7 @@
 mod losses;
 mod network;
 mod partial;
+mod zones;
 
 use trefoil_log::FaultDisk;
 
@@ -12,7 +13,7 @@ use super::cluster::Cluster;
 use super::plan::Focus;
 use crate::world::{Host, MS, Micros, NEVER};
 #[cfg(test)]
-pub(super) use network::isolate_until;
+pub(super) use network::{isolate_until, partition_until};
 
 /// A fault that waits for a log message.
 #[derive(Clone, Copy, Debug)]
@@ -141,6 +142,7 @@ impl Nemesis {
             }
             Some(Focus::LaggingFollowers) => return self.stall_applier(cluster, any),
             Some(Focus::Races) => return self.isolate_primary(cluster),
+            Some(Focus::Zones) => return self.strike_zone(cluster, host),
             None => {}
         }
         match cluster.world.rng.below(16) {

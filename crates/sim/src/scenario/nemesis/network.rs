@@ -104,6 +104,19 @@ pub(in crate::scenario) fn isolate_until(cluster: &mut Cluster, host: Host, unti
     cluster.note(name, host);
 }
 
+/// Cuts the machines of `side` off from the others.
+pub(in crate::scenario) fn partition_until(
+    cluster: &mut Cluster,
+    side: &[Host],
+    until: Micros,
+    name: &'static str,
+) {
+    block(cluster, Traffic::All, until, name, |from, to| {
+        side.contains(&from) != side.contains(&to)
+    });
+    cluster.note(name, side[0]);
+}
+
 /// Blocks the routes that `is_hit` selects, and returns `name`.
 fn block(
     cluster: &Cluster,

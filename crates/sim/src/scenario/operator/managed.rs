@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use trefoil_clock::NodeId;
 use trefoil_cluster::control::ControlView;
-use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, Granted};
+use trefoil_cluster::state::{DEFAULT_KEYSPACE, Failover, Granted, Preference};
 use trefoil_log::FaultDisk;
 use trefoil_replica::control::recover::recover_cluster;
 
@@ -118,6 +118,9 @@ fn configure(cluster: &Cluster, host: Host, view: &ControlView) -> Option<Order>
         _ if plan.fails_over_quickly && view.state.timers.changes == 0 => {
             "KEYSPACE ALTER default failover-timeout 500".to_owned()
         }
+        _ if view.state.placement.leader_zones.is_empty() => {
+            format!("KEYSPACE ALTER default leader-zones {}", plan.leader_zones?)
+        }
         _ => return None,
     };
     Some((host, line))
@@ -185,14 +188,16 @@ fn fail_over(
         .host_of(shard.leader)
         .and_then(|it| reach(cluster, it))
         .is_some_and(|it| it.replication.is_leading());
-    if shard.granted == Granted::Yes && leads {
+    if shard.granted == Granted::Yes && leads && view.state.placement.interim.is_empty() {
         return None;
     }
     let electable: Vec<NodeId> = shard.electable.difference(lost).copied().collect();
     let plan = &cluster.plan;
-    let needs_choice = plan.is_failover_manual || plan.far_from < plan.nodes;
-    let needed = if needs_all_reports { shard.electable.len() } else { shard.reports_needed() };
-    let lacks_reports = electable.len() < needed;
+    let is_barred = |node: &NodeId| view.state.preference(*node) == Preference::Barred;
+    let needs_choice =
+        plan.is_failover_manual || plan.far_from < plan.nodes || electable.iter().all(is_barred);
+    let lacks_reports = !view.state.is_election_quorum(shard, |node| electable.contains(&node))
+        || needs_all_reports && electable.len() < shard.electable.len();
     let to = cluster.world.rng.pick(&electable).copied().filter(|_| !lacks_reports);
     (needs_choice || lacks_reports).then(|| request_failover(cluster, host, to, lacks_reports))
 }

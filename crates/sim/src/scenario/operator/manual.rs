@@ -111,7 +111,7 @@ fn has_witness(cluster: &Cluster, reports: &[(Position, Host)]) -> bool {
         || match members.acks {
             Acks::Async => !cluster.plan.alters_policy,
             Acks::SemiSync(k) => missing < k as usize,
-            Acks::Sync => missing < members.nodes.len(),
+            Acks::Sync | Acks::CrossZone => missing < members.nodes.len(),
         }
 }
 

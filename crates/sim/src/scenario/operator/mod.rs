@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use trefoil_clock::{EpochTable, NodeId};
 use trefoil_node::node::Node;
-use trefoil_replication::single_leader::{AckPolicy, OnLost};
+use trefoil_replication::single_leader::{AckPolicy, Acks, OnLost};
 
 use super::Topology;
 use super::cluster::Cluster;
@@ -100,11 +100,16 @@ impl Operator {
                 cluster.world.now + cluster.world.rng.below(2 * cluster.plan.action_gap);
             if cluster.plan.alters_policy && cluster.world.rng.one_in(3) {
                 self.policy = draw_policy(cluster.plan.data_nodes(), &mut cluster.world.rng);
+                if cluster.plan.topology == Topology::Zones && cluster.world.rng.one_in(2) {
+                    self.policy.acks = Acks::CrossZone;
+                }
             }
         }
         let order = match cluster.plan.topology {
             Topology::Manual => self.tend_manual(cluster, stage, acts),
-            Topology::Managed | Topology::Sharded => self.tend_managed(cluster, stage, acts),
+            Topology::Managed | Topology::Zones | Topology::Sharded => {
+                self.tend_managed(cluster, stage, acts)
+            }
             Topology::Regions | Topology::Leaderless => self.tend_members(cluster, stage, acts),
         };
         let Some((host, line)) = order.or_else(|| snapshot(cluster, stage)) else { return };

@@ -2,6 +2,7 @@
 
 mod failover;
 mod partial;
+mod placement;
 mod recovery;
 
 use trefoil_clock::{NodeId, ShardId};
@@ -40,13 +41,17 @@ impl Script {
             restart_after: MS,
             ..Plan::draw(Topology::Managed, &mut rng)
         };
+        Script::of(plan, rng)
+    }
+
+    fn of(plan: Plan, rng: Rng) -> Script {
         let mut cluster = Cluster::new(plan, World::new(rng, Keep::Hash));
         cluster.world.network.lock().datagram_losses = 0;
         for machine in &mut cluster.world.machines {
             machine.config.control = ControlOptions::default();
         }
         let mut script = Script { cluster, logged: Vec::new() };
-        script.wait(3_000, |it| it.cluster.complaint().is_none());
+        script.wait(10_000, |it| it.cluster.complaint().is_none());
         // The Raft leadership moves away from the shard's leader.
         script.run(10_000);
         script.logged.clear();

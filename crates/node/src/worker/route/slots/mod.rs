@@ -50,7 +50,7 @@ impl Worker {
         let table = Arc::clone(self.slots.table.as_ref()?);
         let map = Map { table: &table, forwards: session.choose_routing(&self.node.settings) };
         self.writer.scans_all_shards = map.forwards && kind == Kind::Scan && !is_queued;
-        if let Some(error) = keys::refusal(entry, args) {
+        if let Some(error) = keys::refusal(entry, args).or_else(|| closed(&table, entry, args)) {
             return Some(Route::refuse(error));
         }
         if matches!(kind, Kind::End | Kind::Unwatch) && !is_queued {
@@ -179,6 +179,14 @@ impl Worker {
             return Some("TRYAGAIN slots are moving between shards");
         }
         let foreign = (!self.serves_keys(entry, args)).then_some(NOT_LOCAL);
-        keys::refusal(entry, args).or(foreign)
+        keys::refusal(entry, args).or(foreign).or_else(|| closed(table, entry, args))
     }
+}
+
+/// Refuses a command on slots that are being restored, which would see only a part of their keys.
+fn closed(table: &SlotTable, entry: &Entry, args: Args<'_>) -> Option<&'static str> {
+    let closed =
+        table.closed.as_ref().filter(|_| !matches!(entry.spec.name, "restore" | "unlink"))?;
+    let is_closed = slots(entry, args).any(|slot| closed.has_slot(slot));
+    is_closed.then_some("TRYAGAIN this slot is being restored from a backup; nothing was done")
 }

@@ -1,0 +1,189 @@
+//! Which further failures the cluster would survive now. Nodes that are already down count as failed.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use trefoil_replication::single_leader::Acks;
+
+use super::{Group, Health, Keyspace, Member, Node, Status};
+
+/// The worst outcome of one kind of failure.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Tolerance {
+    /// `any node`, `any 2 nodes` or `zone NAME`.
+    pub failure: String,
+    /// Whether all keys would stay readable and writable without an operator.
+    pub available: bool,
+    /// Whether every acknowledged write would survive the loss of those disks.
+    pub lossless: bool,
+    /// Why the service would stop.
+    pub reason: Option<String>,
+}
+
+#[derive(Default)]
+struct Outcome {
+    outage: Option<String>,
+    may_lose: bool,
+}
+
+impl Outcome {
+    /// Stops looking once both parts are as bad as they can be.
+    fn worst(outcomes: impl Iterator<Item = Outcome>) -> Outcome {
+        let mut worst = Outcome::default();
+        for Outcome { outage, may_lose } in outcomes {
+            worst =
+                Outcome { outage: worst.outage.or(outage), may_lose: worst.may_lose || may_lose };
+            if worst.outage.is_some() && worst.may_lose {
+                break;
+            }
+        }
+        worst
+    }
+}
+
+/// The ids of the nodes that are down or fail.
+type Down<'a> = BTreeSet<&'a str>;
+
+/// The size of the read and write quorums, in leaderless mode.
+pub(super) type Quorums = Option<(usize, usize)>;
+
+pub(super) fn tolerance(status: &Status, groups: &[Group], quorums: Quorums) -> Vec<Tolerance> {
+    let members: Vec<&Member> = groups.iter().flat_map(|group| &group.members).collect();
+    let is_replica =
+        |node: &Node| members.iter().any(|it| it.node == node.node && it.kind == "read-replica");
+    let (up, down): (Vec<&Node>, Vec<&Node>) =
+        status.nodes.iter().filter(|node| !is_replica(node)).partition(|node| node.is_reachable());
+    let is_known = match status.mode.as_str() {
+        "leaderless" => quorums.is_some(),
+        "multi-leader" => true,
+        _ => status.local.managed,
+    };
+    if !is_known || up.len() + down.len() < 2 {
+        return Vec::new();
+    }
+    let after = |failed: &[&Node]| {
+        let down: Down<'_> = down.iter().chain(failed).map(|node| node.node.as_str()).collect();
+        match quorums {
+            Some(quorums) => of_quorums(status, &down, quorums),
+            None => {
+                Outcome::worst(groups.iter().map(|group| of_group(status, group, &members, &down)))
+            }
+        }
+    };
+    let mut rows =
+        vec![("any node".to_owned(), Outcome::worst(up.iter().map(|node| after(&[node]))))];
+    if up.len() > 2 {
+        let pairs = (0..up.len()).flat_map(|one| (0..one).map(move |other| (one, other)));
+        rows.push((
+            "any 2 nodes".into(),
+            Outcome::worst(pairs.map(|(a, b)| after(&[up[a], up[b]]))),
+        ));
+    }
+    let zones: BTreeSet<(String, String)> = up.iter().map(|node| zone(status, node)).collect();
+    for place @ (region, name) in zones.iter().filter(|(_, name)| !name.is_empty()) {
+        let failed = Vec::from_iter(up.iter().copied().filter(|node| zone(status, node) == *place));
+        let separator = if region.is_empty() { "" } else { "/" };
+        rows.push((format!("zone {region}{separator}{name}"), after(&failed)));
+    }
+    let stopped =
+        (status.health == Health::Down).then(|| "some keys are unavailable already".to_owned());
+    let row = |(failure, Outcome { outage, may_lose })| {
+        let reason = outage.or_else(|| stopped.clone());
+        Tolerance { failure, available: reason.is_none(), lossless: !may_lose, reason }
+    };
+    rows.into_iter().map(row).collect()
+}
+
+/// A node's region and zone. A leaderless node has its zone in its name.
+fn zone(status: &Status, node: &Node) -> (String, String) {
+    match status.mode.as_str() {
+        "leaderless" => (String::new(), node.name.split_once('/').map_or("", |it| it.0).into()),
+        _ => (node.region.clone(), node.zone.clone()),
+    }
+}
+
+fn of_quorums(status: &Status, down: &Down<'_>, (r, w): (usize, usize)) -> Outcome {
+    let of_shard = |replicas: Vec<&Node>| {
+        let failed = replicas.iter().filter(|node| down.contains(node.node.as_str())).count();
+        let (left, needed) = (replicas.len() - failed, r.max(w));
+        let outage = (left < needed)
+            .then(|| format!("some keys have {left} of the {needed} replicas that r and w need"));
+        Outcome { outage, may_lose: failed >= w }
+    };
+    let Some(placement) = &status.placement else { return of_shard(status.nodes.iter().collect()) };
+    let replicas = |names: &BTreeSet<String>| {
+        status.nodes.iter().filter(|it| names.contains(&it.name)).collect()
+    };
+    Outcome::worst(placement.shards.iter().map(|shard| of_shard(replicas(&shard.serving))))
+}
+
+fn of_group(status: &Status, group: &Group, members: &[&Member], down: &Down<'_>) -> Outcome {
+    let shard = status.sharding.as_ref().zip(group.shard).and_then(|(map, id)| map.shard(id));
+    if shard.is_some_and(|shard| shard.slot_count == 0) {
+        return Outcome::default();
+    }
+    let is_up = |member: &&Member| !down.contains(member.node.as_str());
+    let is_electable = |member: &&Member| member.electable || member.leads;
+    let (up, missing): (Vec<&Member>, Vec<&Member>) =
+        group.members.iter().filter(is_electable).partition(is_up);
+    let keyspace = group.keyspaces.first().cloned().unwrap_or_default();
+    let zones: Vec<_> = missing.iter().map(|it| (&it.region, &it.zone)).collect();
+    let rule = Acks::parse(&keyspace.rule).unwrap_or(Acks::Async);
+    let is_complete = rule.survives_without(up.len() + missing.len(), &zones);
+    let keeps_leader = up.iter().any(|member| member.leads);
+    let voters = &group.control.voters;
+    let votes =
+        members.iter().copied().filter(is_up).filter(|it| voters.contains(&it.node)).count();
+    // A node in another region cannot be elected, and may be ahead of those that can.
+    let region = group.members.iter().find(|it| it.leads).map(|it| &it.region);
+    let is_foreign = |it: &&&Member| {
+        group.control.leader_zones.is_empty() && region.is_some_and(|own| *own != it.region)
+    };
+    let passed_over: Vec<_> =
+        (up.iter().filter(is_foreign).chain(&missing)).map(|it| (&it.region, &it.zone)).collect();
+    let may_be_behind = is_complete
+        && rule != Acks::Async
+        && !rule.survives_without(up.len() + missing.len(), &passed_over);
+    let obstacle = match group.managed {
+        true if 2 * votes <= voters.len() => Some("no majority of the voters"),
+        _ if keeps_leader => None,
+        true => obstacle_to_election(&keyspace, &up, missing.len(), is_complete)
+            .or(may_be_behind.then_some("a node in another region may have the newest writes")),
+        false => Some("no node can take over"),
+    };
+    let outage =
+        obstacle.or_else(|| (!can_commit(&keyspace, &up)).then_some("too few followers for acks"));
+    let separator = if group.name.is_empty() { "" } else { ": " };
+    Outcome {
+        outage: outage.map(|text| format!("{}{separator}{text}", group.name)),
+        may_lose: !keeps_leader && !is_complete,
+    }
+}
+
+/// `missing` counts the electable nodes that are not `up`, including the leader.
+fn obstacle_to_election(
+    keyspace: &Keyspace,
+    up: &[&Member],
+    missing: usize,
+    is_complete: bool,
+) -> Option<&'static str> {
+    let (reported, followers) = (up.len(), (up.len() + missing).saturating_sub(1));
+    let needed = if keyspace.max_loss.is_some() { followers } else { followers.div_ceil(2) };
+    let accepts_loss = keyspace.rule == "async" && reported >= needed.max(1);
+    if keyspace.failover.as_deref() == Some("manual") {
+        Some("failover is manual")
+    } else if !is_complete && !accepts_loss {
+        Some("too few electable nodes for an election")
+    } else {
+        (!up.iter().any(|member| member.may_lead)).then_some("no remaining node may lead")
+    }
+}
+
+/// Whether a leader among `up` could acknowledge writes.
+fn can_commit(keyspace: &Keyspace, up: &[&Member]) -> bool {
+    let acks = Acks::parse(&keyspace.acks).unwrap_or(Acks::Async);
+    let is_spread = up.iter().any(|it| (&it.region, &it.zone) != (&up[0].region, &up[0].zone));
+    keyspace.on_lost_acks == "degrade"
+        || acks.needed(up.len().saturating_sub(1)).is_some()
+            && (acks != Acks::CrossZone || is_spread)
+}

@@ -1,0 +1,36 @@
+"""Runs a test's scenario in new user, mount, PID and network namespaces.
+
+The scenario needs no privileges, cannot reach or change the machine's network, and leaves nothing behind.
+"""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+UNSHARE = ["unshare", "--user", "--map-root-user", "--mount", "--net", "--pid", "--fork", "--kill-child"]
+
+
+def run_isolated(script: str, *arguments: object, seconds: int = 240) -> None:
+    environment = os.environ | {"PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"}
+    probe = ["env", *UNSHARE, "ip", "link", "add", "type", "veth"]
+    ran = subprocess.run(probe, env=environment, capture_output=True, text=True)
+    if ran.returncode:
+        pytest.fail(
+            f"cannot create network namespaces: {ran.stderr.strip()}\n"
+            "This test needs util-linux, iproute2 and unprivileged user namespaces. Ubuntu 24.04 restricts them "
+            "with kernel.apparmor_restrict_unprivileged_userns, and Docker with its default seccomp profile. "
+            "To run the other tests, set PYTEST_ADDOPTS='-k \"not test_namespaces\"'."
+        )
+    words = [*UNSHARE, sys.executable, script, *map(str, arguments)]
+    subprocess.run(words, env=environment, check=True, timeout=seconds)
+
+
+def run(*lines: str) -> None:
+    for line in lines:
+        subprocess.run(line.split(), check=True)
+
+
+def inside(name: str, *lines: str) -> None:
+    run(*(f"nsenter --net=/run/netns/{name} {line}" for line in lines))

@@ -1,0 +1,175 @@
+"""Replacing a lost shard, capacity checks, and the smallest clusters."""
+
+import shutil
+
+import pytest
+from backups import archived, archiving, backup
+from clusters import fill, node, until  # noqa: F401
+from live_members import Load, fleet, settle, trefoil  # noqa: F401
+from peer_network import members, node_id
+from sharded import error_of, forwarding, sharded  # noqa: F401
+from status_api import healthy, world  # noqa: F401
+from zones import in_zones, leads, settled
+
+pytestmark = pytest.mark.trefoil
+
+
+def replace_shard(cluster, *words, code=0):
+    return trefoil("cluster", "replace-shard", *words, "-p", cluster.leader(0).port, code=code)
+
+
+def lose_shard(cluster, shard):
+    lost = cluster.members(shard)
+    for one in lost:
+        one.kill()
+    until(lambda: "nothing was changed" in replace_shard(cluster, shard, code=None), "a shard known to be lost")
+    return lost
+
+
+def test_a_destroyed_shard_is_restored_from_its_backup_while_the_others_serve(sharded, tmp_path):
+    cluster = sharded(3, 2, **archiving(tmp_path / "backups"))
+    entry, tags = cluster.leader(0), [cluster.key_in(shard) for shard in range(3)]
+    client = forwarding(entry)
+    keys = [f"{{{tags[2]}}}:{at}" for at in range(500)]
+    client.mset({key: key for key in keys})
+    client.hset(f"{{{tags[2]}}}:hash", "field", "value")
+    client.expire(f"{{{tags[2]}}}:hash", 10_000)
+    archived(cluster.leader(2))
+    assert "running" in replace_shard(cluster, 2, "--force", code=1)
+
+    first = Load([cluster.leader(0)], reads_back=True, prefix=f"{{{tags[0]}}}")
+    second = Load([cluster.leader(1)], reads_back=True, prefix=f"{{{tags[1]}}}")
+    with first, second:
+        for one in lose_shard(cluster, 2):
+            shutil.rmtree(one.data)
+        preview = replace_shard(cluster, 2, "--from", tmp_path / "backups", code=1)
+        assert "The backup has 501 keys" in preview
+        assert "no backups" in replace_shard(cluster, 2, "--from", tmp_path, "--force", code=1)
+        heir = entry.ask("CLUSTER", "ADD-SHARD", 2)
+        for _ in range(2):
+            cluster.join(shard=heir)
+        assert "Restored 501 keys" in replace_shard(cluster, 2, "--from", tmp_path / "backups", "--force")
+        assert until(lambda: client.mget(keys)) == [key.encode() for key in keys]
+        assert 0 < client.ttl(f"{{{tags[2]}}}:hash") <= 10_000
+    for load in (first, second):
+        assert load.errors == []
+        load.assert_kept(load.nodes)
+    until(lambda: trefoil("status", "-p", entry.port, code=None).startswith("HEALTHY"), "a healthy cluster")
+
+
+def test_a_surviving_read_replica_is_saved_and_restored_where_it_fits(sharded, tmp_path):
+    cluster = sharded(3, 1)
+    heir, lost, key = cluster.leader(1), cluster.leader(2), cluster.key_in(2)
+    replica = cluster.join(shard=2, member_kind="read-replica")
+    lost.ask("SET", key, "x" * 5_000_000)
+    until(lambda: replica.local().strlen(key))
+    lost.kill()
+    until(lambda: "trefoil backup create" in replace_shard(cluster, 2, "--force", code=1), "a refusal")
+    backup("create", "-p", replica.port, "--to", tmp_path / "saved")
+    lose_shard(cluster, 2)
+
+    heir.ask("CONFIG", "SET", "maxmemory", "4mb")
+    words = [2, "--with", 1, "--from", tmp_path / "saved", "--force"]
+    assert "would not fit" in replace_shard(cluster, *words, code=1)
+    heir.ask("CONFIG", "SET", "maxmemory", "0")
+    assert "Restored 1 keys" in replace_shard(cluster, *words)
+    assert until(lambda: heir.ask("STRLEN", key)) == 5_000_000
+
+
+def test_an_interrupted_replacement_keeps_the_slots_closed_and_leaves_no_keys(sharded):
+    cluster = sharded(3, 1)
+    heir, own, key = cluster.leader(1), cluster.key_in(1), cluster.key_in(2)
+    heir.ask("SET", own, "kept")
+    lose_shard(cluster, 2)
+    heir.ask("CLUSTER", "REPLACE-SHARD", 2, "WITH", 1, "FORCE")
+    until(lambda: heir.one(db=3).restore(key, 0, heir.one().dump(own)))
+    assert "being restored" in error_of(heir.one(), "GET", key)
+    assert "replace-shard 2" in trefoil("status", "-p", heir.port, code=None)
+    replace_shard(cluster, 2, "--force")
+    assert until(lambda: heir.one(db=3).set(key, "new", nx=True))
+    assert heir.ask("GET", own) == b"kept"
+
+
+def test_the_nodes_of_a_replaced_shard_are_fenced(sharded):
+    cluster = sharded(3, 1)
+    key, client = cluster.key_in(2), forwarding(cluster.leader(0))
+    client.set(key, "old")
+    (old,) = lose_shard(cluster, 2)
+    assert "All keys in these slots are lost" in replace_shard(cluster, 2, "--with", 1, "--force")
+    assert until(lambda: client.set(key, "new", nx=True))
+    old.becomes_ready = lambda: True
+    old.start()
+    assert old.process.wait(60) == 1
+    old.start()
+    assert old.process.wait(60) == 1
+    assert client.get(key) == b"new"
+
+
+def test_a_shard_is_not_removed_if_its_keys_would_not_fit(sharded):
+    cluster = sharded(2, 1, maxmemory="48mb")
+    with cluster.client() as client:
+        for at in range(600):
+            client.set(f"key:{at}", "x" * 100_000)
+    port = cluster.nodes[0].port
+    until(lambda: all(one.info("memory")["used_memory"] > 25 << 20 for one in cluster.nodes))
+    refused = trefoil("cluster", "remove-shard", 1, "-p", port, code=1)
+    assert "would not fit" in refused and "maxmemory is 48.0mb" in refused
+    assert not any(row["draining"] for row in cluster.status()["shards"])
+    cluster.nodes[0].ask("CONFIG", "SET", "maxmemory", "200mb")
+    until(lambda: "would not fit" not in trefoil("cluster", "remove-shard", 1, "-p", port, code=None))
+    assert cluster.nodes[0].ask("DBSIZE") == 600
+
+
+def test_a_leaderless_node_is_not_removed_or_added_if_the_data_would_not_fit(fleet):
+    nodes = fleet.bootstrap("abc", mode="leaderless", n=2, maxmemory="48mb")
+    fill(nodes[0], 500, size=100_000)
+    for words in (["cluster", "remove", "c"], ["keyspace", "alter", "default", "n=3"]):
+        refused = trefoil(*words, "-p", nodes[0].port, code=1)
+        assert "would not fit" in refused and "maxmemory is 48.0mb" in refused
+    assert nodes[0].ask("SET", "k", "v")
+
+    for one in nodes:
+        one.ask("CONFIG", "SET", "maxmemory", "200mb")
+    trefoil("cluster", "remove", "c", "-p", nodes[0].port)
+    settle(nodes[:2])
+    assert nodes[1].ask("SET", "k", "w")
+
+
+@pytest.mark.parametrize("survivor", [0, 2])
+def test_a_cluster_shrinks_from_three_nodes_to_one(world, survivor):
+    nodes = in_zones(world, "   ")
+    last = nodes[survivor]
+    fill(last, 100)
+
+    def is_gone(one):
+        return node_id(one) not in [row["node"] for row in members(last)]
+
+    for one in nodes:
+        if one is not last:
+            assert one.terminate() == 0
+            until(lambda one=one: trefoil("cluster", "remove", node_id(one), "-p", last.port, code=None) and is_gone(one))
+            until(lambda: last.ask("SET", "probe", 1), "a write")
+    last.kill()
+    last.start()
+    leads(last)
+    assert (len(members(last)), last.ask("DBSIZE")) == (1, 101)
+    healthy(last, 1)
+
+
+def test_either_node_of_a_pair_can_be_stopped_after_a_handover(world):
+    nodes = in_zones(world, "  ")
+    for at, (stopped, serving) in enumerate([nodes, nodes[::-1]]):
+        trefoil("failover", "--to", node_id(serving), "-p", stopped.port)
+        stopped.kill()
+        fill(serving, 100, prefix=at)
+        serving.kill()
+        serving.start()
+        leads(serving)
+        stopped.start()
+        settled(nodes)
+    assert nodes[1].terminate() == 0
+    nodes[1].start()
+    settled(nodes)
+    assert nodes[0].terminate() == 0
+    leads(nodes[1])
+    assert nodes[1].ask("DBSIZE") == 201
