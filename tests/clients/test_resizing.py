@@ -62,7 +62,7 @@ def test_a_surviving_read_replica_is_saved_and_restored_where_it_fits(sharded, t
     heir, lost, key = cluster.leader(1), cluster.leader(2), cluster.key_in(2)
     replica = cluster.join(shard=2, member_kind="read-replica")
     lost.ask("SET", key, "x" * 5_000_000)
-    until(lambda: replica.local().strlen(key))
+    until(lambda: replica.end() >= lost.end())
     lost.kill()
     until(lambda: "trefoil backup create" in replace_shard(cluster, 2, "--force", code=1), "a refusal")
     backup("create", "-p", replica.port, "--to", tmp_path / "saved")
@@ -83,7 +83,8 @@ def test_an_interrupted_replacement_keeps_the_slots_closed_and_leaves_no_keys(sh
     lose_shard(cluster, 2)
     heir.ask("CLUSTER", "REPLACE-SHARD", 2, "WITH", 1, "FORCE")
     until(lambda: heir.one(db=3).restore(key, 0, heir.one().dump(own)))
-    assert "being restored" in error_of(heir.one(), "GET", key)
+    for words in (["GET", key], ["SET", key, 1], ["MGET", key], ["EVAL", "return 1", 1, key]):
+        assert "being restored" in error_of(heir.one(), *words)
     assert "replace-shard 2" in trefoil("status", "-p", heir.port, code=None)
     replace_shard(cluster, 2, "--force")
     assert until(lambda: heir.one(db=3).set(key, "new", nx=True))
@@ -141,19 +142,25 @@ def test_a_cluster_shrinks_from_three_nodes_to_one(world, survivor):
     last = nodes[survivor]
     fill(last, 100)
 
-    def is_gone(one):
+    def remove(one):
+        trefoil("cluster", "remove", node_id(one), "-p", last.port, code=None)
         return node_id(one) not in [row["node"] for row in members(last)]
 
     for one in nodes:
         if one is not last:
             assert one.terminate() == 0
-            until(lambda one=one: trefoil("cluster", "remove", node_id(one), "-p", last.port, code=None) and is_gone(one))
+            until(lambda one=one: remove(one))
             until(lambda: last.ask("SET", "probe", 1), "a write")
-    last.kill()
-    last.start()
-    leads(last)
+    for stop in (last.kill, last.terminate):
+        stop()
+        last.start()
+        leads(last)
     assert (len(members(last)), last.ask("DBSIZE")) == (1, 101)
     healthy(last, 1)
+    shutil.rmtree(nodes[1].data)
+    nodes[1].options["join"] = f"127.0.0.1:{last.peer_port}"
+    nodes[1].start()
+    healthy(last, 2)
 
 
 def test_either_node_of_a_pair_can_be_stopped_after_a_handover(world):

@@ -173,12 +173,10 @@ impl fmt::Display for Event {
             Event::VoterAdded(node) => write!(f, "node {node} is now a voter"),
             Event::VoterRemoved(node) => write!(f, "node {node} is no longer a voter"),
             Event::Replaced { node, by } => write!(f, "node {by} has replaced node {node}"),
-            Event::Fenced { by } => {
-                write!(
-                    f,
-                    "the cluster at {by} was recovered without this node, or has replaced its shard"
-                )
-            }
+            Event::Fenced { by } => write!(
+                f,
+                "the cluster at {by} was recovered without this node, or has replaced its shard"
+            ),
             Event::OldCopy(node) => write!(
                 f,
                 "ignoring node {node}: its data directory is an old copy; remove the node and \

@@ -191,6 +191,12 @@ KEYSPACES
 name      leader     epoch       electable                       acks                               failover    fsync      keys
 default   11000000   4, 61 s old   11000000 22000000 (1 to elect)   semi-sync:1 received, else block   automatic   everysec   5
 
+FAULT TOLERANCE
+loss of       acknowledged writes   service
+any node      kept                  stops: too few followers for acks
+any 2 nodes   may be lost           stops: no majority of the voters
+zone eu/a     may be lost           stops: no majority of the voters
+
 CURRENT GUARANTEES
 writes are accepted; acknowledged by the own log and followers
 - P4: an acknowledged write survives the loss of the leader

@@ -192,7 +192,7 @@ fn event_of(command: &Command, state: &ControlState) -> Option<Event> {
         | Command::Confirm(..)
         | Command::SetLeaderZones(_)
         | Command::SetPriority(..)
-        | Command::RelaxPolicy
+        | Command::StayManaged
         | Command::Synced { .. } => None,
     }
 }

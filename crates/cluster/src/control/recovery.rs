@@ -52,7 +52,8 @@ impl Recovery {
     /// The node cannot serve the cluster's data.
     pub fn plan(identity: Identity, log: &Start, wall_ms: u64) -> Result<Recovery, RecoveryError> {
         let before = replay(log)?;
-        let own = before.members.get(&identity.node).filter(|_| before.is_managed());
+        let is_member = before.is_managed() || log.belongs_to_others(identity.node);
+        let own = before.members.get(&identity.node).filter(|_| is_member);
         let own = own.ok_or(RecoveryError::NotMember)?;
         if !own.kind.has_data() || identity.cluster != before.cluster || before.is_retired(own.node)
         {

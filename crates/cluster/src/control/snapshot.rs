@@ -11,13 +11,19 @@ use crate::state::{ControlState, LostShards, Placement, Timers};
 const VERSION: u8 = 3;
 
 /// The state that only commands of feature level 0.3 change.
-type Level3 = (Timers, BTreeMap<ShardId, Epoch>, Placement, LostShards);
+type Level3 = (Timers, BTreeMap<ShardId, Epoch>, Placement, LostShards, bool);
 
 /// Uses version 2, which 0.2.0 can read, until a command of feature level 0.3 has been applied.
 pub(super) fn encode(state: &ControlState) -> Vec<u8> {
     let v2 = (state, state.incarnation, &state.sharding);
     let ControlState { timers, lossless_from, placement, lost_shards, .. } = state;
-    let v3: Level3 = (*timers, lossless_from.clone(), placement.clone(), lost_shards.clone());
+    let v3: Level3 = (
+        *timers,
+        lossless_from.clone(),
+        placement.clone(),
+        lost_shards.clone(),
+        state.stays_managed,
+    );
     let bytes = if v3 == Level3::default() {
         postcard::to_extend(&v2, vec![2])
     } else {
@@ -35,12 +41,12 @@ pub(super) fn decode(bytes: &[u8]) -> Option<ControlState> {
         2 | VERSION => postcard::take_from_bytes(rest).ok()?,
         _ => return None,
     };
-    let ((timers, lossless_from, placement, lost_shards), rest) = match version {
+    let ((timers, lossless_from, placement, lost_shards, stays_managed), rest) = match version {
         VERSION => postcard::take_from_bytes(rest).ok()?,
         _ => (Level3::default(), rest),
     };
     let state = ControlState { incarnation, sharding, timers, lossless_from, ..state };
-    rest.is_empty().then_some(ControlState { placement, lost_shards, ..state })
+    rest.is_empty().then_some(ControlState { placement, lost_shards, stays_managed, ..state })
 }
 
 #[cfg(test)]
@@ -79,11 +85,12 @@ mod tests {
                 interim: [ShardId(1)].into(),
             },
             lost_shards: LostShards { fenced: [NodeId(6)].into(), closed: BTreeMap::new() },
+            stays_managed: true,
             ..old.clone()
         };
         let v2 = encode(&old);
         assert_eq!(v2[0], 2);
-        let placement = [1, 1, b'a', 1, 5, 0, 1, 1, 1, 6, 0];
+        let placement = [1, 1, b'a', 1, 5, 0, 1, 1, 1, 6, 0, 1];
         let v3 = [&[3], &v2[1..], &[0xb8, 0x17, 0xf0, 0x2e, 2, 1, 1, 9], &placement].concat();
         assert_eq!(encode(&new), v3);
         assert_eq!(decode(&v3), Some(new));

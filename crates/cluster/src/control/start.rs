@@ -44,8 +44,11 @@ impl Control {
     #[must_use]
     pub fn is_managed_in(log: &Start) -> bool {
         let state = log.snapshot.as_ref().and_then(|kept| snapshot::decode(&kept.data));
-        state
-            .is_some_and(|state| state.incarnation.count > 0 || !state.sharding.assigned.is_empty())
+        state.is_some_and(|state| {
+            state.stays_managed
+                || state.incarnation.count > 0
+                || !state.sharding.assigned.is_empty()
+        })
     }
 
     /// Resumes from the stored log, or founds a cluster of one.

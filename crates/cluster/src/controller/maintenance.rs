@@ -148,14 +148,14 @@ impl Controller {
         let is_demoted = |node: &NodeId, _: &mut _| is_settled && !input.config.is_voter(*node);
         for (node, id) in self.maintenance.leaving.extract_if(.., is_demoted) {
             self.maintenance.left.insert(node, input.now_ms.saturating_add(LINGER_MS));
+            if input.level >= FeatureLevel::V0_3 && !input.state.stays_managed {
+                let command = Command::StayManaged;
+                out.push(Decision::Propose { command, purpose: Purpose::Maintenance });
+            }
             out.push(Decision::Propose {
                 command: Command::Leave(node),
                 purpose: Purpose::Asked(id),
             });
-            if input.level >= FeatureLevel::V0_3 {
-                let command = Command::RelaxPolicy;
-                out.push(Decision::Propose { command, purpose: Purpose::Maintenance });
-            }
         }
         self.maintenance.left.retain(|_, until_ms| *until_ms > input.now_ms);
     }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use trefoil_clock::{Epoch, FeatureLevel, NodeId};
+use trefoil_replication::single_leader::Acks;
 
 use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::raft::{Config, Index};
@@ -177,29 +178,7 @@ impl Controller {
             Request::RemoveVoter(node) => self.remove_voter(input, node),
             Request::RemoveMember(node) => self.remove_member(id, input, node, out),
             Request::Electable { epoch, version, electable, acks } => {
-                let shard = asker;
-                let done = input.state.shards.get(&shard).is_some_and(|it| {
-                    it.epoch == epoch
-                        && it.version == version
-                        && it.electable == electable
-                        && it.acks == acks
-                });
-                if done {
-                    return Next::Answer(Ok(Done::Unchanged));
-                }
-                let leads = |it: &Shard| it.leader == id.node;
-                if !input.state.shards.get(&shard).is_some_and(leads) {
-                    return Next::Answer(Err(Refusal::BadElectable(id.node).into()));
-                }
-                let generation = id.generation;
-                Next::Propose(Command::Electable {
-                    shard,
-                    epoch,
-                    generation,
-                    version,
-                    electable,
-                    acks,
-                })
+                change_electable(input, id, (epoch, version), electable, acks)
             }
         }
     }
@@ -313,4 +292,27 @@ impl Controller {
         self.maintenance.leaving.insert(node, id);
         Next::Wait
     }
+}
+
+/// Proposes a leader's electable set, unless it is already in force.
+fn change_electable(
+    input: &ControllerInput<'_>,
+    id: RequestId,
+    (epoch, version): (Epoch, u64),
+    electable: BTreeSet<NodeId>,
+    acks: Acks,
+) -> Next {
+    let shard = input.state.shard_of(id.node);
+    let current = input.state.shards.get(&shard);
+    let is_done = current.is_some_and(|it| {
+        it.epoch == epoch && it.version == version && it.electable == electable && it.acks == acks
+    });
+    if is_done {
+        return Next::Answer(Ok(Done::Unchanged));
+    }
+    if current.is_none_or(|it| it.leader != id.node) {
+        return Next::Answer(Err(Refusal::BadElectable(id.node).into()));
+    }
+    let generation = id.generation;
+    Next::Propose(Command::Electable { shard, epoch, generation, version, electable, acks })
 }

@@ -124,13 +124,7 @@ impl ControlState {
                 self.sharding.on_revoked(*shard);
                 Ok(())
             }
-            Command::SetVoters(voters) => {
-                if !VOTERS_ALLOWED.contains(voters) {
-                    return Err(Refusal::BadVoters(*voters));
-                }
-                self.voters = *voters;
-                Ok(())
-            }
+            Command::SetVoters(voters) => self.set_voters(*voters),
             Command::Bar(node) => self.bar(*node),
             Command::Unbar(node) if self.is_retired(*node) => Err(Refusal::NoMember(*node)),
             Command::Unbar(node) => {
@@ -157,10 +151,8 @@ impl ControlState {
                 Ok(())
             }
             Command::SetPriority(node, priority) => self.set_priority(*node, *priority),
-            Command::RelaxPolicy => {
-                if !self.sharding.is_enabled() && self.smallest_shard() == 1 {
-                    self.keyspaces.values_mut().for_each(KeyspacePolicy::on_last_node);
-                }
+            Command::StayManaged => {
+                self.stays_managed = true;
                 Ok(())
             }
             Command::SetFailoverTimeout(timeout_ms) => {
@@ -344,7 +336,19 @@ impl ControlState {
         self.synced.remove(&node);
         self.placement.priorities.remove(&node);
         self.sharding.assigned.remove(&node);
-        self.members.remove(&node).map(|_| ()).ok_or(Refusal::NoMember(node))
+        self.members.remove(&node).ok_or(Refusal::NoMember(node))?;
+        if self.stays_managed && !self.sharding.is_enabled() && self.smallest_shard() == 1 {
+            self.keyspaces.values_mut().for_each(KeyspacePolicy::on_last_node);
+        }
+        Ok(())
+    }
+
+    fn set_voters(&mut self, voters: u8) -> Result<(), Refusal> {
+        if !VOTERS_ALLOWED.contains(&voters) {
+            return Err(Refusal::BadVoters(voters));
+        }
+        self.voters = voters;
+        Ok(())
     }
 
     fn grant(

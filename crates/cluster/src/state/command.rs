@@ -128,8 +128,8 @@ pub enum Command {
     SetLeaderZones(Vec<String>),
     /// Records a member's `replica-priority`.
     SetPriority(NodeId, u64),
-    /// Returns a default `acks` policy to `async`, if only one data node is left.
-    RelaxPolicy,
+    /// Precedes a member's removal: the cluster stays managed even if only one member is left.
+    StayManaged,
 }
 
 /// Why an epoch was revoked.

@@ -93,6 +93,10 @@ pub struct ControlState {
     /// The shards that were given up. Snapshots store them separately too.
     #[serde(skip)]
     pub lost_shards: LostShards,
+    /// Whether a member has been removed at feature level 0.3. A last member then still needs its
+    /// epochs granted, and ignores its `join` addresses. Snapshots store this separately too.
+    #[serde(skip)]
+    pub stays_managed: bool,
 }
 
 /// Identifies the last disaster recovery in a cluster's history.
@@ -122,14 +126,18 @@ impl ControlState {
             lossless_from: BTreeMap::new(),
             placement: Placement::default(),
             lost_shards: LostShards::default(),
+            stays_managed: false,
         }
     }
 
-    /// Whether epochs are granted by consensus only: the cluster has several members, was
+    /// Whether epochs are granted by consensus only: the cluster has or had several members, was
     /// recovered, or has a node outside its first shard.
     #[must_use]
     pub fn is_managed(&self) -> bool {
-        self.members.len() > 1 || self.incarnation.count > 0 || !self.sharding.assigned.is_empty()
+        self.members.len() > 1
+            || self.stays_managed
+            || self.incarnation.count > 0
+            || !self.sharding.assigned.is_empty()
     }
 
     /// Whether the shard's leader provably has every write that was acknowledged in `epoch` or later.

@@ -11,7 +11,7 @@ use trefoil_replication::single_leader::{
     FollowerOptions, LinkId, RunHead,
 };
 use trefoil_store::record::Stamp;
-use trefoil_wire::peer::{Append, Fence, Message, Offer, RefuseReason};
+use trefoil_wire::peer::{Append, Fence, Message, Offer, Publish, RefuseReason};
 
 use super::relay::Relay;
 use super::snapshots::Incoming;
@@ -229,13 +229,8 @@ impl<D: Disk> Peers<D> {
                 }
             }
             FollowerAction::Deliver { after } => {
-                let Some(Message::Publish(publish)) = current else { return };
-                self.relay_publication(*publish);
-                if publish.origin != Some(self.replica.replication.identity().node) {
-                    let kind = if publish.sharded { Kind::Shard } else { Kind::Plain };
-                    let (channel, payload) = (publish.channel.into(), publish.payload.into());
-                    self.replica.outbox.put(Posted { kind, channel, payload, after });
-                    self.deliver();
+                if let Some(Message::Publish(publish)) = current {
+                    self.take_publication(*publish, after);
                 }
             }
             FollowerAction::BeginInstall { offer, from } => {
@@ -264,6 +259,17 @@ impl<D: Disk> Peers<D> {
             FollowerAction::ProbeLost { id } => self.on_probe(id, None),
             FollowerAction::Close { reason } => self.close_leader_link(reason, current),
             FollowerAction::Event(event) => self.on_follower_event(&event),
+        }
+    }
+
+    /// Relays a published message, and delivers it unless this node's own client sent it.
+    fn take_publication(&mut self, publish: Publish<'_>, after: Lsn) {
+        self.relay_publication(publish);
+        if publish.origin != Some(self.replica.replication.identity().node) {
+            let kind = if publish.sharded { Kind::Shard } else { Kind::Plain };
+            let (channel, payload) = (publish.channel.into(), publish.payload.into());
+            self.replica.outbox.put(Posted { kind, channel, payload, after });
+            self.deliver();
         }
     }
 

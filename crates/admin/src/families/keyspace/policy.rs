@@ -255,7 +255,7 @@ mod tests {
             ("KEYSPACE ALTER default fsync no", "+OK"),
             (
                 "KEYSPACE ALTER default acks most",
-                "-ERR acks: argument must be async, semi-sync:k with k from 1 to 64, or sync",
+                "-ERR acks: argument must be async, semi-sync:k with k from 1 to 64, sync or cross-zone",
             ),
             (
                 "KEYSPACE ALTER default failover soon",

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use trefoil_clock::Lsn;
 use trefoil_cluster::sharding::Holdings;
-use trefoil_cluster::state::MemberKind;
 use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
@@ -73,7 +72,7 @@ fn describe_shard(replica: &Replica, fields: &mut Fields) {
     fields.flag("sharded", replica.sharding.is_enabled() || holdings.is_some());
     let view = replica.control_plane.view().filter(|view| view.state.sharding.is_enabled());
     let members = view.iter().flat_map(|view| view.state.members.values());
-    let data_nodes = members.filter(|member| member.kind == MemberKind::Data);
+    let data_nodes = members.filter(|member| member.kind.has_data());
     fields.list("nodes", data_nodes.map(client_address).collect());
 }
 

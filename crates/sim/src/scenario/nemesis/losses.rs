@@ -115,6 +115,13 @@ impl Nemesis {
         };
         let last =
             log.entries.last().map(|it| it.index).or(log.snapshot.as_ref().map(|it| it.index));
+        // A sole voter asks nobody for a vote, so the others cannot bar it.
+        let snapshot = log.snapshot.as_ref().map(|it| &it.config);
+        let mut configs = log.entries.iter().rev().filter_map(|it| it.config()).chain(snapshot);
+        if configs.next().is_some_and(|config| config.voters.iter().eq([&node])) {
+            self.copies[host] = None;
+            return;
+        }
         let knows = |other: Host| {
             let Some(view) =
                 cluster.world.machines[other].node().and_then(|it| it.control_plane.view())

@@ -34,7 +34,7 @@ impl Worker {
     #[inline]
     pub(in crate::worker) fn needs_routing(&self, prepared: &Prepared) -> bool {
         let Some(table) = &self.slots.table else { return false };
-        !prepared.hash.is_some_and(|hash| table.serves(hash.slot()))
+        table.closed.is_some() || !prepared.hash.is_some_and(|hash| table.serves(hash.slot()))
     }
 
     /// The version of the table that this worker routes by.
