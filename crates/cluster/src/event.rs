@@ -94,8 +94,8 @@ pub enum Event {
     VoterAdded(NodeId),
     /// A node is no longer a voter.
     VoterRemoved(NodeId),
-    /// An electable node has taken over an unreachable node's vote. The data leader should drop the
-    /// old node from the electable set, unless it is connected again.
+    /// An electable node has taken over another node's vote. The data leader should drop the old
+    /// node from the electable set, unless it is connected.
     Replaced {
         /// The former voter.
         node: NodeId,

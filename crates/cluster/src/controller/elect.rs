@@ -21,7 +21,7 @@ use super::{ControllerInput, Decision, ElectionBlocker, ShardController, Stage};
 use crate::event::Event;
 use crate::message::Resign;
 use crate::request::Force;
-use crate::state::{Command, Failover, Granted, ResignReason, Shard};
+use crate::state::{Command, Failover, Granted, Preference, ResignReason, Shard};
 
 /// A revocation that this controller knows to be committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -156,7 +156,11 @@ impl ShardController {
         waited: bool,
     ) -> ElectionRules {
         let resign = self.resigned(shard.epoch);
-        let asked = resign.and_then(|resign| resign.to);
+        // A successor that no operator has named loses its claim if it is barred in the meantime.
+        let is_unnamed = self.order.is_some_and(|order| order.to.is_none());
+        let asked = resign
+            .and_then(|resign| resign.to)
+            .filter(|&to| !is_unnamed || input.state.preference(to) != Preference::Barred);
         let policy = policy(input);
         // The requested node cannot lead if it has left the electable set since the request.
         let is_possible =

@@ -104,7 +104,13 @@ impl<N: ControlNetwork> ControlDriver<N> {
                 self.on_directive(Directive::Fence { epoch: self.node.replication.epoch() });
             }
             Event::Replaced { node, .. } if self.node.replication.is_leading() => {
-                self.command_peers(PeerCommand::Forget(*node));
+                // A vote that moves to another zone leaves a working node behind.
+                let followers = self.node.replication.followers();
+                let is_linked =
+                    followers.iter().any(|it| it.node == *node && it.silent_ms < u64::MAX);
+                if !is_linked && *node != self.own.node {
+                    self.command_peers(PeerCommand::Forget(*node));
+                }
             }
             Event::Fenced { .. } => self.jobs.push(StorageJob::Fence),
             Event::Unreadable(_) => self.halted = Some(event.clone()),

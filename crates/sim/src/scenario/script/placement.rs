@@ -76,6 +76,21 @@ fn an_allowed_node_catches_up_from_a_barred_one() {
 }
 
 #[test]
+fn a_successor_that_is_barred_during_the_handover_does_not_lead() {
+    let mut script = Script::in_zones(&["a", "b", "c"], 0);
+    assert_eq!(script.call(1, "CONFIG SET replica-priority 1"), "OK");
+    script.run(500);
+    script.pause(1, 200);
+    assert_eq!(script.call(0, "SET k v"), "OK");
+    let mut failover = script.send(0, "FAILOVER NOW");
+    script.run(20);
+    assert_eq!(script.call(2, "KEYSPACE ALTER default leader-zones c,a"), "OK");
+    script.reply(5_000, &mut failover);
+    script.wait(5_000, |it| it.is_writable(2));
+    assert!(!script.has_logged(1, "this node leads"), "{:#?}", script.logged);
+}
+
+#[test]
 fn without_an_allowed_node_the_cluster_waits_for_an_override() {
     let mut script = Script::in_zones(&["a", "b", "c"], 0);
     assert!(script.call(0, "KEYSPACE ALTER default leader-zones d").contains("no data node"));
