@@ -59,6 +59,8 @@ impl Control {
         }
         let deadline_ms = now_ms.saturating_add(order.within_ms);
         let is_aborted = order.within_ms == 0;
+        // A leader that is deposed during a handover neither resigns nor continues.
+        self.handover.take_if(|handover| handover.order.epoch != order.epoch);
         match &mut self.handover {
             Some(PendingHandover { order: last, stage }) if last.id == order.id => match stage {
                 Stage::Paused { heard_ms, deadline_ms } => {

@@ -50,6 +50,25 @@ fn a_forced_failover_to_a_dead_node_fails_and_another_node_is_elected() {
     assert_eq!(script.call(0, "SET k v"), "OK");
 }
 
+#[test]
+fn a_leader_that_was_deposed_during_a_handover_can_hand_over_later() {
+    let mut script = Script::new(1);
+    assert_eq!(script.call(0, "KEYSPACE ALTER default failover-timeout 500"), "OK");
+    script.run(3_000);
+    let (raft_leader, successor) = script.followers();
+    script.pause(successor, 100);
+    assert_eq!(script.call(0, "SET k 1"), "OK");
+    let _connection = script.send(0, &format!("FAILOVER NOW NODE {}", script.id(successor)));
+    script.run(30);
+    script.isolate(0, 700);
+    script.wait_for_successor(3_000, 0);
+    for to in [0, successor] {
+        script.run(2_000);
+        script.call(raft_leader, &format!("FAILOVER NOW NODE {}", script.id(to)));
+        script.wait(1_000, |it| it.leader() == Some(to));
+    }
+}
+
 /// Starts a handover to a node that is paused and lags. Returns the Raft leader too.
 fn stalled_handover(timeout_ms: u64) -> (Script, Host) {
     let mut script = Script::new(1);
