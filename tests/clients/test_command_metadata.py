@@ -33,6 +33,7 @@ OURS = (
     "cluster|promote-voter",
     "cluster|rebalance",
     "cluster|remove-shard",
+    "cluster|replace-shard",
     "cluster|view",
     "cluster|voters",
 )

@@ -156,5 +156,6 @@ def test_connections_leave_descriptors_for_the_log(node):
         # More than one segment of the log.
         for _ in range(10):
             assert call(client, "SETRANGE large 0 " + "v" * (8 << 20)).startswith(b":")
-        assert call(client, "SAVE") == OK
+        # The log's growth may have started a background save.
+        until(lambda: call(client, "SAVE") == OK, "a snapshot")
     assert not server.says("Too many open files")

@@ -1,6 +1,7 @@
 """Stalls, stuck threads and slow disks: the cluster carries on, and says what is wrong."""
 
 import contextlib
+import socket
 import time
 
 import pytest
@@ -9,7 +10,7 @@ from conftest import free_port
 from deployments import call, http_get, send, wait_ready
 from live_members import trefoil
 from peer_network import formed, members, node_id
-from raw_resp import RawConnection
+from raw_resp import RawConnection, encode
 from status_api import alert_for, eventually, healthy, metric, world
 from test_process_crash import fault, library, preloaded
 
@@ -222,11 +223,16 @@ def test_a_replaced_follower_without_a_vote_leaves_the_electable_set(world):
 
 def test_an_archive_of_unacknowledged_writes_is_only_a_notice(world):
     leader, followers = start_cluster(world)
-    for one in followers:
-        one.freeze()
-    # More than the followers' sockets hold, so that the end reaches only the leader's log.
+    # The write must reach the log before the lease ends: lengthen the lease, and send most of it first.
+    leader.alter(failover_timeout=9_000)
     written = leader.info("persistence")["log_bytes_written"]
-    with running(leader, ["SET", "unacknowledged", "v" * (32 << 20)]):
+    # More than the followers' sockets hold, so that the end reaches only the leader's log.
+    request = encode([b"SET", b"unacknowledged", b"v" * (32 << 20)])
+    with socket.create_connection(("127.0.0.1", leader.port)) as client:
+        client.sendall(request[:-2])
+        for one in followers:
+            one.freeze()
+        client.sendall(request[-2:])
         until(lambda: leader.info("persistence")["log_bytes_written"] > written + (32 << 20), "a logged write")
         leader.kill()
     for one in followers:

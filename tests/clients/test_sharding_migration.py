@@ -131,8 +131,12 @@ def test_blocked_clients_watches_and_subscribers_follow_their_slots(sharded):
 def test_a_full_target_stops_the_rebalance_and_loses_nothing(sharded):
     cluster = sharded(1, 1)
     fill_strings(cluster.nodes[0], 3_000, size=5_000)
-    cluster.add_shard(maxmemory="1mb")
+    cluster.add_shard()
+    # A rebalance that cannot fit is refused, so the target fills up only after the start.
+    cluster.nodes[0].ask("CLIENT", "PAUSE", 600_000, "WRITE")
     cluster.ask("CLUSTER", "REBALANCE", "START")
+    cluster.nodes[1].ask("CONFIG", "SET", "maxmemory", "1mb")
+    cluster.nodes[0].ask("CLIENT", "UNPAUSE")
     until(lambda: "maxmemory" in cluster.status()["last-error"], "an error")
     cluster.nodes[1].ask("CONFIG", "SET", "maxmemory", 0)
     cluster.await_balance()
