@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use crate::excerpt::excerpt;
 use crate::findings::Findings;
 use crate::history::{Action, Operation};
+use crate::late::LateWrites;
 
 /// Checks reads with a bound against everybody's acknowledged writes.
 pub fn check(writes: &[Operation], reads: &[Operation], bound_us: u64) -> Findings {
     let mut findings = Findings::default();
     let newest = newest_by_time(writes);
+    let late = LateWrites::of(writes.iter().chain(reads));
     for read in reads.iter().filter(|o| o.action == Action::Get && o.reply().is_some()) {
         let known_until = read.invoked_us.saturating_sub(bound_us);
         let Some(writes) = newest.get(read.key.as_str()) else { continue };
@@ -20,7 +22,7 @@ pub fn check(writes: &[Operation], reads: &[Operation], bound_us: u64) -> Findin
         // The newest of those that were acknowledged before the bound's beginning.
         let behind = writes.partition_point(|write| write.returned_us() < Some(known_until));
         let Some(must_show) = behind.checked_sub(1).map(|at| writes[at]) else { continue };
-        if read.number() < must_show.number() {
+        if read.number() < must_show.number() && !late.may_follow(read, must_show) {
             let late_ms = (known_until - must_show.returned_us().unwrap_or(0)).div_ceil(1000);
             findings.broken(
                 "P8",
@@ -54,7 +56,7 @@ fn newest_by_time(writes: &[Operation]) -> BTreeMap<&str, Vec<&Operation>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::tests::{get, set};
+    use crate::history::tests::{get, set, unknown};
     use proptest::prelude::*;
 
     #[test]
@@ -71,6 +73,14 @@ mod tests {
         let writes = [set("a", "#2", (1_000, 2_000)), set("a", "#1", (500, 3_000))];
         assert!(check(&writes, &[get("a", Some("#2"), (9_000, 9_001))], 1_000).holds());
         assert!(!check(&writes, &[get("a", Some("#1"), (9_000, 9_001))], 1_000).holds());
+    }
+
+    #[test]
+    fn an_unanswered_write_may_be_applied_late_but_only_once() {
+        let writes = [unknown(set("a", "#1", (500, 600))), set("a", "#2", (1_000, 2_000))];
+        let read = |at| get("a", Some("#1"), (at, at + 10));
+        assert!(check(&writes, &[read(9_000)], 1_000).holds());
+        assert!(!check(&writes, &[read(700), read(9_000)], 1_000).holds());
     }
 
     proptest! {

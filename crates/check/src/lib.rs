@@ -14,6 +14,7 @@
 mod excerpt;
 mod findings;
 mod history;
+mod late;
 
 pub mod bounded;
 pub mod counter;

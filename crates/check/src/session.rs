@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::excerpt::excerpt;
 use crate::findings::Findings;
 use crate::history::{Action, Operation};
+use crate::late::LateWrites;
 
 /// Checks every session's view of every key.
 pub fn check(history: &[Operation]) -> Findings {
@@ -30,9 +31,10 @@ pub fn check(history: &[Operation]) -> Findings {
         }
     }
     let nothing = Begun::default();
+    let late = LateWrites::of(history.iter());
     for ((client, key), operations) in views {
         findings.count(operations.len());
-        if let Some(text) = step_back(client, key, &operations) {
+        if let Some(text) = step_back(client, key, &operations, &late) {
             findings.broken("P7", text);
         } else if let Some(text) =
             out_of_nothing(key, &operations, begun.get(key).unwrap_or(&nothing))
@@ -44,7 +46,12 @@ pub fn check(history: &[Operation]) -> Findings {
 }
 
 /// The first read that shows less than the session had seen or written before.
-fn step_back(client: u32, key: &str, operations: &[&Operation]) -> Option<String> {
+fn step_back(
+    client: u32,
+    key: &str,
+    operations: &[&Operation],
+    late: &LateWrites<'_>,
+) -> Option<String> {
     let mut over: Vec<&Operation> = operations.to_vec();
     over.sort_by_key(|operation| operation.returned_us());
     let mut over = over.into_iter().peekable();
@@ -60,7 +67,7 @@ fn step_back(client: u32, key: &str, operations: &[&Operation]) -> Option<String
             }
         }
         let Some(before) = newest else { continue };
-        if read.number() < before.number() {
+        if read.number() < before.number() && !late.may_follow(read, before) {
             let what = if before.is_write() { "its own write" } else { "what it had read" };
             let (found, known) = (read.number().unwrap_or(0), before.number().unwrap_or(0));
             return Some(format!(
@@ -149,6 +156,15 @@ mod tests {
     fn a_write_without_an_answer_binds_nobody() {
         let history = [unknown(set("a", "#1", (1, 2))), get("a", None, (3, 4))];
         assert!(check(&history).holds());
+    }
+
+    #[test]
+    fn an_unanswered_write_may_be_applied_late_but_only_once() {
+        let read = |at| get("a", Some("#1"), (at, at + 1));
+        let history = [unknown(set("a", "#1", (1, 2))), set("a", "#2", (5, 6)), read(7)];
+        assert!(check(&history).holds(), "{}", check(&history));
+        assert!(!check(&[&history[..], &[by(2, read(3))]].concat()).holds());
+        assert!(!check(&[&history[..], &[set("a", "#3", (9, 10)), read(11)]].concat()).holds());
     }
 
     #[test]
