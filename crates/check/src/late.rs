@@ -1,4 +1,4 @@
-//! Writes that may have been applied out of their numbers' order.
+//! When numbered writes began, and which may have been applied out of their numbers' order.
 //!
 //! A client that gives up on a write goes on to higher numbers, but a stalled node can still apply
 //! that write later. Its value is then the newest, although its number is lower.
@@ -34,11 +34,15 @@ impl<'h> LateWrites<'h> {
         late
     }
 
+    /// When the write of the value that `operation` wrote or returned began.
+    pub(crate) fn begun_us(&self, operation: &Operation) -> Option<u64> {
+        self.invoked_us.get(&id_of(operation)?).copied()
+    }
+
     /// Whether the value that `read` returned may have been written after the value of `known`.
     pub(crate) fn may_follow(&self, read: &Operation, known: &Operation) -> bool {
         let seen_us = id_of(read).and_then(|id| self.seen_us.get(&id));
-        let invoked_us = id_of(known).and_then(|id| self.invoked_us.get(&id));
-        seen_us.zip(invoked_us).is_some_and(|(seen_us, invoked_us)| seen_us >= invoked_us)
+        seen_us.zip(self.begun_us(known)).is_some_and(|(seen_us, begun_us)| *seen_us >= begun_us)
     }
 }
 

@@ -21,23 +21,23 @@ pub fn check(history: &[Operation]) -> Findings {
         .map(|o| o.key.as_str())
         .collect();
     let mut views: BTreeMap<(u32, &str), Vec<&Operation>> = BTreeMap::new();
-    let mut begun: BTreeMap<&str, Begun<'_>> = BTreeMap::new();
+    // The keys whose numbers the store gives.
+    let mut counted: BTreeSet<&str> = BTreeSet::new();
     for operation in history.iter().filter(|o| !unnumbered.contains(o.key.as_str())) {
         if operation.reply().is_some() {
             views.entry((operation.client, &operation.key)).or_default().push(operation);
         }
-        if operation.is_write() {
-            begun.entry(&operation.key).or_default().add(operation);
+        if operation.is_write() && !matches!(operation.action, Action::Set(_)) {
+            counted.insert(&operation.key);
         }
     }
-    let nothing = Begun::default();
     let late = LateWrites::of(history.iter());
     for ((client, key), operations) in views {
         findings.count(operations.len());
         if let Some(text) = step_back(client, key, &operations, &late) {
             findings.broken("P7", text);
-        } else if let Some(text) =
-            out_of_nothing(key, &operations, begun.get(key).unwrap_or(&nothing))
+        } else if !counted.contains(key)
+            && let Some(text) = out_of_nothing(key, &operations, &late)
         {
             findings.broken("P7", text);
         }
@@ -79,31 +79,11 @@ fn step_back(
     None
 }
 
-/// The writes of a key.
-#[derive(Default)]
-struct Begun<'h> {
-    /// By their numbers.
-    sets: BTreeMap<u64, &'h Operation>,
-    /// The store gives numbers, too.
-    counts: bool,
-}
-
-impl<'h> Begun<'h> {
-    fn add(&mut self, write: &'h Operation) {
-        self.counts |= !matches!(write.action, Action::Set(_));
-        self.sets.extend(write.number().map(|number| (number, write)));
-    }
-}
-
 /// A read of a number that nobody had begun to write.
-fn out_of_nothing(key: &str, operations: &[&Operation], begun: &Begun<'_>) -> Option<String> {
-    if begun.counts {
-        return None;
-    }
+fn out_of_nothing(key: &str, operations: &[&Operation], late: &LateWrites<'_>) -> Option<String> {
     let foreign = operations.iter().find(|read| {
         let Some(number) = read.number() else { return true };
-        let write = begun.sets.get(&number);
-        let known = write.is_some_and(|write| Some(write.invoked_us) <= read.returned_us());
+        let known = late.begun_us(read).is_some_and(|at_us| Some(at_us) <= read.returned_us());
         number > 0 && !known
     })?;
     Some(format!("a read of {key} shows what nobody had begun to write:{}", excerpt([*foreign])))
