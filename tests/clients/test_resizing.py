@@ -1,15 +1,17 @@
 """Replacing a lost shard, capacity checks, and the smallest clusters."""
 
 import shutil
+import subprocess
 
 import pytest
 from backups import archived, archiving, backup
 from clusters import fill, node, until  # noqa: F401
+from conftest import binary, free_port
 from live_members import Load, fleet, settle, trefoil  # noqa: F401
 from peer_network import members, node_id
 from sharded import error_of, forwarding, sharded  # noqa: F401
 from status_api import healthy, world  # noqa: F401
-from zones import in_zones, leads, settled
+from zones import in_zones, join, leads, settled
 
 pytestmark = pytest.mark.trefoil
 
@@ -119,6 +121,75 @@ def test_a_shard_is_not_removed_if_its_keys_would_not_fit(sharded):
     cluster.nodes[0].ask("CONFIG", "SET", "maxmemory", "200mb")
     until(lambda: "would not fit" not in trefoil("cluster", "remove-shard", 1, "-p", port, code=None))
     assert cluster.nodes[0].ask("DBSIZE") == 600
+
+
+def test_a_dry_run_predicts_that_a_rebalance_would_not_fit(sharded):
+    cluster = sharded(2, 1)
+    first = cluster.leader(0)
+    with cluster.client() as client:
+        for at in range(300):
+            client.set(f"key:{at}", "x" * 100_000)
+    first.ask("CLUSTER", "REBALANCE", "AUTO", "no")
+    new = cluster.join(shard=first.ask("CLUSTER", "ADD-SHARD", 1), maxmemory="4mb")
+
+    def rebalance(*words, code=0):
+        return trefoil("cluster", "rebalance", *words, "-p", first.port, code=code)
+
+    until(lambda: "would be refused" in rebalance("--dry-run"), "a predicted refusal")
+    assert "maxmemory is 4.0mb" in rebalance("--dry-run")
+    assert "maxmemory is 4.0mb" in rebalance(code=1)
+    new.ask("CONFIG", "SET", "maxmemory", "0")
+    until(lambda: "would be refused" not in rebalance("--dry-run"), "a plan that fits")
+    assert new.ask("DBSIZE") == 0
+    assert "The slots are balanced" in rebalance()
+
+
+@pytest.mark.parametrize(("others", "kind"), [(1, "data"), (3, "data"), (1, "read-replica")])
+def test_a_follower_is_admitted_only_with_room_for_the_data(world, others, kind):
+    leader = in_zones(world, " " * others)[0]
+    fill(leader, 100, size=100_000)
+    new = join(world, "", maxmemory="4mb", member_kind=kind)
+    until(lambda: "would not fit" in new.log_tail() and "maxmemory is 4.0mb" in new.log_tail(), "a refusal")
+    assert len(members(leader)) == others
+    new.ask("CONFIG", "SET", "maxmemory", "50mb")
+    until(lambda: new.ask("DBSIZE") == 100, "the data")
+
+
+def test_a_full_leader_admits_a_follower_with_the_same_limit(world):
+    leader = join(world, "")
+    fill(leader, 100, size=100_000)
+    leader.ask("CONFIG", "SET", "maxmemory", "4mb")
+    new = join(world, "", maxmemory="4mb")
+    until(lambda: new.ask("DBSIZE") == 100, "the data")
+
+
+def test_a_recovery_is_refused_if_the_data_would_not_fit(fleet):
+    nodes = fleet.bootstrap("abcd", mode="leaderless", n=2, maxmemory="40mb")
+    fill(nodes[0], 500, size=100_000)
+    for one in nodes[2:]:
+        one.kill()
+    words = ["cluster", "remove", "--recover", "c", "d", "-p", nodes[0].port]
+    until(lambda: "would not fit" in trefoil(*words, code=1), "a refusal")
+    for one in nodes[:2]:
+        one.ask("CONFIG", "SET", "maxmemory", "200mb")
+    trefoil(*words)
+    settle(nodes[:2])
+
+
+def test_a_replacement_without_room_is_not_admitted(fleet):
+    nodes = fleet.bootstrap("abc", mode="leaderless", n=2)
+    fill(nodes[0], 100, size=100_000)
+    nodes[2].kill()
+    nodes[0].ask("MEMBER", "REPLACE", "c")
+    words = ["server", "--port", 0, "--peer", f"127.0.0.1:{free_port()}", "--http", "off", "--maxmemory", "2mb"]
+    words += ["--data-dir", fleet.folder / "small", "--join", nodes[0].options["peer"]]
+    log = fleet.folder / "small.log"
+    with log.open("w") as out, subprocess.Popen([binary(), *map(str, words)], stdout=out, stderr=out) as small:
+        try:
+            until(lambda: "would not fit" in log.read_text(), "a refusal")
+        finally:
+            small.kill()
+    settle([*nodes[:2], fleet.start(via=nodes[0])])
 
 
 def test_a_leaderless_node_is_not_removed_or_added_if_the_data_would_not_fit(fleet):

@@ -22,6 +22,13 @@ pub struct Shortfall {
     limit: u64,
 }
 
+impl Shortfall {
+    /// The shortfall of an empty node, in its own words.
+    pub(crate) fn of_joiner(needs: u64, limit: u64) -> Shortfall {
+        Shortfall { name: "this node".into(), has: 0, needs, limit }
+    }
+}
+
 impl Memory {
     /// The shortfall of the node `name`, if it grows to `needs` bytes and that is too much.
     #[must_use]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use trefoil_clock::{ClusterId, Epoch, Lsn, NodeId, Position, ShardId};
 
-use crate::memory::Memory;
+use crate::memory::{Memory, Shortfall};
 use crate::raft;
 use crate::request::{Done, Request, RequestError, RequestId};
 use crate::state::{Incarnation, Member, PeerAddress, Region, ResignReason};
@@ -104,8 +104,10 @@ pub(crate) enum Message {
     /// The reply to any message from an earlier incarnation of the cluster, or from a node of a
     /// shard that was given up.
     Fenced,
-    /// Member to Raft leader, in a sharded cluster. It needs feature level 0.3.
+    /// Member to Raft leader. It needs feature level 0.3.
     Memory(Memory),
+    /// A new node's `maxmemory`, sent before each `Join`. Release 0.2.0 ignores it.
+    Limit(u64),
 }
 
 /// A request to renew a lease. See the `lease` module.
@@ -267,6 +269,14 @@ pub enum JoinRefused {
          --region; to move a node, remove it and join it with an empty directory"
     )]
     Zone,
+    /// Its leader's data exceeds the limit that it has sent.
+    #[error("{}", Shortfall::of_joiner(*.needs, *.limit))]
+    NoRoom {
+        /// The size of the data, in bytes.
+        needs: u64,
+        /// Its `maxmemory`.
+        limit: u64,
+    },
 }
 
 /// Why a datagram cannot be decoded.

@@ -76,6 +76,8 @@ pub enum Request {
     SetPriority(u64),
     /// Give a lost shard's slots to an heir. Without one, only check that the shard is lost.
     ReplaceShard(ShardId, Option<ShardId>),
+    /// Fail if a rebalance would be refused, and change nothing.
+    CheckRebalance,
 }
 
 impl Request {

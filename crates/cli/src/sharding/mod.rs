@@ -264,7 +264,9 @@ fn rebalance(options: &RebalanceOptions) -> Result<()> {
     }
     print_plan(&map)?;
     if options.dry_run {
-        describe_state(&map);
+        // Release 0.2.0 has no such check, and refuses no rebalance.
+        let refusal = cluster.change(&["REBALANCE", "CHECK"]).err().map(|error| error.to_string());
+        describe_state(&map, refusal.filter(|text| !text.contains("syntax error")));
         return Ok(());
     }
     cluster.change(&["REBALANCE", "START"])?;
@@ -290,11 +292,14 @@ fn cancel(cluster: &mut Cluster<'_>, before: &SlotMap) -> Result<()> {
     print_shards(&cluster.slot_map()?)
 }
 
-fn describe_state(SlotMap { rebalance, .. }: &SlotMap) {
-    match &rebalance.waiting_for {
+fn describe_state(SlotMap { rebalance, .. }: &SlotMap, refusal: Option<String>) {
+    match (refusal, &rebalance.waiting_for) {
         _ if rebalance.running => say(&format!("It is running: {}.", rebalance.progress())),
-        Some(why) => say(&format!("Nothing was started. A rebalance would wait because {why}.")),
-        None => say("Nothing was started."),
+        (Some(why), _) => say(&format!("Nothing was started. A rebalance would be refused: {why}")),
+        (_, Some(why)) => {
+            say(&format!("Nothing was started. A rebalance would wait because {why}."));
+        }
+        (None, None) => say("Nothing was started."),
     }
     rebalance.failure().iter().for_each(|failure| say(&format!("Warning: {failure}.")));
 }

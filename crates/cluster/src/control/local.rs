@@ -5,8 +5,6 @@ use std::collections::BTreeSet;
 
 use trefoil_clock::{Epoch, Lsn, NodeId, Position};
 
-use crate::memory::Memory;
-
 /// The state of this node's replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LocalReport {
@@ -28,6 +26,4 @@ pub struct LocalReport {
     pub healthy: bool,
     /// On a leader: the electable followers that have nearly caught up.
     pub caught_up: BTreeSet<NodeId>,
-    /// The size of its data, and its limit.
-    pub memory: Memory,
 }

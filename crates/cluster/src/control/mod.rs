@@ -50,6 +50,7 @@ use trefoil_replication::single_leader::Acks;
 
 use crate::controller::{Controller, Damping, Decision};
 use crate::lease::LeaseHolder;
+use crate::memory::Memory;
 use crate::message::Message;
 use crate::raft::{self, Index, Raft};
 use crate::state::{ControlState, Member, PeerAddress, ResignReason, Shard};
@@ -100,6 +101,7 @@ pub struct Control {
     registration: Registration,
     address_book: AddressBook,
     local: LocalReport,
+    memory: Memory,
     level: FeatureLevel,
     /// This voter's watch over each shard's leader.
     watches: BTreeMap<ShardId, LeaderWatch>,
@@ -164,6 +166,11 @@ impl Control {
     pub fn on_local(&mut self, now_ms: u64, report: LocalReport, out: &mut Vec<Action>) {
         self.local = report;
         self.settle(now_ms, out);
+    }
+
+    /// Takes the size of this node's data and its limit, also while the node is alone.
+    pub fn set_memory(&mut self, memory: Memory) {
+        self.memory = memory;
     }
 
     /// Takes the cluster's feature level, which limits the commands that this node proposes.

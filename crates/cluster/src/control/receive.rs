@@ -80,6 +80,9 @@ impl Control {
             Message::Join(_) if lost.is_some() => self.refuse_old_copy(address, lost, out),
             // The senders of the following messages may belong to another cluster.
             Message::Join(join) => self.on_join(now_ms, from, Some(address), join, out),
+            Message::Limit(limit) => {
+                self.controller.iter_mut().for_each(|it| it.on_limit(from, limit));
+            }
             Message::Joined | Message::JoinRefused(_)
                 if to.is_some_and(|to| to != self.own.node) => {}
             Message::Joined => self.on_joined(cluster, out),
@@ -131,6 +134,7 @@ impl Control {
             | Message::JoinRefused(_)
             | Message::Alone { .. }
             | Message::Fenced
+            | Message::Limit(_)
             | Message::Rejoin(_) => {}
             Message::Silence(_)
             | Message::Report(_)

@@ -76,10 +76,12 @@ impl Control {
         let admission = if joins { self.new_admission() } else { Admission::Known };
         let shard = self.options.wanted_shard;
         let message = Message::Join(Join { member: self.own.clone(), admission, shard });
-        if let Some(address) = self.registration.redirect.take() {
-            self.send_to(&address, message, out);
-        } else if let Some(seeds) = &self.registration.seeds {
-            for address in seeds {
+        let redirect = self.registration.redirect.take().map(|address| vec![address]);
+        if let Some(addresses) = redirect.as_ref().or(self.registration.seeds.as_ref()) {
+            for address in addresses {
+                if let Some(limit) = self.memory.limit.filter(|_| joins) {
+                    self.send_to(address, Message::Limit(limit), out);
+                }
                 self.send_to(address, message.clone(), out);
             }
         } else if let Some(leader) = self.raft.leader() {
@@ -116,7 +118,10 @@ impl Control {
             if let Some(address) = address {
                 self.address_book.note_joining(from, address);
             }
+            // A lone node sends no reports.
+            let (own, memory) = (self.own.node, self.memory);
             self.with_controller(now_ms, |controller, input, decisions| {
+                controller.on_memory(own, memory);
                 controller.on_join(from, join, input, decisions);
             });
             return;

@@ -27,7 +27,7 @@ struct Status {
     whole: bool,
     intact: bool,
     healthy: bool,
-    /// In a sharded cluster: the memory limit, and the percentage of it that is used.
+    /// The memory limit, and the percentage of it that is used.
     memory: Option<(u64, u64)>,
 }
 
@@ -54,8 +54,7 @@ impl Control {
         let local = &self.local;
         let (led, fenced, whole, healthy) = (local.led, local.fenced, local.whole, local.healthy);
         let intact = local.intact;
-        let has_plans = self.state.sharding.is_enabled() && self.level >= FeatureLevel::V0_3;
-        let memory = Some(local.memory).filter(|_| has_plans);
+        let memory = Some(self.memory).filter(|_| self.level >= FeatureLevel::V0_3);
         let used = memory.and_then(|it| Some((it.limit?, it.data * 100 / it.limit?.max(1))));
         let status = Some(Status { led, fenced, whole, intact, healthy, memory: used });
         if self.reporting.next_ms > now_ms && self.reporting.last_status == status {

@@ -19,6 +19,7 @@ use super::settle::Announced;
 use super::synced::SyncedIndexes;
 use super::{Action, Control, ControlOptions, ControlStart, ControlWrite, LocalReport, snapshot};
 use crate::lease::LeaseHolder;
+use crate::memory::Memory;
 use crate::raft::{Index, Options, Payload, Raft, Start, StartError};
 use crate::state::{Command, ControlState, Member, PeerAddress, ShardCommand};
 
@@ -122,6 +123,7 @@ impl Control {
             registration: Registration::new(now_ms),
             address_book,
             local: LocalReport::default(),
+            memory: Memory::default(),
             level: FeatureLevel::V0_2,
             watches: BTreeMap::new(),
             is_vote_decided: false,

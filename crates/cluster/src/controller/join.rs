@@ -21,6 +21,7 @@ impl Controller {
         out: &mut Vec<Decision>,
     ) {
         let Join { member, admission, shard: wanted } = join;
+        let limit = self.limits.remove(&from);
         let is_pending = self.joining.contains_key(&from) || self.removing.contains_key(&from);
         if member.node != from || is_pending {
             return;
@@ -57,7 +58,13 @@ impl Controller {
         } else if known.is_some() || input.may_admit {
             let is_placed = known.is_none() && member.kind.has_data();
             let chosen = || wanted.or_else(|| self.choose_shard(input, &member));
-            let command = match (is_placed && sharding.is_enabled()).then(chosen).flatten() {
+            let shard = (is_placed && sharding.is_enabled()).then(chosen).flatten();
+            if let Some(limit) = limit.filter(|_| is_placed)
+                && let Some(why) = self.no_room(input.state, shard.unwrap_or(FIRST_SHARD), limit)
+            {
+                return send(from, Message::JoinRefused(why), out);
+            }
+            let command = match shard {
                 Some(shard) => {
                     if member.kind == MemberKind::Data {
                         self.placing.insert(from, (shard, member.location.zone.clone()));

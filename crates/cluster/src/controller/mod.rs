@@ -65,6 +65,8 @@ pub(crate) struct Controller {
     reported: BTreeMap<NodeId, Received<(u64, u64)>>,
     /// The latest memory use of each member of a sharded cluster.
     memories: BTreeMap<NodeId, Memory>,
+    /// The memory limits of the nodes that are about to ask for admission.
+    limits: BTreeMap<NodeId, u64>,
     /// Members whose join has been proposed, and the index of that entry.
     joining: BTreeMap<NodeId, Index>,
     /// The same for removals. A join that followed one in the log would add the member again.
@@ -105,6 +107,7 @@ impl Controller {
             stepped: None,
             reported: BTreeMap::new(),
             memories: BTreeMap::new(),
+            limits: BTreeMap::new(),
             joining: BTreeMap::new(),
             removing: BTreeMap::new(),
             placing: BTreeMap::new(),

@@ -160,6 +160,12 @@ impl Controller {
                 Next::Answer(plan.map(|plan| Done::Plan(Box::new(plan))).ok_or(RequestError::Alone))
             }
             Request::Shards(command) => self.change_shards(input, command),
+            Request::CheckRebalance => {
+                match self.change_shards(input, ShardCommand::StartRebalance) {
+                    Next::Propose(_) => Next::Answer(Ok(Done::Unchanged)),
+                    refusal => refusal,
+                }
+            }
             Request::ReplaceShard(lost, heir) => self.replace_shard(input, lost, heir, out),
             Request::SetPolicy { keyspace, policy } => {
                 Next::Propose(Command::SetPolicy { keyspace, policy })

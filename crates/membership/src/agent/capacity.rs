@@ -5,7 +5,7 @@ use trefoil_cluster::memory::{Memory, Shortfall};
 
 use super::{Agent, Liveness};
 use crate::message::Body;
-use crate::table::{Command, NODES_MAX, Refusal, Table, Target};
+use crate::table::{Command, NODES_MAX, Refusal, Table};
 
 /// How long a change waits for the figures. Release 0.2.0 never sends any.
 const MEASURE_MS: u64 = 1_500;
@@ -40,19 +40,14 @@ impl Agent {
         running.filter(|node| !self.memories.contains_key(node)).collect()
     }
 
-    /// Checks an operator's command that leads to `next`. `since_ms` is when its first check began.
+    /// Checks a move of data that leads to `next`. `since_ms` is when its first check began.
     pub(super) fn check_capacity(
         &mut self,
-        command: &Command,
         next: &Table,
         since_ms: &mut Option<u64>,
     ) -> Result<(), Refusal> {
-        let moves_data = matches!(
-            command,
-            Command::Drain(_) | Command::Evict(Target::Member(_)) | Command::SetN(_)
-        );
         // Removing a dead member is the only way to finish a change that waits for it.
-        if !moves_data || next.placement.is_none() || self.table().round.is_some() {
+        if next.placement.is_none() || self.table().round.is_some() {
             return Ok(());
         }
         if since_ms.is_none() {

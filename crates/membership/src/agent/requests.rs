@@ -47,7 +47,7 @@ impl Agent {
         for mut pending in std::mem::take(&mut self.pending) {
             let mut result = match &pending.request {
                 Request::Change(command) => self.try_change(command, &mut pending.measured_ms),
-                Request::Recover(lost) => self.try_recover(lost),
+                Request::Recover(lost) => self.try_recover(lost, &mut pending.measured_ms),
             };
             pending.is_proposed |= result == Err(Refusal::TimedOut);
             if result.as_ref().is_err_and(may_pass) {
@@ -93,7 +93,9 @@ impl Agent {
             _ => {}
         }
         self.raft.leader().ok_or(Refusal::NoMajority)?;
-        self.check_capacity(command, &next, measured_ms)?;
+        if let Command::Drain(_) | Command::Evict(Target::Member(_)) | Command::SetN(_) = command {
+            self.check_capacity(&next, measured_ms)?;
+        }
         self.propose(command.clone(), Some(self.table().version.revision));
         Err(Refusal::TimedOut)
     }
@@ -113,7 +115,11 @@ impl Agent {
         Ok(())
     }
 
-    fn try_recover(&mut self, lost: &[Target]) -> Result<(), Refusal> {
+    fn try_recover(
+        &mut self,
+        lost: &[Target],
+        measured_ms: &mut Option<u64>,
+    ) -> Result<(), Refusal> {
         self.table().member_of(self.node).ok_or(Refusal::Removed)?;
         let table = self.table().recovered(self.node, lost)?;
         if let Err(refusal) = self.check_frozen(lost) {
@@ -131,6 +137,7 @@ impl Agent {
         if let Some(node) = table.nodes().map(|(node, _)| node).find(is_missing) {
             return Err(Refusal::SurvivorMissing(node));
         }
+        self.check_capacity(&table, measured_ms)?;
         self.enter_group(Stored::of_founder(table));
         Ok(())
     }

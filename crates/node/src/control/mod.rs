@@ -132,6 +132,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         let mut control =
             Control::new(options, start, now_ms, &mut out).map_err(ControlError::Start)?;
         if is_joining {
+            control.set_memory(node.memory());
             control.join(now_ms, seeds.clone(), &mut out);
         }
         let discovery = match control.is_joining() {
@@ -177,6 +178,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
         if let Some(rejection) = input.rejection {
             self.on_rejection(rejection)?;
         }
+        self.control.set_memory(self.node.memory());
         for message in &input.messages {
             self.on_message(message)?;
         }

@@ -67,7 +67,6 @@ impl<N: ControlNetwork> ControlDriver<N> {
             intact: status.intact,
             healthy: self.is_fit(),
             caught_up: caught_up.map(|row| row.node).collect(),
-            memory: self.node.memory(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! CLUSTER ADD-SHARD, REMOVE-SHARD and REBALANCE.
 
-use trefoil_clock::{Lsn, ShardId};
+use trefoil_clock::{FeatureLevel, Lsn, ShardId};
 use trefoil_cluster::control::Request;
 use trefoil_cluster::sharding::{Move, plan, waiting_for};
 use trefoil_cluster::state::{ControlState, SHARD_SIZE, ShardCommand, SlotSet};
@@ -72,11 +72,12 @@ pub(super) const REBALANCE: Command<NodeHandler> = Command::new(
     Spec {
         name: "rebalance",
         arity: -3,
-        summary: "Starts, cancels, configures or describes the move of slots between shards.",
+        summary: "Starts, checks, cancels, configures or describes the move of slots between shards.",
         args: &[Arg::required(
             "action",
             ArgKind::OneOf(&[
                 Arg::word("start", "START"),
+                Arg::word("check", "CHECK"),
                 Arg::word("cancel", "CANCEL"),
                 Arg::word("status", "STATUS"),
                 Arg::optional("bytes-per-second", "THROTTLE", ArgKind::Integer),
@@ -96,6 +97,7 @@ fn rebalance(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             describe(&asked::view(call)?.state).write(&mut call.reply());
             return Ok(Flow::Continue);
         }
+        [b"check"] => return check(call),
         [b"start"] => ShardCommand::StartRebalance,
         [b"cancel"] => ShardCommand::CancelRebalance,
         [b"auto", b"yes"] => ShardCommand::SetAutomatic(true),
@@ -106,6 +108,17 @@ fn rebalance(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         _ => return Err(CommandError::Syntax),
     };
     reply_when_done(call, Request::Shards(command))
+}
+
+/// Replies with the refusal that START would get. Below feature level 0.3 there is none.
+fn check(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
+    let is_checked = asked::view(call)?.state.sharding.is_enabled()
+        && call.worker.node.feature_level.agreed() >= FeatureLevel::V0_3;
+    if is_checked && asked::ask(call, || Request::CheckRebalance)?.is_none() {
+        return Ok(Flow::Retry);
+    }
+    call.reply().ok();
+    Ok(Flow::Continue)
 }
 
 pub(super) fn reply_when_done(
