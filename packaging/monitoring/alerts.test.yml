@@ -337,3 +337,19 @@ tests:
               summary: Node a has held writes because its disk syncs slowly.
               action: Check the disk; `trefoil_log_last_sync_seconds` should stay below 0.5.
       - { eval_time: 7m, alertname: TrefoilSlowSyncs, exp_alerts: [] }
+
+  - name: TrefoilDivergedWrites
+    interval: 1m
+    input_series:
+      - series: trefoil_replication_diverged_archives_total{instance="a"}
+        values: 0 0 1x70
+    alert_rule_test:
+      - { eval_time: 1m, alertname: TrefoilDivergedWrites, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: TrefoilDivergedWrites
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: Node a has archived writes that may have been acknowledged.
+              action: Run `trefoil diverged list` against the node, then apply or drop each archive.
+      - { eval_time: 70m, alertname: TrefoilDivergedWrites, exp_alerts: [] }

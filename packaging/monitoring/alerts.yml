@@ -169,3 +169,11 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has held writes because its disk syncs slowly.
           action: Check the disk; `trefoil_log_last_sync_seconds` should stay below 0.5.
+
+      - alert: TrefoilDivergedWrites
+        expr: increase(trefoil_replication_diverged_archives_total[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: Node {{ $labels.instance }} has archived writes that may have been acknowledged.
+          action: Run `trefoil diverged list` against the node, then apply or drop each archive.

@@ -241,4 +241,5 @@ def test_an_archive_of_unacknowledged_writes_is_only_a_notice(world):
     leader.restart()
     status = eventually(new, lambda it: it["health"] == "healthy" and it["receipts"])
     assert [alert["kind"] for alert in status["alerts"] if "never acknowledged" in alert["text"]] == ["diverged"]
+    assert metric(leader, "trefoil_replication_diverged_archives_total") == 0
     trefoil("status", "-p", new.port)

@@ -5,6 +5,7 @@ from clusters import until
 from deployments import call, deploy, http_get, wait_ready
 from peer_network import formed
 from raw_resp import RawConnection
+from status_api import alert_for, eventually
 
 pytestmark = pytest.mark.trefoil
 
@@ -74,6 +75,22 @@ def test_a_node_that_replicates_but_cannot_forward_is_not_ready(mode, tmp_path):
         world.entry.ask("CONFIG", "SET", "leader-wait", 5000)
         wait_ready(world.entry)
         assert write(world.entry, key) == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("mode", ["follower", "sharded"])
+def test_failed_forwarding_raises_an_alert_without_readiness_probes(mode, tmp_path):
+    with deploy(mode, tmp_path, leader_wait=200) as world:
+        if mode == "follower":
+            leader_first(world)
+        key = world.remote("k")
+        admins = [node.one() for node in world.nodes[:-1]]
+        for admin in admins:
+            admin.config_set("requirepass", "secret")
+        assert write(world.entry, key).startswith(b"-")
+        assert "can't be forwarded" in alert_for(world.entry, "forwarding-failed")["text"]
+        for admin in admins:
+            admin.config_set("requirepass", "")
+        eventually(world.entry, lambda it: it["health"] == "healthy")
 
 
 def test_a_sharded_cluster_is_not_ready_while_some_keys_lack_a_quorum(tmp_path):

@@ -112,6 +112,7 @@ def test_a_manual_failover_has_a_receipt(world):  # noqa: F811
     assert (receipt["failover-epoch"], receipt["keys-named"]) == (failover["epoch"], ['"<lost>"'])
     (alert,) = [it for it in status["alerts"] if it["kind"] == "diverged"]
     assert alert["command"] == f"trefoil diverged list --host 127.0.0.1 --port {old.port}"
+    assert metric(old, "trefoil_replication_diverged_archives_total") == 1
 
 
 def test_static_regions_show_followers_conflicts_and_links(world):  # noqa: F811

@@ -5,6 +5,7 @@
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use trefoil_clock::defect::{Defect, is_planted};
 use trefoil_clock::{Epoch, Lsn};
@@ -159,7 +160,11 @@ fn archive<D: Disk>(
         archive.name
     );
     // Only the archive is essential. Operators can find it without a receipt.
-    if let Err(error) = file_receipt(disk, &archive, Cut::now(replica, &archive)) {
+    let receipt = file_receipt(disk, &archive, Cut::now(replica, &archive));
+    if !receipt.as_ref().is_ok_and(|it| it.is_lossless) {
+        replica.replication.lossy_archives.fetch_add(1, Relaxed);
+    }
+    if let Err(error) = receipt {
         tracing::error!("cannot write the receipt for archive {}: {error}", archive.name);
     }
     Ok(())

@@ -250,6 +250,7 @@ fn open(
         }
     }
     let (acceptor, stop) = Acceptor::new(bound, Arc::clone(node), Arc::clone(mailboxes))?;
+    http.watch_forwarding(node)?;
     // First, so that HTTP no longer reports loading once a client has had a reply.
     http.on_serving(node);
     let acceptor = spawn("acceptor".into(), move || or_exit(acceptor.run()))?;

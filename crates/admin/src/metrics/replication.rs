@@ -95,6 +95,11 @@ pub(super) const METRICS: &[Metric] = &[
         |seen, out| out.put(seen.node.replication.degraded_acks.load(Relaxed)),
     ),
     counter(
+        "trefoil_replication_diverged_archives",
+        "Log tails that were cut off and archived, and may hold acknowledged writes.",
+        |seen, out| out.put(seen.node.replication.lossy_archives.load(Relaxed)),
+    ),
+    counter(
         "trefoil_replication_unknown_replies",
         "-UNKNOWN replies: writes that were not acknowledged in time and may or may not take \
          effect.",

@@ -182,6 +182,12 @@ causes! {
         Degraded,
         "raise maxclients and the open file limit, or use fewer connections"
     ),
+    /// The node replicates, but cannot pass commands on to other nodes.
+    ForwardingFailed(
+        "forwarding-failed",
+        Degraded,
+        "check the other node's peer port, and that both nodes have the same users and passwords"
+    ),
     /// Commands wait for a slot migration that does not finish.
     SlotsFrozen(
         "slots-frozen",

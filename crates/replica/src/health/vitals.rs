@@ -43,6 +43,8 @@ pub struct Vitals {
     pub(crate) refused_clients: Heartbeat,
     is_out_of_memory: AtomicBool,
     is_leader_silent: AtomicBool,
+    is_forwarding_suspect: AtomicBool,
+    forwarding_error: Mutex<Option<String>>,
     /// A thread or the disk is stalled.
     is_stalled: AtomicBool,
     problems: Mutex<Vec<Problem>>,
@@ -57,6 +59,8 @@ impl Vitals {
             refused_clients: Heartbeat::default(),
             is_out_of_memory: AtomicBool::new(false),
             is_leader_silent: AtomicBool::new(false),
+            is_forwarding_suspect: AtomicBool::new(false),
+            forwarding_error: Mutex::default(),
             is_stalled: AtomicBool::new(false),
             problems: Mutex::default(),
         }
@@ -113,6 +117,25 @@ impl Vitals {
     /// Whether the link to the leader is open, and has delivered nothing for `failover-timeout`.
     pub(crate) fn is_leader_silent(&self) -> bool {
         self.is_leader_silent.load(Relaxed)
+    }
+
+    /// Notes that a forwarded command or a probe has failed, which a probe must confirm.
+    pub fn suspect_forwarding(&self) {
+        self.is_forwarding_suspect.store(true, Relaxed);
+    }
+
+    /// Whether forwarding has been suspected since the last call.
+    pub fn take_forwarding_suspicion(&self) -> bool {
+        self.is_forwarding_suspect.swap(false, Relaxed)
+    }
+
+    /// Records why forwarding keeps failing, or that it does not.
+    pub fn set_forwarding_error(&self, error: Option<String>) {
+        *self.forwarding_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+    }
+
+    pub(crate) fn forwarding_error(&self) -> Option<String> {
+        self.forwarding_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Whether a thread or the disk is stalled, so that other nodes should take over.

@@ -96,6 +96,8 @@ pub struct Replication {
     pub unknown: AtomicU64,
     /// Writes that were acknowledged while degraded.
     pub degraded_acks: AtomicU64,
+    /// Diverged archives written that may hold acknowledged writes.
+    pub lossy_archives: AtomicU64,
     /// Full syncs started.
     pub full_syncs: AtomicU64,
     /// Times that a follower resumed from its own log.
@@ -153,6 +155,7 @@ impl Replication {
             fresh_at_ms: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             degraded_acks: AtomicU64::new(0),
+            lossy_archives: AtomicU64::new(0),
             full_syncs: AtomicU64::new(0),
             partial_syncs: AtomicU64::new(0),
             lag_alerts: AtomicU64::new(0),

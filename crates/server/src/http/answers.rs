@@ -45,7 +45,7 @@ pub(super) enum Stage {
 #[derive(Default)]
 pub(super) struct Answers {
     stage: RwLock<Stage>,
-    probe: ForwardingProbe,
+    pub(super) probe: ForwardingProbe,
     access: Access,
     pub(super) collector: OnceLock<Collector>,
 }

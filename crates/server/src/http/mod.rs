@@ -23,6 +23,7 @@ use trefoil_config::settings::Settings;
 use trefoil_node::node::Node;
 use trefoil_transport::Connector;
 
+use crate::spawn::spawn;
 use crate::status::Collector;
 use answers::{Answers, Stage};
 use serving::Serving;
@@ -57,6 +58,13 @@ impl Http {
         }
         let collector = Collector::start(node, connector)?;
         self.answers.collector.get_or_init(|| collector);
+        Ok(())
+    }
+
+    /// Starts the thread that reports failed forwarding. It runs even if HTTP is off.
+    pub(crate) fn watch_forwarding(&self, node: &Arc<Node>) -> Result<()> {
+        let (answers, node) = (Arc::clone(&self.answers), Arc::clone(node));
+        spawn("probe".into(), move || answers.probe.watch(&node))?;
         Ok(())
     }
 

@@ -244,6 +244,9 @@ impl Connection {
             self.session.on_leader_position(node, *position);
             upstream.settle();
         }
+        if !failure.is_refusal() {
+            node.vitals.suspect_forwarding();
+        }
         if matches!(failure, LaneFailure::Rejected(text) if text == BEYOND_LOG) {
             self.session.drop_claim();
         }
