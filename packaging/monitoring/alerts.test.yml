@@ -353,3 +353,20 @@ tests:
               summary: Node a has archived writes that may have been acknowledged.
               action: Run `trefoil diverged list` against the node, then apply or drop each archive.
       - { eval_time: 70m, alertname: TrefoilDivergedWrites, exp_alerts: [] }
+
+  - name: an archive written before the first scrape
+    interval: 1m
+    input_series:
+      - series: trefoil_replication_diverged_archives_total{instance="a"}
+        values: 1x70
+      - series: trefoil_start_time_seconds{instance="a"}
+        values: 0x70
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TrefoilDivergedWrites
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: Node a has archived writes that may have been acknowledged.
+              action: Run `trefoil diverged list` against the node, then apply or drop each archive.
+      - { eval_time: 70m, alertname: TrefoilDivergedWrites, exp_alerts: [] }

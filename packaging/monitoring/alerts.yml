@@ -170,8 +170,11 @@ groups:
           summary: Node {{ $labels.instance }} has held writes because its disk syncs slowly.
           action: Check the disk; `trefoil_log_last_sync_seconds` should stay below 0.5.
 
+      # A former leader usually archives its tail just after its start, before the first scrape.
       - alert: TrefoilDivergedWrites
-        expr: increase(trefoil_replication_diverged_archives_total[1h]) > 0
+        expr: |
+          increase(trefoil_replication_diverged_archives_total[1h]) > 0
+          or (trefoil_replication_diverged_archives_total > 0 and time() - trefoil_start_time_seconds < 3600)
         labels:
           severity: critical
         annotations:

@@ -251,3 +251,13 @@ def test_either_node_of_a_pair_can_be_stopped_after_a_handover(world):
     assert nodes[0].terminate() == 0
     leads(nodes[1])
     assert nodes[1].ask("DBSIZE") == 201
+
+
+def test_shards_without_a_surviving_replica_need_no_room(fleet):
+    nodes = fleet.bootstrap("abcdef", mode="leaderless", n=2, maxmemory="52mb")
+    fill(nodes[0], 600, size=100_000)
+    for one in nodes[2:]:
+        one.kill()
+    trefoil("cluster", "remove", "--recover", *"cdef", "-p", nodes[0].port)
+    settle(nodes[:2])
+    assert nodes[0].ask("SET", "k", "v")

@@ -264,9 +264,16 @@ fn rebalance(options: &RebalanceOptions) -> Result<()> {
     }
     print_plan(&map)?;
     if options.dry_run {
-        // Release 0.2.0 has no such check, and refuses no rebalance.
-        let refusal = cluster.change(&["REBALANCE", "CHECK"]).err().map(|error| error.to_string());
-        describe_state(&map, refusal.filter(|text| !text.contains("syntax error")));
+        let refusal = match cluster.change(&["REBALANCE", "CHECK"]).map_err(|it| it.to_string()) {
+            Err(text) if text.contains("would not fit") => Some(text),
+            // Release 0.2.0 has no such check, and refuses no rebalance.
+            Err(text) if !text.contains("syntax error") => {
+                say(&format!("Warning: cannot tell whether the data would fit: {text}"));
+                None
+            }
+            _ => None,
+        };
+        describe_state(&map, refusal);
         return Ok(());
     }
     cluster.change(&["REBALANCE", "START"])?;

@@ -35,7 +35,12 @@ impl Table {
             data.checked_div(before.iter().filter(|homes| homes.contains(id)).count() as u64)
         };
         let usual = mean(self.live().filter_map(|(id, _)| per_shard(&id)))?;
-        let size = |homes: &[ReplicaId]| mean(homes.iter().filter_map(per_shard)).unwrap_or(usual);
+        let survives = |id: &ReplicaId| next.members[usize::from(*id)].state != State::Removed;
+        // A shard that has lost all its replicas starts empty.
+        let size = |homes: &[ReplicaId]| match homes.iter().any(survives) {
+            true => mean(homes.iter().filter_map(per_shard)).unwrap_or(usual),
+            false => 0,
+        };
         let after = next.final_homes();
         next.live().find_map(|(id, member)| {
             let moved = |from: &[Vec<ReplicaId>], to: &[Vec<ReplicaId>]| -> u64 {

@@ -40,7 +40,13 @@ pub(super) struct ForwardingProbe {
 impl ForwardingProbe {
     /// Blocks while it probes. The error is a sentence for the operator.
     pub(super) fn check(&self, node: &Node) -> Result<(), String> {
-        self.probe(node).map_err(|(Fault::Link(why) | Fault::Leader(why))| why)
+        self.probe(node).map_err(|fault| match fault {
+            Fault::Link(why) => {
+                node.vitals.suspect_forwarding();
+                why
+            }
+            Fault::Leader(why) => why,
+        })
     }
 
     /// Probes while forwarding is suspect, and makes two failures in a row a problem of the node.
@@ -49,8 +55,9 @@ impl ForwardingProbe {
         let mut has_failed = false;
         loop {
             std::thread::sleep(WATCH_INTERVAL);
-            let is_due = node.vitals.take_forwarding_suspicion() && readiness(node).is_ok();
-            let error = match is_due.then(|| self.probe(node)) {
+            let is_suspect = node.vitals.take_forwarding_suspicion() || has_failed;
+            let probe = || self.probe(node).and_then(|()| probe_shards(node));
+            let error = match (is_suspect && readiness(node).is_ok()).then(probe) {
                 Some(Err(Fault::Link(why))) => Some(why),
                 _ => None,
             };
@@ -63,21 +70,10 @@ impl ForwardingProbe {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.as_ref().is_none_or(|(at, _)| at.elapsed() >= REUSE) {
             let is_leading = node.replication.is_leading();
-            let result = match if is_leading { probe_replicas(node) } else { probe_leader(node) } {
-                Err(Fault::Link(why))
-                    if why.contains("NOAUTH") && node.forwards_client_passwords() =>
-                {
-                    Ok(())
-                }
-                result => result,
-            };
-            *last = Some((Instant::now(), result));
+            let result = if is_leading { probe_replicas(node) } else { probe_leader(node) };
+            *last = Some((Instant::now(), unless_for_credentials(node, result)));
         }
-        let result = last.as_ref().map_or(Ok(()), |(_, result)| result.clone());
-        if let Err(Fault::Link(_)) = result {
-            node.vitals.suspect_forwarding();
-        }
-        result
+        last.as_ref().map_or(Ok(()), |(_, result)| result.clone())
     }
 }
 
@@ -116,6 +112,29 @@ fn probe_replicas(node: &Node) -> Result<(), Fault> {
         }
     }
     result
+}
+
+/// Checks the leaders of the other slot shards. Readiness does not depend on them.
+fn probe_shards(node: &Node) -> Result<(), Fault> {
+    let Some(view) = node.control_plane.view() else { return Ok(()) };
+    let state = &view.state;
+    let others = state.shards.iter().filter(|(id, _)| **id != view.shard);
+    others.filter_map(|(_, shard)| state.members.get(&shard.leader)).try_for_each(|leader| {
+        let (host, port) = (leader.addresses.client_host.clone(), leader.addresses.client_port);
+        let home = Home { node: leader.node, host, port };
+        let client = NodeClient::connect(node, home.node, TIMEOUT);
+        unless_for_credentials(node, client.map(drop).map_err(|error| failure(&home, &error)))
+    })
+}
+
+/// Accepts a refused login if clients bring their own passwords, and this node has none for the
+/// default user. With `masteruser`, `masterauth` is another user's password.
+fn unless_for_credentials(node: &Node, result: Result<(), Fault>) -> Result<(), Fault> {
+    let Err(Fault::Link(why)) = &result else { return result };
+    let user = node.settings.replication.masteruser.read().unwrap_or_else(PoisonError::into_inner);
+    let is_other_user = !user.is_empty() && *user != b"default";
+    let has_none = why.contains("NOAUTH") || is_other_user && why.contains("WRONGPASS");
+    if has_none && node.forwards_client_passwords() { Ok(()) } else { result }
 }
 
 fn failure(to: &Home, error: &io::Error) -> Fault {

@@ -3,7 +3,7 @@
 use trefoil_clock::{FeatureLevel, Lsn, ShardId};
 use trefoil_cluster::control::Request;
 use trefoil_cluster::sharding::{Move, plan, waiting_for};
-use trefoil_cluster::state::{ControlState, SHARD_SIZE, ShardCommand, SlotSet};
+use trefoil_cluster::state::{ControlState, SHARD_SIZE, ShardCommand, ShardRefusal, SlotSet};
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::session::Asked;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
@@ -112,8 +112,10 @@ fn rebalance(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
 
 /// Replies with the refusal that START would get. Below feature level 0.3 there is none.
 fn check(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
-    let is_checked = asked::view(call)?.state.sharding.is_enabled()
-        && call.worker.node.feature_level.agreed() >= FeatureLevel::V0_3;
+    if !asked::view(call)?.state.sharding.is_enabled() {
+        return Err(CommandError::Detailed(format!("ERR {}", ShardRefusal::Unsharded)));
+    }
+    let is_checked = call.worker.node.feature_level.agreed() >= FeatureLevel::V0_3;
     if is_checked && asked::ask(call, || Request::CheckRebalance)?.is_none() {
         return Ok(Flow::Retry);
     }
