@@ -170,7 +170,10 @@ impl Checker {
         }
         let own = node.replication.identity().node;
         for (epoch, last) in ends(&observed.epochs, appended) {
-            let logged = self.epochs.entry(epoch).or_default().logged.entry(own).or_default();
+            let progress = self.epochs.entry(epoch).or_default();
+            // An epoch that begins and ends during a change of role has no observed leader.
+            progress.shard.get_or_insert(group_of(node));
+            let logged = progress.logged.entry(own).or_default();
             logged.appended = logged.appended.max(last);
             logged.durable = logged.durable.max(last.min(durable));
         }
