@@ -153,7 +153,7 @@ impl Control {
         self.with_controller(now_ms, |controller, input, decisions| match message {
             Message::Silence(silence) => controller.on_silence(from, silence, input),
             Message::Report(report) => controller.on_report(from, report, input, decisions),
-            Message::Memory(memory) => controller.on_memory(from, memory),
+            Message::Memory(memory) => controller.on_memory(from, memory, now_ms),
             Message::Resign(resign) => controller.on_resign(from, resign, input),
             Message::HandoverFailed(kept) => controller.on_handover_failed(from, kept, input),
             Message::Ask { id, epoch, request } if id.node == from => {

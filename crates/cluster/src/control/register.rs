@@ -121,7 +121,7 @@ impl Control {
             // A lone node sends no reports.
             let (own, memory) = (self.own.node, self.memory);
             self.with_controller(now_ms, |controller, input, decisions| {
-                controller.on_memory(own, memory);
+                controller.on_memory(own, memory, now_ms);
                 controller.on_join(from, join, input, decisions);
             });
             return;

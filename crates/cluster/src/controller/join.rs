@@ -5,6 +5,7 @@
 
 use trefoil_clock::{FeatureLevel, NodeId, ShardId};
 
+use super::capacity::Room;
 use super::{Controller, ControllerInput, Decision, Purpose};
 use crate::message::{Admission, Join, JoinRefused, Message};
 use crate::sharding::{Resident, choose_shard};
@@ -59,10 +60,12 @@ impl Controller {
             let is_placed = known.is_none() && member.kind.has_data();
             let chosen = || wanted.or_else(|| self.choose_shard(input, &member));
             let shard = (is_placed && sharding.is_enabled()).then(chosen).flatten();
-            if let Some(limit) = limit.filter(|_| is_placed)
-                && let Some(why) = self.no_room(input.state, shard.unwrap_or(FIRST_SHARD), limit)
-            {
-                return send(from, Message::JoinRefused(why), out);
+            if let Some(limit) = limit.filter(|_| is_placed) {
+                match self.room_for(input, from, shard.unwrap_or(FIRST_SHARD), limit) {
+                    Room::Enough => {}
+                    Room::Unknown => return,
+                    Room::Refused(why) => return send(from, Message::JoinRefused(why), out),
+                }
             }
             let command = match shard {
                 Some(shard) => {

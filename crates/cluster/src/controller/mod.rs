@@ -63,10 +63,12 @@ pub(crate) struct Controller {
     stepped: Option<Index>,
     /// The generation and sequence number of each member's latest report.
     reported: BTreeMap<NodeId, Received<(u64, u64)>>,
-    /// The latest memory use of each member of a sharded cluster.
-    memories: BTreeMap<NodeId, Memory>,
+    /// The latest memory use of each member.
+    memories: BTreeMap<NodeId, Received<Memory>>,
     /// The memory limits of the nodes that are about to ask for admission.
     limits: BTreeMap<NodeId, u64>,
+    /// Since when each new node has waited for its leader's memory use.
+    awaiting_report: BTreeMap<NodeId, u64>,
     /// Members whose join has been proposed, and the index of that entry.
     joining: BTreeMap<NodeId, Index>,
     /// The same for removals. A join that followed one in the log would add the member again.
@@ -108,6 +110,7 @@ impl Controller {
             reported: BTreeMap::new(),
             memories: BTreeMap::new(),
             limits: BTreeMap::new(),
+            awaiting_report: BTreeMap::new(),
             joining: BTreeMap::new(),
             removing: BTreeMap::new(),
             placing: BTreeMap::new(),
