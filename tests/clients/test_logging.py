@@ -10,9 +10,12 @@ import subprocess
 
 import pytest
 import redis
-from clusters import node, until  # noqa: F401
+from clusters import caught_up, fill, node, until  # noqa: F401
 from conftest import binary, free_port
+from peer_network import node_id
 from ports import CLUSTER_PORT_OFFSETS, free_base_port
+from status_api import world  # noqa: F401
+from zones import in_zones, leads
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.trefoil
@@ -34,12 +37,37 @@ def test_lines_have_time_level_node_and_current_epoch(node):
     server = node()
     server.kill()
     server.restart()
-    node_id = (server.data / "node.id").read_text().split()[1]
+    own = node_id(server)
     assert server.terminate() == 0
     lines = server.log.read_text().splitlines()
     assert {line for line in lines if not LINE.fullmatch(line)} == {f"ready 127.0.0.1:{server.port}"}
-    assert server.says(f"INFO  node={node_id[:8]} epoch=1 first start")
-    assert server.says(f"WARN  node={node_id[:8]} epoch=2 the last shutdown was not clean")
+    assert server.says(f"INFO  node={own[:8]} epoch=1 first start")
+    assert server.says(f"WARN  node={own[:8]} epoch=2 the last shutdown was not clean")
+
+
+def test_a_follower_reports_whether_its_shutdown_was_clean(node):
+    leader = node()
+    follower = node(replicaof=f"127.0.0.1 {leader.port}")
+    leader.ask("SET", "k", "v")
+    caught_up(leader, follower)
+    assert follower.terminate() == 0
+    follower.start()
+    assert follower.says("the last shutdown was clean") and not follower.says("was not clean")
+    leader.ask("SET", "k", "w")
+    caught_up(leader, follower)
+    follower.kill()
+    follower.start()
+    assert follower.says("the last shutdown was not clean")
+
+
+def test_a_new_leader_does_not_warn_of_followers_that_have_yet_to_connect(world):
+    nodes = in_zones(world, "   ", max_retained_log="1mb")
+    for _ in range(10):
+        fill(nodes[0], 3, size=100_000)
+        caught_up(*nodes)
+    nodes[1].ask("FAILOVER", "NOW", "NODE", node_id(nodes[1]))
+    leads(nodes[1])
+    assert not nodes[1].says("lags by more than")
 
 
 def test_config_set_changes_the_level(node):

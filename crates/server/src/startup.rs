@@ -78,6 +78,9 @@ pub(crate) fn report(node: &Node, report: &Report, dir: &Path, took: Duration) {
     match report.cause {
         EpochCause::CleanRestart => info!("the last shutdown was clean: resuming epoch {epoch}"),
         EpochCause::FirstStart => {}
+        EpochCause::Grant if report.log.clean_stop => {
+            info!("the last shutdown was clean: the log ends at record {end}, epoch {epoch}");
+        }
         _ if begins => warn!("the last shutdown was not clean: starting epoch {epoch}"),
         _ => warn!("the last shutdown was not clean: the log ends at record {end}, epoch {epoch}"),
     }

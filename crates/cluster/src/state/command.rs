@@ -167,7 +167,9 @@ impl fmt::Display for RevokeReason {
             RevokeReason::Resigned(ResignReason::Stopping) => "it is shutting down",
             RevokeReason::Resigned(ResignReason::SickDisk) => "its disk is failing",
             RevokeReason::Resigned(ResignReason::StalledLoop) => "its event loop stalled",
-            RevokeReason::Resigned(ResignReason::Unclean) => "it did not shut down cleanly",
+            RevokeReason::Resigned(ResignReason::Unclean) => {
+                "it did not shut down cleanly, or could not lead"
+            }
             RevokeReason::Forced => "an operator forced a failover",
         })
     }

@@ -18,6 +18,8 @@ pub(super) struct Progress {
     pub(super) acked: Acked,
     /// The last record that it is known to have, synced or not. Later records are retained for it.
     pub(super) holds: Lsn,
+    /// It has connected to this leader. Until then, `holds` is only the start of the log.
+    pub(super) has_connected: bool,
     pub(super) place: Place,
     /// The log no longer retains the records that it needs.
     pub(super) is_lost: bool,
@@ -107,6 +109,7 @@ impl Progress {
             acked: Acked::default(),
             holds,
             place: Place::Away { since_ms },
+            has_connected: false,
             is_lost: false,
             wants_snapshot: false,
             is_seeding: false,

@@ -103,6 +103,7 @@ impl Leader {
         progress.client_port = follow.client_port;
         progress.acked = Acked::default();
         progress.holds = fork.at.lsn;
+        progress.is_lost &= std::mem::replace(&mut progress.has_connected, true);
         let node = progress.node;
         report_fork(node, &fork, follow.end, out);
         if fork.at.lsn < floor {

@@ -134,7 +134,8 @@ impl Leader {
             .collect();
         for (node, lost) in changed {
             let progress = self.followers.get_mut(&node).expect("it was just listed");
-            if std::mem::replace(&mut progress.is_lost, lost) != lost && lost {
+            let was_lost = std::mem::replace(&mut progress.is_lost, lost);
+            if lost && !was_lost && progress.has_connected {
                 out.push(LeaderAction::Event(LeaderEvent::Lost { node }));
             }
         }
