@@ -185,6 +185,7 @@ fn check(page: &str, expected: impl Fn(&str) -> String) {
 
 #[test]
 fn pages_name_the_commands_that_there_are() {
+    crate::install_commands();
     check("docs/COMMANDS.md", |_| commands());
     check("COMPATIBILITY.md", |page| {
         let (before, rest) = page.split_once(TABLE_BEGIN).expect("the page has its table");
