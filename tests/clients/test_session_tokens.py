@@ -10,6 +10,7 @@ from clusters import Node, caught_up, node, until  # noqa: F401
 from conftest import free_port
 from raw_client import Client
 from sharded import start_sharded
+from zones import member
 
 pytestmark = pytest.mark.trefoil
 
@@ -27,6 +28,13 @@ class Group(NamedTuple):
 
     def connect(self, to: Node, *lines: str) -> Client:
         return Client(to, "SESSION ROUTING FORWARD", *lines)
+
+    def bar_follower(self) -> None:
+        """Keeps the follower from being elected, also after a restart."""
+        self.follower.options["replica_priority"] = 0
+        self.follower.ask("CONFIG", "SET", "replica-priority", 0)
+        if self.is_managed:
+            until(lambda: member(self.leader, self.follower)["priority"] == 0, "a replicated priority")
 
     def promote_follower(self) -> None:
         def leads() -> bool:
@@ -141,6 +149,8 @@ def test_a_token_is_verified_before_the_feature_level_rises(node):  # noqa: F811
 def test_a_promoted_follower_reports_the_writes_that_it_lacks(node, topology):  # noqa: F811
     group = topology(node)
     kept, get = write_old_value(group), f"GET {group.key}"
+    # Otherwise the follower may be elected before the sessions are resumed.
+    group.bar_follower()
     assert group.follower.terminate() == 0
     if group.other_region:
         # It would send the write back to the promoted follower, and then nothing is lost.
@@ -153,6 +163,7 @@ def test_a_promoted_follower_reports_the_writes_that_it_lacks(node, topology):  
     with group.connect(group.follower) as cut_off, group.connect(group.follower) as intact:
         until(lambda: cut_off(f"SESSION RESUME {lost}") == "+OK", "a resumed session")
         assert intact(f"SESSION RESUME {kept}") == "+OK"
+        group.follower.ask("CONFIG", "SET", "replica-priority", 100)
         group.promote_follower()
         assert_lost(cut_off, group.key)
         assert intact(get) == "$3 old"
