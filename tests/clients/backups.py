@@ -20,6 +20,7 @@ from topologies import Deployment
 LIBRARY = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)"
 HANDLER = "return siblings[1].value"
 FIXTURE_TOPOLOGIES = ["alone", "partitioned"]
+FIXTURE_KEY = "0123456789abcdef" * 4
 
 
 def run(*words: object) -> subprocess.CompletedProcess[str]:
@@ -41,8 +42,8 @@ def refusal(*words: object) -> str:
     return result.stdout + result.stderr
 
 
-def listing(location: object) -> dict[str, Any]:
-    return json.loads(backup("list", "--from", location, "--json"))
+def listing(location: object, *words: object) -> dict[str, Any]:
+    return json.loads(backup("list", "--from", location, "--json", *words))
 
 
 def search(location: object, *words: object) -> list[dict[str, str]]:
@@ -113,15 +114,17 @@ def assert_everything(node: Node) -> None:
 
 
 def write_fixture(into: Path) -> None:
-    """For each topology: an archive with an empty base backup, a full one, and a FLUSHALL at the end."""
+    """For each topology: an encrypted archive with an empty base backup, a full one, and a final FLUSHALL."""
     with tempfile.TemporaryDirectory() as name:
+        keys = Path(name) / "keys"
+        keys.write_text(FIXTURE_KEY)
         for topology in FIXTURE_TOPOLOGIES:
             location = Path(name) / topology
             deployment = Deployment(Path(name) / f"{topology}-nodes", topology, static=True)
             try:
-                archived(*deployment.start(**archiving(location)))
+                archived(*deployment.start(**archiving(location), backup_key_file=keys))
                 fill_everything(deployment)
-                backup("create", "-p", deployment.nodes[0].port, "--to", location)
+                backup("create", "-p", deployment.nodes[0].port, "--to", location, "--backup-key-file", keys)
                 deployment.nodes[0].ask("SET", "late", "1")
                 deployment.nodes[0].ask("FLUSHALL")
                 deployment.stop()

@@ -12,7 +12,7 @@ pub enum Error {
     /// The location is malformed, unreachable or refuses access.
     #[error("cannot access {location}: {cause}")]
     Access {
-        /// The location as the operator wrote it.
+        /// The location as the operator wrote it, without credentials.
         location: String,
         /// The store's error.
         cause: io::Error,
@@ -29,6 +29,17 @@ pub enum Error {
     /// A newer release wrote a file.
     #[error("{0} has backup format version {1}; use the newer release that wrote it")]
     Version(String, u32),
+    /// The key file cannot be used.
+    #[error("cannot use the backup key file {}: {cause}", path.display())]
+    KeyFile {
+        /// The key file.
+        path: PathBuf,
+        /// The reason, which never quotes the file.
+        cause: String,
+    },
+    /// A file is intact, but does not fit the keys.
+    #[error("{0} {1}")]
+    Key(String, KeyProblem),
     /// The location belongs to another cluster.
     #[error("{0} holds backups of another cluster; give each cluster its own location")]
     OtherCluster(String),
@@ -47,6 +58,23 @@ pub enum Error {
     /// The data could not be written to the local disk or loaded from it.
     #[error("cannot rebuild the data: {0}")]
     Rebuild(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// Why a file does not fit the keys.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum KeyProblem {
+    /// The file is encrypted with the key that has this id, and there is no key file.
+    #[error("is encrypted with key {0}; pass its key file as --backup-key-file")]
+    NoKeyFile(String),
+    /// The key file lacks the key with this id.
+    #[error("is encrypted with key {0}, which is not in the key file; add that key to it")]
+    UnknownKey(String),
+    /// The file is not encrypted, and the key file does not allow that.
+    #[error(
+        "is not encrypted and so cannot be authenticated; to accept files from before the key was \
+         set, add the line `unencrypted` to the end of the key file"
+    )]
+    Unencrypted,
 }
 
 impl Error {

@@ -15,7 +15,7 @@ pub struct Inventory {
     pub backups: Vec<Manifest>,
     /// Backups without a manifest: running, interrupted or partly pruned.
     pub incomplete: Vec<String>,
-    /// Backups whose manifest is unreadable, or that lack a whole chunk, with the first problem.
+    /// Backups whose manifest is unreadable or locked, or that lack a whole chunk, with the first problem.
     pub broken: Vec<(String, Error)>,
     /// The segments of each stream, ordered by their last record.
     pub(crate) segments: BTreeMap<String, Vec<Segment>>,
@@ -78,6 +78,34 @@ impl Inventory {
         self.files.is_empty()
     }
 
+    /// Fails if a backup needs a key that is missing, and no later backup is readable.
+    ///
+    /// # Errors
+    /// The key problem of that backup.
+    pub fn check_keys(&self) -> Result<()> {
+        let newest = self.backups.iter().map(|backup| layout::started_s(&backup.id)).max();
+        match self.locked().filter(|(id, _)| Some(layout::started_s(id)) > newest).last() {
+            Some((_, error)) => Err(error),
+            None => Ok(()),
+        }
+    }
+
+    /// The backups whose manifest does not fit the keys, oldest first.
+    pub fn locked(&self) -> impl Iterator<Item = (&str, Error)> {
+        self.broken.iter().filter_map(|(id, problem)| match problem {
+            Error::Key(name, problem) => Some((&**id, Error::Key(name.clone(), problem.clone()))),
+            _ => None,
+        })
+    }
+
+    /// Whether Trefoil has written and completed the file with this name.
+    pub(crate) fn is_own(&self, name: &str) -> bool {
+        layout::split(name).is_some_and(|(group, file)| match name.starts_with(BASES) {
+            true => is_id(group) && layout::is_component(file),
+            false => layout::is_marker(file) || Segment::parse(file).is_some(),
+        })
+    }
+
     /// The timelines of all streams that have a base backup.
     #[must_use]
     pub fn timelines(&self) -> Vec<Timeline<'_>> {
@@ -103,6 +131,7 @@ impl Inventory {
 
     /// Refuses to add a stream to the location of another cluster.
     pub(crate) fn check_owner(&self, location: &Location, source: &Source) -> Result<()> {
+        self.check_keys()?;
         let is_known = self.bases().any(|base| base.part.source.stream == source.stream);
         if !is_known && self.bases().any(|base| base.part.source.conflicts_with(source)) {
             return Err(Error::OtherCluster(location.to_string()));

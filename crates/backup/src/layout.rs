@@ -21,6 +21,12 @@ pub(crate) fn manifest(backup: &str) -> String {
     format!("{BASES}/{backup}/manifest")
 }
 
+/// The start of a backup in Unix seconds, from an id such as `20300131T140500Z-1a2b3c4d`.
+pub(crate) fn started_s(backup: &str) -> Option<u64> {
+    let time: jiff::Timestamp = backup.split_once('-')?.0.parse().ok()?;
+    time.as_second().try_into().ok()
+}
+
 /// The marker that names a stream's newest segment.
 pub(crate) fn head(stream: &str) -> String {
     format!("{LOGS}/{stream}/head")
@@ -29,6 +35,11 @@ pub(crate) fn head(stream: &str) -> String {
 /// The marker with the LSN up to which a stream's segments may have been pruned.
 pub(crate) fn pruned(stream: &str) -> String {
     format!("{LOGS}/{stream}/pruned")
+}
+
+/// Whether a file in a stream's folder is one of the small files beside its segments.
+pub(crate) fn is_marker(file_name: &str) -> bool {
+    matches!(file_name, "head" | "pruned")
 }
 
 /// Splits `FOLDER/GROUP/FILE` into the group (a backup or a stream) and the file.

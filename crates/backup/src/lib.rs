@@ -15,11 +15,13 @@ pub mod create;
 pub mod envelope;
 mod error;
 mod inventory;
+pub mod keys;
 pub mod layout;
 mod location;
 pub mod manifest;
 pub mod point;
 pub mod prune;
+pub mod rekey;
 pub mod restore;
 pub mod search;
 #[cfg(test)]
@@ -28,7 +30,7 @@ pub mod timeline;
 pub mod undo;
 pub mod verify;
 
-pub use error::{Error, Result};
+pub use error::{Error, KeyProblem, Result};
 pub use inventory::Inventory;
 pub use location::Location;
 pub use trefoil_cluster::state::SlotSet;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil_clock::{Hlc, Lsn};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, KeyProblem, Result};
 use crate::inventory::Inventory;
 use crate::layout::{self, TEMPORARY};
 use crate::location::{File, Location};
@@ -40,6 +40,8 @@ pub struct Pruning {
     relied_on: Vec<String>,
     /// The highest LSN in a deleted segment, by stream.
     floors: BTreeMap<String, Lsn>,
+    /// A locked backup may be the one that the retained restore points start from.
+    locked: Option<(String, KeyProblem)>,
 }
 
 impl Pruning {
@@ -75,6 +77,7 @@ impl Pruning {
         pruning.files = pruning.backups.iter().map(|id| layout::manifest(id)).collect();
         pruning.add_leftovers(inventory, now_ms.saturating_sub(ABANDONED_AFTER_MS));
         pruning.files.extend(segments);
+        pruning.locked = locked_start(inventory, cutoff_ms);
         pruning.bytes = inventory.bytes(&pruning.files);
         pruning
     }
@@ -106,6 +109,9 @@ impl Pruning {
         if self.files.is_empty() {
             return Ok(());
         }
+        if let Some((name, problem)) = self.locked.clone() {
+            return Err(Error::Key(name, problem));
+        }
         // One file at a time: this also runs inside the server, which has a memory budget.
         for name in &self.relied_on {
             location.read(name)?;
@@ -120,6 +126,14 @@ impl Pruning {
         }
         self.files.iter().try_for_each(|name| location.delete(name))
     }
+}
+
+/// Finds a locked backup, unless every stream has a later readable one from before the cutoff.
+fn locked_start(inventory: &Inventory, cutoff_ms: u64) -> Option<(String, KeyProblem)> {
+    let (id, Error::Key(name, problem)) = inventory.locked().last()? else { return None };
+    let replaces = |base: &Base<'_>| *base.backup.id > *id && base.backup.started_ms < cutoff_ms;
+    let is_replaced = inventory.timelines().iter().all(|it| it.bases.iter().any(replaces));
+    (!is_replaced).then_some((name, problem))
 }
 
 /// The backups since the cutoff, and the older ones from which later points are rebuilt.

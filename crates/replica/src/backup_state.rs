@@ -44,6 +44,8 @@ pub struct ArchiveStatus {
     pub is_restorable: bool,
     /// How often log was dropped before this process could archive it.
     pub gaps: u64,
+    /// The id of the key that encrypts new files, if they are encrypted.
+    pub key_id: Option<String>,
     /// Why the last attempt to archive log failed, if it did.
     pub log_error: Option<String>,
     /// Why the last base backup or pruning failed, if it did.

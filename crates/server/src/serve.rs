@@ -60,7 +60,7 @@ fn start(settings: Settings, bind: fn(&Settings) -> Result<Vec<Listener>>) -> Re
     }
     crate::logging::start(&settings.logging)?;
     startup::apply_directives(&settings)?;
-    configured_location(&settings).context("invalid --backup-to")?;
+    configured_location(&settings).context("invalid --backup-to or --backup-key-file")?;
     startup::make_room_for_clients(&settings, worker_count(&settings));
     let listeners = bind(&settings)?;
     if !settings.memcache.persistence.load(Ordering::Relaxed) {

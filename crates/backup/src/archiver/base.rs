@@ -48,7 +48,7 @@ impl Schedule {
             return Ok(false);
         };
         match self.context.location.read(&layout::manifest(&base.id)) {
-            Err(error @ Error::Access { .. }) => Err(error),
+            Err(error @ (Error::Access { .. } | Error::Key(..))) => Err(error),
             manifest => Ok(manifest.is_err()),
         }
     }
@@ -98,6 +98,7 @@ fn take(context: &Context) -> Result<LastBase> {
     // No connection has this id, and neither has a backup from before a role change.
     let client = u64::MAX - replica.replication.role_generation();
     let failed = |error: std::io::Error| Error::Source(error.to_string());
+    context.refresh_keys()?;
     let mut backup = Backup::begin(&context.location)?.scheduled();
     export::begin(replica, client, Lsn::ZERO, now_ms()).map_err(failed)?;
     let mut next = || export::next(replica, client, now_ms()).map_err(failed);

@@ -7,19 +7,22 @@
 mod base;
 mod log;
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{FeatureLevel, Lsn};
 use trefoil_config::settings::Settings;
 use trefoil_log::FsDisk;
 use trefoil_replica::slots::stored_holdings;
 use trefoil_replica::{Replica, Spawn, export};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::layout::{self, Segment};
 use crate::location::Location;
 use crate::manifest::Source;
@@ -32,10 +35,20 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens the location in `backup-to`, if that is set.
 ///
 /// # Errors
-/// The URL or the credential settings are invalid.
+/// The URL, the credential settings or the key file are invalid, or the key file would have no effect.
 pub fn configured_location(settings: &Settings) -> Result<Option<Location>> {
     let text = settings.backup.location.read().unwrap_or_else(PoisonError::into_inner);
-    (!text.is_empty()).then(|| Location::open(&String::from_utf8_lossy(&text))).transpose()
+    let key_file = settings.backup.key_file.read().unwrap_or_else(PoisonError::into_inner);
+    let key_file = (!key_file.is_empty()).then(|| Path::new(OsStr::from_bytes(&key_file)));
+    match (text.is_empty(), key_file) {
+        (false, _) => Location::open(&String::from_utf8_lossy(&text), key_file).map(Some),
+        (true, None) => Ok(None),
+        (true, Some(path)) => {
+            let cause = "it applies only to backup-to, which is not set; pass it to `trefoil \
+                         backup create` instead";
+            Err(Error::KeyFile { path: path.into(), cause: cause.into() })
+        }
+    }
 }
 
 /// Whether a replica's data may lack slots, because its cluster is sharded.
@@ -102,6 +115,17 @@ impl Context {
         Source { stream, member, members, shards, sharded }
     }
 
+    /// Picks up a rotated key. Nodes of release 0.2.0 could not continue an encrypted archive.
+    fn refresh_keys(&self) -> Result<()> {
+        self.location.reload_keys()?;
+        let key_id = self.location.keys().current_id();
+        let is_allowed = key_id.is_none() || self.replica.feature_level.allows(FeatureLevel::V0_3);
+        self.replica.backup.update_archive(|status| status.key_id = key_id);
+        is_allowed.then_some(()).ok_or_else(|| {
+            Error::Source("encrypted backups need feature level 3; upgrade all nodes".into())
+        })
+    }
+
     fn on_archived(&self, segment: &Segment) {
         self.replica.log.backup_hold.set_archived(segment.end().lsn);
         self.replica.backup.update_archive(|status| {
@@ -129,7 +153,10 @@ impl Worker {
         while replica.log.appended() < last && begun.elapsed() < STOP_TIMEOUT {
             thread::sleep(TICK);
         }
-        if let Some(Err(error)) = self.leading.as_mut().map(|(shipper, _)| shipper.ship()) {
+        let ship = |(shipper, _): &mut (log::Shipper, _)| {
+            self.context.refresh_keys().and_then(|()| shipper.ship())
+        };
+        if let Some(Err(error)) = self.leading.as_mut().map(ship) {
             tracing::warn!("cannot archive the last records before the shutdown: {error}");
         }
     }
@@ -152,7 +179,9 @@ impl Worker {
             return;
         }
         self.last_round = Some((Instant::now(), generation));
-        let result = if replica.replication.is_leading() { self.lead() } else { self.follow() };
+        let result = self.context.refresh_keys().and_then(|()| {
+            if replica.replication.is_leading() { self.lead() } else { self.follow() }
+        });
         let error = result.err().map(|error| error.to_string());
         match (&error, replica.backup.archive().log_error) {
             (Some(error), None) => {

@@ -31,7 +31,9 @@ pub(super) fn open(scheme: &str, path: &str) -> io::Result<Box<dyn Backend>> {
     if bucket.is_empty() || !bucket.bytes().all(is_name) {
         return Err(io::Error::other("the URL must start with a bucket name: s3://BUCKET/PREFIX"));
     }
-    let mut prefix = Path::parse(prefix).map_err(io::Error::other)?.to_string();
+    // The library's error would quote the prefix.
+    let invalid = |_| io::Error::other("the prefix has an empty or invalid component");
+    let mut prefix = Path::parse(prefix).map_err(invalid)?.to_string();
     if !prefix.is_empty() {
         prefix.push('/');
     }

@@ -2,13 +2,17 @@
 
 mod cloud;
 mod folder;
+mod redact;
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io, thread};
 
 use crate::envelope;
 use crate::error::{Error, Result};
+use crate::keys::Keys;
 
 /// Files that are downloaded and decompressed ahead of the reader.
 const READ_AHEAD: usize = 4;
@@ -36,14 +40,16 @@ trait Backend: Send + Sync {
 pub struct Location {
     text: String,
     backend: Box<dyn Backend>,
+    key_file: Option<PathBuf>,
+    keys: Mutex<Arc<Keys>>,
 }
 
 impl Location {
-    /// Parses a path or URL and reads the credential settings from the environment. Sends no request.
+    /// Parses a path or URL, and reads the key file and the environment. Sends no request.
     ///
     /// # Errors
-    /// The URL or the settings are invalid.
-    pub fn open(text: &str) -> Result<Location> {
+    /// The URL, the settings or the key file are invalid.
+    pub fn open(text: &str, key_file: Option<&Path>) -> Result<Location> {
         let backend = match text.split_once("://") {
             // A mistyped URL must not put the backups on the local disk.
             None if ["s3:", "gs:", "az:", "azure:"].iter().any(|it| text.starts_with(it)) => {
@@ -51,23 +57,58 @@ impl Location {
             }
             None => folder::open(text),
             Some(("file", path)) => folder::open(path),
+            Some((_, path)) if redact::has_credentials(path) => Err(io::Error::other(
+                "the URL must not contain credentials or parameters; set them in the environment, \
+                 as in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+            )),
             Some((scheme, path)) => cloud::open(scheme, path),
         };
-        let backend = backend.map_err(|cause| Error::Access { location: text.into(), cause })?;
-        Ok(Location { text: text.into(), backend })
+        let backend = backend.map_err(|cause| access_error(redact::refused_url(text), &cause))?;
+        let key_file = key_file.map(PathBuf::from);
+        let location = Location { text: text.into(), backend, key_file, keys: Mutex::default() };
+        location.reload_keys().map(|()| location)
+    }
+
+    /// Reads the key file again, if there is one. On failure, the previous keys stay.
+    pub(crate) fn reload_keys(&self) -> Result<()> {
+        if let Some(path) = &self.key_file {
+            let keys = Arc::new(Keys::load(path)?);
+            *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = keys;
+        }
+        Ok(())
+    }
+
+    /// The keys with which files are read and written.
+    pub fn keys(&self) -> Arc<Keys> {
+        Arc::clone(&self.keys.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Stores a file and returns its compressed size.
     pub(crate) fn write(&self, name: &str, content: &[u8]) -> Result<u64> {
-        let file = envelope::seal(name, content);
+        let file = envelope::seal(&self.keys(), name, content);
         let bytes = file.len() as u64;
         self.backend.put(name, file).map_err(|cause| self.error(cause))?;
         Ok(bytes)
     }
 
     pub(crate) fn read(&self, name: &str) -> Result<Vec<u8>> {
+        envelope::open(&self.keys(), name, self.download(name)?)
+    }
+
+    /// Checks a file, and encrypts it with the current key unless it is. Returns whether it did.
+    pub(crate) fn reencrypt(&self, name: &str) -> Result<bool> {
+        let (keys, file) = (self.keys(), self.download(name)?);
+        let is_outdated = !envelope::has_current_key(&keys, &file);
+        let content = envelope::open(&keys, name, file)?;
+        if is_outdated {
+            self.write(name, &content)?;
+        }
+        Ok(is_outdated)
+    }
+
+    fn download(&self, name: &str) -> Result<Vec<u8>> {
         match self.backend.get(name) {
-            Ok(file) => envelope::open(name, &file),
+            Ok(file) => Ok(file),
             Err(cause) if is_missing(&cause) => Err(Error::Missing(name.into())),
             Err(cause) => Err(self.error(cause)),
         }
@@ -122,7 +163,7 @@ impl Location {
     }
 
     fn error(&self, cause: io::Error) -> Error {
-        Error::Access { location: self.text.clone(), cause }
+        access_error(self.text.clone(), &cause)
     }
 }
 
@@ -130,6 +171,11 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
+}
+
+fn access_error(location: String, cause: &io::Error) -> Error {
+    let cause = io::Error::new(cause.kind(), redact::message(&cause.to_string()));
+    Error::Access { location, cause }
 }
 
 fn is_missing(error: &io::Error) -> bool {

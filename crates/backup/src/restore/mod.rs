@@ -112,6 +112,9 @@ impl<'i> Restore<'i> {
         if candidates.is_empty() {
             return Err(error);
         }
+        if request.backup.is_none() {
+            check_unreadable(inventory, &candidates, until)?;
+        }
         Ok(Restore { location, inventory, candidates, shard: request.shard, progress })
     }
 
@@ -225,6 +228,28 @@ fn select<'i>(inventory: &'i Inventory, request: &Request) -> Result<Vec<Timelin
         )));
     }
     Ok(timelines)
+}
+
+/// Refuses to fall back to an older state because a later backup is broken or locked.
+fn check_unreadable(
+    inventory: &Inventory,
+    candidates: &[(Timeline<'_>, Plan<'_>)],
+    until: Hlc,
+) -> Result<()> {
+    let known_ms = |plan: &Plan<'_>| Some(plan.ends_at?.millis().max(plan.base.backup.started_ms));
+    let Some(end_ms) = candidates.iter().filter_map(|(_, plan)| known_ms(plan)).min() else {
+        return Ok(());
+    };
+    // An id has the start only to the second.
+    let range = end_ms / 1_000..=until.millis() / 1_000;
+    let is_later = |id: &str| layout::started_s(id).is_some_and(|at| range.contains(&at));
+    match inventory.broken.iter().rfind(|(id, _)| is_later(id)) {
+        Some((id, problem)) => Err(Error::NoSuchPoint(format!(
+            "backup {id} may hold a later state, but {problem}. To do without it, pass an older \
+             backup as --backup, and --time 0s for the log after that"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses to take a stream's last listed segment for its end if a later one has been lost.

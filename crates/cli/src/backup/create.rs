@@ -7,12 +7,13 @@ use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use trefoil_backup::create::{Backup, Piece};
 use trefoil_backup::manifest::Source;
-use trefoil_backup::{Error, Location, SlotSet};
+use trefoil_backup::{Error, SlotSet};
 use trefoil_clock::{Epoch, Hlc, Lsn, Position, Shards};
 use trefoil_status::record::Record;
 use trefoil_status::text::{bytes, split_address};
 
 use super::create_sharded::copy_shards;
+use super::options::KeyFile;
 use crate::connection::Connection;
 use crate::progress::{Progress, say};
 use crate::target::Target;
@@ -25,6 +26,8 @@ pub(crate) struct CreateOptions {
     /// A folder on this machine, or an s3://, gs:// or az:// URL.
     #[arg(long, value_name = "LOCATION")]
     to: String,
+    #[command(flatten)]
+    key_file: KeyFile,
     /// Read from the leader even if there is a follower.
     #[arg(long)]
     leader: bool,
@@ -52,7 +55,7 @@ pub(super) struct Node {
 }
 
 pub(super) fn run(options: &CreateOptions) -> Result<()> {
-    let location = Location::open(&options.to)?;
+    let location = options.key_file.unlock(&options.to)?;
     let first = Node::query(options.target.clone())?;
     let mut backup = Backup::begin(&location)?;
     if first.source.sharded {
@@ -66,6 +69,9 @@ pub(super) fn run(options: &CreateOptions) -> Result<()> {
     }
     let manifest = backup.finish()?;
     say(&format!("Backup {} is complete: {} in {location}.", manifest.id, bytes(manifest.bytes())));
+    if let Some(id) = location.keys().current_id() {
+        say(&format!("It is encrypted with key {id}."));
+    }
     say(match &manifest.parts[..] {
         [part] if !part.source.is_crdt() => "It holds the committed state at one point of the log.",
         [part, ..] if part.source.sharded => {

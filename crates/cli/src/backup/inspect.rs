@@ -6,10 +6,10 @@ use std::num::NonZeroUsize;
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use serde_json::{Value, json};
-use trefoil_backup::Inventory;
 use trefoil_backup::point::{format_time, now_ms, parse_time};
 use trefoil_backup::prune::{Pruning, Scope};
 use trefoil_backup::search::{Filter, Query, search};
+use trefoil_backup::{Error, Inventory};
 use trefoil_status::text::bytes;
 
 use super::options::Archive;
@@ -50,7 +50,10 @@ fn backups(inventory: &Inventory) -> Vec<Value> {
             "bytes": backup.bytes(),
         })
     });
-    let broken = inventory.broken.iter().map(|(id, _)| json!({ "backup": id, "state": "broken" }));
+    let broken = inventory.broken.iter().map(|(id, problem)| {
+        let state = if matches!(problem, Error::Key(..)) { "locked" } else { "broken" };
+        json!({ "backup": id, "state": state, "problem": problem.to_string() })
+    });
     let incomplete =
         inventory.incomplete.iter().map(|id| json!({ "backup": id, "state": "unfinished" }));
     complete.chain(broken).chain(incomplete).collect()

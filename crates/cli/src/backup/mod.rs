@@ -4,6 +4,7 @@ mod create;
 mod create_sharded;
 mod inspect;
 pub(crate) mod options;
+mod rekey;
 pub(crate) mod restore;
 mod undo;
 
@@ -23,6 +24,8 @@ pub(crate) enum BackupCommand {
     Verify(options::Archive),
     /// Delete the backups and the log that only older restore points need.
     Prune(inspect::PruneOptions),
+    /// Encrypt all files with the first key of the key file, so that the others can be retired.
+    Rekey(options::Archive),
     /// Search the archived log for a write.
     Log(inspect::LogOptions),
     /// Create a data directory with the state at a restore point.
@@ -41,6 +44,7 @@ pub(crate) fn run(command: &BackupCommand) -> Result<ExitCode> {
         BackupCommand::List(options) => inspect::list(options),
         BackupCommand::Verify(archive) => inspect::verify(archive),
         BackupCommand::Prune(options) => inspect::prune(options),
+        BackupCommand::Rekey(archive) => rekey::run(archive),
         BackupCommand::Log(options) => inspect::log(options),
         BackupCommand::Restore(options) => restore::run(options),
         BackupCommand::Undo(options) => undo::run(options),

@@ -1,30 +1,50 @@
 //! Options that several backup commands share.
 
+use std::path::PathBuf;
+
 use anyhow::{Result, bail};
 use clap::Args;
 use trefoil_backup::point::{Target, parse_time};
 use trefoil_backup::restore::Request;
 use trefoil_backup::{Inventory, Location};
 
+#[derive(Args, Clone, Debug)]
+pub(crate) struct KeyFile {
+    /// The file with the keys of an encrypted location, as in the server's backup-key-file.
+    #[arg(long, value_name = "FILE")]
+    backup_key_file: Option<PathBuf>,
+}
+
+impl KeyFile {
+    pub(super) fn unlock(&self, location: &str) -> Result<Location> {
+        Ok(Location::open(location, self.backup_key_file.as_deref())?)
+    }
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct Archive {
     /// A folder, or an s3://, gs:// or az:// URL.
     #[arg(long, value_name = "LOCATION")]
     from: String,
+    #[command(flatten)]
+    key_file: KeyFile,
 }
 
 impl Archive {
     pub(super) fn open(&self) -> Result<(Location, Inventory)> {
-        open(&self.from)
+        open(&self.from, &self.key_file)
     }
 }
 
 /// Opens a location that has backups, and lists it.
-pub(crate) fn open(from: &str) -> Result<(Location, Inventory)> {
-    let location = Location::open(from)?;
+pub(crate) fn open(from: &str, key_file: &KeyFile) -> Result<(Location, Inventory)> {
+    let location = key_file.unlock(from)?;
     let inventory = Inventory::read(&location)?;
     if inventory.is_empty() {
         bail!("there are no backups in {location}");
+    }
+    if inventory.backups.is_empty() {
+        inventory.check_keys()?;
     }
     Ok((location, inventory))
 }

@@ -15,7 +15,8 @@ use trefoil_store::slot::slot_of;
 use super::Cluster;
 use super::heir::Heir;
 use super::watch::Watch;
-use crate::backup::{options::open, restore::describe};
+use crate::backup::options::{KeyFile, open};
+use crate::backup::restore::describe;
 use crate::progress::{Progress, say};
 use crate::target::Target;
 use crate::view::View;
@@ -35,6 +36,8 @@ pub(crate) struct ReplaceOptions {
     /// Restore the keys from the backups in this folder, or s3://, gs:// or az:// URL.
     #[arg(long, value_name = "LOCATION")]
     from: Option<String>,
+    #[command(flatten)]
+    key_file: KeyFile,
     /// Restore the state at a time: 2030-01-31T14:05:00Z, or an age such as 10m. [default: the
     /// latest]
     #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "from")]
@@ -153,7 +156,7 @@ fn each_key(
     is_check: bool,
     each: &mut dyn FnMut(u8, &[&OldKey]) -> Result<()>,
 ) -> Result<()> {
-    let (location, inventory) = open(from)?;
+    let (location, inventory) = open(from, &options.key_file)?;
     let progress = Progress::new(if is_check { "checking the backup" } else { "restoring" });
     let on_progress = |done, total| progress.set(done, total);
     let point = options.time.map(Point::at_ms);

@@ -15,6 +15,15 @@ pub(super) const BACKUP: &[Parameter] = &[
     )
     .at_start(),
     parameter(
+        "backup-key-file",
+        Shape::Text,
+        Place::Text(|s| &s.backup.key_file),
+        "",
+        "File with the keys that encrypt the files in `backup-to`: 64 hexadecimal digits on each \
+         line, the current key first. Changes to its content take effect without a restart.",
+    )
+    .at_start(),
+    parameter(
         "backup-interval",
         Shape::Integer(1, DURATION_MAX),
         Place::Number(|s| &s.backup.interval_s),

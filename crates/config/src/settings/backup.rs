@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 pub struct BackupSettings {
     /// A folder or a URL; empty disables archiving.
     pub location: RwLock<Vec<u8>>,
+    /// The path of the key file; empty disables encryption.
+    pub key_file: RwLock<Vec<u8>>,
     /// The time between base backups.
     pub interval_s: AtomicU64,
     /// How far back restore points are kept; 0 means forever.
@@ -28,6 +30,7 @@ impl Default for BackupSettings {
     fn default() -> BackupSettings {
         BackupSettings {
             location: RwLock::default(),
+            key_file: RwLock::default(),
             interval_s: AtomicU64::new(86_400),
             retention_s: AtomicU64::new(604_800),
             log_interval_ms: AtomicU64::new(10_000),

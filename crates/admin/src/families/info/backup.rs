@@ -22,6 +22,7 @@ pub(super) fn write(replica: &Replica, now_ms: u64, lines: &mut Lines) {
     lines.field("backup_lag_ms", lag_ms);
     lines.field("backup_base_age_ms", age(status.base_ms));
     lines.field("backup_gaps", status.gaps);
+    lines.field("backup_key_id", status.key_id.as_deref().unwrap_or("none"));
     // Clients split INFO values at commas and equals signs.
     let is_special = |character: char| character.is_control() || matches!(character, ',' | '=');
     lines.field("backup_last_error", status.error().unwrap_or_default().replace(is_special, " "));

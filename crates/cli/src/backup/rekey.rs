@@ -1,0 +1,25 @@
+//! `trefoil backup rekey`.
+
+use anyhow::{Context as _, Result, bail};
+use trefoil_backup::rekey::rekey;
+
+use super::options::Archive;
+use crate::progress::{Progress, say};
+
+pub(super) fn run(archive: &Archive) -> Result<()> {
+    let (location, inventory) = archive.open()?;
+    let id = location.keys().current_id();
+    let id = id.context("pass a --backup-key-file whose first line is the new key")?;
+    let progress = Progress::new("encrypting");
+    let report = rekey(&location, &inventory, &|done, total| progress.set(done, total))?;
+    progress.finish();
+    report.problems.iter().for_each(|problem| say(&problem.to_string()));
+    say(&format!(
+        "Files rewritten with key {id}: {}; that had it already: {}.",
+        report.rewritten, report.unchanged
+    ));
+    if !report.problems.is_empty() {
+        bail!("unreadable files in {location}: {}. Keep the old keys", report.problems.len());
+    }
+    Ok(())
+}
