@@ -202,12 +202,14 @@ def test_forwarding_needs_neither_the_client_port_nor_its_passwords(tmp_path):
 def test_joining_through_the_peer_port_does_not_bypass_requirepass(tmp_path, shared, own, error):
     with deploy("alone", tmp_path, **shared) as world:
         admin = world.origin.one()
+        stranger = world.add(join=f"127.0.0.1:{world.origin.peer_port}", **own)
+        until(lambda: stranger.info().get("master_link_status") == "up")
         admin.config_set("requirepass", "secret")
+        # Streams that were opened before there was a password stay logged in.
+        admin.client_kill_filter(_type="normal", skipme=True)
         messages = world.origin.client(password="secret").pubsub()
         messages.subscribe("c")
         assert messages.get_message(timeout=20)["type"] == "subscribe"
-        stranger = world.add(join=f"127.0.0.1:{world.origin.peer_port}", **own)
-        until(lambda: stranger.info().get("master_link_status") == "up")
         with pytest.raises(redis.RedisError, match=error):
             stranger.ask("SET", "k", "v")
         stranger.ask("PUBLISH", "c", "forged")

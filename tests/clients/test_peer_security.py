@@ -4,7 +4,6 @@ import pathlib
 import shutil
 import signal
 import socket
-import struct
 import subprocess
 
 import pytest
@@ -12,6 +11,7 @@ import redis
 from clusters import node, pairs, until  # noqa: F401
 from conftest import command_line, free_port
 from peer_network import Authority, formed, free_addresses, logs, members
+from peer_probe import hello
 
 pytestmark = pytest.mark.trefoil
 
@@ -122,20 +122,6 @@ def test_a_bad_secret_file_stops_the_start(tmp_path, content, more, error):
     words = command_line(free_port(), tmp_path / "data", {"peer_secret_file": tmp_path / "secret", **more})
     ran = subprocess.run(words, capture_output=True, text=True, timeout=30)
     assert ran.returncode == 1 and error in ran.stderr and "peer-secret-file" in ran.stderr
-
-
-def crc32c(data):
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
-    return crc ^ 0xFFFFFFFF
-
-
-def hello(oldest, newest, kind=b""):
-    body = b"\1" + struct.pack("<HH", oldest, newest) + b"\7" * 64 + bytes(3) + kind
-    return b"TREFOILP" + struct.pack("<HI", len(body), crc32c(struct.pack("<I", len(body)) + body)) + body
 
 
 def exchange(one, request):

@@ -123,7 +123,6 @@ def test_users(node):
     digest = hashlib.sha256(b"pw").hexdigest()
     client = node.start(f"user default off\nuser app on #{digest} ~app:* +@all", username="app", password="pw")
     assert client.set("app:1", 1)
-    assert "do not protect the peer port" in node.log()
     with pytest.raises(redis.exceptions.NoPermissionError):
         client.get("other")
     with pytest.raises(redis.AuthenticationError):

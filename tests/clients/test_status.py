@@ -195,8 +195,8 @@ def test_live_membership_follows_joins(world, mode, names):  # noqa: F811
 def test_a_region_that_refuses_the_password_is_only_a_note(world):  # noqa: F811
     peers = {name: f"127.0.0.1:{free_port()}" for name in ("eu", "us")}
     regions = ",".join(f"{name}={peer}" for name, peer in peers.items())
-    eu = world.add(region="eu", regions=regions, peer=peers["eu"])
-    world.add(region="us", regions=regions, peer=peers["us"], requirepass="other")
+    eu = world.add(region="eu", regions=regions, peer=peers["eu"], peer_secret="cluster")
+    world.add(region="us", regions=regions, peer=peers["us"], peer_secret="cluster", requirepass="other")
 
     def is_noted():
         status = json.loads(cli(eu, "status", "--json") or "null")

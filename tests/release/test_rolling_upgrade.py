@@ -4,12 +4,14 @@
 """
 
 import contextlib
+import functools
 import os
 from pathlib import Path
 
 import feature_levels as levels
 import pytest
 import starting_points
+from clusters import until
 from live_members import fleet, table  # noqa: F401
 from upgrades import LeaderlessUpgrade, ReplicaofUpgrade, Upgrade, WitnessUpgrade, binary_of, using
 
@@ -114,3 +116,33 @@ def restart_all_and_refuse_rollback(upgrade, level, old, new):
         assert levels.level_of(node) == level
     upgrade.await_health()
     upgrade.await_writes()
+
+
+@pytest.mark.parametrize("kind", ["witness", "multi-leader-live", "leaderless-static"])
+@pytest.mark.parametrize("way", ["requirepass", "stored password"])
+def test_a_local_cluster_with_only_a_password_is_upgraded_node_by_node(fleet, old, new, kind, way):  # noqa: F811
+    with using(old):
+        KINDS[kind][0](fleet)
+    nodes = list(fleet.nodes)
+    data_nodes = [node for node in nodes if "member_kind" not in node.options]
+    if way == "stored password":
+        until(lambda: data_nodes[0].ask("SET", "formed", 1), "a cluster that accepts writes")
+        assert data_nodes[0].ask("ACL", "SETUSER", "default", ">secret")
+    for node in nodes:
+        if way == "requirepass":
+            assert node.ask("CONFIG", "SET", "requirepass", "secret", "masterauth", "secret")
+            node.options |= {"requirepass": "secret", "masterauth": "secret"}
+        node.one = functools.partial(node.one, password="secret", username="default")
+
+    def assert_replicates(value):
+        for writer in data_nodes:
+            until(lambda writer=writer: writer.ask("SET", writer.port, value), f"a write\n{writer.log_tail()}\n")
+            for reader in data_nodes:
+                until(lambda pair=(reader, writer): pair[0].ask("GET", pair[1].port) == value, "its replication")
+
+    for at, node in enumerate(nodes * 2):
+        assert node.terminate() == 0
+        with using(new):
+            node.restart()
+        assert_replicates(b"%d" % at)
+    until(lambda: all(node.info("server")["feature_level"] == 3 for node in nodes), "the end of the upgrade")

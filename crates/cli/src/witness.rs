@@ -38,9 +38,10 @@ without storing data. Run it in a separate failure domain, such as a third machi
 
 It accepts the parameters of `trefoil server`. The default data directory is ./trefoil-witness.
 Clients can use it to discover the leader (PING, INFO, CLUSTER, SENTINEL), but not to access data.
+They can also start a failover there, so give it the same passwords as the other nodes.
 
 Examples:
-  trefoil witness --join db-1:7379 --peer 0.0.0.0:7379 --peer-secret-file FILE
+  trefoil witness --join db-1:7379 --peer 0.0.0.0:7379 --peer-secret-file FILE --requirepass-file FILE
   trefoil witness --join 127.0.0.1:7379 --port 6390 --peer 127.0.0.1:7390   on one machine
   trefoil cluster members                                                   check that it votes";
 

@@ -109,6 +109,10 @@ fn change(settings: &Settings, pairs: &[(&[u8], &[u8])], when: Change) -> Result
     for (&(name, text), parameter) in pairs.iter().zip(&found) {
         values.push(parameter.parse(text, settings).map_err(|reason| refused(name, &reason))?);
     }
+    if when == Change::AtRuntime {
+        settings::secrets::check_change(settings, pairs)
+            .map_err(|(name, why)| refused(name, why))?;
+    }
     for (parameter, value) in found.into_iter().zip(values) {
         parameter.place.store(parameter.name, settings, value);
         settings.note_given(parameter.name);

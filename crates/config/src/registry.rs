@@ -80,8 +80,16 @@ pub fn find(name: &[u8]) -> Option<&'static Parameter> {
 /// Whether the value of the parameter with this name is a secret.
 #[must_use]
 pub fn is_secret(name: &[u8]) -> bool {
-    const SECRETS: [&str; 5] =
-        ["requirepass", "masterauth", "source-auth", "peer-secret", "primary_conninfo"];
+    const SECRETS: [&str; 8] = [
+        "requirepass",
+        "masterauth",
+        "source-auth",
+        "peer-secret",
+        "peer-secret-alternate",
+        "primary_conninfo",
+        "tls-key-file-pass",
+        "backup-to",
+    ];
     find(name).is_some_and(|parameter| SECRETS.contains(&parameter.name))
 }
 
@@ -307,7 +315,16 @@ const CLIENTS: &[Parameter] = &[
         Shape::Memory(1 << 20, ANY),
         Place::Number(|s| &s.client_query_buffer_limit),
         "1073741824",
-        "Maximum bytes of unprocessed requests per connection.",
+        "Maximum bytes of unprocessed requests per connection. The same limit applies to its queued \
+         commands, watched keys, subscriptions and names together.",
+    ),
+    parameter(
+        "maxmemory-clients",
+        Shape::Checked(crate::settings::client_memory::check),
+        Place::Text(|s| &s.maxmemory_clients),
+        "0",
+        "Memory of all connections, in bytes or as a percentage of `maxmemory`, above which the \
+         largest are closed; 0 means no limit.",
     ),
     parameter(
         "proto-max-bulk-len",

@@ -3,6 +3,7 @@
 //! The parameter registry defines their names, syntax and ranges.
 
 mod backup;
+pub(crate) mod client_memory;
 mod freshness;
 mod logging;
 mod memcache;
@@ -53,6 +54,8 @@ pub struct Settings {
     pub proto_max_bulk_len: AtomicU64,
     /// Bytes of requests that a connection may have waiting.
     pub client_query_buffer_limit: AtomicU64,
+    /// See [`Settings::clients_memory_max`].
+    pub(crate) maxmemory_clients: RwLock<Vec<u8>>,
     /// Bytes of replies at which a connection is closed at once; 0: never. Normal, replica, pubsub.
     pub output_hard_bytes: [AtomicU64; 3],
     /// Bytes at which it is closed after a while; 0: never.
@@ -280,6 +283,7 @@ impl Default for Settings {
             maxmemory_samples: AtomicU64::new(5),
             proto_max_bulk_len: AtomicU64::new(512 * MIB),
             client_query_buffer_limit: AtomicU64::new(1024 * MIB),
+            maxmemory_clients: RwLock::new(b"0".to_vec()),
             output_hard_bytes: three([0, 256 * MIB, 32 * MIB]),
             output_soft_bytes: three([0, 64 * MIB, 8 * MIB]),
             output_soft_seconds: three([0, 60, 60]),

@@ -6,7 +6,6 @@
 const TUNING: &[(&str, &str)] = &[
     ("appendonly", "The write-ahead log is always on; `fsync` sets how often it is synced."),
     ("activedefrag active-defrag-* disable-thp", "The allocator is mimalloc."),
-    ("maxmemory-clients", "`client-output-buffer-limit` bounds the memory of clients."),
     (
         "oom-score-adj* server?cpulist bio?cpulist aof?rewrite?cpulist bgsave?cpulist",
         "Set CPU affinity and the OOM score in the service manager.",

@@ -143,14 +143,22 @@ fn record_failure(call: &mut NodeCall<'_>, name: &[u8]) {
     event.record(&node.acl.log, &node.settings, &call.session.record, now_ms);
 }
 
-/// Mixes in `peer-secret`, so that a copy of the data directory is not enough to log in.
+/// The hexadecimal digits of a proof under one secret.
+const PROOF_BYTES: usize = 64;
+
+/// Mixes in `peer-secret`, so that a copy of the data directory is not enough to log in. During a
+/// rotation, the proof under the alternate secret follows.
 fn proof(node: &Node, forwarding_key: &[u8]) -> Vec<u8> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, forwarding_key);
-    hex(hmac::sign(&key, &read(&node.settings.replication.peer_secret)).as_ref())
+    let mut secrets = node.settings.peer_secrets();
+    secrets.resize(secrets.len().max(1), Vec::new());
+    secrets.iter().flat_map(|secret| hex(hmac::sign(&key, secret).as_ref())).collect()
 }
 
 fn is_proof_of(node: &Node, account: &Account, offered: &[u8]) -> bool {
-    matches!(account.source, Source::Catalog(key) if is_same(&proof(node, &key), offered))
+    let Source::Catalog(key) = account.source else { return false };
+    let offered = || offered.chunks(PROOF_BYTES).take(2);
+    proof(node, &key).chunks(PROOF_BYTES).any(|own| offered().any(|it| is_same(own, it)))
 }
 
 /// Chooses the credential for a stream that carries the commands of `login`.

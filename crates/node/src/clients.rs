@@ -15,10 +15,13 @@ use trefoil_wire::resp::Protocol;
 
 use crate::mail::Address;
 
+mod detached;
 mod eviction;
 mod line;
 
+pub use detached::{Detached, Registration};
 pub use eviction::Evictor;
+pub use line::printable;
 
 /// Stands for "no command yet".
 pub const NO_COMMAND: u16 = u16::MAX;
@@ -27,11 +30,22 @@ pub const NO_COMMAND: u16 = u16::MAX;
 pub struct Clients {
     by_id: Mutex<BTreeMap<u64, Arc<ClientRecord>>>,
     next_id: AtomicU64,
+    detached: Mutex<BTreeMap<u64, Arc<Detached>>>,
+    /// The number of connections that were closed for `maxmemory-clients`.
+    pub evicted: AtomicU64,
+    /// The minute in which an HTTP request was last logged.
+    pub(crate) http_warned_in: AtomicU64,
 }
 
 impl Default for Clients {
     fn default() -> Clients {
-        Clients { by_id: Mutex::default(), next_id: AtomicU64::new(1) }
+        Clients {
+            by_id: Mutex::default(),
+            next_id: AtomicU64::new(1),
+            detached: Mutex::default(),
+            evicted: AtomicU64::new(0),
+            http_warned_in: AtomicU64::new(0),
+        }
     }
 }
 
@@ -51,9 +65,13 @@ impl Clients {
         record
     }
 
-    /// Removes a connection that is closing.
+    /// Removes a connection that is closing. One that no worker serves is closed.
     pub fn remove(&self, id: u64) -> Option<Arc<ClientRecord>> {
-        self.lock().remove(&id)
+        let record = self.lock().remove(&id)?;
+        if record.is_marked(Mark::DETACHED) {
+            self.close_detached(id);
+        }
+        Some(record)
     }
 
     /// The connection with this id.
@@ -109,6 +127,8 @@ pub struct ClientRecord {
     pub redirect: AtomicI64,
     /// Bytes of replies that the client has not read.
     pub output_bytes: AtomicU64,
+    /// All memory that the connection holds, in bytes, as of the last second.
+    pub memory_bytes: AtomicU64,
     /// When it last sent something, Unix seconds.
     last_seen_s: AtomicU32,
     /// The id of its last command in the table, or [`NO_COMMAND`].
@@ -174,6 +194,8 @@ impl Mark {
     pub const BLOCKED: Mark = Mark(1 << 5);
     /// MONITOR.
     pub const MONITOR: Mark = Mark(1 << 6);
+    /// It has sent SYNC or PSYNC.
+    pub const REPLICA: Mark = Mark(1 << 7);
     /// CLIENT TRACKING is on.
     pub const TRACKING: Mark = Mark(1 << 8);
     /// Its REDIRECT target has disconnected.
@@ -186,12 +208,15 @@ impl Mark {
     pub const ACCEPTED: Mark = Mark(1 << 12);
     /// It has yet to log in. Not shown.
     pub const UNAUTHENTICATED: Mark = Mark(1 << 13);
+    /// No worker serves it; see [`Detached`]. Not shown.
+    pub const DETACHED: Mark = Mark(1 << 14);
     /// Connected through the Unix socket.
     pub const UNIX: Mark = Mark(1 << 15);
 
     /// The letters, in Redis's order.
-    const LETTERS: [(Mark, u8); 11] = [
+    const LETTERS: [(Mark, u8); 12] = [
         (Mark::MONITOR, b'O'),
+        (Mark::REPLICA, b'S'),
         (Mark::PUBSUB, b'P'),
         (Mark::IN_MULTI, b'x'),
         (Mark::BLOCKED, b'b'),
@@ -224,6 +249,7 @@ impl ClientRecord {
             watched: AtomicU32::new(0),
             redirect: AtomicI64::new(-1),
             output_bytes: AtomicU64::new(0),
+            memory_bytes: AtomicU64::new(0),
             last_seen_s: AtomicU32::new((now_ms / 1_000) as u32),
             last_command: AtomicU16::new(NO_COMMAND),
             marks: AtomicU16::new(0),
@@ -318,6 +344,18 @@ impl ClientRecord {
         self.labels.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Reads the connection's labels without copying them.
+    pub fn with_labels<T>(&self, read: impl FnOnce(&Labels) -> T) -> T {
+        read(&self.labels.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The memory that the connection holds, in bytes.
+    #[must_use]
+    pub fn memory(&self) -> u64 {
+        let measured = self.memory_bytes.load(Relaxed).max(self.output_bytes.load(Relaxed));
+        size_of::<ClientRecord>() as u64 + measured
+    }
+
     /// Changes the connection's labels.
     pub fn relabel(&self, change: impl FnOnce(&mut Labels)) {
         change(&mut self.labels.lock().unwrap_or_else(PoisonError::into_inner));
@@ -333,7 +371,7 @@ mod tests {
 
     #[test]
     fn ten_thousand_idle_connections_cost_little() {
-        assert!(size_of::<ClientRecord>() <= 208, "{}", size_of::<ClientRecord>());
+        assert!(size_of::<ClientRecord>() <= 216, "{}", size_of::<ClientRecord>());
     }
 
     #[test]

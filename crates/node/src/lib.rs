@@ -15,6 +15,7 @@ pub mod long_calls;
 pub mod mail;
 pub mod monitors;
 pub mod node;
+pub mod peer_auth;
 pub mod pubsub;
 pub mod scripting;
 pub mod session;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::acl::log::{Cause, Event};
 use crate::acl::{Account, Users};
-use crate::clients::ClientRecord;
+use crate::clients::{ClientRecord, Detached, NO_COMMAND, Registration};
 use crate::mail::Address;
 use crate::node::Node;
 use crate::session::Login;
@@ -15,14 +15,14 @@ use crate::table::{OwnedArgs, TABLE};
 /// The user of a SQL connection.
 pub struct SqlLogin {
     login: Login,
-    /// Describes the connection in ACL LOG. It is not in the registry of clients.
-    client: ClientRecord,
+    client: Arc<ClientRecord>,
+    registration: Registration,
 }
 
 /// Why a logged-in user may not see replication state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessError {
-    /// The user has been deleted.
+    /// The user has been deleted, or the connection killed.
     Deleted,
     /// The user may not run REPLICATION LAG, or `rename-command` hides it.
     Forbidden,
@@ -35,23 +35,33 @@ impl SqlLogin {
         accepted(node, &node.users(), name, b"").is_none()
     }
 
-    /// Logs a client in. A failure is added to ACL LOG.
+    /// Logs a client in. A failure is added to ACL LOG. `close` ends the connection when it is
+    /// killed or its user is deleted.
     #[must_use]
     pub fn authenticate(
-        node: &Node,
+        node: &Arc<Node>,
         (peer, local): (SocketAddr, SocketAddr),
         name: &[u8],
         password: &[u8],
+        close: Box<dyn Fn() + Send + Sync>,
         now_ms: u64,
     ) -> Option<SqlLogin> {
-        let client = ClientRecord::new(Address { worker: 0, slot: 0, id: 0 }, peer, local, now_ms);
         let Some(account) = accepted(node, &node.users(), name, password) else {
+            let client =
+                ClientRecord::new(Address { worker: 0, slot: 0, id: 0 }, peer, local, now_ms);
             let event = Event::new(Cause::Auth, "toplevel", b"AUTH", name);
             event.record(&node.acl.log, &node.settings, &client, now_ms);
             return None;
         };
-        client.relabel(|labels| labels.user = Some(Arc::clone(&account.name)));
-        Some(SqlLogin { login: Login::of(&account), client })
+        let (client, login) =
+            (node.clients.register((0, 0), peer, local, now_ms), Login::of(&account));
+        client.relabel(|labels| {
+            labels.user = Some(Arc::clone(&account.name));
+            labels.lib_name = b"sql".as_slice().into();
+        });
+        let detached = Detached { is_allowed: login.watch(node, &[]), close };
+        let registration = node.clients.detach(&client, detached);
+        Some(SqlLogin { login, client, registration })
     }
 
     /// The user's name.
@@ -65,7 +75,8 @@ impl SqlLogin {
     /// # Errors
     /// Access is denied. A missing permission has been added to ACL LOG.
     pub fn authorize(&mut self, node: &Node, now_ms: u64) -> Result<(), AccessError> {
-        if !self.login.refresh(node) {
+        self.client.seen(NO_COMMAND, (now_ms / 1_000) as u32);
+        if !self.registration.is_open() || !self.login.refresh(node) {
             return Err(AccessError::Deleted);
         }
         let mut call = OwnedArgs::default();

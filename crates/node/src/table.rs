@@ -3,6 +3,7 @@
 //! Built once. A name of up to 16 bytes is looked up as one integer; case is folded while it is
 //! loaded.
 
+mod equivalents;
 mod rename;
 
 use std::sync::OnceLock;

@@ -48,6 +48,7 @@ pub mod sync;
 pub mod wal;
 pub mod wal_tasks;
 pub mod watchdog;
+pub mod witness_users;
 
 use std::io;
 use std::thread::{Builder, JoinHandle};

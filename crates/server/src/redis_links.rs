@@ -1,8 +1,9 @@
 //! Connects the `migrate` crate to the process: the first start, TLS, and connections that sent PSYNC.
 
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsFd as _;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, Result};
@@ -12,6 +13,7 @@ use trefoil_config::settings::Settings;
 use trefoil_log::{EpochCause, FsDisk};
 use trefoil_migrate::outbound::{Client, Primary};
 use trefoil_migrate::{Context, Link, Stream, first_start, inbound};
+use trefoil_node::clients::{Detached, Mark};
 use trefoil_node::node::Node;
 use trefoil_node::session::Session;
 use trefoil_replica::recovery::Loaded;
@@ -91,13 +93,20 @@ pub(crate) fn serve(
         return Ok(());
     };
     let socket = TcpStream::from(transport.stream_mut().as_fd().try_clone_to_owned()?);
-    let (node, mut login) = (Arc::clone(node), session.login);
+    let handle = socket.try_clone()?;
+    let close = Box::new(move || _ = handle.shutdown(Shutdown::Both));
+    let commands = if handshake.is_psync() { &["psync"] } else { &["sync"] };
+    let detached = Detached { is_allowed: session.login.watch(node, commands), close };
+    session.record.mark(Mark::REPLICA);
+    session.record.unmark(Mark::CLOSING);
+    session.record.memory_bytes.store(0, Relaxed);
+    let registration = node.clients.detach(&session.record, detached);
     let client = Client {
         id: session.address.id,
         ip: session.record.peer.ip(),
         link: Link::new(socket, Box::new(Blocking(transport)))?,
         handshake: *handshake,
-        is_authorized: Box::new(move || login.refresh(&node)),
+        is_authorized: Box::new(move || registration.is_open()),
     };
     let thread = std::thread::Builder::new().name("redis-replica".into());
     spawn_with_empty_heap(thread, move || primary.serve(client)).map(drop)

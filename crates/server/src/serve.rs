@@ -75,8 +75,9 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let peers = PeerListener::bind(&settings)?;
     let workers = worker_count(&settings);
     let mut opened = open_data_dir(settings, workers)?;
-    let Opened { settings, disk, identity, manifest, .. } = &mut opened;
-    let peers = peers.start(settings, *identity, manifest.levels.required, |accept| {
+    let Opened { settings, disk, identity, manifest, is_new, .. } = &mut opened;
+    let level = (!*is_new).then_some(manifest.levels.required);
+    let peers = peers.start(settings, *identity, level, |accept| {
         spawn("peer-acceptor".into(), || or_exit(accept())).map(drop)
     })?;
     let clients: Vec<_> =
@@ -106,7 +107,8 @@ fn recover_and_run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
     let Started { node, disk, loaded, .. } = &started;
     crate::logging::identify(node);
     crate::redis_links::warn_if_ignored(&node.settings, disk, loaded);
-    peers.set_replica(&node.replica);
+    peers.set_node(node);
+    startup::reload_secrets_on_hangup(node);
     clock.attach(&node.replica);
     // Merging modes stamp records as soon as their threads run.
     if node.regions.is_some() {

@@ -49,13 +49,15 @@ impl Backend for NodeBackend {
         peer: SocketAddr,
         user: &str,
         password: &[u8],
+        close: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Box<dyn Login>, Denied> {
         let node = Arc::clone(&self.node);
         if front::is_denied(&node.settings, peer, || node.requires_auth()) {
             return Err(Denied::ProtectedMode);
         }
         let ends = (peer, self.address);
-        let login = SqlLogin::authenticate(&node, ends, user.as_bytes(), password, wall_ms());
+        let login =
+            SqlLogin::authenticate(&node, ends, user.as_bytes(), password, close, wall_ms());
         Ok(Box::new(NodeLogin { node, login: login.ok_or(Denied::Password)? }))
     }
 }

@@ -1,21 +1,21 @@
 //! Start-up steps: checking the configuration, logging what recovery found, and raising the open file limit.
 
 use std::path::Path;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Error, Result};
 use tracing::{info, warn};
-use trefoil_config::settings::Settings;
-use trefoil_config::{get, put};
+use trefoil_config::put;
+use trefoil_config::settings::{Settings, secrets};
 use trefoil_log::EpochCause;
 use trefoil_node::node::Node;
 use trefoil_node::table::TABLE;
 use trefoil_replica::data_dir::stream;
 use trefoil_replica::recovery::Report;
 use trefoil_store::record::codec::TABLES;
-use trefoil_transport::descriptors;
+use trefoil_transport::{certificates, descriptors};
 
 /// Logs the directives that are ignored, and applies those that restrict access.
 pub(crate) fn apply_directives(settings: &Settings) -> Result<()> {
@@ -23,34 +23,40 @@ pub(crate) fn apply_directives(settings: &Settings) -> Result<()> {
     if !notice.is_empty() {
         info!("these directives have no effect: {notice}");
     }
+    settings.network.secret_warnings.get().into_iter().flatten().for_each(|it| warn!("{it}"));
     restrict_peer_port(settings)?;
     TABLE
         .rename(&settings.process.renames.read().unwrap_or_else(PoisonError::into_inner))
-        .map_err(Error::msg)
+        .map_err(Error::msg)?;
+    TABLE.open_equivalents().iter().for_each(|warning| warn!("{warning}"));
+    Ok(())
 }
 
-/// Without a secret or TLS, any local process can copy the data through the peer port. A node that
-/// clients reach only through a Unix socket does not open it by default; one with passwords warns.
+/// A node that clients reach only through a Unix socket opens no TCP port for peers by default.
 fn restrict_peer_port(settings: &Settings) -> Result<()> {
-    let value = |name: &str| get(settings, name.as_bytes()).pop().unwrap_or_default().1;
-    let is_set = |name: &str| !value(name).is_empty();
-    let is_off = !is_set("peer") || value("peer").eq_ignore_ascii_case(b"off");
-    if is_off || is_set("peer-secret") || is_set("peer-tls-cert-file") {
-        return Ok(());
-    }
-    let has_tcp = settings.port.load(Relaxed) != 0 || settings.tls_port.load(Relaxed) != 0;
-    if !has_tcp && is_set("unixsocket") && !settings.is_given("peer") {
-        return Ok(put(settings, &[(b"peer", b"off")])?);
-    }
-    let users = settings.process.users.read().unwrap_or_else(PoisonError::into_inner);
-    let has_logins = is_set("requirepass") || is_set("aclfile") || !users.is_empty();
-    if has_logins && settings.memcache.persistence.load(Relaxed) {
-        warn!(
-            "client passwords do not protect the peer port, so any process on this host can \
-             replicate the data; set peer-secret, or `peer off` on a single node"
-        );
+    let has_credentials =
+        !settings.peer_secrets().is_empty() || settings.is_given("peer-tls-cert-file");
+    if settings.is_unix_only() && !has_credentials && !settings.is_given("peer") {
+        put(settings, &[(b"peer", b"off")])?;
     }
     Ok(())
+}
+
+/// Makes SIGHUP read the files of the peer secrets again.
+pub(crate) fn reload_secrets_on_hangup(node: &Arc<Node>) {
+    if !secrets::has_peer_secret_files(&node.settings) {
+        return;
+    }
+    let node = Arc::clone(node);
+    certificates::on_reload(move || match secrets::reload_peer_secrets(&node.settings) {
+        Ok(warnings) => {
+            warnings.iter().for_each(|warning| warn!("{warning}"));
+            let has_alternate = node.settings.peer_secrets().len() > 1;
+            let alternate = if has_alternate { "with" } else { "without" };
+            info!("reloaded peer-secret, {alternate} an alternate");
+        }
+        Err(error) => tracing::error!("{error}; keeping the previous peer secrets"),
+    });
 }
 
 /// Logs what recovery found in the data directory.

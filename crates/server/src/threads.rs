@@ -144,7 +144,6 @@ impl Threads {
             let mut applier = new_applier(node, &mailboxes);
             spawn("applier".into(), move || or_exit(applier.run().map_err(std::io::Error::other)))?
         };
-        let tls = connector.tls();
         let peers = {
             let peers = PeersParts {
                 node: Arc::clone(node),
@@ -156,7 +155,7 @@ impl Threads {
             let links = thread.open(peers, connector.clone())?;
             spawn("peers".into(), move || or_exit(thread.run(links)))?
         };
-        let wal_receivers = WalReceivers::start(node, &combiner, tls, client_port)?;
+        let wal_receivers = WalReceivers::start(node, &combiner, connector, client_port)?;
         accept_links(node, connector, &mailboxes, client_port);
         let workers = start_workers(node, polls, &mailboxes, connector, Some(&combiner))?;
         Ok(Threads {

@@ -1,5 +1,6 @@
 //! One thread and connection for each [`WalReceiver`].
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -9,16 +10,16 @@ use anyhow::Result;
 use mio::net::TcpStream;
 use trefoil_clock::RegionId;
 use trefoil_node::node::Node;
-use trefoil_node::startup::cluster_secret;
 use trefoil_replica::link::Dial;
-use trefoil_replica::multi_leader::{ReceiverHost, ReceiverOptions, ReceiverSet, WalReceiver};
+use trefoil_replica::multi_leader::{ReceiverHost, ReceiverSet, WalReceiver};
 use trefoil_transport::socket::Transport;
-use trefoil_transport::tcp;
+use trefoil_transport::{Connector, Ends, tcp};
+use trefoil_wire::peer::Credentials;
 
 use crate::allocator::MetadataWatch;
 use crate::carrier::{Connection, Signal, carry, now};
 use crate::combiner::Combiner;
-use crate::peers::{PeerTls, connect};
+use crate::peers::connect;
 use crate::spawn::{join, or_exit, spawn};
 
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,13 +36,15 @@ pub(crate) struct WalReceivers {
 struct Carrier {
     node: Arc<Node>,
     combiner: Combiner,
-    tls: Option<PeerTls>,
-    options: ReceiverOptions,
+    connector: Connector,
+    client_port: u16,
     signal: Arc<Signal>,
 }
 
 struct ThreadHost<'c> {
     carrier: &'c Carrier,
+    /// The addresses of the last connection.
+    ends: &'c Cell<Option<Ends>>,
     metadata: MetadataWatch,
 }
 
@@ -49,7 +52,7 @@ impl WalReceivers {
     pub(crate) fn start(
         node: &Arc<Node>,
         combiner: &Combiner,
-        tls: Option<PeerTls>,
+        connector: &Connector,
         client_port: u16,
     ) -> Result<WalReceivers> {
         let signal = Arc::new(Signal::default());
@@ -62,8 +65,8 @@ impl WalReceivers {
         let carrier = Carrier {
             node: Arc::clone(node),
             combiner: combiner.clone(),
-            tls,
-            options: ReceiverOptions { secret: cluster_secret(&node.settings), client_port },
+            connector: connector.clone(),
+            client_port,
             signal: Arc::clone(&signal),
         };
         let run = move || or_exit(carrier.supervise().map_err(io::Error::other));
@@ -91,21 +94,24 @@ impl Carrier {
     }
 
     fn receive(&self, peer: RegionId) {
-        let host = ThreadHost { carrier: self, metadata: MetadataWatch::default() };
+        let ends = &Cell::new(None);
+        let host = ThreadHost { carrier: self, ends, metadata: MetadataWatch::default() };
         let replica = Arc::clone(&self.node.replica);
-        let mut receiver = WalReceiver::new(replica, peer, self.options.clone(), host);
-        carry(&mut receiver, None, &self.signal, |target| self.dial(target));
+        let mut receiver = WalReceiver::new(replica, peer, self.client_port, host);
+        carry(&mut receiver, None, &self.signal, |target| self.dial(target, ends));
         receiver.stop(now());
     }
 
-    fn dial(&self, target: Dial) -> io::Result<Connection> {
+    fn dial(&self, target: Dial, ends: &Cell<Option<Ends>>) -> io::Result<Connection> {
         let Dial::Replication { host, port } = target else {
             return Err(ErrorKind::Unsupported.into());
         };
         let stream = connect(&host, port).map_err(io::Error::other)?;
         tcp::tune(&stream);
-        let Some(tls) = &self.tls else {
-            return Connection::new(Transport::Plain(TcpStream::from_std(stream)));
+        let Some(tls) = self.connector.tls() else {
+            let stream = TcpStream::from_std(stream);
+            ends.set(Ends::of(&stream));
+            return Connection::new(Transport::Plain(stream));
         };
         // The TLS handshake can't resume after a read timeout.
         stream.set_read_timeout(Some(TLS_HANDSHAKE_TIMEOUT))?;
@@ -117,6 +123,10 @@ impl Carrier {
 impl ReceiverHost for ThreadHost<'_> {
     fn nonce(&mut self) -> [u8; 32] {
         rand::random()
+    }
+
+    fn credentials(&mut self) -> Credentials {
+        self.carrier.connector.credentials(self.ends.get())
     }
 
     fn write_after(&mut self, work: impl FnOnce()) {

@@ -12,7 +12,7 @@ pub trait Backend: Send + Sync {
     /// Whether to ask this user for a password.
     fn needs_password(&self, user: &str) -> bool;
 
-    /// Checks the client's address and credentials.
+    /// Checks the client's address and credentials. `close` ends the connection from any thread.
     ///
     /// # Errors
     /// The client must not connect.
@@ -21,6 +21,7 @@ pub trait Backend: Send + Sync {
         peer: SocketAddr,
         user: &str,
         password: &[u8],
+        close: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Box<dyn Login>, Denied>;
 }
 
@@ -54,8 +55,8 @@ pub enum Denied {
     /// The user lacks the permission.
     #[error("permission denied: this user cannot run REPLICATION LAG; grant +replication|lag")]
     Permission,
-    /// The user no longer exists.
-    #[error("the user of this connection has been deleted")]
+    /// The user no longer exists, or CLIENT KILL has ended the connection.
+    #[error("this connection has been killed, or its user has been deleted")]
     Deleted,
 }
 

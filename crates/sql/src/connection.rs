@@ -2,10 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use futures::StreamExt as _;
+use futures::future::{Either, select};
 use pgwire::api::ClientInfo as _;
 use pgwire::api::auth::protocol_negotiation;
 use pgwire::messages::startup::{
@@ -16,10 +18,11 @@ use pgwire::tokio::TlsAcceptor;
 use pgwire::tokio::server::{MaybeTls, negotiate_tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 use trefoil_transport::pool::{Place, Pool};
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Denied};
 use crate::error::{Error, code};
 use crate::limits::{LOGIN_TIMEOUT, SESSIONS_MAX, WRITE_TIMEOUT};
 use crate::session::Session;
@@ -50,6 +53,8 @@ struct Connection {
     lacks_tls: bool,
     input: BytesMut,
     output: Output,
+    /// Notified when the node ends the connection.
+    killed: Arc<Notify>,
 }
 
 /// Serves a client until the connection ends. It trades `login` for a place in `sessions`.
@@ -94,7 +99,17 @@ async fn negotiate(stream: TcpStream, backend: &dyn Backend) -> Result<(Connecti
     let (peer, lacks_tls) = (framed.socket_addr(), needs_tls && !framed.is_secure());
     let parts = framed.into_parts();
     let (stream, input) = (parts.io, parts.read_buf);
-    Ok((Connection { stream, peer, lacks_tls, input, output: Output::default() }, startup))
+    Ok((
+        Connection {
+            stream,
+            peer,
+            lacks_tls,
+            input,
+            output: Output::default(),
+            killed: Arc::default(),
+        },
+        startup,
+    ))
 }
 
 impl Connection {
@@ -117,7 +132,10 @@ impl Connection {
             };
             password = message.into_password().map_err(io::Error::other)?.password;
         }
-        let login = backend.log_in(self.peer, user, password.as_bytes()).map_err(Error::from)?;
+        let killed = Arc::clone(&self.killed);
+        let close = Box::new(move || killed.notify_one());
+        let login =
+            backend.log_in(self.peer, user, password.as_bytes(), close).map_err(Error::from)?;
         Ok(Session::new(login))
     }
 
@@ -142,7 +160,11 @@ impl Connection {
         session.ready(&mut self.output);
         loop {
             place.set_busy(false);
-            let request = self.next_request().await?;
+            let killed = Arc::clone(&self.killed);
+            let request = match select(pin!(killed.notified()), pin!(self.next_request())).await {
+                Either::Left(_) => return Err(Error::from(Denied::Deleted).into()),
+                Either::Right((request, _)) => request?,
+            };
             place.set_busy(true);
             match request {
                 Request::Terminate(_) => return Ok(()),

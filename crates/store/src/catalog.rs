@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use trefoil_clock::Dot;
 
 pub use crate::record::Namespace;
-use crate::record::{CatalogEntries, CatalogEntry, Note};
+use crate::record::{CatalogEntries, CatalogEntry, Effect, Note};
 use crate::sync::{Mutex, MutexGuard, lock};
 
 /// A requested change to one entry.
@@ -87,6 +87,24 @@ impl Catalog {
         if !bytes.is_empty() {
             Note::Catalog { entries: CatalogEntries(&bytes) }.encode(out);
         }
+    }
+
+    /// Replaces a namespace with the output of another catalog's [`Catalog::encode_some`], without a
+    /// log record. It is for witnesses, which have no log. Returns false, and changes nothing, if the
+    /// bytes are malformed.
+    #[must_use]
+    pub fn replace(&self, namespace: Namespace, mut encoded: &[u8]) -> bool {
+        let copy = Catalog::default();
+        if !encoded.is_empty() {
+            let Ok(Effect::Note(Note::Catalog { entries })) = Effect::decode(&mut encoded) else {
+                return false;
+            };
+            copy.lock().merge(entries);
+        }
+        let (at, mut registers) = (namespace as usize, lock(&self.registers));
+        registers[at] = std::mem::take(&mut lock(&copy.registers)[at]);
+        self.versions[at].fetch_add(1, Ordering::Release);
+        true
     }
 
     pub(crate) fn lock(&self) -> LockedCatalog<'_> {

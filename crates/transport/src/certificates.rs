@@ -30,7 +30,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
             }
             Err(error) => tracing::error!("{error:#}; keeping the previous {purpose} certificates"),
         };
-        RELOADERS.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(reload));
+        on_reload(reload);
         Ok(Reloadable(current))
     }
 
@@ -40,7 +40,12 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     }
 }
 
-/// Reloads every TLS configuration of this process, and returns whether there is one.
+/// Has every [`reload_all`] call `reload`.
+pub fn on_reload(reload: impl Fn() + Send + 'static) {
+    RELOADERS.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(reload));
+}
+
+/// Reloads the certificates and peer secrets of this process, and returns whether there are any.
 pub fn reload_all() -> bool {
     let reloaders = RELOADERS.lock().unwrap_or_else(PoisonError::into_inner);
     reloaders.iter().for_each(|reload| reload());

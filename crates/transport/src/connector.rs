@@ -11,16 +11,16 @@ use mio::{Events, Interest, Poll, Token};
 use trefoil_clock::{FeatureLevel, Identity, NodeId};
 use trefoil_config::settings::Settings;
 use trefoil_node::auth::Trust;
-use trefoil_node::startup::cluster_secret;
-use trefoil_replica::Replica;
+use trefoil_node::node::Node;
+use trefoil_node::peer_auth::{LocalAuth, signer};
 use trefoil_wire::peer::{
-    ClusterSecret, HandshakeError, Handshaker, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
+    Credentials, HandshakeError, Handshaker, Hello, LinkKind, PEER_VERSIONS, Peer, SecretState,
     VersionRange,
 };
 
 use super::handshake::{HANDSHAKE_TIMEOUT, Handshake, LinkError};
-use super::seal::Sealer;
-use super::{Arrival, PeerStream, PeerTls};
+use super::owner::LocalConnection;
+use super::{Arrival, Ends, PeerStream, PeerTls};
 use crate::socket::Transport;
 use crate::tcp;
 
@@ -37,39 +37,42 @@ pub struct Connector(Arc<Shared>);
 struct Shared {
     identity: Identity,
     address: Option<SocketAddr>,
-    secret: Option<ClusterSecret>,
-    sealer: Sealer,
+    /// The peer secrets until there is a node. Whether there are any never changes.
+    first_secrets: Vec<Vec<u8>>,
+    /// The rules for local peers until there is a node.
+    first_local: LocalAuth,
     tls: Option<PeerTls>,
     handlers: Mutex<BTreeMap<LinkKind, Handler<PeerStream>>>,
     replication: OnceLock<Handler<Arrival>>,
     leader_address: Mutex<Option<(String, SocketAddr)>>,
-    /// The manifest's required feature level, which applies until there is a replica.
+    /// The manifest's required feature level, which applies until there is a node.
     stored_level: FeatureLevel,
-    replica: OnceLock<Arc<Replica>>,
+    node: OnceLock<Arc<Node>>,
 }
 
 impl Connector {
-    /// Creates the connector of a node whose peers must support `level`.
+    /// Creates the connector of a node. `stored_level` is the level that its data directory requires
+    /// of peers, or `None` if the directory is new.
     pub fn new(
         settings: &Settings,
         identity: Identity,
-        stored_level: FeatureLevel,
+        stored_level: Option<FeatureLevel>,
         address: Option<SocketAddr>,
         tls: Option<PeerTls>,
     ) -> Connector {
-        let secret = cluster_secret(settings);
-        let key = settings.replication.peer_secret.read().unwrap_or_else(PoisonError::into_inner);
+        let (is_new, stored_level) =
+            (stored_level.is_none(), stored_level.unwrap_or(FeatureLevel::BASE));
         Connector(Arc::new(Shared {
             identity,
             address,
-            sealer: Sealer::new(secret.is_some().then_some(&key[..])),
-            secret,
+            first_secrets: settings.peer_secrets(),
+            first_local: LocalAuth::starting(settings, identity.cluster, stored_level, is_new),
             tls,
             handlers: Mutex::default(),
             replication: OnceLock::new(),
             leader_address: Mutex::default(),
             stored_level,
-            replica: OnceLock::new(),
+            node: OnceLock::new(),
         }))
     }
 
@@ -78,14 +81,14 @@ impl Connector {
         self.0.identity.node
     }
 
-    /// Makes the replica's feature level decide which peers are accepted.
-    pub fn set_replica(&self, replica: &Arc<Replica>) {
-        self.0.replica.get_or_init(|| Arc::clone(replica));
+    /// Makes the node's feature level, secrets and users decide which peers are accepted.
+    pub fn set_node(&self, node: &Arc<Node>) {
+        self.0.node.get_or_init(|| Arc::clone(node));
     }
 
     /// The level below which peers are refused.
     pub fn required_level(&self) -> FeatureLevel {
-        self.0.replica.get().map_or(self.0.stored_level, |replica| replica.feature_level.required())
+        self.0.node.get().map_or(self.0.stored_level, |node| node.feature_level.required())
     }
 
     /// The protocol versions that a link of this kind may have now.
@@ -117,9 +120,31 @@ impl Connector {
         self.0.tls.clone()
     }
 
-    /// Whether peers must prove who they are. Otherwise only loopback peers are accepted.
+    /// The credentials for a replication link, whose driver runs the handshake.
+    pub fn credentials(&self, ends: Option<Ends>) -> Credentials {
+        self.credentials_from(&self.secrets(), ends)
+    }
+
+    fn secrets(&self) -> Vec<Vec<u8>> {
+        let current = self.0.node.get().map(|node| node.settings.peer_secrets());
+        current.unwrap_or_else(|| self.0.first_secrets.clone())
+    }
+
+    fn credentials_from(&self, secrets: &[Vec<u8>], ends: Option<Ends>) -> Credentials {
+        if !secrets.is_empty() {
+            return Credentials::Secrets(secrets.iter().map(|secret| signer(secret)).collect());
+        }
+        if self.0.tls.is_some() {
+            return Credentials::None;
+        }
+        let local =
+            self.0.node.get().map_or_else(|| self.0.first_local.clone(), |it| LocalAuth::of(it));
+        Credentials::Local(local.for_link(LocalConnection(ends)))
+    }
+
+    /// Whether there is a secret or TLS. Otherwise only loopback peers are accepted.
     pub(super) fn authenticates(&self) -> bool {
-        self.0.secret.is_some() || self.0.tls.is_some()
+        !self.0.first_secrets.is_empty() || self.0.tls.is_some()
     }
 
     /// How far a link's handshake proves that the other end belongs to the cluster.
@@ -136,10 +161,6 @@ impl Connector {
     pub fn set_leader_address(&self, host: &str, address: SocketAddr) {
         *self.0.leader_address.lock().unwrap_or_else(PoisonError::into_inner) =
             Some((host.to_owned(), address));
-    }
-
-    pub(super) fn sealer(&self) -> &Sealer {
-        &self.0.sealer
     }
 
     /// Sets the handler for authenticated connections of one kind. It must not block.
@@ -190,11 +211,13 @@ impl Connector {
         let mut stream = TcpStream::from_std(stream);
         let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
         poll.registry().register(&mut stream, Token(0), Interest::READABLE | Interest::WRITABLE)?;
+        let secrets = self.secrets();
+        let credentials = self.credentials_from(&secrets, Ends::of(&stream));
         let transport = self.wrap_dialed(stream, host).map_err(LinkError::Refused)?;
         let mut hello = Vec::new();
         let own = self.hello(self.versions(kind));
-        let greeting = Handshaker::dial_for(kind, own, self.0.secret.clone(), &mut hello);
-        let mut handshake = Handshake::new(transport, greeting, hello);
+        let greeting = Handshaker::dial_for(kind, own, credentials, &mut hello);
+        let mut handshake = Handshake::new(transport, greeting, secrets, hello);
         let deadline = Instant::now() + timeout;
         loop {
             if let Some(peer) = handshake.advance()? {
@@ -222,15 +245,15 @@ impl Connector {
     /// Begins the listener's side of the handshake.
     pub(super) fn accept(&self, stream: TcpStream) -> Result<Handshake, String> {
         tcp::tune(&stream);
+        let secrets = self.secrets();
+        let credentials = self.credentials_from(&secrets, Ends::of(&stream));
         let transport = match &self.0.tls {
             None => Transport::Plain(stream),
             Some(tls) => tls.accept(stream)?,
         };
-        let greeting = Handshaker::accept(
-            self.hello(VersionRange::since(self.required_level())),
-            self.0.secret.clone(),
-        );
-        Ok(Handshake::new(transport, greeting, Vec::new()))
+        let greeting =
+            Handshaker::accept(self.hello(VersionRange::since(self.required_level())), credentials);
+        Ok(Handshake::new(transport, greeting, secrets, Vec::new()))
     }
 
     /// The cluster id is the one at startup. Protocols that depend on it carry it in each message.

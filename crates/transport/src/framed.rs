@@ -24,6 +24,7 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Framed {
     transport: Transport,
+    sealer: Sealer,
     unread: Vec<u8>,
     unsent: VecDeque<u8>,
     /// The socket may have more input. Polling is edge-triggered.
@@ -32,21 +33,21 @@ pub(super) struct Framed {
 
 impl Framed {
     pub(super) fn new(stream: PeerStream, registry: &Registry, token: Token) -> io::Result<Framed> {
-        let PeerStream { mut transport, unread, .. } = stream;
+        let PeerStream { mut transport, unread, sealer, .. } = stream;
         let socket = transport.stream_mut();
         // Without the option, a dead connection only takes longer to notice.
         let _ = SockRef::from(&*socket).set_tcp_user_timeout(Some(ACK_TIMEOUT));
         registry.register(socket, token, Interest::READABLE | Interest::WRITABLE)?;
-        Ok(Framed { transport, unread, unsent: VecDeque::new(), is_readable: true })
+        Ok(Framed { transport, sealer, unread, unsent: VecDeque::new(), is_readable: true })
     }
 
     /// Sends or queues a message, or drops it if the peer is not keeping up.
-    pub(super) fn send(&mut self, sealer: &Sealer, channel: u8, body: &[u8]) {
+    pub(super) fn send(&mut self, channel: u8, body: &[u8]) {
         if self.unsent.len() > BACKLOG_BYTES_MAX {
             return;
         }
         let mut sealed = Vec::new();
-        if let Err(error) = sealer.seal(&[&[channel], body].concat(), &mut sealed) {
+        if let Err(error) = self.sealer.seal(&[&[channel], body].concat(), &mut sealed) {
             return tracing::error!("cannot send a control message of {} bytes", error.bytes);
         }
         self.unsent.extend((sealed.len() as u32).to_le_bytes());
@@ -57,14 +58,10 @@ impl Framed {
 
     /// Reads and writes what the socket allows. Messages that arrived before an error are still
     /// added to `messages`, as channel and body.
-    pub(super) fn exchange(
-        &mut self,
-        sealer: &Sealer,
-        messages: &mut Vec<(u8, Vec<u8>)>,
-    ) -> io::Result<()> {
+    pub(super) fn exchange(&mut self, messages: &mut Vec<(u8, Vec<u8>)>) -> io::Result<()> {
         if self.is_readable {
             let filled = self.fill();
-            self.decode(sealer, messages)?;
+            self.decode(messages)?;
             filled?;
         }
         self.flush()
@@ -85,7 +82,7 @@ impl Framed {
         Ok(())
     }
 
-    fn decode(&mut self, sealer: &Sealer, messages: &mut Vec<(u8, Vec<u8>)>) -> io::Result<()> {
+    fn decode(&mut self, messages: &mut Vec<(u8, Vec<u8>)>) -> io::Result<()> {
         let invalid = |text: String| io::Error::new(ErrorKind::InvalidData, text);
         let mut used = 0;
         while let Some((prefix, rest)) = self.unread[used..].split_first_chunk_mut::<4>() {
@@ -96,7 +93,7 @@ impl Framed {
                 )));
             }
             let Some(sealed) = rest.get_mut(..length) else { break };
-            let Ok([channel, body @ ..]) = sealer.open(sealed) else {
+            let Ok([channel, body @ ..]) = self.sealer.open(sealed) else {
                 return Err(invalid("a message failed its integrity check".into()));
             };
             messages.push((*channel, body.to_vec()));

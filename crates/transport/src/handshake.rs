@@ -8,6 +8,7 @@ use std::time::Duration;
 use trefoil_node::event_loop::write_some;
 use trefoil_wire::peer::{HandshakeError, Handshaker, LinkKind, Peer, VersionRange};
 
+use crate::seal::Sealer;
 use crate::socket::Transport;
 
 /// The time allowed for both handshakes.
@@ -25,6 +26,8 @@ pub struct PeerStream {
     pub unread: Vec<u8>,
     /// The other node and the negotiated protocol version.
     pub peer: Peer,
+    /// Protects the messages of a control or membership link, under the secret of the handshake.
+    pub(crate) sealer: Sealer,
 }
 
 /// An accepted replication connection. TLS is established, but the peer handshake is left to the
@@ -80,6 +83,8 @@ impl From<HandshakeError> for LinkError {
 pub(super) struct Handshake {
     pub(super) transport: Transport,
     greeting: Handshaker,
+    /// The secrets that `greeting` was made with.
+    secrets: Vec<Vec<u8>>,
     unread: Vec<u8>,
     unsent: Vec<u8>,
     has_received: bool,
@@ -88,10 +93,16 @@ pub(super) struct Handshake {
 
 impl Handshake {
     /// `unsent` is the dialer's hello, or empty on the listening side.
-    pub(super) fn new(transport: Transport, greeting: Handshaker, unsent: Vec<u8>) -> Handshake {
+    pub(super) fn new(
+        transport: Transport,
+        greeting: Handshaker,
+        secrets: Vec<Vec<u8>>,
+        unsent: Vec<u8>,
+    ) -> Handshake {
         Handshake {
             transport,
             greeting,
+            secrets,
             unread: Vec::new(),
             unsent,
             has_received: false,
@@ -133,7 +144,8 @@ impl Handshake {
     }
 
     pub(super) fn into_stream(self, peer: Peer) -> PeerStream {
-        PeerStream { transport: self.transport, unread: self.unread, peer }
+        let sealer = Sealer::new(self.greeting.secret_index().map(|at| &self.secrets[at][..]));
+        PeerStream { transport: self.transport, unread: self.unread, peer, sealer }
     }
 
     pub(super) fn into_arrival(self, from: SocketAddr) -> Arrival {

@@ -16,6 +16,7 @@ mod handshake;
 mod links;
 mod listener;
 mod network;
+mod owner;
 pub mod pem;
 pub mod pool;
 mod seal;
@@ -34,6 +35,7 @@ pub use connector::Connector;
 pub use handshake::{Arrival, LinkError, PeerStream, TLS_ALERT};
 pub use listener::PeerListener;
 pub use network::Network;
+pub use owner::Ends;
 pub use tls::PeerTls;
 
 /// Wakes the thread that owns a [`Network`].

@@ -159,7 +159,7 @@ impl Links {
 
     pub(super) fn send(&mut self, token: Token, channel: u8, body: &[u8]) {
         if let Some(link) = self.links.get_mut(&token) {
-            link.framed.send(self.connector.sealer(), channel, body);
+            link.framed.send(channel, body);
         }
     }
 
@@ -175,7 +175,7 @@ impl Links {
             self.judge(now_ms, token);
             let Some(link) = self.links.get_mut(&token) else { continue };
             let (node, mut messages) = (link.node, Vec::new());
-            let result = link.framed.exchange(self.connector.sealer(), &mut messages);
+            let result = link.framed.exchange(&mut messages);
             for (channel, body) in messages {
                 received.extend(self.on_message(now_ms, token, channel, body));
             }

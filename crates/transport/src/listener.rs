@@ -28,12 +28,12 @@ impl PeerListener {
         Ok(PeerListener { tls: PeerTls::configured(settings)?, socket: bind(settings)? })
     }
 
-    /// Gives `spawn` the acceptor, which needs a thread until the process ends. Peers must support `level`.
+    /// Gives `spawn` the acceptor, which needs a thread until the process ends. See [`Connector::new`] for `level`.
     pub fn start(
         self,
         settings: &Settings,
         identity: Identity,
-        level: FeatureLevel,
+        level: Option<FeatureLevel>,
         spawn: impl FnOnce(Box<dyn FnOnce() -> io::Result<()> + Send>) -> Result<()>,
     ) -> Result<Connector> {
         let address = self.socket.as_ref().map(TcpListener::local_addr).transpose()?;

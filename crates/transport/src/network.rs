@@ -217,12 +217,13 @@ mod tests {
 
     impl Host {
         fn start(node: u128) -> Host {
+            trefoil_node::worker::install_commands(std::iter::empty(), &[]);
             let settings = Settings::default();
             *settings.replication.peer.write().expect("unpoisoned") = b"127.0.0.1:0".to_vec();
             let identity = Identity { node: NodeId(node), cluster: ClusterId(1) };
             let listener = PeerListener::bind(&settings).expect("a free port");
             let connector = listener
-                .start(&settings, identity, FeatureLevel::BASE, |accept| {
+                .start(&settings, identity, Some(FeatureLevel::BASE), |accept| {
                     _ = std::thread::spawn(accept);
                     Ok(())
                 })

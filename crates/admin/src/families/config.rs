@@ -79,7 +79,14 @@ const SET: Command<NodeHandler> = Command::new(
             )
         }],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        is_secret: |args, at| at > 2 && at % 2 == 1 && trefoil_config::is_secret(args.get(at - 1)),
+        // A refused call may have a misspelled name, or a password of several words.
+        is_secret: |args, at| {
+            let may_be_secret =
+                |name| trefoil_config::find(name).is_none() || trefoil_config::is_secret(name);
+            let is_misplaced =
+                at % 2 == 0 && at > 2 && trefoil_config::find(args.get(at)).is_none();
+            is_misplaced || (at > 2 && at % 2 == 1 && may_be_secret(args.get(at - 1)))
+        },
         ..ADMIN
     },
     set,
@@ -149,6 +156,7 @@ fn resetstat(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
     let node = &call.worker.node;
     node.counters.reset();
     node.acl.log.reset_counts();
+    node.clients.evicted.store(0, Relaxed);
     node.keyspace.sum(|tally| {
         for count in
             [&tally.hits, &tally.misses, &tally.expired, &tally.expired_fields, &tally.evicted]

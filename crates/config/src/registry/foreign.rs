@@ -69,11 +69,6 @@ pub(super) const FOREIGN: &[Parameter] = &[
     switch("cluster-allow-reads-when-down", "no", CLUSTERS),
     only("cluster-enabled", "no", "clusters are formed with --join and sharded with --shards"),
     only("activedefrag", "no", "active defragmentation is not supported"),
-    only(
-        "maxmemory-clients",
-        "0",
-        "connections are not evicted; client-output-buffer-limit closes them",
-    ),
     only("syslog-enabled", "no", ON_STDERR),
     only("enable-module-command", "no", "modules are not supported"),
     only("enable-protected-configs", "no", "protected parameters can only be set at startup"),

@@ -38,6 +38,15 @@ pub(super) const DISCOVERY: &[Parameter] = &[
     )
     .at_start(),
     parameter(
+        "peer-secret-alternate-file",
+        Shape::Text,
+        Place::Text(|s| &s.network.peer_secret_alternate_file),
+        "",
+        "File that contains `peer-secret-alternate`. It may be missing or empty. SIGHUP reads both \
+         secret files again.",
+    )
+    .at_start(),
+    parameter(
         "requirepass-file",
         Shape::Text,
         Place::Text(|s| &s.network.requirepass_file),

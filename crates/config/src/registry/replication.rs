@@ -120,9 +120,16 @@ pub(super) const REPLICATION: &[Parameter] = &[
         Place::Text(|s| &s.replication.peer_secret),
         "",
         "Shared secret that nodes use to authenticate each other. It encrypts consensus and \
-         gossip messages, but not replication links.",
-    )
-    .at_start(),
+         gossip messages, but not replication links. A running node can change it, but not turn it \
+         on or off.",
+    ),
+    parameter(
+        "peer-secret-alternate",
+        Shape::Text,
+        Place::Text(|s| &s.replication.peer_secret_alternate),
+        "",
+        "A second secret that authenticates nodes while `peer-secret` is being replaced.",
+    ),
     parameter(
         "peer-tls-cert-file",
         Shape::Text,

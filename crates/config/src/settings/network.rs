@@ -16,7 +16,10 @@ pub struct NetworkSettings {
     pub publish_across_regions: AtomicBool,
     /// The parameters whose values came from a secret file or the environment.
     pub(crate) external_secrets: OnceLock<Vec<&'static str>>,
+    /// Problems with those values, to be logged once the server log is open.
+    pub secret_warnings: OnceLock<Vec<String>>,
     pub(crate) peer_secret_file: RwLock<Vec<u8>>,
+    pub(crate) peer_secret_alternate_file: RwLock<Vec<u8>>,
     pub(crate) requirepass_file: RwLock<Vec<u8>>,
     pub(crate) masterauth_file: RwLock<Vec<u8>>,
 }

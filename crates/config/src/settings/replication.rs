@@ -38,6 +38,8 @@ pub struct ReplicationSettings {
     pub peer_announce: RwLock<Vec<u8>>,
     /// The shared secret that authenticates peers; empty for none.
     pub peer_secret: RwLock<Vec<u8>>,
+    /// A second secret that authenticates peers during a rotation; empty for none.
+    pub peer_secret_alternate: RwLock<Vec<u8>>,
     /// Path of this node's certificate for its links; empty: links are not encrypted.
     pub peer_tls_cert_file: RwLock<Vec<u8>>,
     /// Path of its key.
@@ -222,6 +224,7 @@ impl Default for ReplicationSettings {
             peer: RwLock::new(b"127.0.0.1:7379".into()),
             peer_announce: RwLock::default(),
             peer_secret: RwLock::default(),
+            peer_secret_alternate: RwLock::default(),
             peer_tls_cert_file: RwLock::default(),
             peer_tls_key_file: RwLock::default(),
             peer_tls_ca_cert_file: RwLock::default(),

@@ -11,6 +11,8 @@ use crate::{KEY_LEN_MAX, meta};
 
 /// The longest line, in bytes, except for retrievals.
 const LINE_LEN_MAX: usize = 8 << 10;
+/// As in memcached, the end of such a line is not waited for beyond this many bytes.
+const PARTIAL_LINE_LEN_MAX: usize = 2 << 10;
 const RETRIEVAL_LEN_MAX: usize = 4 << 20;
 const RETRIEVAL_KEYS_MAX: usize = 250_000;
 /// One more than any command but a retrieval takes.
@@ -21,12 +23,17 @@ const BAD_EXPIRY: &str = "CLIENT_ERROR invalid exptime argument";
 /// Queues the request at the front of `input`.
 #[inline]
 pub(crate) fn parse(requests: &mut Requests, input: &[u8]) -> Step {
-    let len_max = match input {
+    let is_retrieval = matches!(
+        input,
+        [b'g', b'e' | b'a', b't', b' ', ..] | [b'g', b'e' | b'a', b't', b's', b' ', ..]
+    );
+    let len_max = match is_retrieval {
         _ if requests.login == Login::Required => UNAUTHENTICATED_LEN_MAX,
-        [b'g', b'e' | b'a', b't', ..] => RETRIEVAL_LEN_MAX,
-        _ => LINE_LEN_MAX,
+        true => RETRIEVAL_LEN_MAX,
+        false => LINE_LEN_MAX,
     };
     let Some(end) = memchr::memchr(b'\n', &input[..input.len().min(len_max)]) else {
+        let len_max = if is_retrieval { len_max } else { PARTIAL_LINE_LEN_MAX };
         if input.len() < len_max {
             return Step::NeedsNewline(len_max);
         }

@@ -86,7 +86,7 @@ impl Feed<'_> {
         let (replica, client) = (&self.context.replica, &mut *self.client);
         self.context.check_leading(self.history.role_generation)?;
         if !(client.is_authorized)() {
-            return Err(io::Error::other("its user was deleted"));
+            return Err(io::Error::other("it was killed, or its user has lost access"));
         }
         if replica.log.bytes_logged().saturating_sub(read_bytes)
             > replica.settings.replication.max_retained_log.load(Relaxed)

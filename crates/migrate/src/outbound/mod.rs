@@ -37,7 +37,7 @@ pub struct Client {
     pub link: Link,
     /// The client's options and request.
     pub handshake: Handshake,
-    /// Returns false once the client's user has been deleted.
+    /// Returns false once the client has been killed, or its user has lost access.
     pub is_authorized: Box<dyn FnMut() -> bool + Send>,
 }
 

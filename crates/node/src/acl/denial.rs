@@ -32,7 +32,7 @@ impl Denial {
     pub(crate) fn message(self, user: &[u8], entry: &Entry) -> Cow<'static, str> {
         match self {
             Denial::Command => {
-                let (user, name) = (String::from_utf8_lossy(user), &entry.full_name);
+                let (user, name) = (crate::clients::printable(user), &entry.full_name);
                 format!("User {user} has no permissions to run the '{name}' command").into()
             }
             Denial::Key(_) => "No permissions to access a key".into(),

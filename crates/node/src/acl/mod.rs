@@ -24,4 +24,4 @@ pub use rules::{InvalidRule, NewChannels};
 pub use rules::{check_name, excerpt, hex};
 pub use selector::Selector;
 pub use user::User;
-pub(crate) use user::is_same;
+pub(crate) use user::{hash as password_hash, is_same};

@@ -44,6 +44,11 @@ impl Users {
         &self.accounts[DEFAULT_USER]
     }
 
+    /// Lays a catalog over the users of the local configuration.
+    pub(crate) fn from_file(from_file: Vec<Arc<Account>>, catalog: &Catalog) -> Users {
+        Users { from_file, ..Users::default() }.rebuilt(catalog)
+    }
+
     pub(crate) fn rebuilt(&self, catalog: &Catalog) -> Users {
         let version = catalog.version(Namespace::Users);
         let stored: BTreeMap<_, _> = catalog.entries(Namespace::Users).into_iter().collect();

@@ -30,7 +30,12 @@ impl Selector {
     }
 
     pub(crate) fn is_unrestricted(&self) -> bool {
-        self.keys.is_none() && self.channels.is_none() && self.commands.is_all()
+        self.channels.is_none() && self.has_all_commands_and_keys()
+    }
+
+    /// Such a user can give itself the channels too.
+    pub(super) fn has_all_commands_and_keys(&self) -> bool {
+        self.keys.is_none() && self.commands.is_all()
     }
 
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), Reason> {
@@ -106,6 +111,10 @@ impl Selector {
         self.keys.as_ref().is_none_or(|keys| {
             keys.iter().any(|(pattern, rights)| rights.includes(needed) && fits(pattern))
         })
+    }
+
+    pub(crate) fn allows_reading(&self, key: &[u8]) -> bool {
+        self.has_keys(Rights::READ, |pattern| glob_match(pattern, key))
     }
 
     pub(crate) fn allows_channel(&self, channel: &[u8]) -> bool {

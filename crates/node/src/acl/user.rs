@@ -12,7 +12,7 @@ use super::rules::{
     InvalidRule, NewChannels, Reason, check_size, excerpt, hex, join_selectors, words,
 };
 use super::selector::Selector;
-use crate::table::Entry;
+use crate::table::{Entry, Names, OwnedArgs, TABLE};
 
 /// Everything that ACL rules say about a user.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -120,6 +120,22 @@ impl User {
         self.is_on && hashes.is_none_or(|all| all.iter().any(|it| is_same(it, &offered)))
     }
 
+    /// Whether the user is on and may do everything.
+    pub(crate) fn is_administrator(&self) -> bool {
+        self.is_on && self.selectors.iter().any(Selector::has_all_commands_and_keys)
+    }
+
+    /// Whether the rules allow a command that has no keys, whatever `rename-command` has done to it.
+    /// `name` is spelled as in the rules.
+    pub(crate) fn may_run(&self, name: &str) -> bool {
+        let mut call = OwnedArgs::default();
+        name.split('|').for_each(|word| call.push(&[word.as_bytes()]));
+        let args = call.args();
+        let entry = TABLE.meaning(Names::Original, args.name());
+        let entry = entry.and_then(|it| if args.len() > 1 { it.within(args) } else { Some(it) });
+        entry.is_some_and(|entry| self.check(entry, args).is_ok())
+    }
+
     /// Checks a call that has the right number of arguments.
     pub fn check(&self, entry: &Entry, args: Args<'_>) -> Result<(), Denial> {
         let mut closest = Denial::Command;
@@ -156,7 +172,7 @@ impl User {
     }
 }
 
-pub(super) fn hash(password: &[u8]) -> Vec<u8> {
+pub(crate) fn hash(password: &[u8]) -> Vec<u8> {
     hex(digest(&SHA256, password).as_ref())
 }
 

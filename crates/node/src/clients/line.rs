@@ -24,7 +24,7 @@ impl ClientRecord {
         let watch = self.watched.load(Relaxed);
         let redirect = self.redirect.load(Relaxed);
         let omem = self.output_bytes.load(Relaxed);
-        let tot_mem = size_of::<ClientRecord>() as u64 + omem;
+        let tot_mem = self.memory();
         write_all(
             line,
             format_args!(
@@ -32,7 +32,7 @@ impl ClientRecord {
                  qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={omem} tot-mem={tot_mem} \
                  events=r cmd={} user={} redir={redirect} resp={} lib-name=",
                 self.last_command_name(),
-                String::from_utf8_lossy(labels.user()),
+                printable(labels.user()),
                 self.resp.load(Relaxed),
             ),
         );
@@ -51,6 +51,18 @@ impl ClientRecord {
     fn last_command_name(&self) -> &'static str {
         TABLE.by_id(self.last_command.load(Relaxed)).map_or("NULL", |entry| &entry.full_name)
     }
+}
+
+/// Escapes the control characters and white space of a user name, which may hold any byte.
+pub fn printable(name: &[u8]) -> String {
+    let mut text = String::new();
+    for letter in String::from_utf8_lossy(name).chars() {
+        match letter.is_control() || letter.is_whitespace() {
+            true => text.push_str(&letter.to_string().as_bytes().escape_ascii().to_string()),
+            false => text.push(letter),
+        }
+    }
+    text
 }
 
 fn write_all(line: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {

@@ -6,6 +6,7 @@ use trefoil_cluster::state::{ControlState, PeerAddress};
 use trefoil_replica::control::discovery::Discovery;
 use trefoil_replica::control::network::{ControlNetwork, Received, Rejection};
 
+use super::users::USERS_CHANNEL;
 use super::{ControlDriver, ControlError, setup};
 
 const CONTROL_CHANNEL: u8 = 1;
@@ -25,6 +26,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
                 self.execute(out)?;
             }
             GOSSIP_CHANNEL => self.on_gossip_message(*node, body),
+            USERS_CHANNEL => self.on_users_message(message),
             Discovery::CHANNEL => self.discovery.on_message(&mut self.network, message),
             _ => {}
         }

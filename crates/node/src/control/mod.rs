@@ -13,6 +13,7 @@ mod messages;
 mod policy;
 mod proposals;
 pub(crate) mod setup;
+mod users;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -83,6 +84,7 @@ pub struct ControlDriver<N> {
     gossip: Option<Gossip>,
     gossip_seed: u64,
     gossip_refresh_at_ms: u64,
+    users: users::UserSync,
     /// Writes that the caller has not taken yet.
     jobs: Vec<StorageJob>,
     watchdog: Watchdog,
@@ -149,6 +151,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             gossip: None,
             gossip_seed: !seed,
             gossip_refresh_at_ms: 0,
+            users: users::UserSync::default(),
             jobs: Vec::new(),
             watchdog: Watchdog::default(),
             sample_at_ms: 0,
@@ -201,6 +204,7 @@ impl<N: ControlNetwork> ControlDriver<N> {
             self.execute(out)?;
         }
         self.step_gossip();
+        self.poll_users();
         self.publish_lease();
         Ok(())
     }

@@ -69,7 +69,8 @@ pub trait Environment {
     fn write_log(&mut self) {}
 
     /// Takes the socket of a client that the loop has finished with. `replica` is the client's
-    /// session if it has sent SYNC or PSYNC, and expects a replication stream on this socket.
+    /// session if it has sent SYNC or PSYNC, and expects a replication stream on this socket. The
+    /// client leaves the registry unless this calls [`crate::clients::Clients::detach`].
     fn on_close(&mut self, _socket: Box<dyn Socket>, _replica: Option<Session>) {}
 
     /// Runs periodic work on the loop's thread. The times are seconds since the loop's first turn.

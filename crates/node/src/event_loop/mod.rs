@@ -30,6 +30,7 @@ mod environment;
 pub mod forward;
 mod invalidations;
 mod mailbox;
+mod memory;
 mod message;
 mod outgoing;
 mod revoke;
@@ -380,13 +381,21 @@ impl EventLoop {
         self.freed = true;
         self.blocked.remove(key, &connection.session);
         self.worker.close(&mut connection.session);
-        self.worker.node.clients.remove(connection.session.address.id);
+        let (node, session) = (&self.worker.node, connection.session);
+        let has_synced = session.redis_handshake.as_ref().is_some_and(|it| it.request.is_some());
+        let is_replica = has_synced && !connection.aborted && !connection.is_forwarded;
+        // A replica stays in the registry, so that no CLIENT KILL misses it.
+        let id = session.address.id;
+        let record = Arc::clone(&session.record);
+        if !is_replica {
+            node.clients.remove(id);
+        }
         if !connection.is_forwarded {
-            self.worker.node.client_counts.on_close(self.worker.index);
-            let handshake = connection.session.redis_handshake.as_ref();
-            let is_replica =
-                !connection.aborted && handshake.is_some_and(|it| it.request.is_some());
-            self.environment.on_close(connection.socket, is_replica.then_some(connection.session));
+            node.client_counts.on_close(self.worker.index);
+            self.environment.on_close(connection.socket, is_replica.then_some(session));
+        }
+        if is_replica && !record.is_marked(Mark::DETACHED) {
+            node.clients.remove(id);
         }
     }
 

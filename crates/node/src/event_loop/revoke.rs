@@ -10,6 +10,9 @@ impl EventLoop {
         if !node.have_users_changed(&mut self.users_version) {
             return;
         }
+        if self.worker.index == 0 {
+            node.clients.close_revoked();
+        }
         let revoked: Vec<usize> = self
             .connections
             .iter_mut()

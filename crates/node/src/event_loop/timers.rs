@@ -64,6 +64,7 @@ impl EventLoop {
             self.worker.on_tick();
             if self.worker.index == 0 {
                 self.worker.node.tracking.on_tick(&self.worker.node);
+                self.evict_for_memory();
             }
             self.sweep(now_ms);
             self.environment.on_tick(self.timers.now_s, self.timers.last_input_s);
@@ -82,17 +83,16 @@ impl EventLoop {
     fn sweep(&mut self, now_ms: u64) {
         let mut idle_upstreams = Vec::new();
         let timeout_s = self.worker.node.settings.timeout_seconds.load(Relaxed);
+        let state_bytes_max = self.worker.node.settings.client_query_buffer_limit.load(Relaxed);
         for key in (self.timers.phase..self.connections.capacity()).step_by(PHASES) {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let idle_s = self.timers.now_s.saturating_sub(connection.active_s);
-            if idle_s == 0 {
-                continue;
+            if idle_s > 0 {
+                connection.release_buffers();
+                idle_upstreams.extend(connection.upstream.as_ref().map(|_| key));
             }
-            connection.release_buffers();
-            if connection.upstream.is_some() {
-                idle_upstreams.push(key);
-            }
-            if has_timed_out(connection, idle_s, timeout_s) {
+            let fits = connection.aborted || connection.measure(state_bytes_max);
+            if !fits || has_timed_out(connection, idle_s, timeout_s) {
                 self.abort(key);
             }
         }

@@ -17,7 +17,7 @@ use trefoil_telemetry::client_counts::ClientCounts;
 use trefoil_telemetry::counters::Counters;
 
 use crate::acl::Acl;
-use crate::clients::Clients;
+use crate::clients::{ClientRecord, Clients, Mark};
 use crate::long_calls::LongCalls;
 use crate::mail::Post;
 use crate::monitors::Monitors;
@@ -25,7 +25,7 @@ use crate::pubsub::Hub;
 use crate::scripting::Scripting;
 use crate::table::TABLE;
 use crate::tracking::Tracking;
-use crate::waiters::Waiters;
+use crate::waiters::{State, Waiters};
 
 pub use broadcast::Relay;
 pub use users::load_users;
@@ -78,6 +78,20 @@ impl std::ops::Deref for Node {
 }
 
 impl Node {
+    /// Takes a connection out of the registry, before `Mail::Kill` has its worker close it. Returns
+    /// false if it has already been killed.
+    pub fn unregister(&self, record: &ClientRecord) -> bool {
+        let is_open = self.clients.remove(record.address.id).is_some();
+        // Nothing may be popped for it in the meantime.
+        if is_open
+            && record.is_marked(Mark::BLOCKED)
+            && let Some(waiter) = self.waiters.find(record.address.id)
+        {
+            waiter.claim(State::TimedOut);
+        }
+        is_open
+    }
+
     /// Creates a node from the result of recovery. The command table must be installed.
     #[must_use]
     pub fn new(

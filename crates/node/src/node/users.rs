@@ -61,6 +61,7 @@ impl Node {
     /// because an empty catalog would bring back the unrestricted default user.
     fn has_complete_catalog(&self) -> bool {
         match self.replication.role() {
+            _ if self.settings.replication.is_witness() => true,
             Role::Loading => false,
             Role::Following => self.replication.is_ready(),
             Role::Leading | Role::Recovering | Role::Deposed => true,
@@ -104,7 +105,7 @@ impl Node {
 pub fn load_users(node: &Node) -> Result<(), String> {
     let settings = &node.settings;
     let from_file = file::configured(settings)?.into_iter().map(Arc::new).collect();
-    let users = Users { from_file, ..Users::default() }.rebuilt(node.keyspace.catalog());
+    let users = Users::from_file(from_file, node.keyspace.catalog());
     let (source, remedy) = match file::path(settings) {
         Some(_) => ("aclfile", "ACL LOAD"),
         None => ("the configuration", "ACL SETUSER"),

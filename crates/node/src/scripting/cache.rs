@@ -13,6 +13,8 @@ use super::Plan;
 
 /// The number of scripts kept for EVAL. Scripts from SCRIPT LOAD do not count.
 const EVICTABLE_MAX: usize = 500;
+/// The total length of their sources. The newest is kept even if it is longer.
+const EVICTABLE_BYTES_MAX: usize = 64 << 20;
 
 /// How long a script stays cached.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,10 @@ struct State {
     scripts: HashMap<Sha, Arc<CachedScript>>,
     /// The queue for second-chance eviction.
     evictable: VecDeque<Sha>,
+    /// The total length of the sources in that queue.
+    evictable_bytes: usize,
+    /// The total length of all sources.
+    bytes: usize,
 }
 
 impl ScriptCache {
@@ -70,6 +76,11 @@ impl ScriptCache {
         lock(&self.state).scripts.len()
     }
 
+    /// The total length of the cached sources, in bytes.
+    pub fn memory(&self) -> u64 {
+        lock(&self.state).bytes as u64
+    }
+
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
@@ -81,12 +92,16 @@ impl ScriptCache {
         if let Some(cached) = state.scripts.get(&sha) {
             return Arc::clone(cached);
         }
-        while state.evictable.len() >= EVICTABLE_MAX
+        let len = script.source.len();
+        while (state.evictable.len() >= EVICTABLE_MAX
+            || state.evictable_bytes + len > EVICTABLE_BYTES_MAX)
             && let Some(oldest) = state.evictable.pop_front()
         {
             if state.scripts[&oldest].is_referenced.swap(false, Relaxed) {
                 state.evictable.push_back(oldest);
             } else if let Some(evicted) = state.scripts.remove(&oldest) {
+                state.evictable_bytes -= evicted.script.source.len();
+                state.bytes -= evicted.script.source.len();
                 evicted.is_removed.store(true, Relaxed);
                 self.generation.fetch_add(1, Release);
             }
@@ -99,12 +114,18 @@ impl ScriptCache {
         });
         state.scripts.insert(sha, Arc::clone(&cached));
         state.evictable.push_back(sha);
+        state.evictable_bytes += len;
+        state.bytes += len;
         cached
     }
 
     /// Exempts a script from eviction.
     pub(crate) fn pin(&self, sha: &Sha) {
-        lock(&self.state).evictable.retain(|other| other != sha);
+        let mut state = lock(&self.state);
+        if let Some(at) = state.evictable.iter().position(|other| other == sha) {
+            state.evictable.remove(at);
+            state.evictable_bytes -= state.scripts[sha].script.source.len();
+        }
     }
 
     /// Removes all scripts.

@@ -120,8 +120,13 @@ impl Session {
         if settings.freshness.is_scope_connection() || self.names.is_stream() {
             return None;
         }
-        let name = self.record.labels().name;
-        Some(if name.is_empty() { Key::Host(self.record.peer.ip()) } else { Key::Name(name) })
+        Some(self.record.with_labels(|labels| match &labels.name[..] {
+            [] => Key::Host(self.record.peer.ip()),
+            name => {
+                let digest = ring::digest::digest(&ring::digest::SHA256, name);
+                Key::Name(u128::from_le_bytes(std::array::from_fn(|at| digest.as_ref()[at])))
+            }
+        }))
     }
 
     /// Merges the session clock with that of the connection's new name.

@@ -1,6 +1,6 @@
 //! The user of a connection, and the checks of its commands.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use trefoil_wire::Args;
 
@@ -128,6 +128,12 @@ impl Caller {
         self.account.user.check(entry, args).is_ok()
     }
 
+    /// Returns whether the user may read a key, and so may learn its name.
+    #[must_use]
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        self.account.user.selectors.iter().any(|selector| selector.allows_reading(key))
+    }
+
     /// Checks a call of a script.
     ///
     /// # Errors
@@ -165,6 +171,26 @@ impl Caller {
     }
 }
 
+impl Login {
+    /// A check for a detached connection: its user still exists, and may run one of these commands,
+    /// if any are given.
+    pub fn watch(
+        &self,
+        node: &Arc<Node>,
+        commands: &'static [&'static str],
+    ) -> Box<dyn Fn() -> bool + Send + Sync> {
+        let node = Arc::clone(node);
+        let login = Mutex::new(Login { account: self.account.clone(), ..Login::default() });
+        Box::new(move || {
+            let mut login = login.lock().unwrap_or_else(PoisonError::into_inner);
+            let may_run = |account: &Arc<Account>| {
+                commands.is_empty() || commands.iter().any(|name| account.user.may_run(name))
+            };
+            login.refresh(&node) && login.account.as_ref().is_some_and(may_run)
+        })
+    }
+}
+
 impl Session {
     /// Returns the permissions of the command that is running, or `None` if it may do everything.
     #[must_use]
@@ -175,7 +201,7 @@ impl Session {
     }
 
     /// Applies a change of the users. Returns false if the connection must be closed, because its
-    /// user was deleted or has lost a channel that it subscribes to.
+    /// user was deleted, or has lost MONITOR or a channel that it subscribes to.
     pub fn keeps_access(&mut self, node: &Node) -> bool {
         if !self.login.refresh(node) {
             // A client that deletes its own user still gets the reply.
@@ -187,7 +213,8 @@ impl Session {
             let names = self.subscribed_to(topic);
             names.iter().all(|name| account.user.selectors.iter().any(|it| allows(it, name)))
         };
-        keeps(Topic::Channel, Selector::allows_channel)
+        (!self.record.is_marked(Mark::MONITOR) || account.user.may_run("monitor"))
+            && keeps(Topic::Channel, Selector::allows_channel)
             && keeps(Topic::ShardChannel, Selector::allows_channel)
             && keeps(Topic::Pattern, Selector::allows_pattern)
     }

@@ -23,7 +23,12 @@ pub struct Subscriptions {
     channels: HashSet<Arc<[u8]>>,
     patterns: HashSet<Arc<[u8]>>,
     shard_channels: HashSet<Arc<[u8]>>,
+    /// The approximate memory of all of them, here and in the hub.
+    pub(super) bytes: usize,
 }
+
+/// The memory of a subscription besides its name.
+const OVERHEAD_BYTES: usize = 128;
 
 /// The kind of a subscription: SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,9 +72,10 @@ impl Session {
     /// Subscribes, unless it is subscribed already.
     pub fn subscribe(&mut self, hub: &Hub, topic: Topic, name: &[u8]) {
         let address = self.address;
-        let names = self.subscriptions.get_or_insert_default().of(topic);
-        if !names.contains(name) {
-            names.insert(match topic {
+        let subscriptions = self.subscriptions.get_or_insert_default();
+        if !subscriptions.of(topic).contains(name) {
+            subscriptions.bytes += name.len() + OVERHEAD_BYTES;
+            subscriptions.of(topic).insert(match topic {
                 Topic::Channel => hub.subscribe(Kind::Plain, name, address),
                 Topic::Pattern => hub.subscribe_pattern(name, address),
                 Topic::ShardChannel => hub.subscribe(Kind::Shard, name, address),
@@ -83,6 +89,7 @@ impl Session {
         let address = self.address;
         let Some(subscriptions) = &mut self.subscriptions else { return };
         if subscriptions.of(topic).remove(name) {
+            subscriptions.bytes -= name.len() + OVERHEAD_BYTES;
             match topic {
                 Topic::Channel => hub.unsubscribe(Kind::Plain, name, address),
                 Topic::Pattern => hub.unsubscribe_pattern(name, address),

@@ -270,8 +270,17 @@ impl Session {
 
     /// Takes the messages for this connection. Redirected ones are mailed to their target instead.
     pub fn take_invalidation(&mut self, node: &Node) -> Option<Invalidation> {
-        let tracking = self.tracking.as_mut()?;
-        let invalidation = tracking.take()?;
+        let mut invalidation = self.tracking.as_mut()?.take()?;
+        let tracking = self.tracking.as_ref()?;
+        // A stream's node filters the keys for its own clients.
+        if tracking.is_broadcast()
+            && !self.names.is_stream()
+            && let Invalidation::Keys(groups) = &mut invalidation
+            && let Some(caller) = self.restricted_caller()
+        {
+            groups.iter_mut().for_each(|keys| keys.retain(|key| caller.may_read(key)));
+            groups.retain(|keys| !keys.is_empty());
+        }
         let Some(id) = tracking.options.redirect else {
             return (self.protocol == Protocol::Resp3).then_some(invalidation);
         };

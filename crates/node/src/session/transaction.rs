@@ -113,6 +113,20 @@ impl Session {
         self.transaction.as_ref().map_or(0, |transaction| transaction.watched.len())
     }
 
+    /// The memory of the session's names, watches, queued commands, subscriptions and tracked
+    /// prefixes, in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        let labels =
+            self.record.with_labels(|it| it.name.len() + it.lib_name.len() + it.lib_version.len());
+        let watched = self.transaction.iter().flat_map(|transaction| &transaction.watched);
+        let prefixes = self.tracking.iter().flat_map(|tracking| &tracking.options.prefixes);
+        labels
+            + watched.map(|it| size_of::<Watched>() + it.key.len()).sum::<usize>()
+            + self.queue().map_or(0, Queue::memory)
+            + self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.bytes)
+            + prefixes.map(|prefix| prefix.len()).sum::<usize>()
+    }
+
     /// UNWATCH.
     pub fn unwatch(&mut self) {
         match &mut self.transaction {

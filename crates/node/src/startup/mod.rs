@@ -15,7 +15,7 @@ mod data;
 mod error;
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use trefoil_clock::{ClusterId, Identity};
 use trefoil_cluster::state::{Addresses, PeerAddress};
@@ -30,7 +30,6 @@ use trefoil_replica::recovery::{Loaded, Report, StartOptions};
 use trefoil_replica::single_leader::PeersOptions;
 use trefoil_replica::wal::LogQueue;
 use trefoil_store::{KeyHasher, Keyspace};
-use trefoil_wire::peer::ClusterSecret;
 
 use crate::control::ControlSetup;
 use crate::mail::Post;
@@ -92,6 +91,8 @@ pub struct Opened<D> {
     pub identity: Identity,
     /// The manifest to write once the data has loaded.
     pub manifest: Manifest,
+    /// This start has created the node.
+    pub is_new: bool,
     environment: Environment,
 }
 
@@ -111,9 +112,10 @@ impl<D: Disk + 'static> Opened<D> {
         if resume_if_interrupted(&disk, |identity| save_identity(&disk, identity))?.is_some() {
             tracing::info!("completed a full sync that the last shutdown had interrupted");
         }
+        let is_new = matches!(trefoil_replica::identity::read(&disk), Ok(None));
         let identity = data::load_identity(&disk, &mut environment)?;
         manifest.node = Some(identity.node);
-        Ok(Opened { settings, disk, identity, manifest, environment })
+        Ok(Opened { settings, disk, identity, manifest, is_new, environment })
     }
 
     /// Starts a new generation, opens the control log, loads the data and writes the manifest.
@@ -121,7 +123,7 @@ impl<D: Disk + 'static> Opened<D> {
     /// # Errors
     /// The node is fenced, its files are damaged, or the settings do not fit their contents.
     pub fn recover(self, endpoints: Endpoints) -> Result<Recovered<D>, StartupError> {
-        let Opened { settings, disk, identity, manifest, mut environment } = self;
+        let Opened { settings, disk, identity, manifest, mut environment, .. } = self;
         let (control, control_storage) =
             control::open(&settings, &disk, identity.node, endpoints, (environment.wall_ms)())?;
         let (members, role) = match control.is_managed() {
@@ -214,13 +216,16 @@ impl<D: Disk + 'static> Recovered<D> {
         if control.is_joining() {
             node.reset_feature_level().map_err(StartupError::SaveManifest)?;
         }
+        if node.settings.replication.is_witness() {
+            trefoil_replica::witness_users::load(&self.disk, node.keyspace.catalog())?;
+        }
         load_users(&node).map_err(StartupError::Users)?;
         node.control_plane.lease.set_clock(environment.uptime_ms);
         node.control_plane.set_managed(control.is_managed());
         policy::apply(&node).map_err(StartupError::SaveManifest)?;
         let client_port = control.own.addresses.client_port;
         Ok(Started {
-            peers: peers_options(&node.settings, environment, &loaded.report, client_port),
+            peers: peers_options(environment, &loaded.report, client_port),
             node: Arc::new(node),
             disk: self.disk,
             loaded,
@@ -255,14 +260,8 @@ pub struct Started<D: Disk> {
     pub control_storage: ControlStorage<D>,
 }
 
-fn peers_options(
-    settings: &Settings,
-    environment: Environment,
-    report: &Report,
-    client_port: u16,
-) -> PeersOptions {
+fn peers_options(environment: Environment, report: &Report, client_port: u16) -> PeersOptions {
     PeersOptions {
-        secret: cluster_secret(settings),
         random: environment.random,
         wall_ms: Box::new(environment.wall_ms),
         client_port,
@@ -271,19 +270,4 @@ fn peers_options(
         boot: environment.boot,
         ready_after: report.ready_after,
     }
-}
-
-/// HMAC-SHA256 keyed with `peer-secret`, if that is set.
-#[must_use]
-pub fn cluster_secret(settings: &Settings) -> Option<ClusterSecret> {
-    let secret = settings.replication.peer_secret.read().unwrap_or_else(PoisonError::into_inner);
-    if secret.is_empty() {
-        return None;
-    }
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret);
-    Some(Arc::new(move |message: &[u8]| {
-        let mut mac = [0; 32];
-        mac.copy_from_slice(ring::hmac::sign(&key, message).as_ref());
-        mac
-    }))
 }

@@ -17,6 +17,10 @@ use super::inbox::Inbox;
 const SHARDS: usize = 32;
 /// Eviction attempts per call, so that lowering the limit doesn't stall a worker.
 const EVICTIONS_MAX: usize = 10_000;
+/// The keys may have this many bytes for each one that `tracking-table-max-keys` allows.
+const AVERAGE_KEY_BYTES_MAX: u64 = 256;
+/// The keys may have this many bytes whatever that limit is.
+const KEY_BYTES_ALLOWED: u64 = 1 << 20;
 
 /// A sharded hash table from key names to readers.
 #[derive(Default)]
@@ -25,6 +29,8 @@ pub struct KeyTable {
     shards: [CachePadded<Mutex<HashTable<Tracked>>>; SHARDS],
     keys: AtomicUsize,
     items: AtomicUsize,
+    /// The total length of the keys.
+    key_bytes: AtomicUsize,
     evictions: AtomicUsize,
 }
 
@@ -54,6 +60,12 @@ impl KeyTable {
         self.items.load(Relaxed)
     }
 
+    /// The approximate memory of the table, in bytes.
+    pub fn memory(&self) -> usize {
+        let entries = self.keys() * (size_of::<Tracked>() + 2 * size_of::<usize>());
+        self.key_bytes.load(Relaxed) + entries + self.items() * size_of::<Arc<Inbox>>()
+    }
+
     fn hash(&self, key: &[u8]) -> u64 {
         self.hasher.hash_one(key)
     }
@@ -69,6 +81,7 @@ impl KeyTable {
         let entry = shard.entry(hash, |it| *it.key == *key, |it| self.hash(&it.key));
         let entry = entry.or_insert_with(|| {
             self.keys.fetch_add(1, Relaxed);
+            self.key_bytes.fetch_add(key.len(), Relaxed);
             Tracked { key: key.into(), readers: Vec::with_capacity(1), is_forwarded: false }
         });
         let Tracked { readers, is_forwarded, .. } = entry.into_mut();
@@ -125,15 +138,19 @@ impl KeyTable {
         for shard in &self.shards {
             let entries = std::mem::take(&mut *lock(shard));
             self.keys.fetch_sub(entries.len(), Relaxed);
+            self.key_bytes.fetch_sub(entries.iter().map(|it| it.key.len()).sum(), Relaxed);
             self.items.fetch_sub(entries.iter().map(|it| it.readers.len()).sum(), Relaxed);
         }
     }
 
-    /// Evicts random keys while there are too many.
+    /// Evicts random keys while there are too many, or they are too long.
     pub(crate) fn trim(&self, settings: &Settings) {
         let limit = settings.freshness.tracking_keys_max.load(Relaxed);
+        let bytes_max = limit.saturating_mul(AVERAGE_KEY_BYTES_MAX).max(KEY_BYTES_ALLOWED);
         for _ in 0..EVICTIONS_MAX {
-            if limit == 0 || self.keys() as u64 <= limit {
+            let fits =
+                self.keys() as u64 <= limit && self.key_bytes.load(Relaxed) as u64 <= bytes_max;
+            if limit == 0 || fits {
                 return;
             }
             self.evict(self.hasher.hash_one(self.evictions.fetch_add(1, Relaxed)));
@@ -157,6 +174,7 @@ impl KeyTable {
 
     fn notify(&self, removed: &Tracked, skipped: Option<u64>) {
         self.keys.fetch_sub(1, Relaxed);
+        self.key_bytes.fetch_sub(removed.key.len(), Relaxed);
         self.items.fetch_sub(removed.readers.len(), Relaxed);
         for reader in removed.readers.iter().filter(|it| Some(it.address.id) != skipped) {
             reader.push(&removed.key);

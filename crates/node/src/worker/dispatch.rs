@@ -15,7 +15,7 @@ use trefoil_store::{Key, KeyHash};
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
 
-use super::errors::{MISCONF, unknown_command, wrong_arity};
+use super::errors::{MISCONF, is_http, unknown_command, wrong_arity};
 use super::locks::Locks;
 use super::memory::Room;
 use super::serve::{Served, serve};
@@ -134,6 +134,10 @@ impl Worker {
 
     #[cold]
     fn refuse_unknown(&mut self, session: &mut Session, args: Args<'_>, out: &mut ReplyBuf) -> Ran {
+        if is_http(args) {
+            self.warn_of_http(session);
+            return Ran::independent(Flow::Close);
+        }
         let ran = self.reject(session, &unknown_command(session.names, args), out);
         let hidden = TABLE.meaning(session.names, args.name());
         Ran {

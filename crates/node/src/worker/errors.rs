@@ -1,5 +1,7 @@
 //! Error replies for rejected and failed commands, and the counters that track them.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use trefoil_commands::CommandError;
 use trefoil_wire::Args;
 use trefoil_wire::resp::{Reply, ReplyBuf};
@@ -14,7 +16,26 @@ pub(super) const MISCONF: &str = "MISCONF Errors writing to the log: the disk is
 
 pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
+const HTTP_WARNING_INTERVAL_MS: u64 = 60_000;
+
+/// Whether an unknown command is a line of an HTTP request. A web page can make a browser send one
+/// here, and its body would run as commands. One of these lines always comes before the body.
+pub(super) fn is_http(args: Args<'_>) -> bool {
+    ["post", "host:"].iter().any(|word| args.name().eq_ignore_ascii_case(word.as_bytes()))
+}
+
 impl Worker {
+    pub(super) fn warn_of_http(&self, session: &Session) {
+        let interval = self.writer.now_ms / HTTP_WARNING_INTERVAL_MS;
+        if self.node.clients.http_warned_in.swap(interval, Relaxed) != interval {
+            tracing::warn!(
+                "closed the connection of {}, which sent HTTP to the Redis port: a web page may be \
+                 attacking this node, or a client should use the `http` port",
+                session.record.peer
+            );
+        }
+    }
+
     pub(super) fn refuse(&mut self, session: &Session, text: &str, out: &mut ReplyBuf) -> Ran {
         self.node.counters.on_error(text);
         Reply::new(out, session.protocol).error(text);

@@ -20,6 +20,9 @@ const MONITORED: Limits = Limits { args: usize::MAX, arg_len: 64 << 10, len: 1 <
 /// Monitor output is sent in mid-turn once it exceeds this many bytes.
 const UNSHOWN_MAX: usize = 1 << 20;
 
+/// The slow log outlives connections, so it keeps only the start of a long name.
+const SLOW_NAME_BYTES_MAX: usize = 1_024;
+
 impl Worker {
     /// Records a command that started at `begun`.
     #[inline]
@@ -59,7 +62,9 @@ impl Worker {
                 micros,
                 args: shown(&entry.spec, args, SLOW),
                 peer: session.record.peer,
-                name: session.record.labels().name,
+                name: session
+                    .record
+                    .with_labels(|it| it.name[..it.name.len().min(SLOW_NAME_BYTES_MAX)].into()),
             };
             let len_max = settings.slow_log_len_max.load(Relaxed);
             timing.slow_log().push(command, usize::try_from(len_max).unwrap_or(usize::MAX));

@@ -143,6 +143,7 @@ pub(crate) trait MetadataDisk: Send + Sync {
     fn save_manifest(&self, manifest: &Manifest) -> io::Result<()>;
     fn load_former(&self) -> io::Result<BTreeMap<NodeId, String>>;
     fn save_former(&self, group: &BTreeMap<NodeId, String>) -> io::Result<()>;
+    fn save_witness_users(&self, users: &[u8]) -> io::Result<()>;
 }
 
 impl<D: Disk> MetadataDisk for D {
@@ -156,6 +157,10 @@ impl<D: Disk> MetadataDisk for D {
 
     fn save_former(&self, group: &BTreeMap<NodeId, String>) -> io::Result<()> {
         save_former(self, group)
+    }
+
+    fn save_witness_users(&self, users: &[u8]) -> io::Result<()> {
+        crate::witness_users::save(self, users)
     }
 }
 
@@ -202,6 +207,14 @@ impl ManifestFile {
     /// The file cannot be written.
     pub fn set_shard(&self, shard: ShardId) -> io::Result<()> {
         self.update(|manifest| _ = manifest.values.insert("shard".into(), shard.0.to_string()))
+    }
+
+    /// Stores a witness's copy of the users beside the manifest.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save_witness_users(&self, users: &[u8]) -> io::Result<()> {
+        self.disk.save_witness_users(users)
     }
 
     pub(crate) fn disk(&self) -> &dyn MetadataDisk {

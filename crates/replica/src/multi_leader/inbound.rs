@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use trefoil_clock::{Epoch, FeatureLevel, Identity, RegionId};
 use trefoil_replication::multi_leader::{CausalDelivery, Escalation, LinkError, Subscription};
 use trefoil_store::crdt::clock_to_bytes;
-use trefoil_wire::peer::{Fence, Message, Peer, RecordBatch, Subscribe, encode};
+use trefoil_wire::peer::{Credentials, Fence, Message, Peer, RecordBatch, Subscribe, encode};
 
 use super::compression::decompress;
 use super::merge::Delivery;
@@ -37,6 +37,10 @@ const QUEUED_BYTES_MAX: usize = 512 << 10;
 pub trait ReceiverHost {
     /// Random bytes for a handshake.
     fn nonce(&mut self) -> [u8; 32];
+    /// The credentials for the connection that has just been dialed.
+    fn credentials(&mut self) -> Credentials {
+        Credentials::None
+    }
     /// Runs `work`, and then has the queued records written and the results sent to other nodes.
     /// Quorum writes wait for this, so the server does it on the calling thread if it can.
     fn write_after(&mut self, work: impl FnOnce());

@@ -27,4 +27,4 @@ pub use merge::Delivery;
 pub(crate) use outbound::{OutboundLink, SendContext};
 pub use receiver_set::ReceiverSet;
 pub use sender::{LogBounds, SendError, WalSender};
-pub use wal_receiver::{ReceiverOptions, WalReceiver};
+pub use wal_receiver::WalReceiver;

@@ -7,7 +7,7 @@ use trefoil_config::settings::Settings;
 use trefoil_replication::multi_leader::LinkError;
 use trefoil_wire::peer::{FrameReader, Handshaker, Hello, Message, PEER_VERSIONS, SecretState};
 
-use super::{ReceiverHost, ReceiverOptions, ReceiverSet, WalReceiver};
+use super::{ReceiverHost, ReceiverSet, WalReceiver};
 use crate::host::NoHost;
 use crate::link::{Dial, Disconnect, LinkDriver, Now};
 use crate::regions::Regions;
@@ -42,8 +42,7 @@ impl Region {
         *settings.replication.regions.write().expect("unpoisoned") =
             b"a=h:1,b=h:2,b=h:3,c=h:4".into();
         let replica = Replica::configured_for_tests(NoHost, settings);
-        let options = ReceiverOptions { secret: None, client_port: 1 };
-        let receiver = WalReceiver::new(Arc::clone(&replica), PEER, options, TestHost);
+        let receiver = WalReceiver::new(Arc::clone(&replica), PEER, 1, TestHost);
         let region = Region { replica, receiver, now_ms: 0 };
         region.regions().begin_epoch(&region.replica, region.now().wall_ms);
         region.regions().set_link(THIRD, None, region.now().wall_ms);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use trefoil_clock::{Identity, RegionId};
 use trefoil_config::region_map::{Address, Participation};
 use trefoil_replication::multi_leader::{LinkError, Refusal};
-use trefoil_wire::peer::{ClusterSecret, Handshaker, Hello, SecretState, VersionRange};
+use trefoil_wire::peer::{Handshaker, Hello, SecretState, VersionRange};
 
 use super::inbound::{
     End, IDLE_TICK_US, InboundStream, ReceiverHost, Receiving, TICK_US, check_open, transport,
@@ -22,19 +22,11 @@ const REDIAL_AFTER_US: u64 = 250_000;
 const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
 const LOG_AGAIN_AFTER_US: u64 = 60_000_000;
 
-/// What a receiver presents in the peer handshake.
-#[derive(Clone)]
-pub struct ReceiverOptions {
-    /// The cluster's secret, if there is one.
-    pub secret: Option<ClusterSecret>,
-    /// The port on which this node serves clients.
-    pub client_port: u16,
-}
-
 /// Receives and merges the log of one other region or leaderless node.
 pub struct WalReceiver<H> {
     receiving: Receiving<H>,
-    options: ReceiverOptions,
+    /// The port on which this node serves clients.
+    client_port: u16,
     state: State,
     /// The number of failed connections, which selects the next address.
     failures: usize,
@@ -63,10 +55,10 @@ enum State {
 impl<H: ReceiverHost> WalReceiver<H> {
     /// Creates the receiver for a peer that [`super::ReceiverSet`] has named.
     #[must_use]
-    pub fn new(replica: Arc<Replica>, peer: RegionId, options: ReceiverOptions, host: H) -> Self {
+    pub fn new(replica: Arc<Replica>, peer: RegionId, client_port: u16, host: H) -> Self {
         WalReceiver {
             receiving: Receiving::new(replica, peer, host),
-            options,
+            client_port,
             state: State::Idle,
             failures: 0,
             address: Address::default(),
@@ -163,10 +155,10 @@ impl<H: ReceiverHost> WalReceiver<H> {
             node,
             cluster,
             nonce: host.nonce(),
-            client_port: self.options.client_port,
+            client_port: self.client_port,
             secret: SecretState::Unset,
         };
-        Handshaker::dial(own, self.options.secret.clone(), &mut link.output)
+        Handshaker::dial(own, host.credentials(), &mut link.output)
     }
 
     /// Records why the link is down. Repeats of the same reason are logged only occasionally.

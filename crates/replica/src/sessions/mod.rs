@@ -34,8 +34,9 @@ const FORGOTTEN: usize = SESSIONS_MAX / 16;
 /// Identifies a session.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Key {
-    /// The connections with this name (CLIENT SETNAME).
-    Name(Box<[u8]>),
+    /// The connections whose name (CLIENT SETNAME) has this digest. A session outlives its
+    /// connections, so it does not keep a name of any length.
+    Name(u128),
     /// The unnamed connections from this host.
     Host(IpAddr),
 }
@@ -77,6 +78,13 @@ impl Sessions {
         }
         clock.touch(question);
         Arc::clone(clock)
+    }
+
+    /// The memory that the clocks use, in bytes.
+    pub fn memory(&self) -> u64 {
+        let clocks = lock(&self.clocks);
+        let per_clock = size_of::<Clock>() + 2 * size_of::<usize>();
+        (clocks.capacity() * size_of::<(Key, Arc<Clock>)>() + clocks.len() * per_clock) as u64
     }
 
     /// Keeps reads monotonic across a reload: connections that used the old data must see `shown`.
@@ -128,7 +136,7 @@ mod tests {
     }
 
     fn named(name: String) -> Key {
-        Key::Name(name.into_bytes().into())
+        Key::Name(name.bytes().fold(0, |key, byte| key << 8 | u128::from(byte)))
     }
 
     fn clock(sessions: &Sessions, name: String) -> Arc<Clock> {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use trefoil_clock::NodeId;
 use trefoil_wire::peer::{
-    ClusterSecret, Fence, FrameReader, Handshaker, Hello, Message, encode, encode_head,
+    Credentials, Fence, FrameReader, Handshaker, Hello, Message, encode, encode_head,
 };
 
 /// A link is not read while this many received bytes are unprocessed.
@@ -34,20 +34,20 @@ pub(super) struct Inbound {
 impl Inbound {
     pub(super) fn dialled(
         own: Hello,
-        secret: Option<ClusterSecret>,
+        credentials: Credentials,
         now_ms: u64,
         out: &mut Outbound,
     ) -> Inbound {
-        Inbound::new(Handshaker::dial(own, secret, &mut out.bytes), now_ms, true)
+        Inbound::new(Handshaker::dial(own, credentials, &mut out.bytes), now_ms, true)
     }
 
     pub(super) fn accepted(
         own: Hello,
-        secret: Option<ClusterSecret>,
+        credentials: Credentials,
         now_ms: u64,
         ip: Option<IpAddr>,
     ) -> Inbound {
-        let greeting = Handshaker::accept(own, secret);
+        let greeting = Handshaker::accept(own, credentials);
         Inbound { ip, ..Inbound::new(greeting, now_ms, false) }
     }
 

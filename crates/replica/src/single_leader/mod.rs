@@ -35,7 +35,7 @@ use trefoil_clock::{Identity, Lsn, NodeId};
 use trefoil_log::Disk;
 use trefoil_replication::single_leader::{AckPolicy, Acks, Leader, LinkId};
 use trefoil_wire::peer::{
-    ClusterSecret, Fence, Hello, Message, Peer, Refuse, RefuseReason, SecretState, VersionRange,
+    Credentials, Fence, Hello, Message, Peer, Refuse, RefuseReason, SecretState, VersionRange,
 };
 
 use crate::data_dir::{LeaderAddress, PortKind, SavedMembers, SavedRole, save_role};
@@ -64,8 +64,6 @@ const GREETINGS_MAX: usize = 32;
 
 /// The environment and startup facts that the server or simulator provides.
 pub struct PeersOptions {
-    /// The cluster secret that both sides prove they know, if one is set.
-    pub secret: Option<ClusterSecret>,
     /// Random bytes for handshake nonces and snapshot ids.
     pub random: Box<dyn FnMut() -> [u8; 32] + Send>,
     /// The wall clock in Unix milliseconds, for timestamps and key deadlines. Replication timeouts don't use it.
@@ -282,8 +280,8 @@ impl<D: Disk> Peers<D> {
     }
 
     /// Registers an established connection to the leader. Returns `None` if it is no longer wanted.
-    pub fn on_dialled(&mut self, leader: &LeaderAddress) -> Option<LinkId> {
-        let (own, secret) = (self.hello(self.versions_for_leader()), self.options.secret.clone());
+    pub fn on_dialled(&mut self, leader: &LeaderAddress, keys: Credentials) -> Option<LinkId> {
+        let own = self.hello(self.versions_for_leader());
         let Part::Following(following) = &mut self.part else { return None };
         if following.address() != leader || self.change.is_some() || self.agreed.is_fenced() {
             following.hang_up(self.now_ms);
@@ -293,7 +291,7 @@ impl<D: Disk> Peers<D> {
         let link = LinkId(self.last_link);
         following.on_connected(link);
         let mut out = Outbound::default();
-        self.inbound.insert(link, Inbound::dialled(own, secret, self.now_ms, &mut out));
+        self.inbound.insert(link, Inbound::dialled(own, keys, self.now_ms, &mut out));
         self.outbound.insert(link, out);
         Some(link)
     }
@@ -308,7 +306,7 @@ impl<D: Disk> Peers<D> {
 
     /// Registers an accepted connection. Returns `None` if there are too many links. The oldest of too
     /// many handshakes is dropped.
-    pub fn on_accepted(&mut self, ip: Option<IpAddr>) -> Option<LinkId> {
+    pub fn on_accepted(&mut self, ip: Option<IpAddr>, keys: Credentials) -> Option<LinkId> {
         let greetings = self.inbound.iter().filter(|(_, it)| it.greeting.is_some() && !it.dialled);
         let greetings: Vec<LinkId> = greetings.map(|(link, _)| *link).collect();
         if self.inbound.len() >= LINKS_MAX || greetings.len() >= GREETINGS_MAX {
@@ -317,8 +315,8 @@ impl<D: Disk> Peers<D> {
         self.last_link += 1;
         let link = LinkId(self.last_link);
         let versions = VersionRange::since(self.replica.feature_level.required());
-        let (own, secret) = (self.hello(versions), self.options.secret.clone());
-        self.inbound.insert(link, Inbound::accepted(own, secret, self.now_ms, ip));
+        let own = self.hello(versions);
+        self.inbound.insert(link, Inbound::accepted(own, keys, self.now_ms, ip));
         self.outbound.insert(link, Outbound::default());
         Some(link)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use trefoil_clock::{Epoch, EpochEntry, EpochTable, FeatureLevel, Hlc, Lsn, NodeId, Position};
 use trefoil_cluster::feature_level::Levels;
 use trefoil_log::FsDisk;
-use trefoil_wire::peer::{Handshaker, Hello, PEER_VERSIONS, VersionRange};
+use trefoil_wire::peer::{Credentials, Handshaker, Hello, PEER_VERSIONS, VersionRange};
 
 use super::transition::Transition;
 use super::{Peers, PeersOptions};
@@ -16,7 +16,6 @@ use crate::sessions::Reload;
 
 fn options() -> PeersOptions {
     PeersOptions {
-        secret: None,
         random: Box::new(|| [7; 32]),
         wall_ms: Box::new(|| 1_700_000_000_000),
         client_port: 6_379,
@@ -81,7 +80,7 @@ fn nothing_more_is_sent_to_an_old_node_that_connected_just_before_the_level_rose
     let links = [VersionRange { min: 2, max: 2 }, PEER_VERSIONS].map(|versions| {
         let (own, mut hello) = (Hello { node: NodeId(9), ..peers.hello(versions) }, Vec::new());
         let _greeting = Handshaker::dial(own, None, &mut hello);
-        let link = peers.on_accepted(None).expect("there is room");
+        let link = peers.on_accepted(None, Credentials::None).expect("there is room");
         peers.space(link).expect("it is open")[..hello.len()].copy_from_slice(&hello);
         peers.filled(link, hello.len());
         link

@@ -32,6 +32,8 @@ pub(super) enum Denial {
     Protected,
     NoLogin,
     WrongLogin,
+    /// Clients need certificates, and the user is `nopass`.
+    NoPassword,
     TooManyFailures,
     /// The user may not run this command.
     NoPermission(&'static str),
@@ -54,6 +56,9 @@ impl Denial {
             Denial::WrongLogin => {
                 challenge("Wrong user name or password, or the user is disabled.")
             }
+            Denial::NoPassword => challenge(
+                "This node requires client certificates. Over HTTP, log in as a user who has a password.",
+            ),
             Denial::TooManyFailures => {
                 let message = "Too many failed logins from this address. Try again in a minute.";
                 with_header(json_error(StatusCode::TOO_MANY_REQUESTS, message), RETRY_AFTER, "60")
@@ -80,7 +85,9 @@ impl Access {
         request: &Request,
         command: &'static str,
     ) -> Result<(), Denial> {
-        let is_open = !node.requires_auth();
+        // This port has no TLS, so only a password can stand in for a client certificate.
+        let needs_password = node.settings.requires_certificates();
+        let is_open = !node.requires_auth() && !needs_password;
         if is_open && node.settings.protected_mode.load(Relaxed) && !is_local(request) {
             return Err(Denial::Protected);
         }
@@ -89,6 +96,9 @@ impl Access {
             return is_allowed.then_some(()).ok_or(Denial::NoLogin);
         }
         let account = self.log_in(node, request)?;
+        if needs_password && account.effective(&node.settings).passwords.is_none() {
+            return Err(Denial::NoPassword);
+        }
         may_run(&account, command).then_some(()).ok_or(Denial::NoPermission(command))
     }
 

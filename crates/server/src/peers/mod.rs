@@ -27,7 +27,7 @@ use trefoil_replica::single_leader::{Peers, PeersOptions};
 use trefoil_replication::single_leader::LinkId;
 use trefoil_transport::socket::Transport;
 use trefoil_transport::tcp;
-use trefoil_transport::{Arrival, Connector};
+use trefoil_transport::{Arrival, Connector, Ends};
 
 use crate::clock::wall_ms;
 use dial::Dialler;
@@ -36,7 +36,6 @@ use farewell::Farewells;
 pub(crate) use mailbox::PeersMailbox;
 use socket::{End, Socket};
 pub(crate) use thread::{PeersThread, SharedLinks};
-pub(crate) use trefoil_transport::PeerTls;
 
 const MAILBOX: Token = Token(1);
 /// Links have their number, and this.
@@ -164,9 +163,11 @@ impl Links {
     }
 
     fn accept(&mut self) {
-        for Arrival { transport, unread, from } in self.mailbox.take_arrivals() {
+        for Arrival { mut transport, unread, from } in self.mailbox.take_arrivals() {
             let has_room = self.sockets.len() < SOCKETS_MAX;
-            let link = has_room.then(|| self.peers.on_accepted(Some(from.ip()))).flatten();
+            let credentials = self.connector.credentials(Ends::of(transport.stream_mut()));
+            let link =
+                has_room.then(|| self.peers.on_accepted(Some(from.ip()), credentials)).flatten();
             let Some(link) = link else {
                 tracing::warn!("peer {from} rejected: too many links");
                 continue;
@@ -199,7 +200,8 @@ impl Links {
                     continue;
                 }
             };
-            let Some(link) = self.peers.on_dialled(&leader) else { continue };
+            let credentials = self.connector.credentials(Ends::of(&stream));
+            let Some(link) = self.peers.on_dialled(&leader, credentials) else { continue };
             if let Ok(address) = stream.peer_addr() {
                 self.connector.set_leader_address(&leader.host, address);
             }

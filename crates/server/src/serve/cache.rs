@@ -48,7 +48,8 @@ pub(crate) fn run(settings: Settings, listeners: Vec<Listener>) -> Result<()> {
 
     let shared = Arc::clone(&node);
     let long_calls = spawn("long-calls".into(), move || run_long_calls(&shared))?;
-    let connector = Connector::new(&node.settings, identity, FeatureLevel::SUPPORTED, None, None);
+    let connector =
+        Connector::new(&node.settings, identity, Some(FeatureLevel::SUPPORTED), None, None);
     let clock = ClockThread::start(None, &connector, Vec::new())?;
     clock.attach(&node.replica);
     let workers = start_workers(&node, wiring.polls, &wiring.mailboxes, &connector, None)?;

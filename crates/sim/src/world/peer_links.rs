@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use trefoil_log::FaultDisk;
 use trefoil_replica::single_leader::Peers;
 use trefoil_replication::single_leader::LinkId;
+use trefoil_wire::peer::Credentials;
 
 use super::address::{host_of, ip_of};
 use super::{Host, Network, Service, Socket, Thread};
@@ -31,7 +32,7 @@ impl PeerLinks {
     }
 
     pub(super) fn accept(&mut self, socket: Socket, from: Host) {
-        if let Some(link) = self.peers.on_accepted(Some(ip_of(from).into())) {
+        if let Some(link) = self.peers.on_accepted(Some(ip_of(from).into()), Credentials::None) {
             socket.watch(Thread::Peers, 0);
             self.links.insert(link, Link { socket, is_dialed: false, has_ended: false });
         }
@@ -76,7 +77,7 @@ impl PeerLinks {
         let Some(to) = host_of(&dial.leader.host) else {
             return self.peers.on_dial_failed("no such host".into());
         };
-        if let Some(link) = self.peers.on_dialled(&dial.leader) {
+        if let Some(link) = self.peers.on_dialled(&dial.leader, Credentials::None) {
             let socket = network.connect(host, to, Service::Replication);
             socket.watch(Thread::Peers, 0);
             self.links.insert(link, Link { socket, is_dialed: true, has_ended: false });

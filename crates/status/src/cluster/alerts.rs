@@ -46,6 +46,7 @@ pub(super) enum Kind {
     Rebalance,
     Migration,
     Clock,
+    OpenNode,
 }
 
 /// Something that the operator should know.
@@ -123,6 +124,7 @@ fn command(kind: Kind, address: &str) -> String {
         Kind::NodeDown => redis_cli("PING"),
         Kind::NodeState => redis_cli("INFO replication"),
         Kind::Clock => redis_cli("REPLICATION CLOCK"),
+        Kind::OpenNode => redis_cli("ACL GETUSER default"),
         Kind::Hints => redis_cli("HINTS"),
         Kind::Backup => redis_cli("INFO persistence"),
     }

@@ -8,6 +8,7 @@ use super::group::{Group, Region};
 use super::group_alerts::about_group;
 use super::shard_alerts::about_shards;
 use super::upgrade::Upgrade;
+use crate::answer::Answer;
 use crate::report::MemberTable;
 use crate::text::{bytes, span};
 
@@ -15,7 +16,7 @@ use crate::text::{bytes, span};
 const IDS_LOW: u64 = 16;
 
 /// All alerts, the worst first.
-pub(super) fn alerts(status: &Status, groups: &[Group]) -> Vec<Alert> {
+pub(super) fn alerts(status: &Status, groups: &[Group], answers: &[&Answer]) -> Vec<Alert> {
     let mut found = Found::default();
     if let Some(map) = &status.sharding {
         about_shards(status, map, groups, &mut found);
@@ -46,8 +47,23 @@ pub(super) fn alerts(status: &Status, groups: &[Group]) -> Vec<Alert> {
         membership(table, &mut found);
     }
     versions(status, &mut found);
+    open_nodes(answers, &mut found);
     found.alerts.sort_by_key(|alert| std::cmp::Reverse(alert.health));
     found.alerts
+}
+
+/// `requirepass` is local to a node, so one that lacks it is a way around the others' password.
+fn open_nodes(answers: &[&Answer], found: &mut Found) {
+    if !answers.iter().any(|answer| answer.report.requires_login == Some(true)) {
+        return;
+    }
+    for open in answers.iter().filter(|answer| answer.report.requires_login == Some(false)) {
+        let address = &open.contact.address;
+        let text = format!("{address} accepts clients without a password, unlike other nodes");
+        let advice =
+            "set requirepass there too, or give the default user a password with ACL SETUSER";
+        found.at(address).add(Kind::OpenNode, Health::Healthy, text, advice);
+    }
 }
 
 /// Mixed releases work together, so an upgrade in progress is only a note.

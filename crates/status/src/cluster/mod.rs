@@ -146,7 +146,7 @@ impl Status {
         let is_global = status.mode == "leaderless" && !quorums.contains("local");
         let promise = status.local.promise.as_ref().filter(|it| is_global && it.w > 0);
         let sizes = promise.map(|it| (it.r as usize, it.w as usize));
-        status.alerts = alerts(&status, &groups);
+        status.alerts = alerts(&status, &groups, &answers);
         status.health = status.alerts.iter().map(|it| it.health).max().unwrap_or(Health::Healthy);
         status.tolerance = tolerance::tolerance(&status, &groups, sizes);
         status

@@ -40,6 +40,8 @@ pub struct Report {
     pub(crate) zone: String,
     pub(crate) http: Option<String>,
     pub(crate) not_ready: Option<String>,
+    /// Whether clients need a password or a certificate. Release 0.2.0 does not report it.
+    pub(crate) requires_login: Option<bool>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) max_lag_ms: Option<u64>,
     pub(crate) majority_lag_ms: Option<u64>,

@@ -1,19 +1,21 @@
 //! The handshake state machine for either end of a link.
 //!
 //! The dialer sends its hello first, and the listener sends nothing until it has seen the magic.
-//! With a secret, the dialer also sends its proof first, so an unauthenticated dialer obtains no
-//! proof from a listener. A proof is an HMAC over both hellos and the prover's role. The hellos
+//! The dialer also sends its proofs first, and the listener answers only under keys that the dialer
+//! has proved, so an unauthenticated dialer obtains no proof from a listener. A proof is an HMAC over both hellos and the prover's role. The hellos
 //! bind it to this link's versions, ids and nonces, which prevents downgrades and replay. The role
 //! prevents reflecting a proof back to its sender.
 //!
 //! Invariants:
 //! * The handshake succeeds only with a common version and, if either side has a secret, a valid
 //!   proof.
+//! * A side that requires authentication accepts a peer without a proof only if its keys say so.
 //! * No input is consumed after an error.
 
+use super::credentials::{ClusterSecret, Credentials, Keys};
 use super::hello::{
-    ClusterSecret, HandshakeError, HandshakeMessage, Hello, LinkKind, MAGIC, Peer, Role,
-    SecretState, VersionRange, put_hello,
+    HandshakeError, HandshakeMessage, Hello, LinkKind, MAGIC, PROOFS_MAX, Peer, Role,
+    SEVERAL_PROOFS_SINCE, SecretState, VersionRange, put_hello,
 };
 
 /// The result of one call of [`Handshaker::read`].
@@ -31,7 +33,11 @@ pub struct Handshaker {
     role: Role,
     kind: LinkKind,
     own: Hello,
-    secret: Option<ClusterSecret>,
+    credentials: Credentials,
+    /// Chosen once the other side's hello has arrived.
+    keys: Keys,
+    /// The index of the accepted key that the other side has proved.
+    proved: Option<usize>,
     state: State,
 }
 
@@ -49,10 +55,10 @@ enum State {
 
 impl Handshaker {
     /// Starts the dialer's side of a replication link, and appends its hello to `out`.
-    /// [`Hello::secret`] is derived from `secret`.
+    /// [`Hello::secret`] is derived from `credentials`.
     #[must_use]
-    pub fn dial(own: Hello, secret: Option<ClusterSecret>, out: &mut Vec<u8>) -> Handshaker {
-        Handshaker::dial_for(LinkKind::Replication, own, secret, out)
+    pub fn dial(own: Hello, credentials: impl Into<Credentials>, out: &mut Vec<u8>) -> Handshaker {
+        Handshaker::dial_for(LinkKind::Replication, own, credentials, out)
     }
 
     /// Like [`Handshaker::dial`], for a link of any kind.
@@ -60,18 +66,19 @@ impl Handshaker {
     pub fn dial_for(
         kind: LinkKind,
         own: Hello,
-        secret: Option<ClusterSecret>,
+        credentials: impl Into<Credentials>,
         out: &mut Vec<u8>,
     ) -> Handshaker {
-        let handshaker = Handshaker { kind, ..Handshaker::new(Role::Dialer, own, secret) };
+        let handshaker =
+            Handshaker { kind, ..Handshaker::new(Role::Dialer, own, credentials.into()) };
         handshaker.send_hello(out);
         handshaker
     }
 
     /// Starts the listener's side.
     #[must_use]
-    pub fn accept(own: Hello, secret: Option<ClusterSecret>) -> Handshaker {
-        Handshaker::new(Role::Listener, own, secret)
+    pub fn accept(own: Hello, credentials: impl Into<Credentials>) -> Handshaker {
+        Handshaker::new(Role::Listener, own, credentials.into())
     }
 
     /// The kind of link that a dialer's first bytes ask for, or `None` if more bytes are needed.
@@ -98,10 +105,22 @@ impl Handshaker {
         }
     }
 
-    fn new(role: Role, own: Hello, secret: Option<ClusterSecret>) -> Handshaker {
-        let state = if secret.is_some() { SecretState::Set } else { SecretState::Unset };
-        let own = Hello { secret: state, ..own };
-        Handshaker { role, kind: LinkKind::Replication, own, secret, state: State::AwaitsHello }
+    /// The position in [`Credentials::Secrets`] of the secret that both sides have proved.
+    #[must_use]
+    pub fn secret_index(&self) -> Option<usize> {
+        self.proved.filter(|_| self.own.secret == SecretState::Set)
+    }
+
+    fn new(role: Role, own: Hello, credentials: Credentials) -> Handshaker {
+        Handshaker {
+            role,
+            kind: LinkKind::Replication,
+            own: Hello { secret: credentials.state(role), ..own },
+            credentials,
+            keys: Keys::default(),
+            proved: None,
+            state: State::AwaitsHello,
+        }
     }
 
     /// Processes the input that earlier calls have not consumed, and appends any reply to `out`.
@@ -119,8 +138,8 @@ impl Handshaker {
             match self.step(&input[used..], out) {
                 Ok(Some((bytes, None))) => used += bytes,
                 Ok(Some((bytes, peer))) => {
-                    let is_proved = matches!(self.state, State::AwaitsProof { .. });
-                    assert_eq!(is_proved, self.secret.is_some(), "a secret requires a proof");
+                    let has_secret = self.own.secret == SecretState::Set;
+                    assert!(self.proved.is_some() || !has_secret, "a secret requires a proof");
                     self.state = State::Complete;
                     return Ok(HandshakeProgress { used: used + bytes, peer });
                 }
@@ -164,9 +183,9 @@ impl Handshaker {
                 }
                 self.on_hello(other, out)?
             }
-            (HandshakeMessage::Proof(mac), State::AwaitsProof { peer, other }) => {
+            (HandshakeMessage::Proofs(macs), State::AwaitsProof { peer, other }) => {
                 let (peer, other) = (*peer, *other);
-                Some(self.on_proof(mac, peer, &other, out)?)
+                Some(self.on_proofs(&macs, peer, &other, out)?)
             }
             _ => return Err(HandshakeError::Malformed),
         };
@@ -184,11 +203,17 @@ impl Handshaker {
         let version = self.negotiate(&other)?;
         let Hello { versions, node, cluster, client_port, .. } = other;
         let peer = Peer { version, versions, node, cluster, client_port };
-        if self.secret.is_none() {
+        if [self.own.secret, other.secret] == [SecretState::Unset; 2] {
             return Ok(Some(peer));
         }
+        self.keys = self.credentials.keys(self.role, self.kind, &other);
+        let is_old = version < SEVERAL_PROOFS_SINCE;
+        if is_old && self.own.secret != SecretState::Set {
+            return self.check(peer).map(Some);
+        }
         if self.role == Role::Dialer {
-            self.prove(&other, out);
+            let offered = self.keys.offered.iter().take(if is_old { 1 } else { PROOFS_MAX });
+            self.prove(offered, &other, out);
         }
         self.state = State::AwaitsProof { peer, other };
         Ok(None)
@@ -205,35 +230,56 @@ impl Handshaker {
             return Err(HandshakeError::SameNode { node: own.node });
         }
         match (own.secret, other.secret) {
-            (SecretState::Set, SecretState::Unset) => {
+            (SecretState::Set, SecretState::Unset | SecretState::Local) => {
                 Err(HandshakeError::SecretMissingThere { node: other.node })
             }
-            (SecretState::Unset, SecretState::Set) => {
+            (SecretState::Unset | SecretState::Local, SecretState::Set) => {
                 Err(HandshakeError::SecretMissingHere { node: other.node })
             }
             _ => Ok(version),
         }
     }
 
-    fn on_proof(
+    fn on_proofs(
         &mut self,
-        mac: [u8; 32],
+        macs: &[[u8; 32]],
         peer: Peer,
         other: &Hello,
         out: &mut Vec<u8>,
     ) -> Result<Peer, HandshakeError> {
-        let prover = match self.role {
-            Role::Dialer => Role::Listener,
-            Role::Listener => Role::Dialer,
+        let covered = match self.role {
+            Role::Dialer => self.covered(Role::Listener, other),
+            Role::Listener => self.covered(Role::Dialer, other),
         };
-        let expected = self.mac(prover, other);
-        if !expected.is_some_and(|expected| equal_in_constant_time(&expected, &mac)) {
-            return Err(HandshakeError::SecretDiffers { node: peer.node });
-        }
+        let is_proved = |key: &ClusterSecret| {
+            let expected = key(&covered);
+            macs.iter().any(|mac| equal_in_constant_time(&expected, mac))
+        };
+        self.proved = self.keys.accepted.iter().position(is_proved);
+        self.check(peer)?;
         if self.role == Role::Listener {
-            self.prove(other, out);
+            // Both sides must choose the same secret, but a local dialer may accept only some keys.
+            let count = if self.own.secret == SecretState::Set { 1 } else { PROOFS_MAX };
+            self.prove(
+                self.keys.accepted.iter().filter(|key| is_proved(key)).take(count),
+                other,
+                out,
+            );
         }
         Ok(peer)
+    }
+
+    /// Fails unless the peer is authenticated, or does not have to be.
+    fn check(&self, peer: Peer) -> Result<Peer, HandshakeError> {
+        match self.own.secret {
+            _ if self.proved.is_some() => Ok(peer),
+            SecretState::Unset => Ok(peer),
+            SecretState::Local if self.keys.is_trusted => Ok(peer),
+            SecretState::Local => {
+                Err(HandshakeError::NoCredential { own: self.own.node, other: peer.node })
+            }
+            SecretState::Set => Err(HandshakeError::SecretDiffers { node: peer.node }),
+        }
     }
 
     fn send_hello(&self, out: &mut Vec<u8>) {
@@ -241,16 +287,19 @@ impl Handshaker {
         HandshakeMessage::Hello(self.own, self.kind).encode(out);
     }
 
-    fn prove(&self, other: &Hello, out: &mut Vec<u8>) {
-        if let Some(mac) = self.mac(self.role, other) {
-            HandshakeMessage::Proof(mac).encode(out);
-        }
+    fn prove<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k ClusterSecret>,
+        other: &Hello,
+        out: &mut Vec<u8>,
+    ) {
+        let covered = self.covered(self.role, other);
+        HandshakeMessage::Proofs(keys.map(|key| key(&covered)).collect()).encode(out);
     }
 
-    /// The proof of the side with role `prover`: the HMAC of that role, the dialer's hello and the
+    /// The bytes that the side with role `prover` signs: that role, the dialer's hello and the
     /// listener's hello.
-    fn mac(&self, prover: Role, other: &Hello) -> Option<[u8; 32]> {
-        let secret = self.secret.as_ref()?;
+    fn covered(&self, prover: Role, other: &Hello) -> Vec<u8> {
         let (dialer, listener) = match self.role {
             Role::Dialer => (&self.own, other),
             Role::Listener => (other, &self.own),
@@ -258,7 +307,7 @@ impl Handshaker {
         let mut covered = vec![prover as u8];
         put_hello(&mut covered, dialer, self.kind);
         put_hello(&mut covered, listener, self.kind);
-        Some(secret(&covered))
+        covered
     }
 }
 

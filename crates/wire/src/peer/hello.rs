@@ -8,7 +8,6 @@
 //! authenticates the frames that follow, so untrusted networks need TLS.
 
 use std::fmt;
-use std::sync::Arc;
 
 use trefoil_clock::{ClusterId, FeatureLevel, NodeId};
 
@@ -24,15 +23,18 @@ pub const PEER_VERSIONS: VersionRange = VersionRange::since(FeatureLevel::BASE);
 /// The first version whose hello ends with a [`LinkKind`]. Version 1 is release 0.1.0.
 const LINK_KIND_SINCE: u16 = 2;
 
+/// The first version with [`SecretState::Local`], and with any number of proofs in one message.
+pub(super) const SEVERAL_PROOFS_SINCE: u16 = 3;
+
+/// The most proofs in one message.
+pub(super) const PROOFS_MAX: usize = 31;
+
 /// The largest `len` of a handshake message.
 pub(super) const HANDSHAKE_MAX: usize = 1024;
 
 const PREFIX_BYTES: usize = 6;
 /// The longest text of a refusal, in bytes.
 const TEXT_MAX: usize = 512;
-
-/// Computes HMAC-SHA256 with the cluster secret as the key. The caller supplies the cryptography.
-pub type ClusterSecret = Arc<dyn Fn(&[u8]) -> [u8; 32] + Send + Sync>;
 
 /// An inclusive range of protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,14 +111,16 @@ pub enum Role {
     Listener = 2,
 }
 
-/// Whether a node has a cluster secret.
+/// Whether a node requires a proof, and of what.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
 pub enum SecretState {
-    /// It neither sends nor requires a proof.
-    Unset = 0,
-    /// It sends a proof and requires one.
-    Set = 1,
+    /// It requires none.
+    Unset,
+    /// It has a cluster secret.
+    Set,
+    /// It has no cluster secret, but authenticates its clients and therefore its peers. Versions
+    /// before 3 read this as [`SecretState::Unset`].
+    Local,
 }
 
 /// The first message of each side.
@@ -193,6 +197,17 @@ pub enum HandshakeError {
         /// The peer.
         node: NodeId,
     },
+    /// Neither node has a secret, and the peer has failed this node's [`super::LocalPolicy`].
+    #[error(
+        "node {own} authenticates its clients, and node {other} has no credential that it accepts; \
+         give it the cluster's password, or set the same peer-secret on all nodes"
+    )]
+    NoCredential {
+        /// This node.
+        own: NodeId,
+        /// The peer.
+        other: NodeId,
+    },
     /// The peer has rejected the handshake.
     #[error("the peer refused the connection: {text}")]
     Refused {
@@ -230,7 +245,7 @@ impl HandshakeError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum HandshakeMessage {
     Hello(Hello, LinkKind),
-    Proof([u8; 32]),
+    Proofs(Vec<[u8; 32]>),
     Refused(String),
 }
 
@@ -247,10 +262,15 @@ impl HandshakeMessage {
             HandshakeMessage::Hello(hello, kind) => {
                 out.push(HELLO);
                 put_hello(out, hello, *kind);
+                // Proofs do not cover this byte, because version 2 does not read it. A node that
+                // requires a proof does so whatever the other end has received.
+                if hello.versions.max >= SEVERAL_PROOFS_SINCE {
+                    out.push((hello.secret == SecretState::Local).into());
+                }
             }
-            HandshakeMessage::Proof(mac) => {
+            HandshakeMessage::Proofs(macs) => {
                 out.push(PROOF);
-                out.extend_from_slice(mac);
+                out.extend_from_slice(macs.as_flattened());
             }
             HandshakeMessage::Refused(text) => {
                 out.push(REFUSED);
@@ -287,16 +307,20 @@ impl HandshakeMessage {
         let mut input = Input::new(bytes);
         match input.u8()? {
             HELLO => {
-                let hello = read_hello(&mut input)?;
+                let mut hello = read_hello(&mut input)?;
                 let kind = match hello.versions.max >= LINK_KIND_SINCE {
                     true => LinkKind::from_byte(input.u8()?)?,
                     false => LinkKind::Replication,
                 };
+                let has_flag = hello.versions.max >= SEVERAL_PROOFS_SINCE;
+                if has_flag && input.u8() == Some(1) && hello.secret == SecretState::Unset {
+                    hello.secret = SecretState::Local;
+                }
                 Some(HandshakeMessage::Hello(hello, kind))
             }
             PROOF => {
-                let mac = input.array()?;
-                input.is_empty().then_some(HandshakeMessage::Proof(mac))
+                let (macs, rest) = input.rest().as_chunks();
+                rest.is_empty().then(|| HandshakeMessage::Proofs(macs.to_vec()))
             }
             REFUSED => {
                 let text = String::from_utf8_lossy(input.rest());
@@ -317,7 +341,7 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello, kind: LinkKind) {
     out.extend_from_slice(&hello.cluster.0.to_le_bytes());
     out.extend_from_slice(&hello.nonce);
     out.extend_from_slice(&hello.client_port.to_le_bytes());
-    out.push(hello.secret as u8);
+    out.push((hello.secret == SecretState::Set).into());
     if hello.versions.max >= LINK_KIND_SINCE {
         out.push(kind as u8);
     }

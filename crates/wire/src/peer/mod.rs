@@ -11,6 +11,7 @@
 //! * Nothing is decoded after an invalid frame.
 
 mod body;
+mod credentials;
 mod error;
 mod frame;
 mod handshake;
@@ -20,12 +21,12 @@ mod kind;
 mod message;
 mod reader;
 
+pub use credentials::{ClusterSecret, Credentials, Keys, LocalPolicy};
 pub use error::FrameError;
 pub use frame::{APPEND_HEAD_BYTES, RUNS_BYTES_MAX, encode, encode_head};
 pub use handshake::{HandshakeProgress, Handshaker};
 pub use hello::{
-    ClusterSecret, HandshakeError, Hello, LinkKind, PEER_VERSIONS, Peer, Role, SecretState,
-    VersionRange,
+    HandshakeError, Hello, LinkKind, PEER_VERSIONS, Peer, Role, SecretState, VersionRange,
 };
 pub use kind::{FRAME_MAX, Kind};
 pub use message::{

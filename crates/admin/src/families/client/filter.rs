@@ -200,13 +200,13 @@ impl<'a> Property<'a> {
         match self {
             Property::Id(ids) => ids.contains(&record.address.id),
             Property::Kind(kind) => Kind::of(record) == *kind,
-            Property::User(name) => record.labels().user() == *name,
+            Property::User(name) => record.with_labels(|it| it.user() == *name),
             Property::Peer(text) => record.peer.to_string().as_bytes() == *text,
             Property::Local(text) => record.local.to_string().as_bytes() == *text,
             Property::Ip(text) => record.peer.ip().to_string().as_bytes() == *text,
-            Property::Name(text) => *record.labels().name == **text,
-            Property::LibName(text) => *record.labels().lib_name == **text,
-            Property::LibVersion(text) => *record.labels().lib_version == **text,
+            Property::Name(text) => record.with_labels(|it| *it.name == **text),
+            Property::LibName(text) => record.with_labels(|it| *it.lib_name == **text),
+            Property::LibVersion(text) => record.with_labels(|it| *it.lib_version == **text),
             Property::Db(db) => record.db() == *db,
             Property::Flags(letters) => {
                 let own = record.letters();

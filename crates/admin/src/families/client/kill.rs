@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use trefoil_commands::{Arg, ArgKind, Command, CommandError, Spec};
 use trefoil_node::clients::Mark;
 use trefoil_node::mail::{Address, Mail};
-use trefoil_node::waiters::State;
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 
 use super::filter::{Filter, OPTIONS};
@@ -61,13 +60,7 @@ fn kill_those(call: &mut NodeCall<'_>, filter: &Filter<'_>) -> (i64, Flow) {
         if record.address == own {
             record.mark(Mark::CLOSING);
             flow = Flow::Close;
-        } else if node.clients.remove(record.address.id).is_some() {
-            // Its worker closes it later. Nothing may be popped for it in the meantime.
-            if record.is_marked(Mark::BLOCKED)
-                && let Some(waiter) = node.waiters.find(record.address.id)
-            {
-                waiter.claim(State::TimedOut);
-            }
+        } else if node.unregister(&record) {
             mail.entry(record.address.worker).or_default().push(record.address);
         } else {
             // Another client has already killed it.

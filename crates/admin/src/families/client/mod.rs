@@ -71,6 +71,8 @@ const ADMIN: Flags = SUBCOMMAND.flags.with(Flags::ADMIN);
 enum Kind {
     Normal,
     Pubsub,
+    /// Has sent SYNC or PSYNC.
+    Replica,
     /// Matches nothing: peer links are not client connections.
     Peer,
 }
@@ -81,7 +83,8 @@ impl Kind {
         match () {
             () if is("normal") => Ok(Kind::Normal),
             () if is("pubsub") => Ok(Kind::Pubsub),
-            () if ["master", "primary", "replica", "slave"].into_iter().any(is) => Ok(Kind::Peer),
+            () if is("replica") || is("slave") => Ok(Kind::Replica),
+            () if is("master") || is("primary") => Ok(Kind::Peer),
             () => Err(CommandError::Detailed(format!(
                 "ERR Unknown client type '{}'",
                 String::from_utf8_lossy(word)
@@ -90,7 +93,11 @@ impl Kind {
     }
 
     fn of(record: &trefoil_node::clients::ClientRecord) -> Kind {
-        if record.is_marked(Mark::PUBSUB) { Kind::Pubsub } else { Kind::Normal }
+        match () {
+            () if record.is_marked(Mark::REPLICA) => Kind::Replica,
+            () if record.is_marked(Mark::PUBSUB) => Kind::Pubsub,
+            () => Kind::Normal,
+        }
     }
 }
 

@@ -72,8 +72,9 @@ fn getkeysinslot(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         return Ok(Flow::Retry);
     }
     let mut keys: Vec<Box<[u8]>> = Vec::new();
+    let caller = call.session.restricted_caller();
     visit(call, slot, |key| {
-        if keys.len() < count {
+        if keys.len() < count && caller.as_ref().is_none_or(|caller| caller.may_read(key)) {
             keys.push(key.into());
         }
         if keys.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

@@ -36,18 +36,17 @@ struct Usage {
     used: u64,
     peak: u64,
     resident: u64,
-    /// Replies that clients have not read yet.
-    client_output: u64,
+    /// The buffers and the state of all connections.
+    clients: u64,
 }
 
 impl Usage {
     fn measure(node: &Node) -> Usage {
         let (data, metadata) = (node.keyspace.memory(), node.keyspace.metadata_memory());
         let used = data + metadata;
-        let client_output =
-            node.clients.all().iter().map(|client| client.output_bytes.load(Relaxed)).sum();
+        let clients = node.clients.all().iter().map(|client| client.memory()).sum();
         let (peak, resident) = (node.counters.memory_peak().max(used), process::resident_bytes());
-        Usage { data, metadata, used, peak, resident, client_output }
+        Usage { data, metadata, used, peak, resident, clients }
     }
 
     fn fragmentation_ratio(&self) -> f64 {
@@ -80,6 +79,7 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.bytes("used_memory_crdt_metadata", metadata);
     lines.bytes("total_system_memory", process::total_bytes());
     lines.bytes("used_memory_lua", scripting.heap_bytes());
+    lines.bytes("used_memory_scripts", scripting.cache.memory());
     lines.field("number_of_cached_scripts", scripting.cache.count());
     lines.bytes("maxmemory", settings.maxmemory.load(Relaxed));
     let policy = trefoil_config::POLICIES.get(usize::from(settings.maxmemory_policy.load(Relaxed)));
@@ -88,7 +88,9 @@ pub(super) fn memory(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("mem_fragmentation_bytes", usage.fragmentation_bytes());
     // Followers are fed from the log on disk.
     lines.field("mem_replication_backlog", 0);
-    lines.field("mem_clients_normal", usage.client_output);
+    lines.field("mem_clients_normal", usage.clients);
+    lines.field("mem_client_sessions", seen.node.sessions.memory());
+    lines.field("mem_tracking_table", seen.node.tracking.table.memory());
     lines.field("mem_log_buffer", log.bytes());
     lines.field("mem_aof_buffer", log.bytes());
     lines.field("mem_apply_queue", applier.bytes());
@@ -110,7 +112,7 @@ fn stats(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
         ("total.allocated", usage.used as i64),
         ("startup.allocated", 0),
         ("replication.backlog", 0),
-        ("clients.normal", usage.client_output as i64),
+        ("clients.normal", usage.clients as i64),
         ("aof.buffer", node.log.bytes() as i64),
         ("lua.caches", node.scripting.heap_bytes() as i64),
         ("overhead.total", usage.metadata as i64),

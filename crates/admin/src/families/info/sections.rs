@@ -188,7 +188,7 @@ fn stats(seen: &InfoContext<'_>, lines: &mut Lines) {
     lines.field("expired_keys", keyspace.sum(|tally| &tally.expired));
     lines.field("expired_fields", keyspace.sum(|tally| &tally.expired_fields));
     lines.field("evicted_keys", keyspace.sum(|tally| &tally.evicted));
-    lines.field("evicted_clients", 0);
+    lines.field("evicted_clients", seen.node.clients.evicted.load(Relaxed));
     lines.field("keyspace_hits", keyspace.sum(|tally| &tally.hits));
     lines.field("keyspace_misses", keyspace.sum(|tally| &tally.misses));
     lines.field("exclusive_script_runs", seen.node.scripting.exclusive_runs.load(Relaxed));

@@ -64,6 +64,7 @@ fn describe(node: &Node, view: Option<&ControlView>, now_ms: u64) -> Fields {
     fields.text("zone", text(&settings.zone));
     fields.text("http", http_address(node, view).unwrap_or_default());
     fields.text("not-ready", readiness(node).err().map(|it| it.to_string()).unwrap_or_default());
+    fields.flag("requires-login", node.requires_auth() || node.settings.requires_certificates());
     fields.maps("problems", problems(node, now_ms).iter().map(problem).collect());
     fields.number("max-lag-ms", settings.lag_limits().millis);
     fields.map("view", view.map(|view| cluster::view::describe(node, view)));

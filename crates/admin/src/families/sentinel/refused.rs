@@ -55,8 +55,14 @@ pub(super) const RESET: Command<NodeHandler> = Command::new(
     },
 );
 
-const OPTIONS: Spec =
-    Spec { arity: -2, summary: "Not supported: use KEYSPACE ALTER.", args: WORDS, ..ABOUT };
+/// The options include passwords, such as `auth-pass` and `sentinel-pass`.
+const OPTIONS: Spec = Spec {
+    arity: -2,
+    summary: "Not supported: use KEYSPACE ALTER.",
+    args: WORDS,
+    is_secret: |_, at| at > 2,
+    ..ABOUT
+};
 
 pub(super) const SET: Command<NodeHandler> =
     Command::new(Spec { name: "set", arity: -5, ..OPTIONS }, options);

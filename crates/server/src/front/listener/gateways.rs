@@ -25,6 +25,12 @@ pub(crate) fn bind_gateways(settings: &Settings) -> Result<Vec<Listener>> {
             })?;
             let listener = Listener::bind(address)
                 .with_context(|| format!("cannot listen for {protocol} clients on {address}"))?;
+            if !tls && settings.requires_certificates() {
+                tracing::warn!(
+                    "{protocol} clients on {address} use no TLS and so need no certificate; only \
+                     passwords protect that port"
+                );
+            }
             listeners.push(Listener { tls, kind, ..listener });
         }
     }

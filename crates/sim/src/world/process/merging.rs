@@ -6,7 +6,7 @@ use trefoil_log::FaultDisk;
 use trefoil_node::node::Node;
 use trefoil_replica::link::Dial;
 use trefoil_replica::membership::{Admitted, MembershipDriver, MembershipInput};
-use trefoil_replica::multi_leader::{ReceiverHost, ReceiverOptions, ReceiverSet, WalReceiver};
+use trefoil_replica::multi_leader::{ReceiverHost, ReceiverSet, WalReceiver};
 
 use super::{Exit, failed};
 use crate::world::address::{CLIENT_PORT, host_of};
@@ -67,9 +67,12 @@ impl Merging {
 
     pub(super) fn run_receivers(&mut self, node: &Arc<Node>) -> Option<u64> {
         for peer in self.receiver_set.step(node, now()) {
-            let options = ReceiverOptions { secret: None, client_port: CLIENT_PORT };
-            let receiver =
-                WalReceiver::new(Arc::clone(&node.replica), peer, options, Host(Arc::clone(node)));
+            let receiver = WalReceiver::new(
+                Arc::clone(&node.replica),
+                peer,
+                CLIENT_PORT,
+                Host(Arc::clone(node)),
+            );
             self.receivers.push(Carrier::new(receiver, Thread::Receivers, None));
         }
         let Datagrams { network, host: own, .. } = &self.datagrams;

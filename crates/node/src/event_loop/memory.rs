@@ -1,0 +1,58 @@
+//! Measures the memory of connections, and closes those that hold too much.
+
+use std::cmp::Reverse;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::EventLoop;
+use super::connection::Connection;
+use crate::clients::Mark;
+use crate::mail::Mail;
+
+impl Connection {
+    /// Publishes the connection's memory. Returns false if the state that its commands have left
+    /// behind exceeds `state_bytes_max`.
+    pub(super) fn measure(&self, state_bytes_max: u64) -> bool {
+        let state = self.session.memory() as u64;
+        let buffers = self.input.capacity() + self.out.memory().max(self.out.len());
+        self.session.record.memory_bytes.store(state + buffers as u64, Relaxed);
+        if state > state_bytes_max {
+            tracing::warn!(
+                "closing client {}: {state} bytes of names, watches and subscriptions exceed \
+                 client-query-buffer-limit",
+                self.session.address.id
+            );
+        }
+        state <= state_bytes_max
+    }
+}
+
+impl EventLoop {
+    /// Closes the largest connections of all workers until the rest fit into `maxmemory-clients`.
+    pub(super) fn evict_for_memory(&self) {
+        let node = &self.worker.node;
+        let Some(limit) = node.settings.clients_memory_max() else { return };
+        let all = node.clients.all().into_iter();
+        let exempt = [Mark::NO_EVICT, Mark::DETACHED];
+        let evictable = all.filter(|record| !exempt.iter().any(|mark| record.is_marked(*mark)));
+        let mut sizes: Vec<_> = evictable.map(|record| (record.memory(), record)).collect();
+        let mut total: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
+        if total > limit {
+            sizes.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        }
+        for (bytes, record) in sizes {
+            if total <= limit {
+                break;
+            }
+            total -= bytes;
+            if node.unregister(&record) {
+                let address = record.address;
+                tracing::warn!(
+                    "closing client {}, which holds {bytes} bytes: clients exceed maxmemory-clients",
+                    address.id
+                );
+                node.clients.evicted.fetch_add(1, Relaxed);
+                node.post.post(address.worker, Mail::Kill(vec![address]));
+            }
+        }
+    }
+}
