@@ -6,7 +6,7 @@ use trefoil_backup::envelope::{open, seal};
 use trefoil_backup::keys::Keys;
 use trefoil_backup::layout::Segment;
 use trefoil_backup::manifest::Manifest;
-use trefoil_backup::point::{Target, parse_time};
+use trefoil_backup::point::{Target, parse_cutoff, parse_time};
 use trefoil_fuzz::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
@@ -18,6 +18,7 @@ fuzz_target!(|data: &[u8]| {
     let segment = Segment::parse("000000-000000000000000-000001-000000000000001-1-1");
     let _ = segment.expect("the name is valid").decode("stream", data);
     if let Ok(text) = str::from_utf8(data) {
+        let _ = parse_cutoff(text);
         let _ = Keys::parse(text).map(|keys| keys.current_id());
         let _ = (Segment::parse(text), Target::before(text), parse_time(text).map(Target::at_ms));
     }

@@ -223,7 +223,7 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
               summary: The backup of a is late or failing.
-              action: Run `INFO persistence` on the node, and read `backup_last_error`.
+              action: Run `INFO persistence` on the node, and read `backup_state` and `backup_last_error`.
       - { eval_time: 7m, alertname: TrefoilBackupLate, exp_alerts: [] }
 
   - name: TrefoilDiskFull

@@ -106,7 +106,7 @@ groups:
           severity: warning
         annotations:
           summary: The backup of {{ $labels.instance }} is late or failing.
-          action: Run `INFO persistence` on the node, and read `backup_last_error`.
+          action: Run `INFO persistence` on the node, and read `backup_state` and `backup_last_error`.
 
       - alert: TrefoilDiskFull
         expr: trefoil_problem{cause="log-failed"} == 1

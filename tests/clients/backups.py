@@ -24,9 +24,8 @@ FIXTURE_KEY = "0123456789abcdef" * 4
 
 
 def run(*words: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [binary(), "backup", *map(str, words)], capture_output=True, text=True, timeout=120, check=False
-    )
+    command = [binary(), "backup", *map(str, words)]
+    return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False)
 
 
 def backup(*words: object) -> str:

@@ -207,8 +207,8 @@ def test_verify_names_each_bad_file_and_restore_leaves_nothing_behind(tmp_path, 
         server.ask("SET", "key", at)
     assert server.terminate() == 0
     assert search(store, "--key", "key")[-1]["command"].endswith('"2"'), "a shutdown archives the rest"
-    files = [path for path in store.rglob("*") if path.is_file()]
-    assert len(files) >= 6
+    files = [path for path in store.rglob("*") if path.is_file() and path.name != ".lock"]
+    assert len(files) >= 8
     for path in files:
         name, good = path.relative_to(store), path.read_bytes()
         assert path.stat().st_mode & 0o077 == 0
@@ -218,6 +218,8 @@ def test_verify_names_each_bad_file_and_restore_leaves_nothing_behind(tmp_path, 
         if path.name == "head":
             path.unlink()
             assert f"{name} is missing" in backup("verify", "--from", store)
+        elif path.name in ("claim", "list"):
+            backup("restore", "--from", store, "--data-dir", tmp_path / path.name)
         else:
             assert f"{name} is truncated" in refusal("restore", "--from", store, "--data-dir", tmp_path / "new")
             path.unlink()

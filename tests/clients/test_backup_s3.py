@@ -17,6 +17,7 @@ import pytest
 from backups import archived, archiving, backup, listing, refusal, restored, search
 from clusters import SlowLink, hang_up, until
 from conftest import binary, free_port
+from memory_s3 import Bucket
 from topologies import status
 
 pytestmark = pytest.mark.trefoil
@@ -30,10 +31,13 @@ class FailingLink(SlowLink):
     """Goes down once `budget` more bytes have been uploaded."""
 
     budget = float("inf")
+    # Every connection breaks after it has uploaded this much.
+    connection_budget = float("inf")
 
     def pump(self, source, sink, is_download):
+        allowance = float("inf") if is_download else self.connection_budget
         with contextlib.suppress(OSError):
-            while data := source.recv(1 << 16):
+            while (data := source.recv(1 << 16)) and (allowance := allowance - len(data)) >= 0:
                 self.budget -= 0 if is_download else len(data)
                 if self.budget < 0:
                     self.budget = float("inf")
@@ -70,14 +74,28 @@ def without_the_users_cloud_settings(tmp_path, monkeypatch):
             monkeypatch.delenv(name)
 
 
-@pytest.fixture
-def link(tmp_path, monkeypatch):
-    """The link to a new S3 server. With explicit keys, the client never asks a metadata service for any."""
-    folder, link = tmp_path / "seaweedfs", FailingLink(0)
-    folder.mkdir()
-    settings = {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET, "ENDPOINT": f"http://127.0.0.1:{link.port}"}
+def use_endpoint(monkeypatch, port):
+    """With explicit keys, the client never asks a metadata service for any."""
+    settings = {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET, "ENDPOINT": f"http://127.0.0.1:{port}"}
     for name, value in {**settings, "ALLOW_HTTP": "true", "REGION": "us-east-1"}.items():
         monkeypatch.setenv(f"AWS_{name}", value)
+
+
+@pytest.fixture
+def bucket(monkeypatch):
+    with Bucket() as bucket:
+        use_endpoint(monkeypatch, bucket.server_port)
+        threading.Thread(target=bucket.serve_forever, daemon=True).start()
+        yield bucket
+        bucket.shutdown()
+
+
+@pytest.fixture
+def link(tmp_path, monkeypatch):
+    """The link to a new S3 server."""
+    folder, link = tmp_path / "seaweedfs", FailingLink(0)
+    folder.mkdir()
+    use_endpoint(monkeypatch, link.port)
     ports = {name: free_port() for name in ("master", "volume", "filer", "s3")}
     link.target, process = ports["s3"], start_seaweedfs(folder, ports)
     try:
@@ -130,6 +148,63 @@ def test_a_flushall_is_undone_despite_outages_in_mid_upload(tmp_path, link, node
 
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     assert "403" in refusal("list", "--from", STORE)
+
+
+def test_a_value_that_no_single_request_can_carry_is_archived(tmp_path, link, node):
+    link.connection_budget = 8_000_000
+    server, value = node(**archiving(STORE)), random.Random(1).randbytes(40_000_000)
+    archived(server)
+    server.ask("SET", "large", value)
+    server.ask("SET", "after", 1)
+    archived(server)
+    assert len(listing(STORE)["backups"]) == 1
+    with restored(tmp_path, STORE) as copy:
+        assert copy.ask("MGET", "large", "after") == [value, b"1"]
+
+
+def test_the_store_refuses_an_outdated_conditional_write(link, node):
+    servers = [node() for _ in range(4)]
+    creates = [subprocess.Popen([binary(), "backup", "create", "-p", str(it.port), "--to", STORE]) for it in servers]
+    assert sorted(create.wait(120) for create in creates) == [0, 1, 1, 1]
+
+
+def test_a_store_without_conditional_writes_still_works(tmp_path, bucket, node, monkeypatch):
+    monkeypatch.setenv("AWS_CONDITIONAL_PUT", "disabled")
+    server = node(**archiving(STORE))
+    archived(server)
+    server.ask("SET", "key", 1)
+    archived(server)
+    assert server.says("has no conditional writes")
+    with restored(tmp_path, STORE) as copy:
+        assert copy.ask("GET", "key") == b"1"
+
+
+def peak_memory(server):
+    return int(Path(f"/proc/{server.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) << 10
+
+
+def test_half_a_million_objects_cost_the_archiver_little_memory_and_no_listing(bucket, node):
+    server = node(threads=1)
+    server.ask("SET", "key", 1)
+    without_archiver, cluster = peak_memory(server), server.info()["trefoil_cluster"]
+    # Eight shards have each archived a week of an earlier epoch.
+    segments = [f"{0:06}-{lsn:015}-{0:06}-{lsn + 1:015}-{lsn + 1}-{lsn + 1}" for lsn in range(1, 62_501)]
+    bucket.add_empty(f"old/log/{cluster}-{shard}/{name}" for shard in range(8) for name in segments)
+    server.terminate()
+    server.options |= archiving("s3://backups/old")
+    server.restart()
+    archived(server)
+    assert bucket.listed >= 2 * len(segments), "the first start and the pruning list the node's own stream"
+    extra = peak_memory(server) - without_archiver
+    print(f"extra memory: {extra} bytes")
+    assert extra < 32_000_000
+
+    server.terminate()
+    bucket.listed = 0
+    server.restart()
+    server.ask("SET", "key", 2)
+    archived(server)
+    assert bucket.listed < 100
 
 
 @pytest.mark.parametrize("scheme", ["gs", "az"])

@@ -3,15 +3,17 @@
 use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::Duration;
 
-use trefoil_clock::Hlc;
+use trefoil_clock::{Hlc, Position};
 pub use trefoil_replica::export::Piece;
 
 use crate::Progress;
-use crate::error::Result;
-use crate::inventory::Inventory;
+use crate::branch::{self, Branches, Claim, History, Verdict};
+use crate::error::{Error, Result};
+use crate::inventory::check_chunks;
 use crate::layout::{self, FILE_BYTES};
-use crate::location::Location;
+use crate::location::{ATTEMPTS_MAX, Location};
 use crate::manifest::{Chunk, Manifest, Part, Source};
+use crate::owners;
 use crate::point::{Point, format_time, now_ms};
 
 /// How often a node is polled while it takes its snapshot.
@@ -22,7 +24,6 @@ const UPLOADS: usize = 2;
 /// A base backup in progress. Until [`Backup::finish`] returns, it is listed as incomplete.
 pub struct Backup<'l> {
     location: &'l Location,
-    existing: Inventory,
     manifest: Manifest,
     /// The parts that have been uploaded, including discarded ones. It numbers their files.
     uploaded: usize,
@@ -30,19 +31,19 @@ pub struct Backup<'l> {
 
 impl<'l> Backup<'l> {
     /// Starts a backup.
-    ///
-    /// # Errors
-    /// The location cannot be read.
-    pub fn begin(location: &'l Location) -> Result<Backup<'l>> {
+    #[must_use]
+    pub fn begin(location: &'l Location) -> Backup<'l> {
         let started_ms = now_ms();
         let time = format_time(started_ms)[..19].replace(['-', ':'], "");
         let id = format!("{time}Z-{:08x}", rand::random::<u32>());
-        let manifest = Manifest { id, started_ms, scheduled: false, parts: Vec::new() };
-        Ok(Backup { location, existing: Inventory::read_backups(location)?, manifest, uploaded: 0 })
+        let manifest =
+            Manifest { id, started_ms, scheduled: false, log_from: None, parts: Vec::new() };
+        Backup { location, manifest, uploaded: 0 }
     }
 
-    pub(crate) fn scheduled(mut self) -> Backup<'l> {
+    pub(crate) fn scheduled(mut self, log_from: Position) -> Backup<'l> {
         self.manifest.scheduled = true;
+        self.manifest.log_from = Some(log_from);
         self
     }
 
@@ -56,7 +57,7 @@ impl<'l> Backup<'l> {
         next: &mut dyn FnMut() -> Result<Piece>,
         progress: Progress<'_>,
     ) -> Result<Point> {
-        self.existing.check_owner(self.location, &source)?;
+        owners::register(self.location, &source)?;
         let part = thread::scope(|scope| -> Result<Part> {
             let mut log = Uploader::new(self, scope, "log");
             let mut snapshot = Uploader::new(self, scope, "snapshot");
@@ -94,13 +95,57 @@ impl<'l> Backup<'l> {
         Ok(end)
     }
 
-    /// Deletes the part of a stream, if the backup has one.
+    /// Puts the last part into the branch that its history continues. Returns why it has started a
+    /// new branch, if it has. `history` is the leader's log, or None if the node is too old to tell.
+    ///
+    /// # Errors
+    /// The node or the location failed.
+    pub fn place_part(&mut self, history: Option<&mut dyn History>) -> Result<Option<String>> {
+        let part = self.manifest.parts.last_mut().expect("a part has been added");
+        let (location, trunk, end) =
+            (self.location, part.source.trunk().to_owned(), part.end.position);
+        let Some(history) = history else {
+            return match Branches::read(location, &trunk)?.names.len() {
+                1 => Ok(None),
+                _ => Err(Error::Source("the archive has forked; upgrade the node first".into())),
+            };
+        };
+        for _ in 0..ATTEMPTS_MAX {
+            let placement = branch::place(location, &trunk, None, history)?;
+            let log = &placement.log;
+            if log.is_leader && !log.holds(end) {
+                return Err(Error::Source(
+                    "a failover has lost the copied writes; try again".into(),
+                ));
+            }
+            let (stream, seen, reason) = match placement.verdict {
+                Verdict::Diverges(reason) => (branch::fork(location, &trunk)?, None, Some(reason)),
+                _ => (placement.stream, placement.survey.claim, None),
+            };
+            let hlc = history.timestamp(end.lsn)?.filter(|_| log.holds(end)).map(|hlc| hlc.0);
+            let claim = Claim {
+                node: log.node.clone(),
+                epoch: log.epoch(),
+                position: end,
+                hlc,
+                segment: None,
+            };
+            let is_covered = seen.as_ref().is_some_and(|seen| seen.position >= end);
+            if is_covered || claim.replace(location, &stream, seen.as_ref())? {
+                part.source.stream = stream;
+                return Ok(reason);
+            }
+        }
+        Err(Error::Contended(layout::claim(&trunk)))
+    }
+
+    /// Deletes the part of a stream, in whatever branch, if the backup has one.
     ///
     /// # Errors
     /// The location cannot be written.
-    pub fn discard_part(&mut self, stream: &str) -> Result<()> {
+    pub fn discard_part(&mut self, trunk: &str) -> Result<()> {
         let parts = &mut self.manifest.parts;
-        let Some(at) = parts.iter().position(|part| part.source.stream == stream) else {
+        let Some(at) = parts.iter().position(|part| part.source.trunk() == trunk) else {
             return Ok(());
         };
         let part = parts.remove(at);
@@ -111,8 +156,9 @@ impl<'l> Backup<'l> {
     /// Writes the manifest, which makes the backup complete.
     ///
     /// # Errors
-    /// The location cannot be written.
+    /// The location cannot be written, or has lost a chunk meanwhile.
     pub fn finish(self) -> Result<Manifest> {
+        check_chunks(self.location, &self.manifest)?;
         let json = serde_json::to_vec(&self.manifest).expect("a manifest is valid JSON");
         self.location.write(&layout::manifest(&self.manifest.id), &json)?;
         Ok(self.manifest)

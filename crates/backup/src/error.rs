@@ -43,6 +43,18 @@ pub enum Error {
     /// The location belongs to another cluster.
     #[error("{0} holds backups of another cluster; give each cluster its own location")]
     OtherCluster(String),
+    /// A stream has these branches, and none has been chosen.
+    #[error(
+        "the archive has forked, because a node was rolled back or copied. Branch {0}. Pass one as \
+         --branch, or make it the default with `trefoil backup choose`"
+    )]
+    Forked(String),
+    /// One branch has records of two histories.
+    #[error("{0} mixes two histories, because a node was rolled back or copied: {1}")]
+    Mixed(String, String),
+    /// Conditional writes of a file keep failing.
+    #[error("another process keeps changing {0}")]
+    Contended(String),
     /// The requested point is not in the location.
     #[error("{0}. `trefoil backup list` shows what can be restored")]
     NoSuchPoint(String),

@@ -1,11 +1,13 @@
 //! The contents of a location, from its listing and its manifests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::error::{Error, Result};
-use crate::layout::{self, BASES, LOGS, Segment};
-use crate::location::{File, Location};
+use crate::forks::Branches;
+use crate::layout::{self, BASES, LOGS, MAIN, Segment};
+use crate::location::Location;
 use crate::manifest::{Manifest, Source};
+use crate::spans::Spans;
 use crate::timeline::{Base, Timeline};
 
 /// The base backups and log segments in a location.
@@ -13,13 +15,17 @@ use crate::timeline::{Base, Timeline};
 pub struct Inventory {
     /// Complete base backups, oldest first.
     pub backups: Vec<Manifest>,
-    /// Backups without a manifest: running, interrupted or partly pruned.
-    pub incomplete: Vec<String>,
+    /// Backups without a manifest, with the Unix millisecond of their last upload. They are running,
+    /// interrupted or partly pruned.
+    pub incomplete: BTreeMap<String, u64>,
     /// Backups whose manifest is unreadable or locked, or that lack a whole chunk, with the first problem.
     pub broken: Vec<(String, Error)>,
-    /// The segments of each stream, ordered by their last record.
+    /// The branches of each stream that has forked, by the stream's trunk.
+    pub(crate) forks: BTreeMap<String, Branches>,
+    /// The segments of each stream, ordered by their last record. An outline has spans instead.
     pub(crate) segments: BTreeMap<String, Vec<Segment>>,
-    pub(crate) files: BTreeMap<String, File>,
+    /// The stored size of each of those segments. Empty in an outline.
+    sizes: BTreeMap<String, Vec<u64>>,
 }
 
 impl Inventory {
@@ -28,66 +34,110 @@ impl Inventory {
     /// # Errors
     /// The location cannot be read.
     pub fn read(location: &Location) -> Result<Inventory> {
-        let mut inventory = Inventory::read_backups(location)?;
-        for file in location.list(LOGS)? {
-            let Some((stream, name)) = layout::split(&file.name) else { continue };
-            inventory.segments.entry(stream.into()).or_default().extend(Segment::parse(name));
-            inventory.files.insert(file.name.clone(), file);
+        let mut inventory = Inventory::default();
+        for id in backup_ids(location)? {
+            let manifest = read_manifest(location, &id);
+            inventory.add_backup(location, id, manifest)?;
         }
-        inventory.segments.values_mut().for_each(|segments| segments.sort_by_key(Segment::end));
-        Ok(inventory)
+        for stream in location.folders(LOGS)? {
+            let mut files = Vec::new();
+            location.each_segment(&stream, None, &mut |segment, bytes| {
+                files.push((segment, bytes));
+                Ok(())
+            })?;
+            files.sort_unstable_by_key(|(segment, _)| segment.end());
+            let (segments, sizes) = files.into_iter().unzip();
+            inventory.segments.insert(stream.clone(), segments);
+            inventory.sizes.insert(stream, sizes);
+        }
+        inventory.finish(location)
     }
 
-    /// Like [`Inventory::read`], without the log.
-    pub(crate) fn read_backups(location: &Location) -> Result<Inventory> {
-        let files = location.list(BASES)?.into_iter().map(|file| (file.name.clone(), file));
-        let mut inventory = Inventory { files: files.collect(), ..Inventory::default() };
-        let groups = inventory.files.keys().filter_map(|name| Some(layout::split(name)?.0));
-        let ids: BTreeSet<String> = groups.filter(|id| is_id(id)).map(String::from).collect();
-        for id in ids {
-            // A manifest that appeared after the listing may name chunks that the listing lacks.
-            if !inventory.files.contains_key(&layout::manifest(&id)) {
-                inventory.incomplete.push(id);
-                continue;
+    /// Reads what pruning needs, without the names of chunks and segments. With a `trunk`, it skips
+    /// the other streams.
+    ///
+    /// # Errors
+    /// The location cannot be read.
+    pub fn outline(location: &Location, trunk: Option<&str>) -> Result<Inventory> {
+        let is_wanted = |stream: &str| trunk.is_none_or(|it| layout::split_stream(stream).0 == it);
+        let mut inventory = Inventory::default();
+        for id in backup_ids(location)? {
+            let mut manifest = read_manifest(location, &id);
+            if let Ok(Manifest { parts, .. }) = &mut manifest {
+                parts.retain(|part| is_wanted(&part.source.stream));
+                if parts.is_empty() {
+                    continue;
+                }
             }
-            match read_manifest(location, &id).and_then(|it| inventory.check_sizes(it)) {
-                Ok(manifest) => inventory.backups.push(manifest),
-                Err(error @ Error::Access { .. }) => return Err(error),
-                Err(problem) => inventory.broken.push((id, problem)),
-            }
+            inventory.add_backup(location, id, manifest)?;
+            inventory.backups.last_mut().map(Manifest::forget_chunks);
         }
-        inventory.backups.sort_by_key(|backup| backup.started_ms);
-        Ok(inventory)
+        for stream in location.folders(LOGS)?.into_iter().filter(|stream| is_wanted(stream)) {
+            let mut spans = Spans::default();
+            location.each_segment(&stream, None, &mut |segment, _| {
+                spans.add(segment);
+                Ok(())
+            })?;
+            inventory.segments.insert(stream, spans.into_sorted());
+        }
+        inventory.finish(location)
     }
 
-    fn check_sizes(&self, manifest: Manifest) -> Result<Manifest> {
-        for chunk in manifest.chunks() {
-            let name = manifest.path(&chunk.file);
-            match self.files.get(&name) {
-                None => return Err(Error::Missing(name)),
-                Some(file) if file.bytes < chunk.bytes => return Err(Error::Truncated(name)),
-                Some(_) => {}
+    fn add_backup(
+        &mut self,
+        location: &Location,
+        id: String,
+        manifest: Result<Manifest>,
+    ) -> Result<()> {
+        if let Err(Error::Missing(_)) = manifest {
+            let mut newest_ms = None;
+            location.each_file(&layout::base(&id), &mut |file| {
+                newest_ms = newest_ms.max(Some(file.modified_ms));
+                Ok(())
+            })?;
+            self.incomplete.extend(newest_ms.map(|newest_ms| (id, newest_ms)));
+            return Ok(());
+        }
+        match manifest.and_then(|it| check_chunks(location, &it).map(|()| it)) {
+            Ok(manifest) => self.backups.push(manifest),
+            Err(error @ Error::Access { .. }) => return Err(error),
+            Err(problem) => self.broken.push((id, problem)),
+        }
+        Ok(())
+    }
+
+    /// Orders the backups, and finds the streams that have forked.
+    fn finish(mut self, location: &Location) -> Result<Inventory> {
+        self.backups.sort_by_key(|backup| backup.started_ms);
+        let streams = self.bases().map(|base| &base.part.source.stream).chain(self.segments.keys());
+        let mut forks: BTreeMap<String, Branches> = BTreeMap::new();
+        for (trunk, name) in streams.map(|stream| layout::split_stream(stream)) {
+            if !forks.contains_key(trunk) {
+                let branches = match Branches::read(location, trunk) {
+                    Err(error @ Error::Access { .. }) => return Err(error),
+                    // The folders still show that the stream has forked, and nothing is chosen.
+                    other => other.unwrap_or_default(),
+                };
+                forks.insert(trunk.into(), branches);
+            }
+            if let Some(branches) =
+                forks.get_mut(trunk).filter(|it| it.names.iter().all(|it| it != name))
+            {
+                branches.names.push(name.into());
+                branches.chosen = None;
             }
         }
-        Ok(manifest)
+        forks.retain(|_, branches| branches.names != [MAIN]);
+        Ok(Inventory { forks, ..self })
     }
 
     /// Whether the location has neither backups nor log.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.files.is_empty()
-    }
-
-    /// Fails if a backup needs a key that is missing, and no later backup is readable.
-    ///
-    /// # Errors
-    /// The key problem of that backup.
-    pub fn check_keys(&self) -> Result<()> {
-        let newest = self.backups.iter().map(|backup| layout::started_s(&backup.id)).max();
-        match self.locked().filter(|(id, _)| Some(layout::started_s(id)) > newest).last() {
-            Some((_, error)) => Err(error),
-            None => Ok(()),
-        }
+        self.backups.is_empty()
+            && self.incomplete.is_empty()
+            && self.broken.is_empty()
+            && self.segments.values().all(Vec::is_empty)
     }
 
     /// The backups whose manifest does not fit the keys, oldest first.
@@ -98,15 +148,19 @@ impl Inventory {
         })
     }
 
-    /// Whether Trefoil has written and completed the file with this name.
-    pub(crate) fn is_own(&self, name: &str) -> bool {
-        layout::split(name).is_some_and(|(group, file)| match name.starts_with(BASES) {
-            true => is_id(group) && layout::is_component(file),
-            false => layout::is_marker(file) || Segment::parse(file).is_some(),
-        })
+    /// The streams that have forked, by their trunk.
+    #[must_use]
+    pub fn forks(&self) -> &BTreeMap<String, Branches> {
+        &self.forks
     }
 
-    /// The timelines of all streams that have a base backup.
+    /// The branches of a stream.
+    #[must_use]
+    pub fn branches_of(&self, trunk: &str) -> Branches {
+        self.forks.get(trunk).cloned().unwrap_or_default()
+    }
+
+    /// The timelines of all streams and branches that have a base backup.
     #[must_use]
     pub fn timelines(&self) -> Vec<Timeline<'_>> {
         let sources: BTreeMap<&str, &Source> =
@@ -114,7 +168,7 @@ impl Inventory {
         sources.into_values().map(|source| self.timeline(source)).collect()
     }
 
-    pub(crate) fn timeline<'i>(&'i self, source: &'i Source) -> Timeline<'i> {
+    fn timeline<'i>(&'i self, source: &'i Source) -> Timeline<'i> {
         let mut bases: Vec<Base<'i>> =
             self.bases().filter(|base| base.part.source.stream == source.stream).collect();
         bases.sort_by_key(|base| base.end());
@@ -129,20 +183,27 @@ impl Inventory {
         backups.flat_map(|backup| backup.parts.iter().map(move |part| Base { backup, part }))
     }
 
-    /// Refuses to add a stream to the location of another cluster.
-    pub(crate) fn check_owner(&self, location: &Location, source: &Source) -> Result<()> {
-        self.check_keys()?;
-        let is_known = self.bases().any(|base| base.part.source.stream == source.stream);
-        if !is_known && self.bases().any(|base| base.part.source.conflicts_with(source)) {
-            return Err(Error::OtherCluster(location.to_string()));
-        }
-        Ok(())
+    /// The stored size of a segment. None: it was not listed.
+    pub(crate) fn segment_bytes(&self, stream: &str, segment: &Segment) -> Option<u64> {
+        let segments = self.segments.get(stream)?;
+        let first = segments.partition_point(|other| other.end() < segment.end());
+        let same_end = segments[first..].iter().take_while(|other| other.end() == segment.end());
+        let at = first + same_end.into_iter().position(|other| other == segment)?;
+        self.sizes.get(stream)?.get(at).copied()
     }
 
-    /// The total size of the listed files with these names.
-    pub(crate) fn bytes(&self, names: &[String]) -> u64 {
-        names.iter().filter_map(|name| self.files.get(name)).map(|file| file.bytes).sum()
+    /// The stored size of all complete backups and segments.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.backups.iter().map(Manifest::bytes).chain(self.sizes.values().flatten().copied()).sum()
     }
+}
+
+/// The ids of all base backups, ordered by the second in which they started.
+pub(crate) fn backup_ids(location: &Location) -> Result<Vec<String>> {
+    let mut ids = location.folders(BASES)?;
+    ids.retain(|id| layout::is_backup_id(id));
+    ids.sort();
+    Ok(ids)
 }
 
 pub(crate) fn read_manifest(location: &Location, id: &str) -> Result<Manifest> {
@@ -150,7 +211,23 @@ pub(crate) fn read_manifest(location: &Location, id: &str) -> Result<Manifest> {
     Manifest::decode(id, &location.read(&name)?).ok_or(Error::Damaged(name))
 }
 
-/// Whether a folder is named like a backup, as in `20300131T140500Z-1a2b3c4d`.
-fn is_id(text: &str) -> bool {
-    text.len() == 25 && layout::is_component(text) && &text[8..9] == "T" && &text[15..17] == "Z-"
+/// Checks that the location lists every chunk of a backup in full.
+pub(crate) fn check_chunks(location: &Location, manifest: &Manifest) -> Result<()> {
+    let mut unseen: BTreeMap<&str, u64> =
+        manifest.chunks().map(|it| (&*it.file, it.bytes)).collect();
+    location.each_file(&layout::base(&manifest.id), &mut |file| match unseen
+        .remove(file.file_name())
+    {
+        Some(bytes) if file.bytes < bytes => Err(Error::Truncated(file.name)),
+        _ => Ok(()),
+    })?;
+    unseen.keys().next().map_or(Ok(()), |file| Err(Error::Missing(manifest.path(file))))
+}
+
+/// Whether [`check_chunks`] passes.
+pub(crate) fn is_whole(location: &Location, manifest: &Manifest) -> Result<bool> {
+    match check_chunks(location, manifest) {
+        Err(error @ Error::Access { .. }) => Err(error),
+        checked => Ok(checked.is_ok()),
+    }
 }

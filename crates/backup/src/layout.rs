@@ -4,7 +4,7 @@
 
 use std::ops::ControlFlow;
 
-use trefoil_clock::{Epoch, Hlc, Lsn, Position};
+use trefoil_clock::{Epoch, EpochTable, Hlc, Lsn, Position};
 use trefoil_log::{Run, RunList};
 
 use crate::error::{Error, Result};
@@ -12,10 +12,53 @@ use crate::point::Point;
 
 pub(crate) const BASES: &str = "base";
 pub(crate) const LOGS: &str = "log";
+/// The streams that may write to the location.
+pub(crate) const OWNERS: &str = "base/owners/list";
+/// The branch that every stream starts with.
+pub const MAIN: &str = "main";
 /// The prefix of a file that is still being written to a folder.
 pub(crate) const TEMPORARY: &str = ".upload-";
 /// Uncompressed size at which a chunk or a segment is closed.
 pub(crate) const FILE_BYTES: usize = 4 << 20;
+
+pub(crate) fn base(backup: &str) -> String {
+    format!("{BASES}/{backup}")
+}
+
+pub(crate) fn log(stream: &str) -> String {
+    format!("{LOGS}/{stream}")
+}
+
+/// Whether a folder is named like a backup, as in `20300131T140500Z-1a2b3c4d`.
+pub(crate) fn is_backup_id(text: &str) -> bool {
+    text.len() == 25 && is_component(text) && &text[8..9] == "T" && &text[15..17] == "Z-"
+}
+
+/// Whether a text is `main`, or a name such as `b1a2b3c4d`.
+pub(crate) fn is_branch(name: &str) -> bool {
+    name == MAIN || (name.len() == 9 && name.starts_with('b') && is_component(name))
+}
+
+/// The stream id of a branch. The *trunk* is the id that the nodes know, and that of the main branch.
+pub(crate) fn stream_of(trunk: &str, branch: &str) -> String {
+    if branch == MAIN { trunk.into() } else { format!("{trunk}-{branch}") }
+}
+
+/// The inverse of [`stream_of`].
+pub(crate) fn split_stream(stream: &str) -> (&str, &str) {
+    stream
+        .rsplit_once('-')
+        .filter(|(_, name)| *name != MAIN && is_branch(name))
+        .unwrap_or((stream, MAIN))
+}
+
+pub(crate) fn claim(stream: &str) -> String {
+    format!("{LOGS}/{stream}/claim")
+}
+
+pub(crate) fn branches(trunk: &str) -> String {
+    format!("{LOGS}/{trunk}/branches")
+}
 
 pub(crate) fn manifest(backup: &str) -> String {
     format!("{BASES}/{backup}/manifest")
@@ -39,7 +82,7 @@ pub(crate) fn pruned(stream: &str) -> String {
 
 /// Whether a file in a stream's folder is one of the small files beside its segments.
 pub(crate) fn is_marker(file_name: &str) -> bool {
-    matches!(file_name, "head" | "pruned")
+    matches!(file_name, "head" | "pruned" | "claim" | "branches")
 }
 
 /// Splits `FOLDER/GROUP/FILE` into the group (a backup or a stream) and the file.
@@ -50,6 +93,12 @@ pub(crate) fn split(name: &str) -> Option<(&str, &str)> {
 /// Whether a text is safe as one component of a path.
 pub(crate) fn is_component(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+/// The last record up to `limit` that has the same epoch as `lsn`.
+pub(crate) fn last_of_epoch(epochs: &EpochTable, lsn: Lsn, limit: Lsn) -> Lsn {
+    let next = epochs.entries().iter().find(|entry| entry.first_lsn > lsn);
+    next.map_or(limit, |next| limit.min(Lsn(next.first_lsn.0.saturating_sub(1))))
 }
 
 /// An archived range of consecutive records of one epoch.
@@ -72,6 +121,23 @@ impl Segment {
             "{:06}-{:015}-{:06}-{:015}-{}-{}",
             after.epoch.0, after.lsn.0, position.epoch.0, position.lsn.0, first_hlc.0, hlc.0
         )
+    }
+
+    /// A text that sorts before the names of all segments that start at or after a position.
+    pub(crate) fn name_prefix(after: Position) -> String {
+        // Names of epochs with more than six digits start with 1, and so sort too early.
+        match after.epoch.0 {
+            ..100_000 => format!("{:06}-{:015}", after.epoch.0, after.lsn.0),
+            _ => String::new(),
+        }
+    }
+
+    /// The first record.
+    pub(crate) fn first(&self) -> Point {
+        Point {
+            position: Position { lsn: self.after.lsn.next(), ..self.end() },
+            hlc: self.first_hlc,
+        }
     }
 
     /// The inverse of [`Segment::file_name`].

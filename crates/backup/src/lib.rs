@@ -6,24 +6,30 @@
 //!
 //! Invariants: only committed records are stored; a base backup exists once its manifest does, which
 //! is written last and deleted first; records are identified by epoch and LSN, so the archives of
-//! successive leaders can overlap or fork without corrupting each other.
+//! successive leaders can overlap or fork without corrupting each other; a history that reuses
+//! positions is kept in a [`branch`] of its own.
 
 #![forbid(unsafe_code)]
 
 pub mod archiver;
+pub mod branch;
 pub mod create;
 pub mod envelope;
 mod error;
+mod forks;
 mod inventory;
 pub mod keys;
 pub mod layout;
 mod location;
 pub mod manifest;
+mod marker;
+mod owners;
 pub mod point;
 pub mod prune;
 pub mod rekey;
 pub mod restore;
 pub mod search;
+mod spans;
 #[cfg(test)]
 mod tests;
 pub mod timeline;

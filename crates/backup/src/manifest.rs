@@ -1,9 +1,9 @@
 //! The manifest of a base backup, stored as JSON.
 
 use serde::{Deserialize, Serialize};
-use trefoil_clock::Shards;
+use trefoil_clock::{Position, Shards};
 
-use crate::layout::{BASES, is_component};
+use crate::layout::{BASES, is_component, split_stream};
 use crate::point::Point;
 
 /// A complete base backup.
@@ -15,6 +15,9 @@ pub struct Manifest {
     pub started_ms: u64,
     /// A server took the backup, and may delete it when `backup-retention` has passed.
     pub scheduled: bool,
+    /// In a scheduled backup: the segments that follow it start at or after this position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_from: Option<Position>,
     /// One part, or several if the cluster is sharded or its keys are partitioned.
     pub parts: Vec<Part>,
 }
@@ -37,7 +40,7 @@ pub struct Part {
 /// A stream and its place in the cluster.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Source {
-    /// The replication group's cluster id, and its member or shard number.
+    /// The replication group's cluster id, its member or shard number, and any branch but `main`.
     pub stream: String,
     /// The name of the region or leaderless node; empty in single-leader mode.
     pub member: String,
@@ -81,12 +84,31 @@ impl Manifest {
         self.parts.iter().flat_map(|part| part.snapshot.iter().chain(&part.log))
     }
 
+    /// Frees the lists of chunks, which planning does not need.
+    pub(crate) fn forget_chunks(&mut self) {
+        for part in &mut self.parts {
+            (part.snapshot, part.log) = (Vec::new(), Vec::new());
+        }
+    }
+
     pub(crate) fn path(&self, file: &str) -> String {
         format!("{BASES}/{}/{file}", self.id)
     }
 }
 
 impl Source {
+    /// The stream's id without its branch.
+    #[must_use]
+    pub fn trunk(&self) -> &str {
+        split_stream(&self.stream).0
+    }
+
+    /// The name of the stream's branch.
+    #[must_use]
+    pub fn branch(&self) -> &str {
+        split_stream(&self.stream).1
+    }
+
     /// Whether the stream is from a multi-leader or leaderless cluster.
     #[must_use]
     pub fn is_crdt(&self) -> bool {
@@ -102,7 +124,7 @@ impl Source {
     /// The shard of a single-leader cluster that wrote the stream; 0 if the cluster is unsharded.
     #[must_use]
     pub fn shard(&self) -> Option<u32> {
-        self.stream.rsplit_once('-').filter(|_| !self.is_crdt())?.1.parse().ok()
+        self.trunk().rsplit_once('-').filter(|_| !self.is_crdt())?.1.parse().ok()
     }
 
     /// The member's name, the shard's number, or the start of the stream's id.
@@ -121,7 +143,7 @@ impl Source {
     }
 
     fn cluster(&self) -> &str {
-        self.stream.rsplit_once('-').map_or(&self.stream, |(cluster, _)| cluster)
+        self.trunk().rsplit_once('-').map_or(&self.stream, |(cluster, _)| cluster)
     }
 
     /// The member's number. A name is only reused after its previous holder has been removed.
@@ -135,7 +157,7 @@ impl Source {
         if !self.is_crdt() && !other.is_crdt() {
             return self.cluster() != other.cluster();
         }
-        self.stream != other.stream
+        self.trunk() != other.trunk()
             && (self.number() == other.number()
                 || self.is_crdt() != other.is_crdt()
                 || self.shards.is_some() != other.shards.is_some()

@@ -89,14 +89,33 @@ pub fn now_ms() -> u64 {
 /// Parses an RFC 3339 time, or an age such as `10m` or `7 days ago`, into Unix milliseconds.
 ///
 /// # Errors
-/// The text is neither, has no UTC offset, or is outside the years 1970 to 6000.
+/// The text is neither, could be a time of day, has no UTC offset, or is outside the years 1970 to 6000.
 pub fn parse_time(text: &str) -> Result<u64, &'static str> {
+    // The library reads 09:00:00 as nine hours, and the sign of +10m would be lost.
     let by_age = || {
+        if text.contains(':') || text.starts_with('+') {
+            return None;
+        }
         let age = text.parse::<Span>().ok()?.abs();
         Some(Timestamp::now().to_zoned(TimeZone::UTC).checked_sub(age).ok()?.timestamp())
     };
     let time = text.parse::<Timestamp>().ok().or_else(by_age);
     time.and_then(|time| u64::try_from(time.as_millisecond()).ok())
         .filter(|unix_ms| *unix_ms < 1 << 47)
-        .ok_or("expected a time such as 2030-01-31T14:05:00Z, or an age such as 10m or 7d")
+        .ok_or("expected a time with its date and UTC offset, such as 2030-01-31T14:05:00Z, or an age such as 10m or 7d")
+}
+
+/// Like [`parse_time`], for the start of the period that pruning keeps.
+///
+/// # Errors
+/// The text is no time, is in the future, or has the unit `m`, which may be meant as months.
+pub fn parse_cutoff(text: &str) -> Result<u64, &'static str> {
+    let cutoff_ms = parse_time(text)?;
+    if text.split(|it: char| !it.is_ascii_alphabetic()).any(|unit| unit.eq_ignore_ascii_case("m")) {
+        return Err("the unit m is ambiguous; write minutes or months, as in 6months");
+    }
+    if cutoff_ms > now_ms() {
+        return Err("that time is in the future; to keep only the latest state, use 0s");
+    }
+    Ok(cutoff_ms)
 }

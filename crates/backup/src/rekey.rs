@@ -2,7 +2,8 @@
 
 use crate::Progress;
 use crate::error::{Error, Result};
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, backup_ids};
+use crate::layout::{self, LOGS, OWNERS, Segment};
 use crate::location::Location;
 
 /// The result of a key rotation.
@@ -21,20 +22,43 @@ pub struct Report {
 /// # Errors
 /// The location cannot be read or written. Bad files are reported, not returned as errors.
 pub fn rekey(location: &Location, inventory: &Inventory, progress: Progress<'_>) -> Result<Report> {
-    let files = || inventory.files.values().filter(|file| inventory.is_own(&file.name));
-    let (mut done, total) = (0, files().map(|file| file.bytes).sum());
-    let mut report = Report::default();
-    for file in files() {
-        match location.reencrypt(&file.name) {
-            Ok(true) => report.rewritten += 1,
-            Ok(false) => report.unchanged += 1,
+    let (mut report, mut done, total) = (Report::default(), 0, inventory.bytes());
+    let bases = backup_ids(location)?.into_iter().map(|id| layout::base(&id));
+    let logs = location.folders(LOGS)?.into_iter().map(|stream| layout::log(&stream));
+    for folder in bases.chain(logs) {
+        // A listing may return a file again after it has been replaced.
+        let mut files = Vec::new();
+        location.each_file(&folder, &mut |file| {
+            files.push(file);
+            Ok(())
+        })?;
+        for file in files {
+            let name = file.file_name();
+            let is_own = match folder.starts_with(LOGS) {
+                true => layout::is_marker(name) || Segment::parse(name).is_some(),
+                false => layout::is_component(name),
+            };
+            if is_own {
+                report.add(location.reencrypt(&file.name))?;
+                done += file.bytes;
+                progress(done.min(total), total);
+            }
+        }
+    }
+    report.add(location.reencrypt(OWNERS))?;
+    Ok(report)
+}
+
+impl Report {
+    fn add(&mut self, is_rewritten: Result<bool>) -> Result<()> {
+        match is_rewritten {
+            Ok(true) => self.rewritten += 1,
+            Ok(false) => self.unchanged += 1,
             // It was pruned after the listing.
             Err(Error::Missing(_)) => {}
             Err(error @ Error::Access { .. }) => return Err(error),
-            Err(problem) => report.problems.push(problem),
+            Err(problem) => self.problems.push(problem),
         }
-        done += file.bytes;
-        progress(done, total);
+        Ok(())
     }
-    Ok(report)
 }

@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::inventory::Inventory;
 use crate::layout::Segment;
 use crate::location::Location;
-use crate::point::Point;
+use crate::point::{Point, format_time};
 use crate::restore::is_holdings;
 use crate::timeline::Timeline;
 
@@ -42,6 +42,17 @@ pub struct Query {
     pub until_ms: u64,
     /// Only this many of the newest matches are returned.
     pub limit: usize,
+    /// The branches to search in the streams that have forked. By default: the chosen one, or else all.
+    pub branches: Vec<String>,
+}
+
+/// The result of a search.
+#[derive(Default, Debug)]
+pub struct Found {
+    /// The newest matching changes, oldest first.
+    pub changes: BTreeSet<Change>,
+    /// One sentence for each part of the range that could not be searched.
+    pub gaps: Vec<String>,
 }
 
 /// A change in the log. The same write in several streams gives equal values.
@@ -53,13 +64,15 @@ pub struct Change {
     pub position: String,
     /// The shard that logged the change, if the cluster is sharded.
     pub shard: Option<u32>,
+    /// The branch, if the stream has forked.
+    pub branch: Option<String>,
     /// How often the record had changed the same key before.
     repetition: usize,
     /// A command that has the same effect.
     pub command: String,
 }
 
-/// Returns the newest matching changes, oldest first.
+/// Searches the log.
 ///
 /// # Errors
 /// A segment in the range cannot be read.
@@ -68,35 +81,52 @@ pub fn search(
     inventory: &Inventory,
     query: &Query,
     progress: Progress<'_>,
-) -> Result<BTreeSet<Change>> {
-    let mut found = BTreeSet::new();
-    for timeline in inventory.timelines() {
+) -> Result<Found> {
+    let (mut found, mut timelines) = (BTreeSet::new(), inventory.timelines());
+    inventory.select_branches(&mut timelines, &query.branches, &[])?;
+    for timeline in &timelines {
         let stream = &timeline.source.stream;
+        let has_forked = inventory.forks.contains_key(timeline.source.trunk());
+        let branch = has_forked.then(|| timeline.source.branch());
         let overlaps = |segment: &&Segment| {
             query.since_ms <= segment.last.hlc.millis()
                 && segment.first_hlc.millis() <= query.until_ms
         };
         let segments: Vec<&Segment> = timeline.segments.iter().rev().filter(overlaps).collect();
         let names: Vec<String> = segments.iter().map(|segment| segment.path(stream)).collect();
-        let (mut done, total) = (0, inventory.bytes(&names));
+        let size = |segment: &&Segment| inventory.segment_bytes(stream, segment).unwrap_or(0);
+        let (mut done, total) = (0, segments.iter().map(size).sum());
         location.read_each(&names, &mut |index, content| {
             let is_older = |oldest: &Change| segments[index].last.hlc < oldest.hlc;
             if found.len() == query.limit && found.first().is_none_or(is_older) {
                 return Ok(ControlFlow::Break(()));
             }
-            query.scan(&timeline, segments[index], &content?, &mut found)?;
-            done += inventory.bytes(&names[index..=index]);
+            query.scan(timeline, branch, segments[index], &content?, &mut found)?;
+            done += size(&segments[index]);
             progress(done, total);
             Ok(ControlFlow::Continue(()))
         })?;
     }
-    Ok(found)
+    let gaps = timelines.iter().flat_map(|timeline| query.gaps(timeline)).collect();
+    Ok(Found { changes: found, gaps })
 }
 
 impl Query {
+    fn gaps(&self, timeline: &Timeline<'_>) -> Vec<String> {
+        let gaps =
+            timeline.gaps().into_iter().map(|gap| (gap.start().millis(), gap.end().millis()));
+        let gaps = gaps.filter(|(from, to)| self.since_ms <= *to && *from <= self.until_ms);
+        let describe = |(from, to)| {
+            let (label, from, to) = (timeline.label(), format_time(from), format_time(to));
+            format!("the log of {label} is missing between {from} and {to}")
+        };
+        gaps.map(describe).collect()
+    }
+
     fn scan(
         &self,
         timeline: &Timeline<'_>,
+        branch: Option<&str>,
         segment: &Segment,
         content: &[u8],
         found: &mut BTreeSet<Change>,
@@ -120,8 +150,8 @@ impl Query {
                 };
                 let count = |key| *repetitions.entry(key).and_modify(|it| *it += 1).or_insert(0);
                 let repetition = effect.key().map_or(0, count);
-                let position = position.clone();
-                found.insert(Change { hlc, position, shard, repetition, command });
+                let (position, branch) = (position.clone(), branch.map(String::from));
+                found.insert(Change { hlc, position, shard, branch, repetition, command });
                 if found.len() > self.limit {
                     found.pop_first();
                 }

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use trefoil_clock::{Epoch, Hlc, Lsn, Position};
 
 use crate::inventory::Inventory;
 use crate::layout::Segment;
-use crate::location::File;
 use crate::manifest::{Manifest, Part, Source};
-use crate::point::{Point, Target, now_ms, parse_time};
+use crate::point::{Point, Target, now_ms, parse_cutoff, parse_time};
 use crate::prune::{Pruning, Scope};
+use crate::spans::Spans;
+use crate::timeline::END_OF_TIME;
 
 const STREAM: &str = "s";
 
@@ -68,8 +70,25 @@ impl History {
             id: started_ms.to_string(),
             started_ms,
             scheduled: true,
+            log_from: None,
             parts,
         });
+    }
+
+    /// The inventory with spans, which are merged in a random order.
+    fn outline(&self, rng: &mut StdRng) -> Inventory {
+        let (mut segments, mut spans) = (self.inventory.segments[STREAM].clone(), Spans::default());
+        segments.shuffle(rng);
+        segments.iter().for_each(|segment| spans.add(*segment));
+        let spans = spans.into_sorted();
+        for position in self.times.keys() {
+            let has = |segments: &[Segment]| segments.iter().any(|it| it.contains(*position));
+            assert_eq!(has(&spans), has(&segments), "{position:?}");
+        }
+        let mut outline = Inventory::default();
+        outline.backups.clone_from(&self.inventory.backups);
+        outline.segments.insert(STREAM.into(), spans);
+        outline
     }
 
     fn is_restorable(&self, position: Position) -> bool {
@@ -121,15 +140,13 @@ fn exactly_the_connected_points_are_restored_and_pruning_keeps_them() {
                 retained.extend([(by_position, position), (Target::Time(hlc), position)]);
             }
         }
-        let inventory = &mut history.inventory;
-        let pruning = Pruning::plan(inventory, Scope::Everything, cutoff_ms, 0);
-        inventory.backups.retain(|backup| !pruning.backups.contains(&backup.id));
-        inventory
-            .segments
-            .get_mut(STREAM)
-            .unwrap()
-            .retain(|it| !pruning.files.contains(&it.path(STREAM)));
-        deleted += pruning.files.len();
+        history.inventory.timelines()[0]
+            .check_order(Hlc(0)..=END_OF_TIME)
+            .expect("it is one history");
+        let pruning = Pruning::plan(&history.outline(&mut rng), Scope::Everything, cutoff_ms, 0);
+        history.inventory.backups.retain(|backup| !pruning.backups.contains(&backup.id));
+        let segments = history.inventory.segments.get_mut(STREAM).unwrap();
+        deleted += segments.extract_if(.., |segment| pruning.covers(STREAM, segment)).count();
         for (target, position) in retained {
             assert_eq!(
                 history.replay(target),
@@ -138,26 +155,63 @@ fn exactly_the_connected_points_are_restored_and_pruning_keeps_them() {
             );
         }
     }
-    assert!(deleted > 2_000, "only {deleted} files were pruned");
+    assert!(deleted > 1_500, "only {deleted} files were pruned");
 }
 
 #[test]
 fn an_unfinished_backup_is_pruned_only_after_a_day_without_progress() {
-    let mut inventory = Inventory { incomplete: vec!["a".into()], ..Inventory::default() };
-    for (name, modified_ms) in [("base/a/0", 0), ("base/a/1", 3_600_000), ("base/notes/x", 0)] {
-        inventory.files.insert(name.into(), File { name: name.into(), bytes: 1, modified_ms });
-    }
+    let mut inventory = Inventory::default();
+    inventory.incomplete.insert("a".into(), 3_600_000);
     let after =
-        |hours: u64| Pruning::plan(&inventory, Scope::Everything, 0, hours * 3_600_000).files;
+        |hours: u64| Pruning::plan(&inventory, Scope::Everything, 0, hours * 3_600_000).backups;
     assert!(after(25).is_empty());
-    assert_eq!(after(26), ["base/a/0", "base/a/1"]);
+    assert_eq!(Vec::from_iter(after(26)), ["a"]);
+}
+
+#[test]
+fn a_rollback_within_one_branch_is_found_unless_it_is_after_the_restore_point() {
+    let point = |epoch, lsn, ms| Point {
+        position: Position { epoch: Epoch(epoch), lsn: Lsn(lsn) },
+        hlc: Hlc::from_millis(ms),
+    };
+    let segment =
+        |after: Point, last: Point| Segment { after: after.position, first_hlc: last.hlc, last };
+    let shared = point(1, 5, 10);
+    for abandoned in [point(1, 9, 20), point(2, 6, 20)] {
+        let mut history = History::default();
+        history.add_base(shared);
+        let segments = vec![segment(shared, point(1, 7, 30)), segment(shared, abandoned)];
+        history.inventory.segments.insert(STREAM.into(), segments);
+        let timeline = &history.inventory.timelines()[0];
+        assert!(timeline.check_order(shared.hlc..=Hlc::from_millis(29)).is_ok());
+        assert!(timeline.check_order(shared.hlc..=END_OF_TIME).is_err());
+    }
+}
+
+#[test]
+fn a_cutoff_is_in_the_past_and_does_not_confuse_minutes_with_months() {
+    for text in ["6m", "6 m", "1y6m", "6m ago", "5000-01-01T00:00:00Z", "09:00:00"] {
+        assert!(parse_cutoff(text).is_err(), "{text}");
+    }
+    assert!(parse_cutoff("6months").unwrap() < now_ms() - 180 * 86_400_000);
+    assert!(parse_cutoff("6min").unwrap() > now_ms() - 86_400_000);
+    assert!(parse_cutoff("0s").is_ok());
 }
 
 #[test]
 fn times_need_an_offset_or_a_unit() {
     assert_eq!(parse_time("1970-01-01T01:00:01.5+01:00"), Ok(1_500));
     assert!(parse_time("7 days ago").unwrap() <= now_ms() - 7 * 86_400_000);
-    for text in ["2030-01-31 14:05", "7", "", "1960-01-01T00:00:00Z", "9000-01-01T00:00:00Z"] {
+    for text in [
+        "09:00:00",
+        "1d 09:00:00",
+        "+10m",
+        "2030-01-31 14:05",
+        "7",
+        "",
+        "1960-01-01T00:00:00Z",
+        "9000-01-01T00:00:00Z",
+    ] {
         assert!(parse_time(text).is_err(), "{text}");
     }
 }

@@ -4,6 +4,8 @@
 //! stream's history is a tree. Each record has exactly one predecessor, however, so a plan is found
 //! by walking backwards from the target until a base backup is reached.
 
+use std::ops::RangeInclusive;
+
 use trefoil_clock::{Epoch, Hlc, Lsn, Position};
 
 use crate::error::{Error, Result};
@@ -144,6 +146,47 @@ impl<'i> Timeline<'i> {
                 return Ok(Plan { base, steps, until, ends_at: None });
             }
         }
+    }
+
+    /// Fails if the records with timestamps in a range cannot all belong to the history up to its end.
+    ///
+    /// Release 0.2.0 wrote the records of a rolled-back or copied node between those of the original.
+    pub(crate) fn check_order(&self, times: RangeInclusive<Hlc>) -> Result<()> {
+        let ends =
+            self.bases.iter().map(|base| base.part.end).filter(|it| it.position.lsn > Lsn::ZERO);
+        let points = self.segments.iter().flat_map(|segment| [segment.first(), segment.last]);
+        let mut points: Vec<Point> =
+            points.chain(ends).filter(|it| it.hlc <= *times.end()).collect();
+        points.sort_unstable_by_key(|point| (point.position, point.hlc));
+        let in_epoch =
+            points.windows(2).filter(|pair| pair[0].position.epoch == pair[1].position.epoch);
+        let with_last = points.iter().filter_map(|point| Some((*point, *points.last()?)));
+        let mut pairs = in_epoch.map(|pair| (pair[0], pair[1])).chain(with_last);
+        match pairs.find(|(lower, higher)| lower.hlc > higher.hlc && times.contains(&lower.hlc)) {
+            Some((lower, higher)) => Err(Error::Mixed(
+                format!("the log of {}", self.label()),
+                format!(
+                    "record {} was written after record {}. Choose the state with --position or --backup",
+                    format_position(lower.position),
+                    format_position(higher.position)
+                ),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The ranges of time for which the log is missing between two archived records.
+    #[must_use]
+    pub fn gaps(&self) -> Vec<RangeInclusive<Hlc>> {
+        let is_known = |position| self.find(position).is_some();
+        let pairs = self.segments.windows(2).filter(|pair| !is_known(pair[1].after));
+        let holes = pairs.filter(|pair| pair[0].end().lsn < pair[1].after.lsn);
+        let mut gaps: Vec<_> = holes.map(|pair| pair[0].last.hlc..=pair[1].first_hlc).collect();
+        let ends = self.segments.last().zip(self.bases.last());
+        let ends =
+            ends.filter(|(segment, base)| segment.end() < base.end() && base.backup.scheduled);
+        gaps.extend(ends.map(|(segment, base)| segment.last.hlc..=base.part.end.hlc));
+        gaps
     }
 
     fn gap(&self, place: &str, before: Position) -> Error {

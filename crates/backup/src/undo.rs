@@ -15,7 +15,6 @@ use trefoil_store::txn::{Txn, Writer};
 use trefoil_store::walk::visit_slot;
 
 use crate::error::{Error, Result};
-use crate::point::now_ms;
 use crate::restore::{Restore, Restored};
 
 const BATCH_KEYS: usize = 500;
@@ -81,16 +80,20 @@ pub fn each_batch(
     patterns: &[Vec<u8>],
     mut visit: impl FnMut(u8, &[OldKey]) -> Result<()>,
 ) -> Result<Vec<Restored>> {
+    let is_match = |name: &[u8]| patterns.iter().any(|it| it == b"*" || glob_match(it, name));
     restore.load_each(&std::env::temp_dir(), &mut |keyspace, slots| {
+        let now_ms = restore.handle_expired(keyspace, slots, &|db, name| {
+            only_db.is_none_or(|only| only == db) && is_match(name)
+        });
         let mut reader = Writer::new(0, 1);
-        reader.now_ms = now_ms();
+        reader.now_ms = now_ms;
         reader.following_ms = Some(reader.now_ms);
         for db in (0..TABLES).filter(|db| only_db.is_none_or(|only| only == *db)) {
             let (mut batch, mut bytes) = (Vec::new(), 0);
             for slot in (0..SLOTS).filter(|slot| slots.has_slot(*slot)) {
                 let mut names = BTreeSet::new();
                 visit_slot(keyspace, &reader, db, slot, |name| {
-                    if patterns.iter().any(|it| it == b"*" || glob_match(it, name)) {
+                    if is_match(name) {
                         names.insert(name.to_vec());
                     }
                     std::ops::ControlFlow::Continue(())

@@ -3,11 +3,17 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use trefoil_clock::Hlc;
+
 use crate::Progress;
+use crate::branch::{Branches, Claim};
 use crate::error::{Error, Result};
 use crate::inventory::{Inventory, read_manifest};
 use crate::layout::{self, Segment};
 use crate::location::Location;
+use crate::manifest::Source;
+use crate::marker::Marker;
+use crate::timeline::END_OF_TIME;
 
 /// The result of a verification.
 #[derive(Default, Debug)]
@@ -31,16 +37,23 @@ pub fn verify(
     inventory: &Inventory,
     progress: Progress<'_>,
 ) -> Result<Report> {
-    let total = inventory.files.values().map(|file| file.bytes).sum();
+    let total = inventory.bytes();
     let mut verifier = Verifier { location, inventory, progress, total, report: Report::default() };
     let broken = inventory.broken.iter().map(|(id, _)| id);
     for id in inventory.backups.iter().map(|backup| &backup.id).chain(broken) {
         let Some(backup) = verifier.note(read_manifest(location, id))? else { continue };
         let names: Vec<String> = backup.chunks().map(|chunk| backup.path(&chunk.file)).collect();
-        verifier.check_files(&names, &mut |_, _| Ok(()))?;
+        let sizes: Vec<u64> = backup.chunks().map(|chunk| chunk.bytes).collect();
+        verifier.check_files(&names, &sizes, &mut |_, _| Ok(()))?;
     }
     for (stream, segments) in &inventory.segments {
         verifier.check_log(stream, segments)?;
+    }
+    verifier.note(
+        Marker::<Vec<Source>>::read(location, layout::OWNERS.into()).and_then(|it| it.check()),
+    )?;
+    for timeline in inventory.timelines() {
+        verifier.note(timeline.check_order(Hlc(0)..=END_OF_TIME))?;
     }
     Ok(verifier.report)
 }
@@ -60,9 +73,13 @@ impl Verifier<'_> {
         if head == Some(None) && !segments.is_empty() {
             self.report.missing_heads.push(layout::head(stream));
         }
+        self.note(Claim::read(self.location, stream).and_then(|claim| claim.check()))?;
+        self.note(Branches::read(self.location, layout::split_stream(stream).0))?;
         let mut expected = Vec::from_iter(head.flatten());
         let names: Vec<String> = segments.iter().map(|segment| segment.path(stream)).collect();
-        self.check_files(&names, &mut |index, content| {
+        let size = |segment| self.inventory.segment_bytes(stream, segment).unwrap_or(0);
+        let sizes: Vec<u64> = segments.iter().map(size).collect();
+        self.check_files(&names, &sizes, &mut |index, content| {
             expected.extend(segments[index].decode(stream, content)?.0);
             Ok(())
         })?;
@@ -70,7 +87,7 @@ impl Verifier<'_> {
         let pruned: u64 = self.note(pruned)?.flatten().unwrap_or(0);
         for segment in expected.iter().filter(|segment| segment.end().lsn.0 > pruned) {
             // The archiver may have written it after the listing.
-            if !self.inventory.files.contains_key(&segment.path(stream)) {
+            if self.inventory.segment_bytes(stream, segment).is_none() {
                 self.note(self.location.read(&segment.path(stream)))?;
             }
         }
@@ -80,12 +97,13 @@ impl Verifier<'_> {
     fn check_files(
         &mut self,
         names: &[String],
+        sizes: &[u64],
         check: &mut impl FnMut(usize, &[u8]) -> Result<()>,
     ) -> Result<()> {
         self.location.read_each(names, &mut |index, content| {
             self.note(content.and_then(|content| check(index, &content)))?;
             self.report.files += 1;
-            self.report.bytes += self.inventory.bytes(&names[index..=index]);
+            self.report.bytes += sizes[index];
             (self.progress)(self.report.bytes, self.total);
             Ok(ControlFlow::Continue(()))
         })

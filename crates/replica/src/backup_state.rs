@@ -44,6 +44,10 @@ pub struct ArchiveStatus {
     pub is_restorable: bool,
     /// How often log was dropped before this process could archive it.
     pub gaps: u64,
+    /// The branch of the archive that this node uses; empty until it has found it.
+    pub branch: String,
+    /// The archive has another branch, and this node's has not been chosen.
+    pub is_forked: bool,
     /// The id of the key that encrypts new files, if they are encrypted.
     pub key_id: Option<String>,
     /// Why the last attempt to archive log failed, if it did.

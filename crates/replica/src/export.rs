@@ -190,7 +190,9 @@ impl Export {
         let count = read_full_at(&files.snapshot, &mut bytes, files.offset)?;
         if count == 0 {
             let position = replica.replication.epochs().position(self.end);
-            return Ok(Piece::End { position, hlc: files.last_hlc, keys: files.keys });
+            // The snapshot's timestamp may be that of a record that a failover has removed.
+            let hlc = crate::fingerprint::timestamp(replica, self.end).unwrap_or(files.last_hlc);
+            return Ok(Piece::End { position, hlc, keys: files.keys });
         }
         bytes.truncate(count);
         files.offset += count as u64;

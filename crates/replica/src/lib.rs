@@ -16,6 +16,7 @@ pub mod data_dir;
 pub mod diverged;
 pub mod exclusive;
 pub mod export;
+pub mod fingerprint;
 pub mod follower_view;
 pub mod health;
 pub mod host;

@@ -148,7 +148,7 @@ export function hints(status) {
 }
 
 /** @type {Record<string, Tone | undefined>} */
-const BACKUP_TONES = { ok: "good", starting: "plain", off: "plain", failing: "bad" };
+const BACKUP_TONES = { ok: "good", starting: "plain", off: "plain", failing: "bad", forked: "bad" };
 
 /** @param {Status} status */
 export function backups(status) {

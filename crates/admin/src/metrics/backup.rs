@@ -23,11 +23,12 @@ pub(super) const METRICS: &[Metric] = &[
     .seconds(),
     gauge(
         "trefoil_backup_ok",
-        "0 while archiving is late or failing, or waits for a base backup.",
+        "0 while archiving is late, failing or forked, or waits for a base backup.",
         |seen, out| {
             report(seen, out, |status| {
                 let is_late = status.is_late(seen.node.settings.backup.lag_limit_ms(), seen.now_ms);
-                Some((status.is_restorable && !is_late && status.error().is_none()).into())
+                let is_failing = status.is_forked || status.error().is_some();
+                Some((status.is_restorable && !is_late && !is_failing).into())
             })
         },
     ),

@@ -1,25 +1,28 @@
-//! Copies a leader's committed records from its write-ahead log to the location.
+//! Copies a leader's committed records from its write-ahead log to a branch of the archive.
 
 use std::sync::Arc;
 
-use trefoil_clock::{EpochTable, Lsn};
+use trefoil_clock::{Lsn, Position};
 use trefoil_log::{FsDisk, TailError, TailReader, put_run};
 use trefoil_replica::data_dir::stream;
 use trefoil_replica::export;
+use trefoil_replica::fingerprint::{self, Fingerprinter};
 
 use super::Context;
 use super::base::LastBase;
+use crate::branch::{Claim, Placement};
 use crate::error::{Error, Result};
-use crate::inventory::Inventory;
-use crate::layout::{self, FILE_BYTES, Segment};
+use crate::layout::{self, FILE_BYTES, Segment, last_of_epoch};
 use crate::point::{Point, now_ms};
-use crate::timeline::END_OF_TIME;
+use crate::timeline::{Base, END_OF_TIME, Timeline};
 
-/// Archives the log for as long as the node keeps its role.
+/// Archives the log for as long as the node keeps its role and its branch.
 pub(super) struct Shipper {
     context: Arc<Context>,
     stream: String,
     role_generation: u64,
+    /// The branch's claim, as this node last wrote or verified it.
+    claim: Option<Claim>,
     /// The next segment starts after this record.
     archived: Lsn,
     /// The archive has no gap after this record.
@@ -30,45 +33,82 @@ pub(super) struct Shipper {
     reader: Option<TailReader<FsDisk>>,
 }
 
+/// The result of a round of uploads.
+#[derive(PartialEq, Eq)]
+pub(super) enum Shipped {
+    Done,
+    /// Another writer has replaced the claim, so the branch must be compared with the log again.
+    Overtaken,
+}
+
+/// A segment that has been read from the log.
+struct Upload {
+    segment: Segment,
+    digest: u64,
+    content: Vec<u8>,
+}
+
 impl Shipper {
-    /// Finds the end of this history in the location, and the base backup that leads to it.
-    pub(super) fn resume(context: &Arc<Context>) -> Result<(Shipper, Option<LastBase>)> {
-        let Context { replica, location, .. } = &**context;
-        let (role_generation, source) = (replica.replication.role_generation(), context.source());
-        let inventory = Inventory::read(location)?;
-        inventory.check_owner(location, &source)?;
-        let timeline = inventory.timeline(&source);
-        let (epochs, end) = (replica.replication.epochs(), replica.log.appended());
-        let shared =
-            timeline.segments.iter().filter_map(|it| Some((shared_end(it, &epochs, end)?, *it)));
-        let newest = shared.max_by_key(|(lsn, _)| *lsn);
-        let base = timeline.bases.iter().rfind(|base| epochs.holds(base.end(), end));
-        // A log that was never archived starts now. A manual backup may be far too old to continue.
-        let scheduled_end = base.filter(|base| base.backup.scheduled).map(|base| base.end().lsn);
-        let archived = newest.map(|(lsn, _)| lsn).or(scheduled_end).unwrap_or(end);
-        let connected = timeline.walk_back(epochs.position(archived), END_OF_TIME).ok();
-        replica.log.backup_hold.set_archived(archived);
-        let newest_write = newest.map(|(_, segment)| segment.last).or(base.map(|it| it.part.end));
-        replica.backup.update_archive(|status| {
-            status.lsn = archived;
-            status.newest_write_ms = newest_write.map(|it| it.hlc.millis());
-        });
-        let shipper = Shipper {
+    /// Starts an empty branch after the record `committed`.
+    pub(super) fn new(
+        context: &Arc<Context>,
+        stream: String,
+        generation: u64,
+        committed: Lsn,
+    ) -> Shipper {
+        context.on_position(committed, None);
+        context.replica.backup.update_archive(|status| status.newest_write_ms = None);
+        Shipper {
             context: Arc::clone(context),
-            stream: source.stream.clone(),
-            role_generation,
-            archived,
-            unbroken_since: connected.map_or(archived, |plan| plan.base.end().lsn),
-            previous: newest.map(|(_, segment)| segment),
+            stream,
+            role_generation: generation,
+            claim: None,
+            archived: committed,
+            unbroken_since: committed,
+            previous: None,
             is_head_stale: false,
             reader: None,
-        };
-        let base = base.map(|it| LastBase {
-            id: it.backup.id.clone(),
-            started_ms: it.backup.started_ms,
-            end: it.end().lsn,
+        }
+    }
+
+    /// Continues at the end of this history in the branch. Returns the base backup that leads there.
+    pub(super) fn resume(&mut self, placement: &Placement) -> Option<LastBase> {
+        let Placement { survey, log, is_verified, .. } = placement;
+        let (committed, base) = (self.archived, survey.base(log));
+        // A log that was never archived starts now. A manual backup may be far too old to continue.
+        let scheduled_end = base.filter(|it| it.scheduled).map(|it| it.parts[0].end.position.lsn);
+        let archived = survey.shared.map(|(lsn, _)| lsn).or(scheduled_end);
+        self.claim.clone_from(&survey.claim);
+        self.archived = archived.unwrap_or(committed);
+        self.previous = survey.shared.map(|(_, segment)| segment);
+        let mut bases: Vec<Base<'_>> =
+            survey.backups.iter().map(|backup| Base { backup, part: &backup.parts[0] }).collect();
+        bases.sort_by_key(|base| base.end());
+        let source = self.context.source(&self.stream);
+        let timeline =
+            Timeline { source: &source, is_sharded: false, bases, segments: &survey.spans };
+        let connected = timeline.walk_back(log.epochs.position(self.archived), END_OF_TIME).ok();
+        self.unbroken_since = connected.map_or(self.archived, |plan| plan.base.end().lsn);
+        let newest_write = self.previous.map(|it| it.last).or(base.map(|it| it.parts[0].end));
+        self.context.on_position(self.archived, self.previous.as_ref());
+        self.context.replica.backup.update_archive(|status| {
+            status.newest_write_ms = newest_write.map(|it| it.hlc.millis());
         });
-        Ok((shipper, base))
+        let base = base.map(LastBase::of);
+        if archived.is_none() || *is_verified {
+            return base;
+        }
+        // Records that may belong to another history must not lead to this one's.
+        (self.previous, self.unbroken_since) = (None, self.archived);
+        if self.archived < committed {
+            self.skip_to(committed, "the last archived record is damaged or has left the log");
+            return base;
+        }
+        None
+    }
+
+    pub(super) fn stream(&self) -> &str {
+        &self.stream
     }
 
     pub(super) fn is_current(&self) -> bool {
@@ -84,30 +124,56 @@ impl Shipper {
         self.unbroken_since
     }
 
+    /// The branch is known to be this log's history up to this record. None: it is not claimed yet.
+    pub(super) fn claimed(&self) -> Option<Lsn> {
+        let Context { replica, .. } = &*self.context;
+        let is_own = |claim: &&Claim| {
+            replica.replication.epochs().holds(claim.position, replica.log.appended())
+        };
+        self.claim.as_ref().filter(is_own).map(|claim| claim.position.lsn)
+    }
+
+    /// The newest segment and all later ones start at or after this position.
+    pub(super) fn log_from(&self) -> Position {
+        let archived = || self.context.replica.replication.epochs().position(self.archived);
+        self.previous.map_or_else(archived, |segment| segment.after)
+    }
+
+    /// Accepts a claim that another writer has made for the same history.
+    pub(super) fn adopt(&mut self, claim: Option<Claim>) {
+        self.claim = claim;
+    }
+
     /// Uploads the records that are committed now.
-    pub(super) fn ship(&mut self) -> Result<()> {
+    pub(super) fn ship(&mut self) -> Result<Shipped> {
         let context = Arc::clone(&self.context);
         let started_ms = now_ms();
-        let Some(committed) = export::committed(&context.replica) else { return Ok(()) };
+        let Some(committed) = export::committed(&context.replica) else { return Ok(Shipped::Done) };
+        let is_idle = self.archived >= committed;
+        if is_idle && Claim::read(&context.location, &self.stream)?.value != self.claim {
+            return Ok(Shipped::Overtaken);
+        }
         while self.archived < committed {
             let read = self.read_segment(committed);
             // After a role change, the log may hold other records under the same LSNs.
             if !self.is_current() {
-                return Ok(());
+                return Ok(Shipped::Done);
             }
             match read {
-                Ok(Some((segment, content))) => {
-                    context.location.write(&segment.path(&self.stream), &content)?;
-                    self.archived = segment.end().lsn;
-                    self.previous = Some(segment);
-                    self.is_head_stale = true;
-                    context.on_archived(&segment);
-                }
-                Ok(None) => return Ok(()),
+                Ok(Some(upload)) if !self.upload(&upload)? => return Ok(Shipped::Overtaken),
+                Ok(Some(_)) => {}
+                Ok(None) => return Ok(Shipped::Done),
                 Err(error @ (TailError::Gone { .. } | TailError::Damaged { .. })) => {
-                    self.skip_to(committed, &error);
+                    self.skip_to(committed, &error.to_string());
                 }
                 Err(error) => return Err(Error::Source(error.to_string())),
+            }
+        }
+        if self.claimed() < Some(self.archived) && self.is_current() {
+            let position = context.replica.replication.epochs().position(self.archived);
+            let hlc = fingerprint::timestamp(&context.replica, self.archived).map(|hlc| hlc.0);
+            if !self.announce(position, hlc, None)? {
+                return Ok(Shipped::Overtaken);
             }
         }
         if let Some(head) = self.previous.filter(|_| self.is_head_stale) {
@@ -115,14 +181,42 @@ impl Shipper {
             self.is_head_stale = false;
         }
         context.replica.backup.update_archive(|status| status.complete_ms = Some(started_ms));
-        Ok(())
+        Ok(Shipped::Done)
+    }
+
+    /// Claims and stores a segment. Returns false if another writer has replaced the claim.
+    fn upload(&mut self, Upload { segment, digest, content }: &Upload) -> Result<bool> {
+        let range = (segment.after.lsn, *digest);
+        if !self.announce(segment.end(), Some(segment.last.hlc.0), Some(range))? {
+            return Ok(false);
+        }
+        self.context.location.write(&segment.path(&self.stream), content)?;
+        self.archived = segment.end().lsn;
+        self.previous = Some(*segment);
+        self.is_head_stale = true;
+        self.context.on_archived(segment);
+        Ok(true)
+    }
+
+    fn announce(
+        &mut self,
+        position: Position,
+        hlc: Option<u64>,
+        segment: Option<(Lsn, u64)>,
+    ) -> Result<bool> {
+        let Context { replica, location, .. } = &*self.context;
+        let node = replica.replication.identity().node.to_string();
+        let epoch = replica.replication.epochs().last().map_or(position.epoch, |it| it.epoch);
+        let claim = Claim { node, epoch, position, hlc, segment };
+        let is_replaced = claim.replace(location, &self.stream, self.claim.as_ref())?;
+        if is_replaced {
+            self.claim = Some(claim);
+        }
+        Ok(is_replaced)
     }
 
     /// Reads the next records of one epoch.
-    fn read_segment(
-        &mut self,
-        committed: Lsn,
-    ) -> std::result::Result<Option<(Segment, Vec<u8>)>, TailError> {
+    fn read_segment(&mut self, committed: Lsn) -> std::result::Result<Option<Upload>, TailError> {
         let Context { replica, disk, .. } = &*self.context;
         let Some(written) = replica.log.written_end() else { return Ok(None) };
         let mut reader = match self.reader.take() {
@@ -138,12 +232,14 @@ impl Shipper {
         let up_to = last_of_epoch(&epochs, self.archived.next(), committed);
         let mut content = self.previous.map(|it| it.file_name()).unwrap_or_default().into_bytes();
         content.push(b'\n');
-        let (mut times, mut has_more) = (None, true);
+        let (mut first_hlc, mut fingerprinter, mut has_more) =
+            (None, Fingerprinter::default(), true);
         while has_more && content.len() < FILE_BYTES {
             let room = (FILE_BYTES - content.len()) as u64;
             let read = reader.read(&written, up_to, room, |run| {
                 for record in run.records().flatten() {
-                    times.get_or_insert((record.hlc, record.hlc)).1 = record.hlc;
+                    first_hlc.get_or_insert(record.hlc);
+                    fingerprinter.add(&record);
                 }
                 put_run(&run, &mut content);
             });
@@ -151,36 +247,26 @@ impl Shipper {
         }
         let (after, position) = (epochs.position(self.archived), epochs.position(reader.after()));
         self.reader = Some(reader);
-        Ok(times.map(|(first_hlc, hlc)| {
-            (Segment { after, first_hlc, last: Point { position, hlc } }, content)
+        Ok(first_hlc.zip(fingerprinter.finish()).map(|(first_hlc, fingerprint)| {
+            let last = Point { position, hlc: fingerprint.hlc };
+            Upload {
+                segment: Segment { after, first_hlc, last },
+                digest: fingerprint.digest,
+                content,
+            }
         }))
     }
 
-    fn skip_to(&mut self, lsn: Lsn, cause: &TailError) {
+    fn skip_to(&mut self, lsn: Lsn, cause: &str) {
         tracing::error!(
             "the log archive has a gap from record {} to {lsn}: {cause}. A new base backup will close it",
             self.archived.next()
         );
         (self.archived, self.unbroken_since) = (lsn, lsn);
-        let replica = &self.context.replica;
-        replica.log.backup_hold.set_archived(lsn);
-        replica.backup.update_archive(|status| {
+        self.context.on_position(lsn, None);
+        self.context.replica.backup.update_archive(|status| {
             status.gaps += 1;
-            status.lsn = lsn;
             status.is_restorable = false;
         });
     }
-}
-
-/// The last record of a segment that belongs to this history, which ends at `end`.
-fn shared_end(segment: &Segment, epochs: &EpochTable, end: Lsn) -> Option<Lsn> {
-    let first = segment.after.lsn.next();
-    (first <= end && segment.contains(epochs.position(first)))
-        .then(|| last_of_epoch(epochs, first, end.min(segment.end().lsn)))
-}
-
-/// The last record up to `limit` that has the same epoch as `lsn`.
-fn last_of_epoch(epochs: &EpochTable, lsn: Lsn, limit: Lsn) -> Lsn {
-    let next = epochs.entries().iter().find(|entry| entry.first_lsn > lsn);
-    next.map_or(limit, |next| limit.min(Lsn(next.first_lsn.0 - 1)))
 }

@@ -5,6 +5,8 @@
 //! keep the log that it would need as the leader.
 
 mod base;
+mod history;
+mod leader;
 mod log;
 
 use std::ffi::OsStr;
@@ -22,6 +24,7 @@ use trefoil_log::FsDisk;
 use trefoil_replica::slots::stored_holdings;
 use trefoil_replica::{Replica, Spawn, export};
 
+use crate::branch::Branches;
 use crate::error::{Error, Result};
 use crate::layout::{self, Segment};
 use crate::location::Location;
@@ -80,7 +83,8 @@ impl Archiver {
         replica.backup.update_archive(|status| status.complete_ms = Some(now_ms()));
         let context = Arc::new(Context { replica: Arc::clone(replica), disk, location });
         let run = move || {
-            Worker { context, leading: None, last_round: None }.run(&stopping);
+            Worker { leader: leader::Leader::new(&context), context, last_round: None }
+                .run(&stopping);
             drop::<Sender<()>>(done);
         };
         spawn(thread::Builder::new().name("archiver".into()), Box::new(run))?;
@@ -108,10 +112,10 @@ struct Context {
 }
 
 impl Context {
-    fn source(&self) -> Source {
+    fn source(&self, stream: &str) -> Source {
         let (member, members) = export::member_names(&self.replica);
         let shards = self.replica.keyspace.holdings().map(|it| it.serves.bits());
-        let (stream, sharded) = (export::stream_id(&self.replica), is_sharded(&self.replica));
+        let (stream, sharded) = (stream.into(), is_sharded(&self.replica));
         Source { stream, member, members, shards, sharded }
     }
 
@@ -127,17 +131,22 @@ impl Context {
     }
 
     fn on_archived(&self, segment: &Segment) {
-        self.replica.log.backup_hold.set_archived(segment.end().lsn);
-        self.replica.backup.update_archive(|status| {
-            status.lsn = segment.end().lsn;
-            status.newest_write_ms = Some(segment.last.hlc.millis());
-        });
+        self.on_position(segment.end().lsn, Some(segment));
+        let newest_write_ms = Some(segment.last.hlc.millis());
+        self.replica.backup.update_archive(|status| status.newest_write_ms = newest_write_ms);
+    }
+
+    /// The last archived records stay in the log, so that the next leader can compare them.
+    fn on_position(&self, archived: Lsn, last: Option<&Segment>) {
+        let held_after = last.map_or(Lsn(archived.0.saturating_sub(1)), |it| it.after.lsn);
+        self.replica.log.backup_hold.set_archived(held_after);
+        self.replica.backup.update_archive(|status| status.lsn = archived);
     }
 }
 
 struct Worker {
     context: Arc<Context>,
-    leading: Option<(log::Shipper, base::Schedule)>,
+    leader: leader::Leader,
     /// When the store was last contacted, and in which role generation.
     last_round: Option<(Instant, u64)>,
 }
@@ -153,10 +162,9 @@ impl Worker {
         while replica.log.appended() < last && begun.elapsed() < STOP_TIMEOUT {
             thread::sleep(TICK);
         }
-        let ship = |(shipper, _): &mut (log::Shipper, _)| {
-            self.context.refresh_keys().and_then(|()| shipper.ship())
-        };
-        if let Some(Err(error)) = self.leading.as_mut().map(ship) {
+        if self.leader.is_active()
+            && let Err(error) = self.context.refresh_keys().and_then(|()| self.leader.round())
+        {
             tracing::warn!("cannot archive the last records before the shutdown: {error}");
         }
     }
@@ -164,23 +172,19 @@ impl Worker {
     fn tick(&mut self) {
         let replica = Arc::clone(&self.context.replica);
         let generation = replica.replication.role_generation();
-        self.leading.take_if(|(shipper, _)| !shipper.is_current());
-        let is_idle = self.leading.as_ref().is_some_and(|(shipper, _)| shipper.is_caught_up());
-        if is_idle || !replica.replication.is_leading() {
+        let is_awaited = self.leader.poll();
+        if self.leader.is_caught_up() || !replica.replication.is_leading() {
             replica.backup.update_archive(|status| status.complete_ms = Some(now_ms()));
-        }
-        if let Some((shipper, schedule)) = &mut self.leading {
-            schedule.poll(shipper.unbroken_since());
         }
         let interval = Duration::from_millis(replica.settings.backup.log_interval_ms.load(Relaxed));
         let is_due =
             self.last_round.is_none_or(|(at, of)| at.elapsed() >= interval || of != generation);
-        if !is_due || export::committed(&replica).is_none() {
+        if !(is_due || is_awaited) || export::committed(&replica).is_none() {
             return;
         }
         self.last_round = Some((Instant::now(), generation));
         let result = self.context.refresh_keys().and_then(|()| {
-            if replica.replication.is_leading() { self.lead() } else { self.follow() }
+            if replica.replication.is_leading() { self.leader.round() } else { self.follow() }
         });
         let error = result.err().map(|error| error.to_string());
         match (&error, replica.backup.archive().log_error) {
@@ -193,32 +197,16 @@ impl Worker {
         replica.backup.update_archive(|status| status.log_error = error);
     }
 
-    fn lead(&mut self) -> Result<()> {
-        if let Some((shipper, schedule)) = &mut self.leading
-            && !schedule.has_lost_base()?
-        {
-            return shipper.ship();
-        }
-        let (shipper, base) = log::Shipper::resume(&self.context)?;
-        if self.leading.is_some() && base.is_none() {
-            tracing::error!(
-                "the base backup has disappeared from {}; taking a new one",
-                self.context.location
-            );
-            self.context.replica.backup.update_archive(|status| {
-                status.gaps += 1;
-                status.is_restorable = false;
-            });
-        }
-        self.leading.insert((shipper, base::Schedule::new(&self.context, base))).0.ship()
-    }
-
     fn follow(&self) -> Result<()> {
-        let context = &self.context;
-        context.replica.backup.update_archive(|status| status.is_restorable = false);
-        let head = layout::head(&export::stream_id(&context.replica));
-        if let Some(segment) = context.location.read_marker(&head, Segment::parse)? {
-            context.on_archived(&segment);
+        let Context { replica, location, .. } = &*self.context;
+        replica.backup.update_archive(|status| status.is_restorable = false);
+        let trunk = export::stream_id(replica);
+        let Branches { mut names, chosen } = Branches::read(location, &trunk)?;
+        // A wrong guess only means that the next leader may lack log, which it reports as a gap.
+        let name = chosen.or(names.pop()).unwrap_or_default();
+        let head = layout::head(&layout::stream_of(&trunk, &name));
+        if let Some(segment) = location.read_marker(&head, Segment::parse)? {
+            self.context.on_archived(&segment);
         }
         Ok(())
     }

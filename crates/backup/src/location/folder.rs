@@ -1,13 +1,21 @@
 //! Backups in a local or mounted folder. Files are synced, and readable only by their owner.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::thread;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use super::{Backend, File, is_missing};
+use tempfile::NamedTempFile;
+
+use super::{Backend, File, Version, is_missing};
 use crate::layout::TEMPORARY;
+
+/// The file whose lock makes a comparison and a rename atomic.
+const LOCK: &str = ".lock";
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const LOCK_POLL: Duration = Duration::from_millis(2);
 
 struct Folder(PathBuf);
 
@@ -17,54 +25,120 @@ pub(super) fn open(path: &str) -> io::Result<Box<dyn Backend>> {
 
 impl Backend for Folder {
     fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let path = self.0.join(name);
-        let parent = path.parent().unwrap_or(&self.0);
-        create_durably(parent)?;
-        let mut file = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(parent)?;
-        file.write_all(&bytes)?;
-        file.as_file().sync_data()?;
-        file.persist(&path)?;
-        sync(parent)
+        let (path, parent) = self.locate(name);
+        stage(&parent, &bytes)?.persist(path)?;
+        sync(&parent)
     }
 
-    fn get(&self, name: &str) -> io::Result<Vec<u8>> {
-        fs::read(self.0.join(name))
+    fn put_if(&self, name: &str, bytes: Vec<u8>, expected: Option<&Version>) -> io::Result<bool> {
+        let (path, parent) = self.locate(name);
+        let staged = stage(&parent, &bytes)?;
+        let lock = self.lock()?;
+        let current = match fs::read(&path) {
+            Err(error) if is_missing(&error) => None,
+            other => Some(other?),
+        };
+        if current.as_ref() != expected.map(|version| &version.file) {
+            return Ok(false);
+        }
+        staged.persist(path)?;
+        drop(lock);
+        sync(&parent).map(|()| true)
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<File>> {
-        let mut files = Vec::new();
-        for (group, _) in self.entries(folder)?.into_iter().filter(|(_, entry)| entry.is_dir()) {
-            for (name, entry) in self.entries(&group)? {
-                let modified = entry.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-                let modified_ms = modified.as_millis() as u64;
-                files.push(File { name, bytes: entry.len(), modified_ms });
+    fn get(&self, name: &str) -> io::Result<Version> {
+        Ok(Version { file: fs::read(self.0.join(name))?, tag: None })
+    }
+
+    fn folders(&self, parent: &str) -> io::Result<Vec<String>> {
+        let mut folders = Vec::new();
+        for entry in self.entries(parent)? {
+            let entry = entry?;
+            if entry.path().is_dir() {
+                folders.push(entry.file_name().display().to_string());
             }
         }
-        Ok(files)
+        Ok(folders)
+    }
+
+    fn list<'b>(
+        &'b self,
+        folder: &'b str,
+        after: &'b str,
+    ) -> io::Result<Box<dyn Iterator<Item = io::Result<File>> + 'b>> {
+        let describe = move |entry: io::Result<fs::DirEntry>| {
+            let entry = entry?;
+            let name = entry.file_name().display().to_string();
+            if *name <= *after {
+                return Ok(None);
+            }
+            let metadata = fs::metadata(entry.path())?;
+            let modified = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let (bytes, modified_ms) = (metadata.len(), modified.as_millis() as u64);
+            Ok(Some(File { name: format!("{folder}/{name}"), bytes, modified_ms }))
+        };
+        let files = self.entries(folder)?.filter_map(move |entry| describe(entry).transpose());
+        // Another process may delete files meanwhile.
+        Ok(Box::new(files.filter(|file| !file.as_ref().is_err_and(is_missing))))
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
-        let path = self.0.join(name);
-        fs::remove_file(&path)?;
+        let (path, parent) = self.locate(name);
+        fs::remove_file(path)?;
         // This fails unless the file was the last one in its folder.
-        let _ = path.parent().map(fs::remove_dir);
+        let _ = fs::remove_dir(parent);
         Ok(())
     }
 }
 
 impl Folder {
-    /// Lists a folder, skipping whatever another process deletes meanwhile.
-    fn entries(&self, folder: &str) -> io::Result<Vec<(String, fs::Metadata)>> {
-        let entries = match fs::read_dir(self.0.join(folder)) {
-            Err(error) if is_missing(&error) => return Ok(Vec::new()),
-            other => other?,
-        };
-        let describe = |entry: io::Result<fs::DirEntry>| {
-            let entry = entry?;
-            Ok((format!("{folder}/{}", entry.file_name().display()), fs::metadata(entry.path())?))
-        };
-        entries.map(describe).filter(|entry| !entry.as_ref().is_err_and(is_missing)).collect()
+    /// The path of a file and of its folder.
+    fn locate(&self, name: &str) -> (PathBuf, PathBuf) {
+        let path = self.0.join(name);
+        let parent = path.parent().unwrap_or(&self.0).into();
+        (path, parent)
     }
+
+    fn entries(
+        &self,
+        folder: &str,
+    ) -> io::Result<impl Iterator<Item = io::Result<fs::DirEntry>> + use<>> {
+        let entries = match fs::read_dir(self.0.join(folder)) {
+            Err(error) if is_missing(&error) => None,
+            other => Some(other?),
+        };
+        Ok(entries.into_iter().flatten())
+    }
+
+    /// Locks the location until the file is closed.
+    fn lock(&self) -> io::Result<fs::File> {
+        let path = self.0.join(LOCK);
+        let file =
+            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        let begun = Instant::now();
+        loop {
+            match file.try_lock() {
+                Err(TryLockError::WouldBlock) if begun.elapsed() < LOCK_TIMEOUT => {
+                    thread::sleep(LOCK_POLL);
+                }
+                Err(TryLockError::WouldBlock) => {
+                    let text = format!("another process keeps {} locked", path.display());
+                    return Err(io::Error::other(text));
+                }
+                // On a file system without locks, the comparison alone is still better than no backup.
+                Ok(()) | Err(TryLockError::Error(_)) => return Ok(file),
+            }
+        }
+    }
+}
+
+/// Writes a durable temporary file.
+fn stage(folder: &Path, bytes: &[u8]) -> io::Result<NamedTempFile> {
+    create_durably(folder)?;
+    let mut file = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(folder)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_data()?;
+    Ok(file)
 }
 
 fn create_durably(folder: &Path) -> io::Result<()> {

@@ -10,12 +10,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io, thread};
 
+use object_store::UpdateVersion;
+use trefoil_clock::Position;
+
 use crate::envelope;
 use crate::error::{Error, Result};
 use crate::keys::Keys;
+use crate::layout::{self, Segment};
 
 /// Files that are downloaded and decompressed ahead of the reader.
 const READ_AHEAD: usize = 4;
+
+/// How often a conditional write is tried again because another process was faster.
+pub(crate) const ATTEMPTS_MAX: usize = 20;
 
 /// An entry of a listing.
 #[derive(Clone, Debug)]
@@ -26,13 +33,35 @@ pub(crate) struct File {
     pub(crate) modified_ms: u64,
 }
 
+impl File {
+    /// The name within the backup's or the stream's folder.
+    pub(crate) fn file_name(&self) -> &str {
+        layout::split(&self.name).map_or(&self.name, |(_, file_name)| file_name)
+    }
+}
+
+/// A file as it was read, which a conditional write can refer to.
+pub(crate) struct Version {
+    file: Vec<u8>,
+    /// None in a folder, where the bytes are compared.
+    tag: Option<UpdateVersion>,
+}
+
 /// A store of whole files. A missing file is [`io::ErrorKind::NotFound`].
 trait Backend: Send + Sync {
     /// Creates or replaces a file atomically and durably.
     fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()>;
-    fn get(&self, name: &str) -> io::Result<Vec<u8>>;
-    /// Lists the files below a top-level folder, which need not exist.
-    fn list(&self, folder: &str) -> io::Result<Vec<File>>;
+    /// Like `put`, if the file is still `expected`, or absent for None. Returns whether it was.
+    fn put_if(&self, name: &str, bytes: Vec<u8>, expected: Option<&Version>) -> io::Result<bool>;
+    fn get(&self, name: &str) -> io::Result<Version>;
+    /// The names of the folders in a top-level folder, which need not exist.
+    fn folders(&self, parent: &str) -> io::Result<Vec<String>>;
+    /// Streams the files of a folder whose own names sort after `after`, in any order.
+    fn list<'b>(
+        &'b self,
+        folder: &'b str,
+        after: &'b str,
+    ) -> io::Result<Box<dyn Iterator<Item = io::Result<File>> + 'b>>;
     fn delete(&self, name: &str) -> io::Result<()>;
 }
 
@@ -91,27 +120,50 @@ impl Location {
         Ok(bytes)
     }
 
+    /// Stores a file if it is still `expected`, or absent for None. Returns whether it did.
+    pub(crate) fn write_if(
+        &self,
+        name: &str,
+        content: &[u8],
+        expected: Option<&Version>,
+    ) -> Result<bool> {
+        let file = envelope::seal(&self.keys(), name, content);
+        self.backend.put_if(name, file, expected).map_err(|cause| self.error(cause))
+    }
+
     pub(crate) fn read(&self, name: &str) -> Result<Vec<u8>> {
-        envelope::open(&self.keys(), name, self.download(name)?)
+        let version = self.read_version(name)?.ok_or_else(|| Error::Missing(name.into()))?;
+        envelope::open(&self.keys(), name, version.file)
+    }
+
+    /// Downloads a file that need not exist.
+    pub(crate) fn read_version(&self, name: &str) -> Result<Option<Version>> {
+        match self.backend.get(name) {
+            Err(cause) if is_missing(&cause) => Ok(None),
+            other => other.map(Some).map_err(|cause| self.error(cause)),
+        }
+    }
+
+    pub(crate) fn open_version(&self, name: &str, version: &Version) -> Result<Vec<u8>> {
+        envelope::open(&self.keys(), name, version.file.clone())
     }
 
     /// Checks a file, and encrypts it with the current key unless it is. Returns whether it did.
     pub(crate) fn reencrypt(&self, name: &str) -> Result<bool> {
-        let (keys, file) = (self.keys(), self.download(name)?);
-        let is_outdated = !envelope::has_current_key(&keys, &file);
-        let content = envelope::open(&keys, name, file)?;
-        if is_outdated {
-            self.write(name, &content)?;
+        for _ in 0..ATTEMPTS_MAX {
+            let version = self.read_version(name)?.ok_or_else(|| Error::Missing(name.into()))?;
+            let content = self.open_version(name, &version)?;
+            if envelope::has_current_key(&self.keys(), &version.file) {
+                return Ok(false);
+            }
+            // A large file is no marker, so its content never changes. It may need several requests.
+            if version.file.len() > layout::FILE_BYTES {
+                return self.write(name, &content).map(|_| true);
+            } else if self.write_if(name, &content, Some(&version))? {
+                return Ok(true);
+            }
         }
-        Ok(is_outdated)
-    }
-
-    fn download(&self, name: &str) -> Result<Vec<u8>> {
-        match self.backend.get(name) {
-            Ok(file) => Ok(file),
-            Err(cause) if is_missing(&cause) => Err(Error::Missing(name.into())),
-            Err(cause) => Err(self.error(cause)),
-        }
+        Err(Error::Contended(name.into()))
     }
 
     /// Reads a one-line file that need not exist.
@@ -150,8 +202,41 @@ impl Location {
         })
     }
 
-    pub(crate) fn list(&self, folder: &str) -> Result<Vec<File>> {
-        self.backend.list(folder).map_err(|cause| self.error(cause))
+    /// The names of the backups' or the streams' folders.
+    pub(crate) fn folders(&self, parent: &str) -> Result<Vec<String>> {
+        self.backend.folders(parent).map_err(|cause| self.error(cause))
+    }
+
+    /// Visits the files of a backup's or a stream's folder, in any order and in constant memory.
+    pub(crate) fn each_file(
+        &self,
+        folder: &str,
+        visit: &mut dyn FnMut(File) -> Result<()>,
+    ) -> Result<()> {
+        self.each_file_after(folder, "", visit)
+    }
+
+    /// Visits a stream's segments with their stored size, except those that start before `from`.
+    pub(crate) fn each_segment(
+        &self,
+        stream: &str,
+        from: Option<Position>,
+        visit: &mut dyn FnMut(Segment, u64) -> Result<()>,
+    ) -> Result<()> {
+        let after = from.map(Segment::name_prefix).unwrap_or_default();
+        self.each_file_after(&layout::log(stream), &after, &mut |file| {
+            Segment::parse(file.file_name()).map_or(Ok(()), |segment| visit(segment, file.bytes))
+        })
+    }
+
+    fn each_file_after(
+        &self,
+        folder: &str,
+        after: &str,
+        visit: &mut dyn FnMut(File) -> Result<()>,
+    ) -> Result<()> {
+        let mut files = self.backend.list(folder, after).map_err(|cause| self.error(cause))?;
+        files.try_for_each(|file| visit(file.map_err(|cause| self.error(cause))?))
     }
 
     /// Deletes a file if it exists.

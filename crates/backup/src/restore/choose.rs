@@ -12,7 +12,7 @@ use trefoil_store::key::shard_of_slot;
 use trefoil_store::record::{Effect, Note};
 use trefoil_store::slot::slot_of;
 
-use super::{Restore, Restored, Visit, describe, slots_of};
+use super::{Restore, Restored, Visit, slots_of};
 use crate::error::{Error, Result};
 use crate::timeline::END_OF_TIME;
 
@@ -41,7 +41,7 @@ impl Restore<'_> {
             if !current.is_empty() {
                 visit(&keyspace, slots_of(current))?;
                 missing = missing.without(current);
-                restored.push(describe(timeline, plan, end, current));
+                restored.push(self.describe(timeline, plan, end, current));
             }
         }
         // During a partition no member may have had every write. Take the least stale one.
@@ -52,7 +52,10 @@ impl Restore<'_> {
                 let (keyspace, end) = self.load(timeline, plan, scratch)?;
                 visit(&keyspace, slots_of(shards))?;
                 missing = missing.without(shards);
-                restored.push(Restored { is_stale: true, ..describe(timeline, plan, end, shards) });
+                restored.push(Restored {
+                    is_stale: true,
+                    ..self.describe(timeline, plan, end, shards)
+                });
             }
         }
         if missing.is_empty() {

@@ -5,10 +5,12 @@
 //! same cut: the writes whose original timestamp is not after the point. Hybrid logical clocks
 //! respect causality, so that cut is causally consistent, across shards too.
 
+use std::ffi::OsString;
+use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use trefoil_clock::{Hlc, Lsn};
+use trefoil_clock::{Hlc, Identity, Lsn};
 use trefoil_log::{FsDisk, WriterOptions};
 use trefoil_replica::recovery::{StartOptions, load_into};
 use trefoil_store::crdt::clock_of_bytes;
@@ -16,7 +18,7 @@ use trefoil_store::record::{DecodeError, Effect, LogBatch, Note};
 use trefoil_store::txn::{Foreign, Writer, merge};
 use trefoil_store::{KeyHasher, Keyspace, Sequencer};
 
-use super::{Member, Restore, new_identity};
+use super::{Member, Restore, files, new_identity};
 use crate::error::{Error, Result};
 use crate::point::Point;
 use crate::timeline::{END_OF_TIME, Plan, Timeline};
@@ -34,15 +36,8 @@ impl Restore<'_> {
     ) -> Result<(Keyspace, Point)> {
         let folder = tempfile::tempdir_in(scratch).map_err(Error::rebuild)?;
         let disk = FsDisk::open(folder.path()).map_err(Error::rebuild)?;
-        let options = StartOptions {
-            identity: new_identity(),
-            hasher: KeyHasher::new(rand::random()),
-            tallies: std::thread::available_parallelism().map_or(1, usize::from) + 1,
-            log: WriterOptions::default(),
-        };
+        let (options, mut keyspace) = prepare(new_identity());
         let mut end = self.unpack(plan, &disk, options.identity)?.end;
-        let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
-        let mut keyspace = Keyspace::new(options.hasher, sequencer, options.tallies);
         if timeline.source.is_crdt() {
             keyspace = Member::of_source(timeline.source)?.prepare(keyspace);
         }
@@ -86,6 +81,37 @@ impl Restore<'_> {
         })?;
         Ok(newest)
     }
+}
+
+/// Loads a copy of the files of a single-leader directory, except those in `skipped`. Recovery writes to them.
+pub(super) fn load_copy(
+    disk: &FsDisk,
+    identity: Identity,
+    skipped: &[OsString],
+) -> Result<Keyspace> {
+    let originals: Vec<_> =
+        files(disk.dir()).filter(|it| !skipped.contains(&it.file_name())).collect();
+    let folder = tempfile::tempdir_in(disk.dir()).map_err(Error::rebuild)?;
+    for file in originals {
+        fs::copy(file.path(), folder.path().join(file.file_name())).map_err(Error::rebuild)?;
+    }
+    let (options, keyspace) = prepare(identity);
+    let copy = FsDisk::open(folder.path()).map_err(Error::rebuild)?;
+    load_into(&keyspace, copy, &options).map_err(Error::rebuild)?;
+    Ok(keyspace)
+}
+
+/// The options of a recovery, and an empty keyspace for it.
+fn prepare(identity: Identity) -> (StartOptions, Keyspace) {
+    let options = StartOptions {
+        identity,
+        hasher: KeyHasher::new(rand::random()),
+        tallies: std::thread::available_parallelism().map_or(1, usize::from) + 1,
+        log: WriterOptions::default(),
+    };
+    let sequencer = Sequencer::starting_after(Lsn::ZERO, Hlc::default());
+    let keyspace = Keyspace::new(options.hasher, sequencer, options.tallies);
+    (options, keyspace)
 }
 
 /// Merges a replicated write that was made up to `until`, and returns its timestamp.

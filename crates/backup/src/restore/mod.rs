@@ -1,12 +1,14 @@
 //! Rebuilds the state at a restore point, as a new data directory or in memory.
 
 mod choose;
+mod expired;
 mod load;
 mod member;
 mod seed;
 mod shards;
 mod unpack;
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::fs;
 use std::path::Path;
@@ -25,6 +27,7 @@ use crate::layout::{self, Segment};
 use crate::location::Location;
 use crate::point::{Point, Target};
 use crate::timeline::{END_OF_TIME, Plan, Timeline};
+pub use expired::{Expired, ExpiryPolicy};
 pub use member::Member;
 pub(crate) use shards::is_holdings;
 
@@ -42,6 +45,10 @@ pub struct Request {
     pub sources: Vec<String>,
     /// Restore only the slots of this shard of a single-leader cluster.
     pub shard: Option<u32>,
+    /// The branches to use in the streams that have forked, instead of the chosen ones.
+    pub branches: Vec<String>,
+    /// What to do with data that has expired since the point.
+    pub expiry_policy: ExpiryPolicy,
 }
 
 /// The contribution of one stream to a restored state.
@@ -49,6 +56,8 @@ pub struct Request {
 pub struct Restored {
     /// The stream's label.
     pub source: String,
+    /// The branch, if the stream has forked.
+    pub branch: Option<String>,
     /// The base backup that was used.
     pub backup: String,
     /// The position of the last record, as `--position` takes it.
@@ -74,6 +83,8 @@ pub struct Restore<'i> {
     /// The only shard to restore.
     shard: Option<u32>,
     progress: Progress<'i>,
+    expiry_policy: ExpiryPolicy,
+    expired: Cell<Expired>,
 }
 
 impl<'i> Restore<'i> {
@@ -94,13 +105,27 @@ impl<'i> Restore<'i> {
         let mut candidates = Vec::new();
         let until =
             if let Some(Target::Time(until)) = request.target { until } else { END_OF_TIME };
+        let is_by_time =
+            until != END_OF_TIME || (request.target.is_none() && request.backup.is_none());
         for timeline in select(inventory, request)? {
             let plan = match (request.target, &request.backup) {
                 (None, Some(_)) => timeline.walk_back(timeline.bases[0].end(), END_OF_TIME),
                 (target, _) => timeline.plan(target.unwrap_or(Target::Latest)),
             };
             match plan.and_then(|plan| check_head(location, &timeline, plan)) {
-                Ok(plan) => candidates.push((timeline, plan)),
+                Ok(plan) => {
+                    if is_by_time {
+                        timeline.check_order(plan.base.part.end.hlc..=until)?;
+                    }
+                    candidates.push((timeline, plan));
+                }
+                // No other stream has this branch's history.
+                Err(Error::NoSuchPoint(reason)) if timeline.source.branch() != layout::MAIN => {
+                    return Err(Error::NoSuchPoint(format!(
+                        "{reason} in branch {}; points before the fork need an older --branch",
+                        timeline.source.branch()
+                    )));
+                }
                 // No other stream has this shard's slots, or only an outdated copy of them.
                 Err(reason) if timeline.is_sharded && timeline.has_begun(until) => {
                     return Err(reason);
@@ -115,14 +140,16 @@ impl<'i> Restore<'i> {
         if request.backup.is_none() {
             check_unreadable(inventory, &candidates, until)?;
         }
-        Ok(Restore { location, inventory, candidates, shard: request.shard, progress })
+        let Request { shard, expiry_policy, .. } = *request;
+        let expired = Cell::default();
+        Ok(Restore { location, inventory, candidates, shard, progress, expiry_policy, expired })
     }
 
     /// Writes a data directory with a new identity: that of a standalone node, or of `member`.
     ///
     /// # Errors
     /// The directory is not empty, or a file cannot be read. The directory is left without new files.
-    pub fn into_directory(self, dir: &Path, member: Option<&Member>) -> Result<Vec<Restored>> {
+    pub fn into_directory(&self, dir: &Path, member: Option<&Member>) -> Result<Vec<Restored>> {
         create_directory(dir, member, |disk, identity| self.fill(disk, identity, member))
     }
 
@@ -136,19 +163,47 @@ impl<'i> Restore<'i> {
         let is_whole = self.candidates.len() == 1
             && !timeline.source.is_crdt()
             && !plan.base.part.source.sharded;
-        if is_whole && member.is_none() {
+        if is_whole && member.is_none() && self.expiry_policy != ExpiryPolicy::Keep {
             let kept: Vec<_> = files(disk.dir()).map(|file| file.file_name()).collect();
             let unpacked = self.unpack(plan, disk, identity)?;
             if !unpacked.has_holdings {
-                return Ok(vec![describe(timeline, plan, unpacked.end, Shards::DATA)]);
+                if self.expiry_policy == ExpiryPolicy::Count {
+                    let keyspace = load::load_copy(disk, identity, &kept)?;
+                    self.handle_expired(&keyspace, SlotSet::ALL, &|_, _| true);
+                }
+                return Ok(vec![self.describe(timeline, plan, unpacked.end, Shards::DATA)]);
             }
             let mut unpacked = files(disk.dir()).filter(|file| !kept.contains(&file.file_name()));
             unpacked.try_for_each(|file| fs::remove_file(file.path())).map_err(Error::rebuild)?;
         }
         let mut seed = seed::Seed::create(disk, identity, member)?;
-        let restored = self.load_each(disk.dir(), &mut |data, slots| seed.add(data, slots))?;
+        let restored = self.load_each(disk.dir(), &mut |data, slots| {
+            self.handle_expired(data, slots, &|_, _| true);
+            seed.add(data, slots)
+        })?;
         seed.finish()?;
         Ok(restored)
+    }
+
+    fn describe(
+        &self,
+        timeline: &Timeline<'_>,
+        plan: &Plan<'_>,
+        end: Point,
+        shards: Shards,
+    ) -> Restored {
+        let has_forked = self.inventory.forks.contains_key(timeline.source.trunk());
+        Restored {
+            source: timeline.label(),
+            branch: has_forked.then(|| timeline.source.branch().into()),
+            backup: plan.base.backup.id.clone(),
+            position: timeline.name(end),
+            hlc: end.hlc,
+            shards,
+            slots: None,
+            is_stale: false,
+            ends_early: plan.ends_at.is_some() && plan.until != END_OF_TIME,
+        }
     }
 }
 
@@ -198,6 +253,11 @@ fn slots_of(shards: Shards) -> SlotSet {
 /// The timelines that a request allows.
 fn select<'i>(inventory: &'i Inventory, request: &Request) -> Result<Vec<Timeline<'i>>> {
     let mut timelines = inventory.timelines();
+    // A base backup belongs to one branch of each of its streams.
+    let named = inventory.backups.iter().filter(|it| request.backup.as_ref() == Some(&it.id));
+    let sources = named.flat_map(|backup| &backup.parts).map(|part| &part.source);
+    let implied: Vec<_> = sources.map(|source| (source.trunk(), source.branch())).collect();
+    let undecided = inventory.select_branches(&mut timelines, &request.branches, &implied)?;
     let is_chosen = |id: &String| request.backup.as_ref().is_none_or(|chosen| chosen == id);
     let is_start = request.target.is_some() && inventory.backups.iter().any(|it| is_chosen(&it.id));
     timelines.retain_mut(|Timeline { source, is_sharded, bases, .. }| {
@@ -212,6 +272,10 @@ fn select<'i>(inventory: &'i Inventory, request: &Request) -> Result<Vec<Timelin
             && request.shard.is_none_or(|shard| source.shard() == Some(shard))
             && (request.sources.is_empty() || request.sources.iter().any(is_named))
     });
+    let is_needed = |trunk: &&String| timelines.iter().any(|it| it.source.trunk() == *trunk);
+    if let Some(trunk) = undecided.iter().find(is_needed) {
+        return Err(inventory.undecided(trunk));
+    }
     let sources = || timelines.iter().map(|timeline| timeline.source);
     if sources().any(|a| sources().any(|b| a.conflicts_with(b))) {
         let streams: Vec<&str> = sources().map(|source| &*source.stream).collect();
@@ -266,19 +330,6 @@ fn check_head<'i>(
         location.read(&head.path(stream))?;
     }
     Ok(plan)
-}
-
-fn describe(timeline: &Timeline<'_>, plan: &Plan<'_>, end: Point, shards: Shards) -> Restored {
-    Restored {
-        source: timeline.label(),
-        backup: plan.base.backup.id.clone(),
-        position: timeline.name(end),
-        hlc: end.hlc,
-        shards,
-        slots: None,
-        is_stale: false,
-        ends_early: plan.ends_at.is_some() && plan.until != END_OF_TIME,
-    }
 }
 
 fn new_identity() -> Identity {

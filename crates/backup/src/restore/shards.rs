@@ -14,7 +14,7 @@ use trefoil_replica::slots::stored_holdings;
 use trefoil_store::catalog::Namespace;
 use trefoil_store::record::{Effect, Note};
 
-use super::{Restore, Restored, Visit, describe};
+use super::{Restore, Restored, Visit};
 use crate::error::{Error, Result};
 use crate::point::format_time;
 
@@ -33,7 +33,8 @@ impl Restore<'_> {
                 visit(&keyspace, slots)?;
                 missing = missing.without(slots);
                 let slots = Some(slots).filter(|_| timeline.is_sharded || stored.is_some());
-                restored.push(Restored { slots, ..describe(timeline, plan, end, Shards::DATA) });
+                restored
+                    .push(Restored { slots, ..self.describe(timeline, plan, end, Shards::DATA) });
             }
             if missing.is_empty() {
                 return Ok(restored);

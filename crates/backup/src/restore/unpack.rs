@@ -17,9 +17,9 @@ use trefoil_store::{KeyHasher, Keyspace, Sequencer, txn};
 
 use super::{Restore, is_holdings};
 use crate::error::{Error, Result};
-use crate::layout;
+use crate::layout::{self, Segment};
 use crate::manifest::Chunk;
-use crate::point::Point;
+use crate::point::{Point, format_position};
 use crate::timeline::Plan;
 
 const DOWNLOAD: &str = "restore.part";
@@ -41,10 +41,15 @@ impl Restore<'_> {
         identity: Identity,
     ) -> Result<Unpacked> {
         let (backup, part) = (plan.base.backup, plan.base.part);
-        let paths = |chunks: &[Chunk]| chunks.iter().map(|it| backup.path(&it.file)).collect();
-        let segments = plan.steps.iter().map(|(segment, _)| segment.path(&part.source.stream));
-        let names: [Vec<String>; 3] = [paths(&part.snapshot), paths(&part.log), segments.collect()];
-        let total = names.iter().map(|names| self.inventory.bytes(names)).sum();
+        let id = &part.source.stream;
+        let files =
+            |chunks: &[Chunk]| chunks.iter().map(|it| (backup.path(&it.file), it.bytes)).collect();
+        let segments = plan.steps.iter().map(|(segment, _)| {
+            (segment.path(id), self.inventory.segment_bytes(id, segment).unwrap_or(0))
+        });
+        let names: [Vec<(String, u64)>; 3] =
+            [files(&part.snapshot), files(&part.log), segments.collect()];
+        let total = names.iter().flatten().map(|(_, bytes)| bytes).sum();
         let download = Download { restore: self, done: Cell::new(0), total };
         let [snapshot, base_log, segments] = &names;
 
@@ -73,7 +78,13 @@ impl Restore<'_> {
         let mut end = part.end;
         download.each(segments, |index, content| {
             let (segment, up_to) = plan.steps[index];
-            for run in segment.decode(&part.source.stream, content)?.1 {
+            let (previous, runs) = segment.decode(id, content)?;
+            if !follows(end, end == part.end, &segment, previous, &runs) {
+                let evidence =
+                    format!("it does not continue record {}", format_position(end.position));
+                return Err(Error::Mixed(segment.path(id), evidence));
+            }
+            for run in runs {
                 let records = run.records().flatten();
                 let last = records.take_while(|it| it.lsn <= up_to && it.hlc <= plan.until).last();
                 if let Some(last) = last.filter(|last| last.lsn > log.last()) {
@@ -93,6 +104,28 @@ impl Restore<'_> {
     }
 }
 
+/// Whether a segment continues the record `last`, and not another one at the same position.
+///
+/// The end of a base backup may have a timestamp above that of its record.
+fn follows(
+    last: Point,
+    is_base: bool,
+    segment: &Segment,
+    previous: Option<Segment>,
+    runs: &[Run<'_>],
+) -> bool {
+    let stamp_of = |lsn: Lsn| {
+        let run = runs.iter().find(|run| lsn <= run.header.last_lsn())?;
+        run.records().flatten().find(|record| record.lsn == lsn).map(|record| record.hlc)
+    };
+    let named = previous.filter(|it| it.end() == last.position).map(|it| it.last.hlc);
+    let is_same = |hlc: Hlc| hlc == last.hlc || (is_base && hlc < last.hlc);
+    let next =
+        stamp_of(last.position.lsn.next()).filter(|_| segment.end().epoch == last.position.epoch);
+    stamp_of(last.position.lsn).or(named).is_none_or(is_same)
+        && next.is_none_or(|next| next > last.hlc)
+}
+
 /// Reads files and reports the progress.
 struct Download<'r> {
     restore: &'r Restore<'r>,
@@ -103,13 +136,14 @@ struct Download<'r> {
 impl Download<'_> {
     fn each(
         &self,
-        names: &[String],
+        files: &[(String, u64)],
         mut visit: impl FnMut(usize, &[u8]) -> Result<()>,
     ) -> Result<()> {
-        let Restore { location, inventory, progress, .. } = self.restore;
-        location.read_each(names, &mut |index, content| {
+        let Restore { location, progress, .. } = self.restore;
+        let names: Vec<String> = files.iter().map(|(name, _)| name.clone()).collect();
+        location.read_each(&names, &mut |index, content| {
             visit(index, &content?)?;
-            self.done.update(|done| done + inventory.bytes(&names[index..=index]));
+            self.done.update(|done| done + files[index].1);
             progress(self.done.get(), self.total);
             Ok(ControlFlow::Continue(()))
         })

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
+use trefoil_backup::branch::{History, is_default};
 use trefoil_backup::create::{Backup, Piece};
 use trefoil_backup::manifest::Source;
 use trefoil_backup::{Error, SlotSet};
@@ -13,6 +14,7 @@ use trefoil_status::record::Record;
 use trefoil_status::text::{bytes, split_address};
 
 use super::create_sharded::copy_shards;
+use super::history::RemoteHistory;
 use super::options::KeyFile;
 use crate::connection::Connection;
 use crate::progress::{Progress, say};
@@ -57,7 +59,7 @@ pub(super) struct Node {
 pub(super) fn run(options: &CreateOptions) -> Result<()> {
     let location = options.key_file.unlock(&options.to)?;
     let first = Node::query(options.target.clone())?;
-    let mut backup = Backup::begin(&location)?;
+    let mut backup = Backup::begin(&location);
     if first.source.sharded {
         copy_shards(options, &first, &mut backup)?;
     } else if first.source.is_crdt() {
@@ -69,6 +71,16 @@ pub(super) fn run(options: &CreateOptions) -> Result<()> {
     }
     let manifest = backup.finish()?;
     say(&format!("Backup {} is complete: {} in {location}.", manifest.id, bytes(manifest.bytes())));
+    for source in manifest.parts.iter().map(|part| &part.source) {
+        if !is_default(&location, source)? {
+            say(&format!(
+                "Warning: the archive of {} has forked. Restores use this backup only with --branch {1}, \
+                 or after `trefoil backup choose --branch {1}`.",
+                source.label(),
+                source.branch()
+            ));
+        }
+    }
     if let Some(id) = location.keys().current_id() {
         say(&format!("It is encrypted with key {id}."));
     }
@@ -144,6 +156,10 @@ pub(super) fn copy_replicas(
         (false, true) => format!("a follower of {}", node.source.label()),
     };
     say(&format!("Reading from {role} at {}.", node.target.address()));
+    let leader = nodes.iter().find(|node| node.is_leader);
+    if leader.is_none() {
+        say("Warning: no leader is reachable, so the backup may lack acknowledged writes.");
+    }
     let mut connection = node.target.connect()?;
     let begin = ["REPLICATION", "BACKUP", "BEGIN", &at_least.to_string()];
     connection.ask_within(TIMEOUT, &begin).map_err(|error| node.target.explain(error))?;
@@ -155,6 +171,11 @@ pub(super) fn copy_replicas(
     let after = Node::after(&node.target, end.position.lsn)?;
     if after.source.stream != source.stream || after.source.shards != source.shards {
         bail!("shards moved during the backup; repeat it when the membership change is complete");
+    }
+    let history = leader.and_then(|leader| RemoteHistory::open(&leader.target).ok());
+    let mut history = history.map_or_else(|| RemoteHistory::open(&node.target), Ok)?;
+    if let Some(reason) = backup.place_part(history.as_mut().map(|it| it as &mut dyn History))? {
+        say(&format!("Warning: {reason}, so this backup starts a new branch."));
     }
     let holdings = |node: &Node| (node.holdings, node.holdings_version);
     Ok((holdings(&after) == holdings(node)).then_some(node.holdings))

@@ -1,15 +1,15 @@
-//! `trefoil backup list`, `verify`, `log` and `prune`, which need only the location.
+//! `trefoil backup list`, `verify` and `log`, which need only the location.
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use clap::Args;
 use serde_json::{Value, json};
-use trefoil_backup::point::{format_time, now_ms, parse_time};
-use trefoil_backup::prune::{Pruning, Scope};
-use trefoil_backup::search::{Filter, Query, search};
+use trefoil_backup::point::{format_time, parse_time};
+use trefoil_backup::search::{Change, Filter, Found, Query, search};
 use trefoil_backup::{Error, Inventory};
+use trefoil_server::terminal::{escape, print_error};
 use trefoil_status::text::bytes;
 
 use super::options::Archive;
@@ -29,14 +29,41 @@ pub(crate) struct ListOptions {
 pub(super) fn list(options: &ListOptions) -> Result<()> {
     let (_, inventory) = options.archive.open()?;
     let (backups, ranges) = (backups(&inventory), ranges(&inventory));
+    let branches = branches(&inventory);
     if options.json {
-        print(&format!("{:#}\n", json!({ "backups": backups, "ranges": ranges })))?;
+        let listing = json!({ "backups": backups, "ranges": ranges, "branches": branches });
+        print(&format!("{listing:#}\n"))?;
         return Ok(());
     }
     let backups = table(["backup", "state", "kind", "sources", "bytes"], &backups);
-    let ranges = table(["source", "from", "to", "first-position", "last-position"], &ranges);
+    let ranges = match branches.is_empty() {
+        true => table(["source", "from", "to", "first-position", "last-position"], &ranges),
+        false => {
+            let fields = ["source", "branch", "from", "to", "first-position", "last-position"];
+            let branches = table(["source", "branch", "state"], &branches);
+            format!("{}\nBRANCHES\n{branches}", table(fields, &ranges))
+        }
+    };
     print(&format!("BASE BACKUPS\n{backups}\nRESTORABLE RANGES\n{ranges}"))?;
     Ok(())
+}
+
+/// The branches of the streams that have forked.
+fn branches(inventory: &Inventory) -> Vec<Value> {
+    let (timelines, mut rows) = (inventory.timelines(), Vec::new());
+    for (trunk, branches) in inventory.forks() {
+        let timeline = timelines.iter().find(|timeline| timeline.source.trunk() == trunk);
+        let source = timeline.map_or_else(|| trunk.clone(), |timeline| timeline.label());
+        rows.extend(branches.names.iter().map(|name| {
+            let state = match &branches.chosen {
+                None => "undecided",
+                Some(chosen) if chosen == name => "chosen",
+                Some(_) => "dismissed",
+            };
+            json!({ "source": source, "branch": name, "state": state })
+        }));
+    }
+    rows
 }
 
 fn backups(inventory: &Inventory) -> Vec<Value> {
@@ -55,7 +82,7 @@ fn backups(inventory: &Inventory) -> Vec<Value> {
         json!({ "backup": id, "state": state, "problem": problem.to_string() })
     });
     let incomplete =
-        inventory.incomplete.iter().map(|id| json!({ "backup": id, "state": "unfinished" }));
+        inventory.incomplete.keys().map(|id| json!({ "backup": id, "state": "unfinished" }));
     complete.chain(broken).chain(incomplete).collect()
 }
 
@@ -65,6 +92,7 @@ fn ranges(inventory: &Inventory) -> Vec<Value> {
         ranges.extend(timeline.windows().into_iter().map(|window| {
             json!({
                 "source": timeline.label(),
+                "branch": timeline.source.branch(),
                 "from": format_time(window.from.hlc.millis()),
                 "to": format_time(window.to.hlc.millis()),
                 "first-position": timeline.name(window.from),
@@ -93,7 +121,7 @@ pub(super) fn verify(archive: &Archive) -> Result<()> {
     })?;
     progress.finish();
     report.problems.iter().for_each(|problem| say(problem));
-    for id in &inventory.incomplete {
+    for id in inventory.incomplete.keys() {
         say(&format!(
             "base/{id}/manifest is missing: that backup is still running or was interrupted"
         ));
@@ -106,6 +134,15 @@ pub(super) fn verify(archive: &Archive) -> Result<()> {
     }
     if inventory.backups.is_empty() {
         bail!("{location} has no complete base backup, so nothing can be restored");
+    }
+    if let Some((trunk, _)) = inventory.forks().iter().find(|(_, it)| it.chosen.is_none()) {
+        return Err(inventory.undecided(trunk).into());
+    }
+    for timeline in inventory.timelines() {
+        for gap in timeline.gaps() {
+            let [from, to] = [gap.start(), gap.end()].map(|hlc| format_time(hlc.millis()));
+            say(&format!("The log of {} has a gap from {from} to {to}.", timeline.label()));
+        }
     }
     say(&format!(
         "The complete backups and the log are intact ({} files, {}).",
@@ -134,6 +171,9 @@ pub(crate) struct LogOptions {
     /// End at this time.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<u64>,
+    /// Search this branch of a forked archive. [default: the chosen one, or else all]
+    #[arg(long, value_name = "NAME")]
+    branch: Vec<String>,
     /// Show at most this many of the newest matches.
     #[arg(long, value_name = "COUNT", default_value = "100")]
     limit: NonZeroUsize,
@@ -150,22 +190,22 @@ pub(super) fn log(options: &LogOptions) -> Result<()> {
         _ => Filter::All,
     };
     let (since_ms, until_ms) = (options.since.unwrap_or(0), options.until.unwrap_or(u64::MAX));
-    let query = Query { filter, since_ms, until_ms, limit: options.limit.get() };
+    if since_ms > until_ms {
+        bail!("--since {} is after --until {}", format_time(since_ms), format_time(until_ms));
+    }
+    let (limit, branches) = (options.limit.get(), options.branch.clone());
+    let query = Query { filter, since_ms, until_ms, limit, branches };
     let (location, inventory) = options.archive.open()?;
     let progress = Progress::new("searching");
-    let changes = search(&location, &inventory, &query, &|done, total| progress.set(done, total))?;
+    let Found { changes, gaps } =
+        search(&location, &inventory, &query, &|done, total| progress.set(done, total))?;
     progress.finish();
+    gaps.iter().for_each(|gap| print_error(&escape(&format!("{gap}; writes may be missing"))));
+    if changes.len() == limit {
+        print_error("there may be earlier matches; raise --limit or use --until");
+    }
     if options.json {
-        let rows = changes.iter().map(|change| {
-            let time = format_time(change.hlc.millis());
-            let mut row =
-                json!({ "position": change.position, "time": time, "command": change.command });
-            if let Some(shard) = change.shard {
-                row["shard"] = shard.into();
-            }
-            row
-        });
-        print(&format!("{:#}\n", Value::from_iter(rows)))?;
+        print(&format!("{:#}\n", Value::from_iter(changes.iter().map(change_as_json))))?;
         return Ok(());
     }
     if changes.is_empty() {
@@ -173,48 +213,22 @@ pub(super) fn log(options: &LogOptions) -> Result<()> {
             "no archived write matches. With backup-to set, new writes arrive every backup-log-interval"
         );
     }
-    if changes.len() == query.limit {
-        trefoil_server::terminal::print_error(
-            "there may be earlier matches; raise --limit or use --until",
-        );
-    }
-    for change in changes {
-        let shard = change.shard.map(|shard| format!("shard-{shard}  ")).unwrap_or_default();
-        say(&format!(
-            "{}  {}  {shard}{}",
-            change.position,
-            format_time(change.hlc.millis()),
-            change.command
-        ));
+    for Change { position, hlc, shard, branch, command, .. } in changes {
+        let shard = shard.map(|shard| format!("shard-{shard}  ")).unwrap_or_default();
+        let branch = branch.map(|branch| format!("{branch}  ")).unwrap_or_default();
+        say(&format!("{position}  {}  {shard}{branch}{command}", format_time(hlc.millis())));
     }
     Ok(())
 }
 
-#[derive(Args, Debug)]
-pub(crate) struct PruneOptions {
-    #[command(flatten)]
-    archive: Archive,
-    /// Keep every restore point since this age (7d) or time (2030-01-31T00:00:00Z).
-    #[arg(long, value_name = "AGE", value_parser = parse_time)]
-    keep: u64,
-    /// Only show what would be deleted.
-    #[arg(long)]
-    dry_run: bool,
-}
-
-pub(super) fn prune(options: &PruneOptions) -> Result<()> {
-    let (location, inventory) = options.archive.open()?;
-    let pruning = Pruning::plan(&inventory, Scope::Everything, options.keep, now_ms());
-    if !options.dry_run {
-        pruning.execute(&location).context("pruning stopped")?;
+fn change_as_json(change: &Change) -> Value {
+    let time = format_time(change.hlc.millis());
+    let mut row = json!({ "position": change.position, "time": time, "command": change.command });
+    if let Some(shard) = change.shard {
+        row["shard"] = shard.into();
     }
-    let verb = if options.dry_run { "Would delete" } else { "Deleted" };
-    pruning.backups.iter().for_each(|id| say(&format!("{verb} backup {id}.")));
-    say(&format!(
-        "{verb} {} files ({}). Restore points since {} are kept.",
-        pruning.files.len(),
-        bytes(pruning.bytes),
-        format_time(options.keep)
-    ));
-    Ok(())
+    if let Some(branch) = &change.branch {
+        row["branch"] = branch.as_str().into();
+    }
+    row
 }

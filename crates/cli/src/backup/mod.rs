@@ -1,9 +1,13 @@
 //! `trefoil backup`: take, inspect and restore backups.
 
+mod choose;
 mod create;
 mod create_sharded;
+pub(crate) mod evictions;
+mod history;
 mod inspect;
 pub(crate) mod options;
+mod prune;
 mod rekey;
 pub(crate) mod restore;
 mod undo;
@@ -23,7 +27,9 @@ pub(crate) enum BackupCommand {
     /// Read every file, and name those that are damaged, truncated or missing.
     Verify(options::Archive),
     /// Delete the backups and the log that only older restore points need.
-    Prune(inspect::PruneOptions),
+    Prune(prune::PruneOptions),
+    /// Choose the branch of a forked archive that restores use.
+    Choose(choose::ChooseOptions),
     /// Encrypt all files with the first key of the key file, so that the others can be retired.
     Rekey(options::Archive),
     /// Search the archived log for a write.
@@ -43,7 +49,8 @@ pub(crate) fn run(command: &BackupCommand) -> Result<ExitCode> {
         BackupCommand::Create(options) => create::run(options),
         BackupCommand::List(options) => inspect::list(options),
         BackupCommand::Verify(archive) => inspect::verify(archive),
-        BackupCommand::Prune(options) => inspect::prune(options),
+        BackupCommand::Prune(options) => prune::run(options),
+        BackupCommand::Choose(options) => choose::run(options),
         BackupCommand::Rekey(archive) => rekey::run(archive),
         BackupCommand::Log(options) => inspect::log(options),
         BackupCommand::Restore(options) => restore::run(options),

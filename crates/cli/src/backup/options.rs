@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use clap::Args;
 use trefoil_backup::point::{Target, parse_time};
-use trefoil_backup::restore::Request;
+use trefoil_backup::restore::{ExpiryPolicy, Request};
 use trefoil_backup::{Inventory, Location};
 
 #[derive(Args, Clone, Debug)]
@@ -34,19 +34,30 @@ impl Archive {
     pub(super) fn open(&self) -> Result<(Location, Inventory)> {
         open(&self.from, &self.key_file)
     }
+
+    /// Like [`Archive::open`], with only the outline that pruning needs.
+    pub(super) fn outline(&self) -> Result<(Location, Inventory)> {
+        let location = self.key_file.unlock(&self.from)?;
+        let inventory = Inventory::outline(&location, None)?;
+        check(&location, &inventory).map(|()| (location, inventory))
+    }
 }
 
 /// Opens a location that has backups, and lists it.
 pub(crate) fn open(from: &str, key_file: &KeyFile) -> Result<(Location, Inventory)> {
     let location = key_file.unlock(from)?;
     let inventory = Inventory::read(&location)?;
+    check(&location, &inventory).map(|()| (location, inventory))
+}
+
+fn check(location: &Location, inventory: &Inventory) -> Result<()> {
     if inventory.is_empty() {
         bail!("there are no backups in {location}");
     }
-    if inventory.backups.is_empty() {
-        inventory.check_keys()?;
+    match inventory.locked().last() {
+        Some((_, error)) if inventory.backups.is_empty() => Err(error.into()),
+        _ => Ok(()),
     }
-    Ok((location, inventory))
 }
 
 #[derive(Args, Debug)]
@@ -70,6 +81,12 @@ pub(super) struct RestorePoint {
     /// Use only the slots that this shard of a sharded cluster held.
     #[arg(long, value_name = "N")]
     shard: Option<u32>,
+    /// Use this branch of a forked archive. May be repeated for several members or shards.
+    #[arg(long, value_name = "NAME")]
+    branch: Vec<String>,
+    /// Bring back the keys and hash fields that have expired since, without an expiry time.
+    #[arg(long)]
+    pub(super) keep_expired: bool,
 }
 
 impl RestorePoint {
@@ -80,6 +97,8 @@ impl RestorePoint {
             backup: self.backup.clone(),
             sources: self.source.clone(),
             shard: self.shard,
+            branches: self.branch.clone(),
+            expiry_policy: if self.keep_expired { ExpiryPolicy::Keep } else { ExpiryPolicy::Count },
         }
     }
 }

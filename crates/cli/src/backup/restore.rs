@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
 use trefoil_backup::point::format_time;
-use trefoil_backup::restore::{Member, Restore, Restored};
+use trefoil_backup::restore::{Expired, ExpiryPolicy, Member, Restore, Restored};
 
 use super::options::{Archive, RestorePoint};
 use crate::progress::{Progress, say};
@@ -21,6 +21,9 @@ pub(crate) struct RestoreOptions {
     data_dir: PathBuf,
     #[command(flatten)]
     point: RestorePoint,
+    /// Do not count the keys that have expired since, which needs the data in memory.
+    #[arg(long, conflicts_with = "keep_expired")]
+    skip_expiry_check: bool,
     /// The --region that the restored node will start with.
     #[arg(long, value_name = "NAME", requires = "members", help_heading = NEW_CLUSTER)]
     region: Option<String>,
@@ -36,6 +39,11 @@ pub(crate) struct RestoreOptions {
 }
 
 pub(super) fn run(options: &RestoreOptions) -> Result<()> {
+    // Each member would keep the keys that had expired when its own restore ran.
+    ensure!(
+        !(options.point.keep_expired && options.regions.is_some()),
+        "--keep-expired would give the members different data; use --mode instead of --regions"
+    );
     let n = options.n.as_deref().unwrap_or("all");
     let topology = options.region.as_ref().zip(options.regions.as_ref());
     let member = topology.map(|(region, regions)| Member::new(region, regions, n)).transpose()?;
@@ -49,10 +57,15 @@ pub(super) fn run(options: &RestoreOptions) -> Result<()> {
     let (location, inventory) = options.archive.open()?;
     let progress = Progress::new("restoring");
     let on_progress = |done, total| progress.set(done, total);
-    let restore = Restore::plan(&location, &inventory, &options.point.request(), &on_progress)?;
+    let mut request = options.point.request();
+    if options.skip_expiry_check {
+        request.expiry_policy = ExpiryPolicy::Ignore;
+    }
+    let restore = Restore::plan(&location, &inventory, &request, &on_progress)?;
     let restored = restore.into_directory(&options.data_dir, member.as_ref())?;
     progress.finish();
     describe(&restored);
+    describe_expired(restore.expired(), request.expiry_policy);
     let flags = [("region", &options.region), ("regions", &options.regions), ("n", &options.n)];
     let flags =
         flags.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", value.as_ref()?)));
@@ -66,8 +79,11 @@ pub(super) fn run(options: &RestoreOptions) -> Result<()> {
 
 /// Says which state was rebuilt.
 pub(crate) fn describe(restored: &[Restored]) {
-    for Restored { source, backup, position, hlc, shards, slots, ends_early, is_stale } in restored
+    for Restored { source, branch, backup, position, hlc, shards, slots, ends_early, is_stale } in
+        restored
     {
+        let source =
+            branch.as_ref().map_or(source.clone(), |name| format!("{source}, branch {name}"));
         let part = match slots {
             Some(slots) => format!(" of slots {slots}"),
             None if restored.len() > 1 => format!(" of {} shards", shards.len()),
@@ -84,4 +100,19 @@ pub(crate) fn describe(restored: &[Restored]) {
             );
         }
     }
+}
+
+/// Says how much has expired since the restore point, if anything.
+pub(crate) fn describe_expired(expired: Expired, policy: ExpiryPolicy) {
+    if expired == Expired::default() {
+        return;
+    }
+    let outcome = match policy {
+        ExpiryPolicy::Keep => "They are restored without an expiry time.",
+        _ => "They are not restored; --keep-expired would restore them without an expiry time.",
+    };
+    let Expired { keys, fields } = expired;
+    say(&format!(
+        "Keys that have expired since the restore point: {keys}; hash fields: {fields}. {outcome}"
+    ));
 }

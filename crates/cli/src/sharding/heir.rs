@@ -36,6 +36,11 @@ impl<'t> Heir<'t> {
         self.view.epoch
     }
 
+    pub(super) fn leader_address(&self) -> Option<String> {
+        let leader = self.view.leader.as_ref()?;
+        self.view.names().into_iter().find(|(node, _)| node == leader).map(|(_, address)| address)
+    }
+
     /// Fails if `bytes` more would take a reachable node above its `maxmemory`.
     pub(super) fn check_room(&self, bytes: u64) -> Result<()> {
         for (node, _) in self.view.names() {

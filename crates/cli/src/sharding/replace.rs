@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use trefoil_backup::point::{Target as Point, parse_time};
-use trefoil_backup::restore::{Request, Restore};
+use trefoil_backup::restore::{ExpiryPolicy, Request, Restore};
 use trefoil_backup::undo::{OldKey, each_batch};
 use trefoil_backup::{Error, SlotSet};
 use trefoil_cluster::state::GROUP_SLOTS;
@@ -15,8 +15,9 @@ use trefoil_store::slot::slot_of;
 use super::Cluster;
 use super::heir::Heir;
 use super::watch::Watch;
+use crate::backup::evictions::Evictions;
 use crate::backup::options::{KeyFile, open};
-use crate::backup::restore::describe;
+use crate::backup::restore::{describe, describe_expired};
 use crate::progress::{Progress, say};
 use crate::target::Target;
 use crate::view::View;
@@ -42,6 +43,12 @@ pub(crate) struct ReplaceOptions {
     /// latest]
     #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "from")]
     time: Option<u64>,
+    /// Restore from this branch of a forked archive. [default: the chosen one]
+    #[arg(long, value_name = "NAME", requires = "from")]
+    branch: Option<String>,
+    /// Also restore the keys and hash fields that have expired since, without an expiry time.
+    #[arg(long, requires = "from")]
+    keep_expired: bool,
     /// Accept the loss.
     #[arg(long)]
     force: bool,
@@ -82,17 +89,28 @@ pub(super) fn run(options: &ReplaceOptions) -> Result<()> {
         heir.check_room(bytes)?;
         cluster.change(&["REPLACE-SHARD", &lost, "WITH", &id.to_string(), "FORCE"])?;
     }
+    let (evictions, mut evicted) =
+        (Evictions::watch_nodes(&options.target, heir.leader_address()), 0);
     let mut refill = || {
         heir.empty(slot_set)?;
         if let Some(from) = &options.from {
             each_key(options, from, slot_set, false, &mut |db, keys| heir.restore(db, keys))?;
-            say(&format!("Restored {count} keys."));
+            evicted = evictions.since().context("cannot read the receiving shard's evictions")?;
+            if evicted == 0 {
+                say(&format!("Restored {count} keys."));
+            }
         }
         let open = ["REPLACE-SHARD", &lost, "OPEN", &heir.epoch().to_string()];
         Cluster::connect(&options.target)?.change(&open)
     };
     refill().with_context(|| format!("slots {slots} are still closed; repeat the command"))?;
     say(&format!("Shard {id} serves slots {slots}. Shard {lost} and its nodes are fenced."));
+    if evicted > 0 {
+        bail!(
+            "shard {id} has evicted {evicted} keys while the backup's {count} were written; raise \
+             its maxmemory, and copy the missing keys with `trefoil backup undo --shard {lost}`"
+        );
+    }
     Ok(())
 }
 
@@ -160,8 +178,15 @@ fn each_key(
     let progress = Progress::new(if is_check { "checking the backup" } else { "restoring" });
     let on_progress = |done, total| progress.set(done, total);
     let point = options.time.map(Point::at_ms);
-    let request =
-        Request { target: point, backup: None, sources: Vec::new(), shard: Some(options.shard) };
+    let expiry_policy = if options.keep_expired { ExpiryPolicy::Keep } else { ExpiryPolicy::Count };
+    let request = Request {
+        target: point,
+        backup: None,
+        sources: Vec::new(),
+        shard: Some(options.shard),
+        branches: Vec::from_iter(options.branch.clone()),
+        expiry_policy,
+    };
     let restore = Restore::plan(&location, &inventory, &request, &on_progress)?;
     let restored = each_batch(&restore, None, &[b"*".into()], |db, keys| {
         let keys: Vec<&OldKey> =
@@ -171,6 +196,7 @@ fn each_key(
     progress.finish();
     if is_check {
         describe(&restored);
+        describe_expired(restore.expired(), expiry_policy);
         let missing =
             restored.iter().fold(slots, |rest, it| rest.without(it.slots.unwrap_or(SlotSet::ALL)));
         if !missing.is_empty() {

@@ -48,6 +48,12 @@ pub(crate) fn nodes(target: &Target) -> Result<Vec<String>> {
     Ok(distinct(&answers).iter().map(|it| it.contact.address.clone()).collect())
 }
 
+/// The client addresses of all nodes, also those of other shards, regions and leaderless nodes.
+pub(crate) fn all_nodes(target: &Target) -> Result<Vec<String>> {
+    let answers = gather(target, Scope::Cluster)?;
+    Ok(answers.into_iter().map(|answer| answer.contact.address).collect())
+}
+
 fn unvisited(answers: &[Answer], scope: Scope) -> Vec<Contact> {
     let answers: Vec<&Answer> = answers.iter().collect();
     let mut found: Vec<Contact> = Vec::new();

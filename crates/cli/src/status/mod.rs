@@ -16,8 +16,8 @@ use trefoil_status::cluster::{Health, Status};
 use crate::output::{Reader, print};
 use crate::paint::{Look, Tone};
 use crate::target::Target;
-pub(crate) use gather::nodes;
 use gather::{Scope, gather};
+pub(crate) use gather::{all_nodes, nodes};
 
 /// Options of `trefoil status`.
 #[derive(Args, Debug)]

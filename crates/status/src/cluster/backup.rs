@@ -35,6 +35,13 @@ impl Backup {
                 (format!("log archiving is late: writes have waited {}", span(self.lag_ms?)), cause)
             }
             "failing" => ("backups are failing".into(), cause),
+            "forked" => (
+                format!(
+                    "the log archive has forked, and this cluster writes to branch {}",
+                    self.branch.as_deref().unwrap_or_default()
+                ),
+                "stop any copy of these nodes, then run `trefoil backup choose` with that branch",
+            ),
             "gap" => ("the log archive has a gap".into(), "a new base backup is closing it"),
             "off" => ("the leader does not archive its log".into(), "set backup-to on every node"),
             _ => return None,

@@ -130,6 +130,8 @@ pub struct Backup {
     pub(crate) base_age_ms: Option<u64>,
     #[serde(rename(deserialize = "backup_gaps"))]
     pub(crate) gaps: u64,
+    #[serde(rename(deserialize = "backup_branch"))]
+    pub(crate) branch: Option<String>,
     #[serde(rename(deserialize = "backup_last_error"))]
     pub(crate) last_error: Option<String>,
 }

@@ -11,6 +11,7 @@ pub(super) fn write(replica: &Replica, now_ms: u64, lines: &mut Lines) {
         () if !replica.replication.is_leading() => "standby",
         () if status.is_late(replica.settings.backup.lag_limit_ms(), now_ms) => "late",
         () if status.error().is_some() => "failing",
+        () if status.is_forked => "forked",
         () if status.is_restorable => "ok",
         () if status.gaps > 0 => "gap",
         () => "starting",
@@ -22,6 +23,7 @@ pub(super) fn write(replica: &Replica, now_ms: u64, lines: &mut Lines) {
     lines.field("backup_lag_ms", lag_ms);
     lines.field("backup_base_age_ms", age(status.base_ms));
     lines.field("backup_gaps", status.gaps);
+    lines.field("backup_branch", status.branch.as_str());
     lines.field("backup_key_id", status.key_id.as_deref().unwrap_or("none"));
     // Clients split INFO values at commas and equals signs.
     let is_special = |character: char| character.is_control() || matches!(character, ',' | '=');

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use trefoil_clock::Lsn;
+use trefoil_clock::{EpochEntry, Lsn};
 use trefoil_cluster::sharding::Holdings;
 use trefoil_commands::{Command, CommandError, Flags, Spec, parse_u64};
 use trefoil_node::worker::{Flow, NodeCall, NodeHandler};
 use trefoil_replica::Replica;
 use trefoil_replica::export::{self, Piece};
+use trefoil_replica::fingerprint;
 use trefoil_replica::slots::stored_holdings;
 use trefoil_store::catalog::Namespace;
 
@@ -37,6 +38,13 @@ fn backup(call: &mut NodeCall<'_>) -> Result<Flow, CommandError> {
             let at_least = parse_u64(call.args.get(3)).ok_or(CommandError::NotInteger)?;
             export::begin(&node, client, Lsn(at_least), now_ms).map_err(failed)?;
             source(&node)
+        }
+        (b"HISTORY", 3) => history(&node),
+        (b"TIMESTAMP", 4) => {
+            let lsn = parse_u64(call.args.get(3)).ok_or(CommandError::NotInteger)?;
+            let mut fields = Fields::default();
+            fields.optional("hlc", fingerprint::timestamp(&node, Lsn(lsn)).map(|hlc| hlc.0));
+            fields
         }
         (b"NEXT", 3) => piece(export::next(&node, client, now_ms).map_err(failed)?),
         _ => return Err(CommandError::Syntax),
@@ -74,6 +82,22 @@ fn describe_shard(replica: &Replica, fields: &mut Fields) {
     let members = view.iter().flat_map(|view| view.state.members.values());
     let data_nodes = members.filter(|member| member.kind.has_data());
     fields.list("nodes", data_nodes.map(client_address).collect());
+}
+
+/// The positions in this node's log, with which a backup finds its branch of the archive.
+fn history(replica: &Replica) -> Fields {
+    let describe = |entry: &EpochEntry| {
+        let mut fields = Fields::default();
+        fields.number("epoch", entry.epoch.0);
+        fields.number("first-lsn", entry.first_lsn.0);
+        fields
+    };
+    let mut fields = Fields::default();
+    fields.text("node", replica.replication.identity().node.to_string());
+    fields.maps("epochs", replica.replication.epochs().entries().iter().map(describe).collect());
+    fields.number("end", replica.log.appended().0);
+    fields.flag("leader", replica.replication.is_leading() && export::committed(replica).is_some());
+    fields
 }
 
 fn piece(piece: Piece) -> Fields {

@@ -1,0 +1,61 @@
+//! A node's log, as REPLICATION BACKUP HISTORY and TIMESTAMP describe it.
+
+use std::time::Duration;
+
+use trefoil_backup::branch::{History, LogState};
+use trefoil_backup::{Error, Result};
+use trefoil_clock::{Epoch, EpochEntry, EpochTable, Hlc, Lsn, NodeId};
+use trefoil_status::record::Record;
+use trefoil_wire::resp::client::Value;
+
+use crate::connection::AskError;
+use crate::target::Target;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const HISTORY: &[&str] = &["REPLICATION", "BACKUP", "HISTORY"];
+
+/// Connects for each request, because listing the location may outlast the node's idle timeout.
+pub(super) struct RemoteHistory<'t>(&'t Target);
+
+impl<'t> RemoteHistory<'t> {
+    /// None: the node runs release 0.2.0.
+    pub(super) fn open(target: &'t Target) -> anyhow::Result<Option<RemoteHistory<'t>>> {
+        match target.connect()?.ask_within(TIMEOUT, HISTORY) {
+            Ok(_) => Ok(Some(RemoteHistory(target))),
+            Err(AskError::Refused(text)) if text.starts_with("ERR syntax") => Ok(None),
+            Err(error) => Err(target.explain(error)),
+        }
+    }
+
+    fn ask(&self, words: &[&str]) -> Result<Value> {
+        let ask = || self.0.connect()?.ask_within(TIMEOUT, words).map_err(|it| self.0.explain(it));
+        ask().map_err(|error| Error::Source(error.to_string()))
+    }
+}
+
+impl History for RemoteHistory<'_> {
+    fn state(&mut self) -> Result<LogState> {
+        let invalid = || Error::Source("the node sent an invalid description of its log".into());
+        decode_state(Record::new(&self.ask(HISTORY)?)).ok_or_else(invalid)
+    }
+
+    fn timestamp(&mut self, lsn: Lsn) -> Result<Option<Hlc>> {
+        let reply = self.ask(&["REPLICATION", "BACKUP", "TIMESTAMP", &lsn.0.to_string()])?;
+        Ok(Record::new(&reply).number("hlc").map(Hlc))
+    }
+}
+
+fn decode_state(record: Record<'_>) -> Option<LogState> {
+    let entry = |row: Record<'_>| {
+        let (epoch, first_lsn) = (Epoch(row.number("epoch")?), Lsn(row.number("first-lsn")?));
+        // Positions do not depend on an epoch's leader.
+        Some(EpochEntry { epoch, leader: NodeId(0), first_lsn })
+    };
+    let entries = record.records("epochs").into_iter().map(entry).collect::<Option<_>>()?;
+    Some(LogState {
+        node: record.text("node"),
+        epochs: EpochTable::from_entries(entries)?,
+        end: Lsn(record.number("end")?),
+        is_leader: record.flag("leader"),
+    })
+}

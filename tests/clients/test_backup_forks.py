@@ -1,0 +1,330 @@
+"""Histories that fork because a disk was rolled back or a node was copied."""
+
+import contextlib
+import json
+import random
+import shutil
+import subprocess
+
+import clusters
+import pytest
+from backups import archived, archiving, backup, listing, refusal, restored, run, search
+from clusters import until
+from sharded import forwarding, sharded
+from topologies import Deployment, cli, status
+
+pytestmark = pytest.mark.trefoil
+node, cluster = clusters.node, clusters.cluster
+__all__ = ["sharded"]
+
+
+@pytest.fixture
+def store(tmp_path):
+    return tmp_path / "backups"
+
+
+def copy_data(source, target):
+    shutil.rmtree(target, ignore_errors=True)
+    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
+
+
+def take_snapshots(nodes, stop):
+    """Stops the nodes with their method `stop`, copies their disks, and starts them again."""
+    for server in nodes:
+        getattr(server, stop)()
+    for server in nodes:
+        copy_data(server.data, server.folder / "snapshot")
+        server.restart()
+
+
+def roll_back(nodes):
+    for server in nodes:
+        server.kill()
+    for server in nodes:
+        copy_data(server.folder / "snapshot", server.data)
+        server.restart()
+
+
+def clone(node, original, **options):
+    """Starts a copy of a running node."""
+    folder = node.new_folder()
+    with original.frozen():
+        copy_data(original.data, folder / "data")
+    return node(folder=folder, **options)
+
+
+def append(server, *texts):
+    for text in texts:
+        until(lambda: server.ask("EXISTS", "text") >= 0, "a node that serves")
+        server.ask("APPEND", "text", text)
+
+
+def forked(server):
+    """Waits until a node reports the fork and has archived its writes. Returns its branch."""
+    last = server.info("persistence")["log_last_lsn"]
+
+    def branch():
+        info = server.info("persistence")
+        is_archived = info["backup_base_age_ms"] >= 0 and info["backup_archived_lsn"] >= last
+        return info["backup_state"] == "forked" and is_archived and info["backup_branch"]
+
+    return until(branch, "a reported fork")
+
+
+def text_in(tmp_path, store, *point):
+    with restored(tmp_path, store, *point) as copy:
+        return copy.ask("GET", "text").decode()
+
+
+@pytest.mark.parametrize(("stop", "new_writes"), [("terminate", 1), ("terminate", 6), ("kill", 1), ("kill", 0)])
+def test_a_rolled_back_node_gets_its_own_branch(tmp_path, store, node, stop, new_writes):
+    server = node(**archiving(store))
+    archived(server)
+    append(server, "shared")
+    take_snapshots([server], stop)
+    append(server, "-a", "-a", "-a")
+    archived(server)
+    roll_back([server])
+    append(server, *["-n"] * new_writes)
+    branch, abandoned, live = forked(server), "shared-a-a-a", "shared" + "-n" * new_writes
+
+    assert f"forked, and this cluster writes to branch {branch}" in status(server)
+    for words in [["verify"], ["restore", "--data-dir", tmp_path / "x"], ["undo", "-p", server.port, "--match", "*"]]:
+        error = refusal(*words, "--from", store)
+        assert "the archive has forked" in error
+        assert branch in error
+    assert [row["state"] for row in listing(store)["branches"]] == ["undecided"] * 2
+    assert text_in(tmp_path, store, "--branch", branch) == live
+    assert text_in(tmp_path, store, "--backup", listing(store)["backups"][0]["backup"], "--time", "0s") == abandoned
+
+    backup("choose", "--from", store, "--branch", branch)
+    archived(server)
+    server.terminate()
+    server.restart()
+    append(server, "-last")
+    archived(server)
+    backup("create", "-p", server.port, "--to", store)
+    backup("verify", "--from", store)
+    assert {row["branch"] for row in search(store, "--key", "text")} == {branch}
+    assert text_in(tmp_path, store) == live + "-last"
+    assert text_in(tmp_path, store, "--branch", "main") == abandoned
+
+    backup("prune", "--from", store, "--keep", "0s")
+    backup("verify", "--from", store)
+    assert [row["branch"] for row in listing(store)["ranges"]] == [branch]
+    assert text_in(tmp_path, store) == live + "-last"
+
+
+@pytest.mark.parametrize("original_writes", ["never", "first", "at once"])
+def test_a_running_copy_does_not_replace_the_original(tmp_path, store, node, original_writes):
+    original = node(**archiving(store))
+    archived(original)
+    append(original, "shared")
+    archived(original)
+    copy = clone(node, original, **archiving(store))
+    archived(copy)
+    expected = "shared"
+    if original_writes == "first":
+        append(original, "-original")
+        expected += "-original"
+        forked(copy)
+    for _ in range(5):
+        append(copy, "-copy")
+        if original_writes == "at once":
+            append(original, "-original")
+            expected += "-original"
+    branches = forked(original), forked(copy)
+    assert "forked" in refusal("restore", "--from", store, "--data-dir", tmp_path / "x")
+
+    backup("choose", "--from", store, "--branch", branches[0])
+    archived(original)
+    assert forked(copy) == branches[1]
+    copy.terminate()
+    backup("verify", "--from", store)
+    assert text_in(tmp_path, store) == expected
+    assert text_in(tmp_path, store, "--branch", branches[1]) == "shared" + "-copy" * 5
+
+
+def test_a_fork_is_found_after_the_node_has_overtaken_the_archive(tmp_path, store, node):
+    server = node(**archiving(store))
+    archived(server)
+    append(server, "shared")
+    take_snapshots([server], "terminate")
+    append(server, "-a")
+    archived(server)
+    options, server.options = server.options, {}
+    roll_back([server])
+    append(server, "-n", "-n", "-n")
+    server.kill()
+    server.options = options
+    server.restart()
+    assert text_in(tmp_path, store, "--branch", forked(server)) == "shared-n-n-n"
+
+
+def test_manual_backups_of_a_rolled_back_node_fork_too(tmp_path, store, node):
+    server = node()
+    append(server, "shared")
+    take_snapshots([server], "terminate")
+    append(server, "-a", "-a")
+    assert "fork" not in backup("create", "-p", server.port, "--to", store).replace(str(store), "")
+    roll_back([server])
+    for _ in range(3):
+        append(server, "-n")
+        assert "has forked" in backup("create", "-p", server.port, "--to", store)
+    assert "has forked" in refusal("restore", "--from", store, "--data-dir", tmp_path / "x")
+    _, new = listing(store)["branches"]
+    backup("choose", "--from", store, "--branch", new["branch"])
+    assert text_in(tmp_path, store) == "shared-n-n-n"
+
+
+def test_a_manual_backup_of_a_copy_is_noticed_by_the_original(tmp_path, store, node):
+    original = node(**archiving(store))
+    append(original, "shared")
+    archived(original)
+    copy = clone(node, original)
+    append(copy, "-copy")
+    backup("create", "-p", copy.port, "--to", store)
+    assert text_in(tmp_path, store, "--branch", forked(original)) == "shared"
+
+
+def test_histories_that_are_already_mixed_are_refused(tmp_path, store, node):
+    """Builds what release 0.2.0 left behind: both histories' segments in one folder."""
+    server = node(**archiving(store))
+    archived(server)
+    append(server, "shared")
+    archived(server)
+    server.terminate()
+    copy_data(store, tmp_path / "at-the-fork")
+    take_snapshots([server], "terminate")
+    for _ in range(3):
+        append(server, "-a")
+        archived(server)
+    server.terminate()
+    store.rename(tmp_path / "abandoned")
+    (tmp_path / "at-the-fork").rename(store)
+    roll_back([server])
+    append(server, "-n")
+    archived(server)
+    server.terminate()
+    shutil.copytree(tmp_path / "abandoned/log", store / "log", dirs_exist_ok=True)
+
+    assert "mixes two histories" in refusal("verify", "--from", store)
+    assert "mixes two histories" in refusal("restore", "--from", store, "--data-dir", tmp_path / "x")
+    for row in search(store, "--key", "text"):
+        if run("restore", "--from", store, "--data-dir", tmp_path / "x", "--position", row["position"]).returncode == 0:
+            shutil.rmtree(tmp_path / "x")
+            assert "-n-a" not in text_in(tmp_path, store, "--position", row["position"])
+
+
+@pytest.mark.parametrize("topology", ["cluster", "regions", "partitioned"])
+def test_a_whole_cluster_that_was_rolled_back_never_restores_the_abandoned_writes(tmp_path, store, topology):
+    deployment = Deployment(tmp_path, topology, static=True)
+    with contextlib.ExitStack() as stack:
+        stack.callback(deployment.kill)
+        nodes = deployment.start(**archiving(store), backup_late_after=1000, threads=1)
+
+        def write(*texts):
+            append(nodes[0], *texts)
+            value = nodes[0].ask("GET", "text")
+            until(lambda: all(server.ask("GET", "text") == value for server in nodes), "replication")
+
+        def leaders():
+            return until(lambda: [server for server in nodes if server.info()["role"] == "master"], "a leader")
+
+        write("shared")
+        archived(*leaders())
+        take_snapshots(nodes, "kill")
+        write("-a", "-a", "-a")
+        archived(*leaders())
+        roll_back(nodes)
+        write("-n")
+
+        def is_settled(server):
+            info = server.info("persistence")
+            if info["backup_state"] == "forked":
+                run("choose", "--from", store, "--branch", info["backup_branch"])
+            return info["backup_state"] == "ok"
+
+        for server in leaders():
+            until(lambda server=server: is_settled(server), "a chosen branch")
+        archived(*leaders())
+    backup("verify", "--from", store)
+    assert text_in(tmp_path, store) == "shared-n"
+
+
+def test_a_fork_of_one_shard_leaves_the_others_alone(tmp_path, store, sharded):
+    shards = sharded(2, 1, **archiving(store))
+    first, second = shards.nodes
+    keys = [shards.key_in(shard) for shard in (0, 1)]
+
+    def write(text):
+        until(lambda: forwarding(first).mget(keys), "a cluster that serves")
+        for key in keys:
+            forwarding(first).append(key, text)
+
+    write("shared")
+    archived(first, second)
+    take_snapshots([second], "terminate")
+    write("-a")
+    archived(first, second)
+    roll_back([second])
+    write("-n")
+    branch = forked(second)
+    archived(first)
+    assert "has forked" in refusal("restore", "--from", store, "--data-dir", tmp_path / "x")
+    backup("restore", "--from", store, "--data-dir", tmp_path / "x", "--shard", 0)
+    assert any(alert["kind"] == "backup" for alert in json.loads(cli(first, "status", "--json"))["alerts"])
+    backup("choose", "--from", store, "--branch", branch)
+    with restored(tmp_path, store) as copy:
+        assert copy.ask("MGET", *keys) == [b"shared-a-n", b"shared-n"]
+
+
+@pytest.mark.parametrize("topology", ["alone", "cluster", "regions", "partitioned"])
+def test_crashes_restarts_and_manual_backups_are_no_forks(tmp_path, store, topology):
+    deployment, rng = Deployment(tmp_path, topology, static=True), random.Random(1)
+    with contextlib.ExitStack() as stack:
+        stack.callback(deployment.kill)
+        nodes = deployment.start(**archiving(store), failover_per_minute_max=0, threads=1)
+
+        def leaders():
+            return until(lambda: [server for server in nodes if server.info()["role"] == "master"], "a leader")
+
+        archived(*leaders())
+        for step in range(8):
+            server = rng.choice(leaders())
+            until(lambda server=server, step=step: server.ask("SET", f"key:{step}", step), "a write")
+            if rng.random() < 0.4:
+                until(lambda server=server: run("create", "-p", server.port, "--to", store).returncode == 0)
+            if rng.random() < 0.4:
+                server.ask("SAVE")
+            rng.choice([server.kill, server.terminate])()
+            server.restart()
+        until(lambda: nodes[0].ask("SET", "text", "last"), "a write")
+        until(lambda: all(server.ask("GET", "text") for server in nodes), "replication")
+        archived(*leaders())
+    assert listing(store)["branches"] == []
+    assert not any(server.says("has a gap") for server in nodes)
+    backup("verify", "--from", store)
+    assert text_in(tmp_path, store) == "last"
+
+
+def test_a_manual_switchover_is_no_fork(tmp_path, store, cluster):
+    old, new = cluster(2, **archiving(store))
+    append(old, "shared")
+    archived(old)
+    clusters.caught_up(old, new)
+    new.lead()
+    append(new, "-new")
+    until(lambda: "also leads" in str(old.info("persistence")["backup_last_error"]), "two leaders")
+    old.follow(new)
+    archived(new, old)
+    assert listing(store)["branches"] == []
+    assert text_in(tmp_path, store) == "shared-new"
+
+
+def test_only_one_of_two_clusters_gets_a_location(store, node):
+    servers = [node() for _ in range(2)]
+    words = [servers[0].process.args[0], "backup", "create", "--to", store, "-p"]
+    creates = [subprocess.Popen([*words, str(server.port)]) for server in servers]
+    assert sorted(create.wait(60) for create in creates) == [0, 1]
+    assert len(listing(store)["backups"]) == 1
