@@ -12,7 +12,7 @@ use std::sync::PoisonError;
 use trefoil_config::settings::{Directive, Settings};
 
 use super::account::{Account, random_bytes};
-use super::rules::{InvalidRule, NewChannels, RULES_MAX, check_name, words};
+use super::rules::{InvalidRule, NewChannels, RULES_MAX, Reason, check_name, excerpt, words};
 use super::user::User;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -80,12 +80,32 @@ fn parse_user(name: &[u8], rules: &[&[u8]], channels: NewChannels) -> Result<Acc
     check_name(name)?;
     match User::new(channels).with_rules(rules, channels) {
         Ok(user) => Ok(Account::local(name, user)),
-        Err(InvalidRule::Modifier(_, reason)) => Err(reason.to_string()),
+        Err(InvalidRule::Modifier(rule, reason)) => {
+            Err(format!("{reason} ({})", name_of(&rule, reason, rules)))
+        }
         Err(InvalidRule::Unmatched(_)) => {
             Err("Unmatched parenthesis in selector definition".into())
         }
         Err(error @ InvalidRule::TooLarge) => Err(error.to_string()),
     }
+}
+
+/// Names a refused rule. A word that may be a password, or a part of one, is named by its position.
+fn name_of(rule: &str, reason: Reason, rules: &[&[u8]]) -> String {
+    let is_public = matches!(
+        reason,
+        Reason::UnknownName
+            | Reason::AfterAllKeys
+            | Reason::AfterAllChannels
+            | Reason::FirstArgOfSubcommand
+            | Reason::Databases
+    );
+    if is_public && !rule.starts_with('(') {
+        return format!("rule '{}'", rule.escape_debug());
+    }
+    let starts = |word: &&[u8]| rule == excerpt(word) || rule.starts_with(&(excerpt(word) + " "));
+    let position = rules.iter().position(starts).map_or(0, |index| index + 1);
+    format!("rule {position} after the user's name")
 }
 
 /// Replaces the file atomically and durably. Only its owner can read the new file.

@@ -57,6 +57,8 @@ pub enum Reason {
     FirstArgOfSubcommand,
     #[error("A rule inside a selector cannot end with ')'. Write '[)]' in a pattern")]
     Parenthesis,
+    #[error("A user cannot be limited to some databases. Use key patterns, or 'alldbs'")]
+    Databases,
 }
 
 /// A list of rules was refused, and none of them was applied.

@@ -44,6 +44,8 @@ impl Selector {
             b"resetkeys" => self.keys = Some(Vec::new()),
             b"allchannels" | b"&*" => self.channels = None,
             b"resetchannels" => self.channels = Some(Vec::new()),
+            b"alldbs" => {}
+            b"resetdbs" | [b'd', b'b', b'=', ..] => return Err(Reason::Databases),
             b"allcommands" | b"+@all" => self.commands = CommandSet::all(),
             b"nocommands" | b"-@all" => self.commands = CommandSet::none(),
             [b'~' | b'%', ..] => self.add_keys(rule)?,
